@@ -60,7 +60,10 @@ def sampled(
         return problem.estimate(x, sample_batches(key, sizes, batch), table, mean, renew), batch
     if many == problem.n:
         return problem.estimate(x, None, table, mean, renew), sizes
-    of, part = np.repeat(few, sizes), problem.some(few)
+    kept = vars(problem).get("_few")  # to copy their samples in each step would take longer than the gradient
+    if kept is None or kept[0] is not sizes or kept[1] != batch:
+        kept = vars(problem)["_few"] = sizes, batch, np.repeat(few, sizes), problem.some(few)
+    of, part = kept[2:]
     own = None if table is None else table[of], None if mean is None else mean[few]
     index = sample_batches(key, np.maximum(sizes, batch), batch) % sizes[:, None]  # all rows draw, and those of few samples are made anew
     g = problem.estimate(x, index, table, mean, renew)

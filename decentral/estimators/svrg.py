@@ -13,6 +13,9 @@ from decentral.problems.base import Problem
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
+LARGE = 200_000
+"""Samples times unknowns from which on it pays to copy the samples of the few agents that take a snapshot, and to leave the others out."""
+
 
 @dataclass(frozen=True)
 class SVRG:
@@ -48,6 +51,12 @@ class SVRG:
             np.copyto(memory.mean, problem.estimate(x), where=mine)
             return
         assert memory.table is not None
+        ours = type(problem).__module__.startswith("decentral.")  # `some` need not work for that of somebody else
+        if ours and problem.device is None and len(memory.table) * problem.d > LARGE and 4 * np.count_nonzero(who) <= problem.n:
+            part, own = problem.some(who), x[who]
+            memory.table[np.repeat(who, problem.sizes)] = table = part.coefficients(own)
+            memory.mean[who] = part.combine(table) / part.counts(own)
+            return
         table = problem.coefficients(x)
         mean = problem.combine(table) / problem.counts(x)
         in_agent = np.repeat(who, problem.sizes).reshape(-1, *[1] * (table.ndim - 1))

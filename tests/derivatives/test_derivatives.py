@@ -13,7 +13,7 @@ from cases import hood_of, p100
 
 from decentral import estimators, kernels
 from decentral.errors import ConfigError, ProblemError
-from decentral.estimators import SAGA, SGD, SVRG, LooplessSVRG, Oracle, build
+from decentral.estimators import SAGA, SGD, SVRG, LooplessSVRG, Oracle, build, svrg
 from decentral.problems import (
     NAMES,
     LeastSquares,
@@ -256,3 +256,21 @@ def test_quadratics_with_a_stated_distance_and_heterogeneity(alike: bool) -> Non
     part = random_quadratic(table, 7, np.array([3, 1]), "float64", 5)
     np.testing.assert_array_equal(part.Q, whole.Q[[3, 1]])
     np.testing.assert_array_equal(part.c, whole.c[[3, 1]])
+
+
+@pytest.mark.parametrize("kind", [Logistic, Softmax])
+def test_a_snapshot_of_few_agents_reads_their_samples_alone(kind: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With the same bits."""
+    rng = np.random.default_rng(0)
+    X, y = rng.normal(size=(160, 4)), rng.integers(0, 2, 160)
+    problem = Logistic(X, 2 * y - 1, np.arange(0, 161, 10)) if kind is Logistic else Softmax(X, y, np.arange(0, 161, 10), classes=2)
+    points, coefficients, read, found = rng.normal(size=(30, 16, problem.d)), kind.coefficients, [], []
+    monkeypatch.setattr(kind, "coefficients", lambda self, x, at=None: (at is None and read.append(self.n), coefficients(self, x, at))[1])
+    for large in (svrg.LARGE, 0):
+        monkeypatch.setattr(svrg, "LARGE", large)
+        oracle = Oracle(problem, LooplessSVRG(1), np.arange(16))
+        memory = oracle.init(points[0])
+        read.clear()
+        found.append(([oracle.begin(memory, x, k) or oracle(memory, x, k) for k, x in enumerate(points)], sum(read)))
+    np.testing.assert_array_equal(found[0][0], found[1][0])
+    assert found[1][1] < found[0][1] / 3
