@@ -9,6 +9,7 @@ them; a rank that is alone in its trouble says so in one sentence, notes it in r
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import time
@@ -28,7 +29,7 @@ from decentral import kernels
 from decentral.checkpoint import Checkpoint, checkpoints, latest, origin, save_part
 from decentral.errors import ConfigError, DecentralError, DivergedError, RunWarning
 from decentral.experiment import Experiment, load, read
-from decentral.folder import Lock, now
+from decentral.folder import PATIENCE, Lock, now
 from decentral.loop import Setup, rounds
 from decentral.metrics import Metrics, Row, largest, reached
 from decentral.patience import Patience
@@ -324,7 +325,8 @@ def _plan(
 def _take(lock: Lock, watch: Watch) -> dict[str, Any]:
     """Lock the folder. ConfigError where that cannot be."""
     try:
-        lock.take()
+        # launch/mpirun.sh starts again as soon as mpirun has ended, and ranks may outlive it for some seconds.
+        lock.take(30.0 if "DECENTRAL_RESTARTS" in os.environ else PATIENCE)
     except OSError as error:
         raise ConfigError(f"{unwritable(lock.folder, error)}. Set out to a folder of yours") from None
     if lock.trouble:
