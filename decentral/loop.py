@@ -12,11 +12,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from decentral.algorithms.base import open_choices
 from decentral.errors import ConfigError
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Array, rows, rows_of
@@ -73,7 +74,7 @@ class Setup:
         if self.start is None:
             self.start = np.zeros((self.hood.n, self.problem.d), self.hood.dtype)
         if self.facts is not None:
-            self.method = self.method.tuned(self.facts)
+            self.method = replace(self.method, **open_choices(self.method)).tuned(self.facts)  # type: ignore[type-var]
             self.warnings = list(self.method.check(self.facts))
 
     def close(self) -> None:

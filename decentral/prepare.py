@@ -21,6 +21,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import compressors, kernels, memory, problems
+from decentral.algorithms.base import open_choices
 from decentral.algorithms.facts import Facts
 from decentral.assembly import Data, build_graph, build_mixing, describe, without_data
 from decentral.errors import ConfigError
@@ -345,6 +346,8 @@ def _tuned(
     of the method's formulas.
     """
     method: Any = made.method
+    asked = open_choices(method)
+    method = dataclasses.replace(method, **asked)
     if facts.estimator in LOCAL and getattr(method, "step_size", None) == "auto":
         method = dataclasses.replace(method, step_size=1.0)
     before = checkpoint.parameters if checkpoint else {}
@@ -355,6 +358,8 @@ def _tuned(
         method = dataclasses.replace(method, compressor=compressors.build(chosen))
     if not before and np.isnan(facts.L) and getattr(method, "step_size", None) == "auto":
         facts = _rate(e, dataclasses.replace(made, method=method), facts, ranks, tell)
+    if asked and not before and kept is not None:
+        method = _cheapest(e, dataclasses.replace(made, method=method), facts, ranks, tell, kept, [*asked])
     method = dataclasses.replace(method, **{name: value for name, value in before.items() if name != "compressor"})
     numbers = ranks.share(lambda: _numbers(method, facts, str(made.hood.dtype)))
     warnings = list(dataclasses.replace(method, **numbers).check(facts))  # not of steps that were tried
@@ -383,6 +388,37 @@ def _rate(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say) -> 
     L = ranks.share(lambda: {"L": steps.raced(made, facts, lambda agents, every: _exact_losses(e, made, agents, every))})["L"]
     tell(f"step sizes chosen in {time.perf_counter() - begin:.1f} s: with them the loss falls most in the first rounds")
     return dataclasses.replace(facts, L=L, L_max=L, mu=L / 100)
+
+
+def _cheapest(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, kept: dict[str, Any], names: list[str]) -> Any:
+    """The method with those of its `choices` for which the least modelled time is expected, each with steps of its own. COLLECTIVE.
+
+    A field goes from its default to the next values, as long as that gains a twentieth.
+    """
+    from decentral import steps
+
+    def seconds(method: Any) -> float:
+        _, rounds = _steps(e, dataclasses.replace(made, method=method), facts, ranks, _silent, kept, [])
+        gradients = made.oracle.estimator.cost(facts.samples, getattr(method, "local_steps", 1), made.problem.small_coefficients)
+        return np.inf if rounds is None else rounds * (e.time.t_g * gradients + e.time.t_c * getattr(method, "vectors", 1))
+
+    best: Any = made.method
+    begin = time.perf_counter()
+    for name in names:
+        values = best.choices[name]
+        at = values.index(getattr(best, name))
+        for way in (values[:at][::-1], values[at + 1 :]):
+            for value in way if getattr(best, name) == values[at] else ():
+                if not seconds(other := dataclasses.replace(best, **{name: value})) < 0.95 * seconds(best):
+                    break
+                best = other
+    chosen = ", ".join(f"{name} = {json.dumps(getattr(best, name))}" for name in names)
+    if seconds(best) == np.inf:
+        why = steps.why_not(made, facts, e.target).replace("nothing is", "no step size is") or "none that was tried converges"
+        tell(f'{chosen}, as by default: "auto" cannot choose where {why}. decentral tune --vary can')
+    else:
+        tell(f"{chosen} chosen in {time.perf_counter() - begin:.1f} s: least modelled time at t_g = {e.time.t_g:g}, t_c = {e.time.t_c:g}")
+    return best
 
 
 def _steps(

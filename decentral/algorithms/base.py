@@ -25,15 +25,19 @@ if TYPE_CHECKING:
     from decentral.estimators import Oracle
 
     Number = float
+    Count = int
     Codec = Compressor
     AUTO: float
 else:
     Number = float | Literal["auto"]  # what a configuration may hold; `tuned` leaves numbers only
+    Count = int | Literal["auto"]
     Codec = Any
     AUTO = "auto"
 
 PLAIN = Identity()
 """Uncompressed messages."""
+LOCAL_STEPS = (1, 2, 5, 10, 20, 50)
+"""Those that "auto" chooses from."""
 
 
 class State(Protocol):
@@ -58,6 +62,8 @@ class Algorithm(Protocol):
     public: ClassVar[bool] = False
     """Whether it needs samples that all agents have, `Problem.public`, and so a problem with classes that says its outputs."""
     cite: ClassVar[tuple[str, ...]] = ()
+    choices: ClassVar[dict[str, tuple[Any, ...]]] = {}
+    """Fields that change what a round costs, and the values that "auto" chooses from, in their order. The default is among them."""
 
     def tuned(self, facts: Facts) -> Algorithm:
         """The method with numbers in place of "auto": those from which `steps` begins its search."""
@@ -81,6 +87,11 @@ def auto(value: float, default: float) -> float:
     return default if value == "auto" else value  # type: ignore[comparison-overlap]
 
 
+def open_choices(method: Any) -> dict[str, Any]:
+    """The fields among the `choices` of a method that are "auto", with their defaults."""
+    return {name: getattr(type(method), name) for name in getattr(method, "choices", ()) if getattr(method, name) == "auto"}
+
+
 def check_positive(method: Any, *names: str) -> None:
     """Raise ConfigError unless the named numbers are positive and finite (or still "auto")."""
     for name in names:
@@ -96,7 +107,7 @@ def check_positive(method: Any, *names: str) -> None:
 
 def check_local_steps(method: Any) -> None:
     """Raise ConfigError unless local_steps is from 1 to the last that the draws of a round can tell apart."""
-    if not 1 <= method.local_steps < 1 << 24:
+    if method.local_steps != "auto" and not 1 <= method.local_steps < 1 << 24:
         raise ConfigError(f"algorithm.local_steps = {method.local_steps}: give a whole number from 1 to {(1 << 24) - 1}")
 
 

@@ -23,7 +23,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
-from decentral.algorithms.base import AUTO, PLAIN, Number, auto, check_local_steps, check_positive
+from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Count, Number, auto, check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
@@ -70,7 +70,7 @@ def check_c(method: Any, facts: Facts) -> list[str]:
 
 @dataclass(frozen=True)
 class LTADMM:
-    local_steps: int = 5
+    local_steps: Count = 5
     step_size: Number = AUTO
     dual_step: Number = AUTO
     penalty: float = 1.0
@@ -80,6 +80,7 @@ class LTADMM:
     vectors: ClassVar[int] = 1
     floor: ClassVar[str | None] = None
     cite: ClassVar[tuple[str, ...]] = ("lt-admm",)
+    choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
 
     def __post_init__(self) -> None:
         check_local_steps(self)

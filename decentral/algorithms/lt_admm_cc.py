@@ -41,7 +41,18 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Codec, Number, auto, check_local_steps, check_positive, warn_unbiased
+from decentral.algorithms.base import (
+    AUTO,
+    LOCAL_STEPS,
+    PLAIN,
+    Codec,
+    Count,
+    Number,
+    auto,
+    check_local_steps,
+    check_positive,
+    warn_unbiased,
+)
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lt_admm import check_c, local_training, tune
 from decentral.errors import ConfigError
@@ -74,18 +85,19 @@ class Sums:
 
 @dataclass(frozen=True)
 class LTADMMCC:
-    local_steps: int = 5
+    local_steps: Count = 5
     step_size: Number = AUTO
     dual_step: Number = AUTO
     penalty: float = 1.0
     reference_step: Number = AUTO
-    form: Literal["A", "B", "C", "D", "E"] = "E"
+    form: Literal["A", "B", "C", "D", "E", "auto"] = "E"
     relaxation: Number = AUTO
     compressor: Codec = PLAIN
     name: ClassVar[str] = "lt-admm-cc"
     label: ClassVar[str] = "LT-ADMM-CC"
     floor: ClassVar[str | None] = None
     cite: ClassVar[tuple[str, ...]] = ("lt-admm-cc",)
+    choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS, "form": ("E", "D", "C", "B", "A")}
 
     def __post_init__(self) -> None:
         check_local_steps(self)

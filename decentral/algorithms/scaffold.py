@@ -24,7 +24,18 @@ from typing import ClassVar, Literal
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Number, auto, begin, check_clients, check_local_steps, check_positive
+from decentral.algorithms.base import (
+    AUTO,
+    LOCAL_STEPS,
+    PLAIN,
+    Count,
+    Number,
+    auto,
+    begin,
+    check_clients,
+    check_local_steps,
+    check_positive,
+)
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -41,7 +52,7 @@ class State:
 
 @dataclass(frozen=True)
 class Scaffold:
-    local_steps: int = 5
+    local_steps: Count = 5
     step_size: Number = AUTO
     common_step: float = 1.0
     clients: int | float = 0
@@ -53,6 +64,7 @@ class Scaffold:
     floor: ClassVar[str | None] = None
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("scaffold",)
+    choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
 
     def __post_init__(self) -> None:
         check_local_steps(self)

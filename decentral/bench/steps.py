@@ -1,7 +1,7 @@
 """Step sizes on "auto" against the formulas of the methods, and against the best of 40 random choices on the real problem.
 
-Cells are drawn at random: a method that reaches the optimum, a graph, data, a compressor, l2. Counted are the rounds in which
-the error falls eight digits, up to 2,000. More cells come until the time is over.
+Cells are drawn at random: a method, a graph, data and their split, l2, a compressor, an estimator, a target. Counted are the rounds until
+‖∇F(x̄)‖² is at the target and stays there; without one, until the error has fallen ten digits. More cells come until the time is over.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import math
 import time
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -21,83 +22,104 @@ from decentral.loop import Setup
 from decentral.prepare import setup
 from decentral.steps import SINGLE
 
-METHODS = [name for name in NAMES if load(name).floor is None and name not in ("dyna-cold", "dpdc3", "relay-sgd")]
-"""Those that any graph and relative quantizers suit."""
-GRAPHS = ("ring:8", "torus:16", "star:10", "path:6", "exponential:16", "complete:8", "geometric:64")
-PROBLEMS = {"wine": "softmax", "iris": "softmax", "digits": "softmax", "diabetes": "least-squares", "synthetic": "logistic"}
+EXACT = [name for name in NAMES if load(name).floor is None and name not in ("dyna-cold", "dpdc3", "relay-sgd")]
+"""Methods that reach the optimum, and that any graph and relative quantizers suit."""
+METHODS = [*EXACT, *["lt-admm-cc", "lead"] * 4, *["d-psgd", "choco-sgd", "fedavg"] * 2]
+GRAPHS = ("ring:8", "ring:32", "torus:16", "torus:64", "star:10", "path:6", "exponential:16", "complete:8", "geometric:64")
+PROBLEMS = {
+    "wine": "softmax", "iris": "softmax", "digits": "softmax", "diabetes": "least-squares", "synthetic": "logistic",
+    "breast-cancer": "logistic", "mushrooms": "logistic",
+}  # fmt: skip
 """Data, and the loss on them."""
-COMPRESSORS = (None, {"name": "quantize", "bits": 8}, {"name": "quantize", "bits": 4}, {"name": "quantize", "bits": 2})
-TRIALS, ROUNDS, LEVEL = 40, 2000, 1e-8
+COMPRESSORS = ("identity", "quantize:8", "quantize:8", "quantize:4", "quantize:2", {"name": "rand-k", "fraction": 0.6})
+ESTIMATORS = (*["full"] * 10, {"name": "saga", "batch": 8}, {"name": "l-svrg", "batch": 8})
+TRIALS = 40
+ROUNDS = 1000
+"""Of a random choice. Formulas and chosen steps have three times as many, so that their ratio to the best is known."""
 
 
-def rounds_to(made: Setup, method: Any, most: float = ROUNDS) -> float:
-    """Rounds to the level; inf where they are more than `most`."""
-    trace = []
+def cell(number: int) -> experiment.Experiment:
+    """A configuration, drawn at random."""
+    rng = np.random.default_rng([1, number])
+
+    def one(of: Sequence[Any]) -> Any:
+        return of[int(rng.integers(len(of)))]
+
+    name, data = one(METHODS), one([*PROBLEMS])
+    algorithm = {"name": name, "estimator": one(ESTIMATORS)}
+    if hasattr(load(name), "compressor"):
+        algorithm["compressor"] = one(COMPRESSORS)
+    if name == "lt-admm-cc":
+        algorithm["form"] = one("AEE")
+    level = one([1e-4, 1e-6] if load(name).floor else [None, 1e-6, 1e-10])
+    split = "iid" if data == "diabetes" else one(["sorted", "iid", {"name": "dirichlet", "alpha": 0.3}])
+    return experiment.parse({
+        "seed": number, "rounds": 3 * ROUNDS, "target": {"grad_norm_sq": level} if level else {}, "algorithm": algorithm,
+        "graph": {"topology": one(GRAPHS)}, "data": {"name": data, "split": split},
+        "problem": {"name": PROBLEMS[data], "l2": one([0.1, 0.1, 0.01, 0.01, 1e-3, 1e-4])},
+    })  # fmt: skip
+
+
+def rounds_to(made: Setup, method: Any, target: float | None, most: float) -> float:
+    """Rounds to the target; inf where they are more than `most`."""
+    assert made.facts is not None
+    level = target / np.square(made.problem.estimate(made.start).mean(axis=0)).sum() if target else 1e-10
+    before, found = (0, 1.0), math.inf
     try:
         with np.errstate(all="ignore"):
-            for k, value in progress(dataclasses.replace(made, method=method, facts=None, rounds=int(min(most, ROUNDS))), made.facts.L, 16):  # type: ignore[union-attr]
-                trace.append((k, value))
-                if value < LEVEL or not value < 1e4:
+            for k, value in progress(dataclasses.replace(made, method=method, facts=None, rounds=None), 0 if target else made.facts.L, 24):
+                found = min(found, max(1.0, crossing([before, (k, value)], level))) if value <= level else math.inf
+                before = k, value
+                if k >= (most if found == math.inf else 1.3 * found + 20 if target else 0) or not value < 1e6:
                     break
     except (DecentralError, ArithmeticError, ValueError):  # it diverged
         return math.inf
-    return crossing(trace, LEVEL)
+    return found
 
 
-def cell(rng: np.random.Generator) -> experiment.Experiment:
-    """A configuration, drawn at random."""
-    name, data, l2 = str(rng.choice(METHODS)), str(rng.choice(list(PROBLEMS))), float(rng.choice([0.3, 0.03, 0.003]))
-    algorithm: dict[str, Any] = {"name": name}
-    if hasattr(load(name), "compressor") and (compressor := COMPRESSORS[int(rng.integers(len(COMPRESSORS)))]):
-        algorithm["compressor"] = compressor
-    if name == "lt-admm-cc":
-        algorithm["form"] = str(rng.choice(["A", "E"]))
-    table: dict[str, Any] = {"rounds": ROUNDS, "graph": str(rng.choice(GRAPHS)), "algorithm": algorithm}
-    table["graph"] = {"topology": table["graph"]}
-    table["problem"] = {"name": PROBLEMS[data], "l2": l2}
-    table["data"] = {"name": data, "split": "iid" if data == "diabetes" else str(rng.choice(["sorted", "iid"]))}
-    return experiment.parse(table)
-
-
-def best_of(made: Setup, raw: Any, rng: np.random.Generator, best: float) -> float:
+def best_of(made: Setup, e: experiment.Experiment, best: float) -> float:
     """The fewest rounds of random choices, and of the ones that are known."""
-    facts = made.facts
+    facts, raw, rng = made.facts, e.method()[0], np.random.default_rng(e.seed)
     assert facts is not None
     for _ in range(TRIALS):
-        f = 2 ** rng.uniform(-2, 5)
+        f = 2 ** rng.uniform(-3, 8)
         method = raw.tuned(dataclasses.replace(facts, L=facts.L / f, L_max=facts.L_max / f, mu=facts.mu / f))
         factors = {name: 2 ** rng.uniform(-1.5, 1.5) for name in SINGLE if getattr(raw, name, None) == "auto"}
         try:
             method = dataclasses.replace(method, **{name: getattr(method, name) * g for name, g in factors.items()})
         except DecentralError:  # out of its range
             continue
-        best = min(best, rounds_to(made, method, best + 1))
+        best = min(best, rounds_to(made, method, e.target.get("grad_norm_sq"), min(best, ROUNDS)))
     return best
 
 
+def row(number: int) -> dict[str, Any]:
+    """What is measured in a cell. The ratios are NaN where nothing arrives in `ROUNDS`."""
+    e = cell(number)
+    by_formula = setup(e, optimum=False, formulas=True).method  # the data stay for the next set-up
+    begin = time.process_time()
+    made = setup(e, optimum=False)
+    spent, target = time.process_time() - begin, e.target.get("grad_norm_sq")
+    chosen, formula = (rounds_to(made, method, target, e.rounds) for method in (made.method, by_formula))
+    best = best_of(made, e, min(chosen, formula))
+    compressor, over = e.algorithm.get("compressor", {}), best if best <= ROUNDS else math.nan
+    sends = f"{compressor['bits']} bits" if "bits" in compressor else compressor.get("name")
+    how = e.algorithm["name"], e.algorithm.get("form"), sends, made.oracle.estimator.name
+    return {
+        "method": " ".join(word for word in how if word not in (None, "identity", "full")),
+        "where": f"{e.graph.topology}:{e.graph.agents}, {e.data['name']}, l2 {e.problem['l2']:g}",
+        "formula": formula, "chosen": chosen, "best": best, "formula / best": formula / over, "chosen / best": chosen / over,
+        "search, s": spent,
+    }  # fmt: skip
+
+
 def rows(seconds: float) -> list[dict[str, Any]]:
-    """The rows of the table, and one that sums them up."""
-    rng, end = np.random.default_rng(0), time.perf_counter() + seconds
-    table: list[dict[str, Any]] = []
-    while not table or time.perf_counter() < end:
-        e = cell(rng)
-        begin = time.process_time()
-        made = setup(e, optimum=False)
-        spent = time.process_time() - begin
-        raw = e.method()[0]
-        chosen, formula = rounds_to(made, made.method), rounds_to(made, raw.tuned(made.facts))
-        best = best_of(made, raw, rng, min(chosen, formula))
-        where = f"{e.graph.topology}:{e.graph.agents}, {e.data['name']}"
-        compressor = e.algorithm.get("compressor", {})
-        how = f"{e.algorithm['name']} {e.algorithm.get('form', '')} {compressor.get('bits', '') and str(compressor['bits']) + ' bits'}"
-        table.append({
-            "method": " ".join(how.split()), "where": where, "formula": formula, "chosen": chosen, "best": best,
-            "formula / best": _ratio(formula, best), "chosen / best": _ratio(chosen, best), "set-up, s": spent,
-        })  # fmt: skip
-    middle = {name: float(np.nanmedian([row[name] for row in table])) for name in list(table[0])[2:]}
-    return [*table, {"method": "median", "where": f"{len(table)} cells", **middle}]
-
-
-def _ratio(rounds: float, best: float) -> float:
-    """NaN where nothing reached the level."""
-    return math.nan if best == math.inf else rounds / best
+    """The rows of the table, and three that sum them up."""
+    end, table = time.perf_counter() + seconds, [row(0)]
+    while time.perf_counter() < end:
+        table.append(row(len(table)))
+    columns = {name: sorted(one[name] for one in table if not math.isnan(one[name])) or [math.nan] for name in list(table[0])[2:]}
+    return table + [
+        {"method": what, "where": f"{len(table)} cells"} | {name: of[math.ceil(share * len(of)) - 1] for name, of in columns.items()}
+        for what, share in (("median", 0.5), ("90 %", 0.9), ("largest", 1.0))
+    ]

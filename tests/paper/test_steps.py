@@ -12,6 +12,8 @@ import decentral
 from decentral import experiment, runner, steps
 from decentral.compression import crossing, progress
 from decentral.loop import Setup
+from decentral.problems.reference import optimum
+from decentral.steps import copy, search, track
 
 LOGISTIC = {
     "problem": {"name": "logistic", "l2": 0.01}, "data": {"name": "breast-cancer", "split": "sorted"}, "graph": {"topology": "ring:8"}
@@ -157,7 +159,7 @@ def test_a_method_with_a_bias_gets_steps_for_its_target() -> None:
 
 def test_a_method_with_a_bias_gets_there_where_only_the_copy_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:
     """As with large data. The copy does not know what a loss that is no quadratic leaves: 1.2e-6 here, with steps a fifth longer."""
-    monkeypatch.setattr(steps, "WORK", 1e6)
+    monkeypatch.setitem(track.PRICES, "sample", 0.1)
     table = {**LOGISTIC, "graph": {"topology": "torus:16"}, "data": {"name": "synthetic", "features": 10, "samples": 2000, "split": "iid"}}
     made = decentral.setup(parsed(algorithm={"name": "d-psgd"}, target={"grad_norm_sq": 1e-6}, **table), optimum=False)
     assert min(slopes(made, 1500)) <= 1e-6
@@ -169,7 +171,7 @@ def slopes(made: Setup, rounds: int) -> list[float]:
     return list(np.square(made.problem.evaluate(means)[1] / made.graph.n_agents).sum(axis=1))
 
 
-@pytest.mark.parametrize("name, graph", [("lt-admm-cc", "barbell:32"), ("atc-tracking", "ring:32")])
+@pytest.mark.parametrize("name, graph", [("lt-admm-cc", "barbell:64"), ("atc-tracking", "ring:32")])
 def test_steps_suit_a_modest_target_of_the_average_model(name: str, graph: str) -> None:
     """Ten digits, and agents that agree, take steps that are far slower to this target where graphs mix slowly."""
     table = {**LOGISTIC, "graph": {"topology": graph}, "data": {"name": "breast-cancer", "split": "iid"}}
@@ -185,12 +187,11 @@ def test_cliques_that_drift_apart_do_not_diverge() -> None:
     problem = {"name": "quadratic", "d": 10, "mu": 0.1, "L": 1.0, "distance": 0.1, "heterogeneity": 1.0}
     e = parsed(algorithm={"name": "atc-tracking"}, graph={"topology": "barbell:64"}, problem=problem)
     made = decentral.setup(e, optimum=False)
-    copy, *_ = steps.copy_of(made.problem, False)
-    search = steps.Search(dataclasses.replace(made, method=e.method()[0], oracle=copy, rounds=200), made.facts, 1, "", 10)
-    size = search.tuned(1.0, {}).step_size
-    short, long = ({"step_size": length / size} for length in (0.01, 4.0))
-    assert search.score(1.0, short) == math.inf and not search.grows(1.0, short)
-    assert search.grows(1.0, long)
+    oracle = track.Counted(made.problem, made.oracle.estimator, made.hood.agents)
+    on = track.Track(oracle, made.hood, track.Budget(10.0), "", 1.0, 1.0, 1e-10, 1.0, np.zeros(10))
+    short, long = (list(on.run(dataclasses.replace(made.method, step_size=length), 200)) for length in (0.01, 4.0))
+    assert short[-1].apart > short[-5].apart and not search.grows(short)
+    assert search.grows(long)
 
 
 @pytest.mark.parametrize("graph, problem, seed, level", [
@@ -234,9 +235,65 @@ def test_the_rounds_of_an_ill_conditioned_problem_are_forecast() -> None:
     assert made.expected == pytest.approx(rounds_to(made, 10), rel=0.3)
 
 
+def test_the_copy_is_as_flat_as_the_losses_at_their_optimum() -> None:
+    """Wine can be separated. So the curvature goes on to fall long after the gradient is a hundredth of the first."""
+    e = parsed(problem={"name": "softmax", "l2": 1e-4}, data={"name": "wine"}, graph={"topology": "ring:4"}, algorithm={"name": "nids"})
+    made = decentral.setup(e, optimum=False, formulas=True)
+    way, _ = copy.descend(made.problem, made.facts.L, 0.0, 100)
+    found = copy.copy_of(made.problem, way, 16, 16).curvatures[:-1]
+    exact = np.linalg.eigvalsh(made.problem.hessian(optimum(made.problem, made.hood, 1e-12)[0]) / 4)
+    assert found[-1] == pytest.approx(exact[-1], rel=0.05) and found[0] < 2 * exact[0]
+
+
+@pytest.mark.parametrize("algorithm, target", [
+    ({"name": "lt-admm"}, {}),
+    ({"name": "lt-admm-cc", "form": "A", "compressor": {"name": "rand-k", "fraction": 0.5}}, {"grad_norm_sq": 1e-10}),
+    ({"name": "fedavg", "compressor": "quantize:4"}, {"grad_norm_sq": 1e-6}),
+    ({"name": "diana", "compressor": "quantize:2", "estimator": {"name": "l-svrg", "batch": 8}}, {"grad_norm_sq": 1e-6}),
+], ids=["exact", "coarse", "bias", "sampled"])  # fmt: skip
+def test_one_budget_pays_for_the_whole_search(monkeypatch: pytest.MonkeyPatch, algorithm: dict, target: dict) -> None:
+    """Each of these would go on for seconds."""
+    budget = track.Budget(steps.SECONDS)
+    monkeypatch.setattr(steps, "Budget", lambda seconds: budget)
+    table = {"problem": {"name": "softmax", "l2": 1e-3}, "data": {"name": "digits"}, "graph": {"topology": "torus:64"}}
+    assert decentral.setup(parsed(algorithm=algorithm, target=target, **table), optimum=False).expected is not None
+    assert 0.3 * steps.SECONDS < budget.spent < 1.1 * steps.SECONDS
+
+
+def test_steps_that_end_in_a_cycle_give_way() -> None:
+    """The copy allows steps eight times as long as the loss does from its start, and half of them is no better."""
+    data = {"name": "breast-cancer", "split": {"name": "dirichlet", "alpha": 0.3}}
+    e = parsed(algorithm={"name": "scaffold"}, seed=280, **LOGISTIC | {"data": data, "graph": {"topology": "ring:32"}})
+    assert rounds_to(decentral.setup(e, optimum=False), 10) < 450
+
+
+def test_agents_that_agree_slowly_keep_their_steps() -> None:
+    """After 200 rounds they are nearer to each other with a quarter of the best steps, which need four times the rounds."""
+    e = parsed(algorithm={"name": "atc-tracking"}, **LOGISTIC | {"graph": {"topology": "ring:32"}, "data": {"name": "breast-cancer"}})
+    assert rounds_to(decentral.setup(e, optimum=False), 6) < 3000
+
+
+def test_noise_does_not_hide_the_flat_directions() -> None:
+    """In the first hundreds of rounds the gradient falls fastest with a fifth of the best steps, which need more than 2,000."""
+    table = {"problem": {"name": "least-squares", "l2": 0.01}, "data": {"name": "diabetes"}, "graph": {"topology": "grid:12"}, "seed": 60}
+    e = parsed(algorithm={"name": "dpdc2", "estimator": {"name": "l-svrg", "batch": 32}}, target={"grad_norm_sq": 1e-6}, **table)
+    assert min(slopes(decentral.setup(e, optimum=False), 1600)) <= 1e-6
+
+
+@pytest.mark.parametrize("samples", [10, 40], ids=["their span", "principal directions"])
+def test_wide_data_are_narrowed_and_stay_as_steep(monkeypatch: pytest.MonkeyPatch, samples: int) -> None:
+    monkeypatch.setattr(copy, "PLACES", 4000)
+    data = {"name": "synthetic", "features": 600, "samples": samples, "scale": "unit"}
+    e = parsed(algorithm={"name": "lead", "compressor": {"name": "rand-k", "k": 500}}, **LOGISTIC | {"data": data})
+    made = decentral.setup(e, optimum=False)
+    narrow = copy.sample_of(lambda agents, every: made.problem, made.problem, made.facts)
+    assert narrow.d <= copy.WIDTH and narrow.constants()[0].max() == pytest.approx(made.facts.L)
+    assert made.expected is not None and rounds_to(made) < 2 * made.expected
+
+
 def test_a_search_that_ends_early_keeps_what_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
     """As on large graphs with many edges, where a round costs as much as several."""
-    monkeypatch.setattr(steps, "MOST", 900)
+    monkeypatch.setattr(steps, "SECONDS", 0.05)
     made = decentral.setup(parsed(algorithm={"name": "lead", "compressor": "quantize"}, **LOGISTIC), optimum=False)
     assert made.expected is not None and rounds_to(made) < 3000
 
@@ -288,3 +345,25 @@ def test_a_run_that_diverges_with_tried_steps_starts_again_by_formula(tmp_path, 
     outcome = decentral.run(e, watch=Heard())
     assert outcome.status == "target" and outcome.expected is None, outcome
     assert sum("now those of the formulas" in sentence for sentence in said) == 1
+
+
+def test_local_steps_suit_what_gradients_and_messages_cost(tmp_path) -> None:
+    """Few where gradients are dear, many where messages are: both runs take less modelled time than with the default."""
+    def run(t_g: float, **keys: object) -> runner.Outcome:
+        table = {"time": {"t_g": t_g}, "target": {"grad_norm_sq": 1e-10}, "problem": {"name": "logistic", "l2": 0.001}}
+        return decentral.run(parsed(algorithm={"name": "lt-admm-cc", **keys}, out=str(tmp_path), **LOGISTIC | table))
+
+    chosen = []
+    for t_g in (1.0, 1e-6):
+        outcome = run(t_g, local_steps="auto", form="auto")
+        assert outcome.status == "target" and outcome.row["modelled_seconds"] < run(t_g).row["modelled_seconds"]
+        chosen.append(outcome.record["parameters"]["local_steps"])
+    assert chosen[0] < 5 < chosen[1] and outcome.record["parameters"]["form"] == "E"
+
+
+def test_local_steps_that_cannot_be_tried_are_the_default() -> None:
+    said: list[str] = []
+    e = parsed(algorithm={"name": "scaffold", "local_steps": "auto", "estimator": "sgd"}, **LOGISTIC)
+    made = decentral.setup(e, optimum=False, say=said.append)
+    assert made.method.local_steps == 5 and "local_steps = 5, as by default" in said[-1]
+    assert dataclasses.replace(made, method=e.method()[0]).method == made.method

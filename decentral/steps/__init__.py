@@ -1,0 +1,269 @@
+"""Step sizes on "auto": the method runs on a small copy of the problem, and the steps that need the fewest rounds are taken.
+
+A formula knows L, the largest curvature anywhere. At the optimum the curvature is up to a hundred times smaller. Which multiple of 1/L
+is best depends on the method, the graph, the compressor and the data. So the method's own `round` decides. Any method that keeps
+the contract gets this.
+
+    copy.py       quadratics in a few directions, which are like the losses near their optimum
+    track.py      runs on the copy or on the problem, and the one budget that pays for all of them
+    search.py     candidates and their scores          forecast.py   the rounds that one would still need
+    bias.py       steps of methods that end at an error of their own
+    rates.py      the learning rate of a network, which has no such copy
+
+`choose` makes the copy, searches on it, and checks the best on the problem itself, which may be steeper where a run starts. The noise of
+sampled gradients is not in the copy. With them the search runs on the problem itself, and the copy gives a lower bound of the rounds.
+
+Rank 0 does all of it, so the steps are the same on any number of ranks.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from decentral.algorithms.base import PLAIN
+from decentral.errors import DecentralError
+from decentral.estimators import LOCAL
+from decentral.neighborhood import InProcess
+from decentral.random import Key, Purpose
+from decentral.state import Array
+from decentral.steps.bias import balance
+from decentral.steps.copy import (
+    POWERS,
+    WIDTH,
+    Losses,
+    Quadratics,
+    copy_of,
+    descend,
+    directions,
+    sample_of,
+    slopes,
+    steepest,
+    thinned,
+)
+from decentral.steps.rates import raced
+from decentral.steps.search import FOLLOWS, LAST, SHORT, SINGLE, Search
+from decentral.steps.track import Budget, Counted, Track, gradient_price
+
+if TYPE_CHECKING:
+    from decentral.algorithms.facts import Facts
+    from decentral.loop import Setup
+    from decentral.problems import Problem
+
+__all__ = ["SINGLE", "choose", "raced", "why_not"]
+
+SECONDS = 0.6
+"""The budget with up to `FEW` agents. It is less than the second that a search may take, because prices err."""
+FEW = 64
+"""Agents above which the budget grows with their number, as the time of the run does."""
+LEAST = (300, 1500)
+"""Rounds that the budget is enough for however long one takes, with up to `FEW` agents and with more: fewer would say nothing."""
+AGENTS = 1024
+"""The largest graph on which methods are tried."""
+ENTRIES = 20_000_000
+"""Entries of X, the most on which sampled gradients are tried."""
+DIGITS = 10.0
+"""By which the error is to fall where a run has no target of x̄."""
+FINE = 0.01
+"""The relative variance ω up to which a compressor changes no rounds: the search runs without it."""
+
+
+def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
+    """Why the formulas of the method stay; "" where its steps can be tried.
+
+    target : levels of metrics at which the run ends
+    """
+    method = made.method
+    if all(getattr(method, name, None) != "auto" for name in ("step_size", *SINGLE)):
+        return "nothing is on auto"
+    if math.isnan(facts.L) or not made.problem.convex:
+        return "the problem is not convex"
+    if getattr(method, "floor", None) and not target.keys() & _measured(method, facts) or facts.estimator in ("sgd", *LOCAL):
+        return "the method ends at an error of its own"
+    if getattr(method, "public", False):
+        return "the copy has no public samples"
+    if facts.agents > AGENTS:
+        return f"there are more than {AGENTS} agents"
+    if facts.stochastic and facts.agents * facts.samples * facts.d > ENTRIES:
+        return "the data are large"
+    return ""
+
+
+@np.errstate(all="ignore")
+def choose(
+    made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float]
+) -> tuple[dict[str, Any], float, float | None] | None:  # fmt: skip
+    """The steps of the method of a set-up, as fields; the rounds that ten digits take at their pace, and the target. On rank 0 alone.
+
+    losses : makes those of some agents, by their ids, on every k-th of their samples, with float64
+    target : levels of metrics at which the run ends. Where it is neither ‖∇F(x̄)‖² nor F(x̄) − F*, it has no rounds (None)
+    None where nothing converges.
+    """
+    method: Any = made.method
+    bias, budget = bool(getattr(method, "floor", None)), Budget(SECONDS * max(1.0, facts.agents / FEW) ** 0.75)
+    if 0 < (getattr(method, "compressor", PLAIN).omega(facts.d) or 0) <= FINE and not bias:
+        method = dataclasses.replace(method, compressor=PLAIN)
+    metric = next((name for name in _measured(method, facts) if name in target and (bias or len(target) == 1)), "")
+    problem = sample_of(losses, made.problem, facts)
+    slope = _slope(problem, np.zeros(problem.d))
+    if not slope > 0:  # runs start at the optimum
+        return None
+    compressor = _narrow(getattr(method, "compressor", None), facts.d)
+    near = target[metric] / (100 if bias else 1) if metric == "grad_norm_sq" else 0.0
+    copy, optimum = _copy(problem, compressor or PLAIN, facts.L, near, budget, rough=facts.stochastic and not bias)
+    first = max(slope / (2 * facts.L), float(copy.along(np.zeros(copy.d), metric).sum())) if metric == "gap" else slope
+    level, leak = (min(target[metric] / first, 0.97), copy.leak / facts.L**2) if metric else (10**-DIGITS, 1.0)
+    hood = InProcess(made.graph, made.weights)
+    copied = Track(copy, hood, budget, metric, facts.L, first, level, leak, copy.optimum, _noisier(compressor))
+
+    def itself(problem: Problem) -> Track:
+        oracle = Counted(problem, made.oracle.estimator, np.arange(facts.agents))
+        return dataclasses.replace(copied, oracle=oracle, first=slope, optimum=optimum, compressor=compressor)
+
+    track = itself(losses(np.arange(facts.agents), 1)) if facts.stochastic else copied
+    search = Search(method, _with(facts, copy.L), track, _longest(method, facts.d))
+    if track.each == math.inf:  # not even its first round runs
+        return None
+    budget.seconds = max(budget.seconds, budget.spent + LEAST[facts.agents > FEW] * track.each)
+    if bias:
+        _with_bias(search, copied, itself(problem), made.rounds or 10 * LAST)
+    else:
+        if facts.stochastic:
+            search.noiseless = Search(method, search.facts, dataclasses.replace(copied, compressor=compressor and PLAIN))
+            search.noiseless.anew(SHORT / 2)
+        _exact(search, problem, optimum, itself)
+    if search.best == math.inf:
+        return None
+    search.method = made.method
+    tuned = search.tuned(*search.at)
+    numbers = {f.name: getattr(tuned, f.name) for f in dataclasses.fields(method) if getattr(method, f.name) == "auto"}
+    return numbers, min(search.best * DIGITS / -math.log10(level), 1e9), search.best if metric else None
+
+
+def _exact(search: Search, problem: Problem, optimum: Array, itself: Callable[[Problem], Track]) -> None:
+    """The search for a method that reaches the optimum, and the check on the problem itself."""
+    track, budget, facts = search.track, search.track.budget, search.facts
+    budget.allow(0.6 if track.copied else 0.75)
+    search.sizes()
+    search.longer()
+    if search.best < math.inf:
+        search.fields()
+        budget.allow(0.45 if track.copied else 0.9)
+        search.settle()
+        budget.allow(1.0)
+        search.quiet()
+    if search.best == math.inf or not track.copied:
+        return
+    soon = bool(track.metric) and search.best < 2 * SHORT  # then no run has shown what comes after the target
+    budget.allow(0.8 if soon else 1.0)
+    gradients = min(3 * search.best + SHORT, 4 * SHORT) * getattr(search.tuned(*search.at), "local_steps", 1)
+    some = thinned(problem, round(gradients * gradient_price(problem) / max(budget.left, 0.01)))
+    if some is not problem:  # fewer samples are steeper
+        search.facts = _with(facts, max(facts.L, float(np.linalg.norm(steepest(some, optimum)[2], axis=1).max())))
+    search.move(itself(some))
+    whole = track.metric != "gap" and some is problem
+    if not (whole and search.best < 2 * SHORT and search.race()) and search.begin() and whole:
+        search.race()
+    search.track, search.facts = track, facts
+    if soon:
+        budget.allow(1.0)
+        search.calm()
+
+
+def _with_bias(search: Search, copied: Track, itself: Track, most: int) -> None:
+    """The search for a method that ends at an error of its own, in a run of so many rounds."""
+    budget = copied.budget
+    budget.allow(0.35)
+    search.sizes()
+    if search.best == math.inf:
+        return
+    search.fields()
+    budget.allow(1.0)
+    if search.track.sampled and search.best < search.rounds:
+        return
+    search.move(itself)
+    near = _slope(itself.oracle.problem, itself.optimum) < 0.3 * itself.level * itself.first
+    if copied.metric == "gap" or itself.affords < 1.5 * SHORT or not near:
+        search.move(copied)
+    balance(search, copied, most)
+    if search.best < most:
+        search.track = copied if copied.metric == "gap" else itself
+        if not search.track.copied or copied.oracle.share > 0.99:
+            search.race()
+
+
+def _measured(method: Any, facts: Facts) -> tuple[str, ...]:
+    """The metrics for which steps can be chosen. Only the copy knows F*, and it has no noise of samples."""
+    drawn = getattr(method, "floor", None) and getattr(method, "clients", 0)
+    return ("grad_norm_sq",) if facts.stochastic or drawn else ("grad_norm_sq", "gap")
+
+
+def _with(facts: Facts, L: float) -> Facts:
+    """The facts of losses whose largest curvature is L."""
+    return dataclasses.replace(facts, L=L, L_max=facts.L_max * L / facts.L, mu=min(facts.mu, L))
+
+
+def _slope(problem: Problem, x: Array) -> float:
+    """‖∇F(x)‖²."""
+    return float(np.square(slopes(problem, x).mean(axis=0)).sum())
+
+
+def _copy(problem: Problem, compressor: Any, L: float, level: float, budget: Budget, rough: bool) -> tuple[Quadratics, Array]:
+    """The copy at a point where ‖∇F‖² is at a level, and this point. A rough one has fewer samples and directions."""
+    r = min(16, problem.d) if rough else directions(problem.n, problem.d)
+    if rough:
+        problem = thinned(problem, math.ceil(gradient_price(problem) / 5e-4))
+    each = gradient_price(problem) + 1e-4
+    way, used = descend(problem, L, level, int(np.clip(0.12 * budget.seconds / each, 15, 100)))
+    budget.spent += min((used + POWERS + r + 2) * each, budget.seconds / 2)  # however large the problem is, a search follows
+    return copy_of(problem, way, r, r if rough else _width(compressor, r, min(problem.d, WIDTH * (4 if problem.n <= 10 else 1)))), way[-1]
+
+
+def _narrow(compressor: Any, d: int) -> Any:
+    """The compressor for rows of any width: it keeps the same share of them."""
+    if getattr(compressor, "k", None) and hasattr(compressor, "fraction"):
+        return dataclasses.replace(compressor, k=None, fraction=compressor.k / d)
+    return compressor
+
+
+def _noisier(compressor: Any) -> Any:
+    """Rand-k with more variance. On the narrow rows of the copy most draws converge with steps that diverge in the mean."""
+    if getattr(compressor, "name", None) == "rand-k" and compressor.unbiased:
+        return dataclasses.replace(compressor, fraction=1 / (1 + 1.2 * (1 / compressor.fraction - 1)))
+    return compressor
+
+
+def _products(compressor: Any, d: int) -> tuple[float, float]:
+    """v·C(v) over ‖v‖², and over ‖C(v)‖², measured on random rows of d entries."""
+    key = Key(0, Purpose.TEST, 3, np.arange(max(4, 30_000 // d)))
+    v = Key(0, Purpose.TEST, 5, key.ids).normal(d)
+    q = compressor.decode(compressor.encode(v, key), d, v.dtype)
+    return float(np.vdot(v, q) / np.vdot(v, v)), float(np.vdot(v, q) / np.vdot(q, q))
+
+
+def _width(compressor: Any, least: int, most: int) -> int:
+    """The fewest columns in which a compressor keeps as much of a row as in the most, within a tenth."""
+    if compressor.name == "identity":
+        return least
+    try:
+        kept = math.prod(_products(compressor, most))
+        while least < most and not (compressor.relative and abs(math.prod(_products(compressor, least)) - kept) < 0.1 * kept):
+            least *= 2
+    except DecentralError:  # it is made for rows of one width
+        return most
+    return min(least, most)
+
+
+def _longest(method: Any, d: int) -> float:
+    """The largest `reference_step` that is tried.
+
+    The rounds of a search may not show that a longer one is too long: with few entries a message, one round in hundreds decides.
+    """
+    compressor = getattr(method, "compressor", PLAIN)
+    if getattr(method, "reference_step", None) != "auto" or not compressor.relative:
+        return math.inf
+    return FOLLOWS * _products(compressor, d)[1]

@@ -1,0 +1,63 @@
+"""Steps for a method with a bias, whose run is too long to be tried.
+
+Long steps end above the target, and short ones arrive too late. With steps f times as long, the error after k rounds is about
+
+    e(f, k) = Σ_j a_j exp(−2 λ_j p f k) + b(f)                                             (1)
+
+The sum is gradient flow on the copy, with its curvatures λ_j, and p is the pace of the method. The bias b(f) is measured by runs that
+start at the optimum: they drift to their bias far sooner than a run from zero falls to it. Between these runs b is a power of f.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+
+import numpy as np
+
+from decentral.algorithms.base import PLAIN
+from decentral.steps.search import EARLY, Search, flat
+from decentral.steps.track import Track
+
+MARGIN = 0.85
+"""The share of the bias that a run from the optimum is taken to show."""
+EDGE = 0.85
+"""Of the best steps for a few rounds, which may be just beyond the edge of stability: the longest that are taken."""
+RUNS = 4
+"""From the optimum, at most."""
+
+
+def balance(search: Search, copied: Track, most: int) -> None:
+    """Give a search the steps that reach the level of its track first by (1), or come nearest to it in the `most` rounds of a run."""
+    (f, factors), track, copy = search.at, search.track, copied.oracle
+    times = np.logspace(-5, 9, 700) / copy.L
+    flow = np.exp(-2 * np.outer(times, copy.curvatures)) @ copy.along(np.zeros(copy.d), copied.metric) / copied.first
+    plain = dataclasses.replace(copied, compressor=PLAIN if search.coarse else None)
+    *_, slow = plain.run(search.tuned(f / 300, factors), EARLY)
+    pace = float(np.interp(-slow.error, -flow, times)) / (slow.k * f / 300)
+    f *= EDGE
+    sizes = f * 2.0 ** (-np.arange(160) / 8)
+    known: dict[float, float] = {}  # log f -> log b
+    for _ in range(RUNS):
+        trace = []
+        for look in track.run(search.tuned(f, factors), max(EARLY, min(most, track.affords // (1 if known else 3))), start=track.optimum):
+            trace.append(look)
+            if flat(trace, 1.15 if look.error >= trace[max(len(trace) - 2, 0)].error else 1.01):
+                break
+        if look.error == math.inf:
+            f /= 2
+            sizes, search.at = sizes[sizes <= f], (f, factors)
+            continue
+        late = [before.error for before in trace if 2 * before.k >= look.k]
+        rises = late == sorted(late) and look.k < most  # then it may rise by as much again
+        known[math.log(f)] = math.log(max(late[-1] ** 2 / max(late[0], late[-1] / 4, 1e-300) if rises else np.median(late[-4:]), 1e-300))
+        at, found = np.array(sorted(known.items())).T
+        power = 2.0 if len(at) == 1 else min(2.0, 1.2 * (found[1] - found[0]) / (at[1] - at[0]))
+        bias = np.exp(np.interp(np.log(sizes), at, found) + power * np.minimum(np.log(sizes) - at[0], 0.0))
+        bias /= MARGIN * copy.share if track.copied else MARGIN
+        rounds = np.interp(bias - track.level, -flow, times, right=math.inf) / (pace * sizes)
+        best = int(np.argmin(rounds if rounds.min() <= most else bias + np.interp(pace * sizes * most, times, flow)))
+        search.best, search.at = float(np.clip(rounds[best], 1, most)), (float(sizes[best]), factors)
+        f = max(search.at[0], f * look.k / max(track.affords, 1))  # shorter steps drift more slowly
+        if f > sizes[0] or np.abs(at - math.log(f)).min() < 0.2:
+            return

@@ -1,0 +1,379 @@
+"""The search for the steps with which a method needs the fewest rounds on a `Track`.
+
+`method.tuned(facts)` gives steps for some L. The search varies that L, so that steps keep their proportions, and then each field on "auto"
+by itself. The score is the number of rounds until the level of the track. A level of x̄ alone counts when the metric stays there, because
+x̄ may pass the optimum and be far again.
+
+The score is forecast from some hundred rounds. A candidate is stopped where more rounds are forecast for it than were for the best after as
+many. Of a method with a bias nothing is forecast. Where it needs more rounds than are tried, `bias.py` finds its steps.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from decentral.algorithms.base import PLAIN
+from decentral.compression import crossing
+from decentral.errors import DecentralError
+from decentral.state import Array
+from decentral.steps.forecast import forecast
+
+if TYPE_CHECKING:
+    from decentral.algorithms.facts import Facts
+    from decentral.steps.track import Look, Track
+
+SINGLE = ("relaxation", "mixing_step", "dual_step", "penalty", "reference_step")
+"""Fields that are varied by themselves, where they are "auto": those that matter most first."""
+FIRST = 0.93
+"""The first f. Its doubles stay clear of 2/L, the edge of stability of many methods, which a few rounds do not show."""
+EARLY = 30
+"""Rounds before which no forecast counts: long steps begin slowly."""
+SHORT = 100
+"""Rounds of a candidate at first."""
+ROUNDS = 400
+"""Rounds of a candidate later, where the budget allows it."""
+LAST = 1600
+"""Rounds of a candidate that runs until the level."""
+STAYS = 1.5
+"""A level of x̄ is reached when the metric stays there for half as many rounds more, and `EARLY`."""
+SLOW = 1e-3
+"""The spectral gap below which a graph mixes too slowly for the rounds of a candidate."""
+GROWS = 10
+"""Times by which the error of a run that diverges grows at least from the second quarter of its rounds to their end."""
+FOLLOWS = 1.25
+"""The longest λ of a reference u ← u + λ C(v − u), over the one that leaves the least distance to v on average. At 2 none is gained."""
+
+Factors = dict[str, float]
+"""What single fields are multiplied by."""
+
+
+class Search:
+    """The best steps so far, and ways to better ones.
+
+    at : (f, factors) of these steps, see `tuned`;  best : their rounds;  longest : the largest `reference_step` that is tried
+    """
+
+    def __init__(self, method: Any, facts: Facts, track: Track, longest: float = math.inf):
+        self.method, self.facts, self.longest = method, facts, longest
+        self.bias = bool(getattr(method, "floor", None))
+        self.direct = self.bias  # forecast nothing: a bias comes late
+        self.coarse = getattr(method, "compressor", PLAIN).name != "identity"
+        self.free = [name for name in SINGLE if getattr(method, name, None) == "auto"]
+        self.at: tuple[float, Factors] = (FIRST, {})
+        self.last = math.inf  # rounds of the last candidate
+        self.told: dict[int, float] = {}  # what was forecast of it after k rounds
+        self.rival = self.told  # the same of the best
+        self.wait = 0.0  # rounds in which no forecast decides
+        self.seed = 1
+        self.noiseless: Search | None = None  # on the copy, beside one with sampled gradients
+        self.clearly = 0.9 if track.sampled else 0.97  # what another value of a field must gain: the rest may be luck
+        self.anew(SHORT)
+        self.move(track)
+
+    def move(self, track: Track) -> None:
+        """Go on on this track. Some rounds say what one costs there."""
+        self.track = track
+        list(track.run(self.tuned(*self.at), 2))
+
+    def anew(self, rounds: float) -> None:
+        """Forget all scores: from now on candidates have so many rounds."""
+        self.rounds, self.best = int(rounds), math.inf
+        self.seen: dict[Any, tuple[float, dict[int, float]]] = {}
+
+    def tuned(self, f: float, factors: Factors) -> Any:
+        """What the formulas say for curvatures that are f times smaller, and single fields times a factor."""
+        e = self.facts
+        method = self.method.tuned(dataclasses.replace(e, L=e.L / f, L_max=e.L_max / f, mu=e.mu / f))
+        return dataclasses.replace(method, **{name: getattr(method, name) * g for name, g in factors.items()})
+
+    # --- one candidate ---------------------------------------------------------------------------------------------
+
+    def score(self, f: float, factors: Factors, limit: float = math.inf) -> float:
+        """Rounds that these steps need; at least the limit where they need more; inf where they diverge, or the budget is spent."""
+        self.told = {}
+        try:
+            method = self.tuned(f, factors)
+        except (DecentralError, ArithmeticError, ValueError):  # a field out of its range
+            return math.inf
+        if self.track.affords < min(EARLY, limit) or getattr(method, "reference_step", 0.0) > self.longest:
+            return math.inf
+        after = (limit + 2) * STAYS + EARLY if self.track.metric else limit + 2  # the last look is where it has lost
+        # Few noisy rounds hide the flat directions, and favor short steps. But noise makes no run faster than that on the copy.
+        least = 0.0 if self.noiseless is None or limit < self.rounds else self.noiseless.score(f, factors)
+        if least >= limit:
+            return least
+        needed = self._needed(method, int(min(self.rounds, after)), limit)
+        return needed if needed <= self.rounds else max(needed, least)
+
+    def _needed(self, method: Any, most: int, limit: float) -> float:
+        """`score` of a method, from so many rounds. One without a bias reaches any level, so what it still needs is forecast.
+
+        Forecasts err, but those after equally many rounds err alike. So a candidate is compared with what was forecast of the best then.
+        """
+        track, level = self.track, self.track.level
+        now, ratios, since = math.inf, (0.0, 0.0), math.inf
+        trace: list[Look] = []
+        for look in track.run(method, most, self.seed):
+            k, error = look[:2]
+            trace.append(look)
+            since = min(since, k) if k and error <= level else math.inf
+            if k >= (since * STAYS + EARLY if track.metric else since):
+                break
+            if since < math.inf:
+                continue
+            if error == math.inf:
+                return math.inf
+            if k > limit:
+                return math.inf if grows(trace) else k
+            if self.direct and flat(trace):
+                break
+            if not self.direct and k >= EARLY:
+                times, values = columns(trace)
+                before, (now, steady) = now, forecast(times, values, level)
+                if track.metric and not track.sampled:  # x̄ falls fast until what agents differ by is left
+                    now = max(now, forecast(times, values, level, 0.5)[0])
+                self.told[k], ratios = now, (ratios[1], now / self.rival.get(k, math.inf))
+                same = max(abs(ratio - 1) for ratio in ratios)
+                if same < 1e-6 and limit < math.inf:  # these steps differ in a field that the method does not use
+                    return limit
+                worse = min(ratios) > 1 + SHORT / k and (k > SHORT or now < math.inf)  # draws may stop the error for some rounds
+                if now > limit / 2 and k >= max(limit / 10, self.wait / 2) and (same < 0.01 and k > SHORT or worse):
+                    return max(now, 1.01 * limit)
+                if steady and k >= max(SHORT, now / 5, self.wait) and abs(now - before) < 0.03 * now:
+                    break
+        else:
+            if k < most and limit < math.inf:  # the budget has ended: it cannot be compared
+                return math.inf
+        if grows(trace):
+            return math.inf
+        if since < math.inf:
+            return max(1.0, crossing([look[:2] for look in trace if look.k <= since][-2:], level)) if since > 1 else 1.0
+        if self.direct:
+            error = max(look.error for look in trace[-3:])
+            return most * math.log(level) / math.log(error) if error < 1 else math.inf
+        return now
+
+    def better(self, f: float, factors: Factors, by: float = 0.99) -> bool:
+        """Is it by this factor better than the best? Then it is the best. Steps are tried once."""
+        key = round(16 * math.log2(f)), *sorted((name, round(g, 3)) for name, g in factors.items() if abs(g - 1) > 1e-3)
+        if key not in self.seen:
+            self.seen[key] = self.score(f, factors, self.best), self.told
+        self.last, told = self.seen[key]
+        if self.last >= by * self.best:
+            return False
+        self.best, self.at, self.rival = self.last, (f, factors), told
+        return True
+
+    def scaled(self, *factors: float) -> None:
+        """All steps times each of these, while that is better."""
+        for g in factors:
+            while self.best < math.inf and self.better(self.at[0] * g, self.at[1]):
+                pass
+
+    def again(self, rounds: float) -> bool:
+        """Score the best with so many rounds. Where it fails there, more careful steps take its place. Is there a score?"""
+        before = self.best * self.at[0]
+        self.anew(rounds)
+        for f, factors in self.careful():
+            if self.track.affords < max(EARLY, rounds / 3):
+                self.best, self.at = before / f, (f, factors)
+                break
+            if self.better(f, factors):
+                return True
+        return False
+
+    def careful(self) -> list[tuple[float, Factors]]:
+        """The best steps, then ever shorter ones. With coarse messages they mix less; else their proportions near those of the formulas."""
+        f, factors = self.at
+        if self.coarse:  # a slow reference is no safer
+            mixing = {name: factors.get(name, 1.0) for name in self.free if name != "reference_step"}
+            return [(f / less**0.5, factors | {name: g / less for name, g in mixing.items()}) for less in (1, 1.5, 3, 10, 100)]
+        ways = (1, 1.0), (2**0.25, 1.0), (2**0.75, 0.5), (4, 0.0), (16, 0.0)
+        return [(f / shorter, {name: g**part for name, g in factors.items()}) for shorter, part in ways]
+
+    # --- the search ------------------------------------------------------------------------------------------------
+
+    def sizes(self) -> None:
+        """All steps together, in few rounds.
+
+        Formulas are careful with coarse compressors, and mix little. So the mixing without compression is tried first, and less of it
+        where that diverges, or is clearly better.
+        """
+        mixes: list[Factors] = [{}]
+        if self.coarse:
+            method, plain = self.method.tuned(self.facts), dataclasses.replace(self.method, compressor=PLAIN).tuned(self.facts)
+            more = {name: getattr(plain, name) / getattr(method, name) for name in self.free if name != "reference_step"}
+            if any(abs(g - 1) > 0.1 for g in more.values()):
+                mixes = [{name: g**part for name, g in more.items()} for part in (1.0, 0.5, 0.0)] + [dict.fromkeys(more, 0.4)]
+            if self.longest < math.inf and method.compressor.omega(self.facts.d):  # formulas take ω at its worst
+                follows = max(1.0, min(0.5, self.longest / FOLLOWS) / method.reference_step)
+                mixes = [mix | {"reference_step": follows} for mix in mixes]
+        self.anew(np.clip(self.track.affords / 10, 1.5 * EARLY, 2 * SHORT if self.bias else SHORT))
+        careful = [(FIRST / 4**i, dict.fromkeys(self.free, g)) for i in (1, 2, 3) for g in (0.5**i, 1.0)]
+        for start in [(FIRST / g, mix) for g in (1, 4) for mix in mixes] + careful:
+            if self.better(*start):
+                break
+        self._lengthen()
+        self.scaled(2.0, 0.5)
+        if len(mixes) > 1 and True in [self.better(g * self.at[0], mix, 0.8) for mix in mixes[:3] for g in (1.0, 2.0)]:
+            self.scaled(2.0, 0.5)
+
+    def longer(self) -> None:
+        """All steps together in more rounds, where the budget allows it. x̄ begins fast with long steps, and may be slow then."""
+        rounds = min(self.track.affords / (6 + 3 * len(self.free)), LAST if self.track.metric and self.best < LAST else ROUNDS)
+        if self.best == math.inf:
+            rounds = min(ROUNDS, self.track.affords / 4)
+        if rounds > 1.5 * self.rounds and STAYS * self.best + EARLY > self.rounds and self.again(rounds):
+            self.scaled(0.5)
+            if self.facts.gap < SLOW:  # a wide range of steps is alike there, and far shorter ones may be better
+                self.better(self.at[0] / 16, self.at[1], 0.8)
+            self._lengthen()
+            self.scaled(2.0, 0.5)
+
+    def _lengthen(self) -> None:
+        """Longer steps while that is better, in large jumps where they are far too short."""
+        jump = 2
+        while (before := self.best) < math.inf and self.better(jump * self.at[0], self.at[1]):
+            jump = 2 if self.best > 0.65 * before else 4 if self.best < 100 * LAST else 16
+
+    def fields(self) -> None:
+        """Each field by itself, then all of them a little."""
+        for name in [*self.free]:
+            for g in (2.0, 0.5):
+                while name in self.free and self._turned(name, g):
+                    pass
+        self.scaled(2**0.5, 2**-0.5, 2**0.25, 2**-0.25)
+        for name in self.free:
+            for g in (2**0.5, 2**-0.5):
+                while self.better(self.at[0], {**self.at[1], name: self.at[1].get(name, 1.0) * g}, self.clearly):
+                    pass
+        if not self.coarse:
+            self.scaled(1.05)
+
+    def _turned(self, name: str, g: float) -> bool:
+        """Is it better with this field times g, and the others as they are, or shorter where that diverges, else longer?"""
+        f, factors = self.at
+        turned = {**factors, name: factors.get(name, 1.0) * g}
+        found = self.better(f, turned, self.clearly)
+        if not found and self.best < math.inf and math.isclose(self.last, self.best, rel_tol=1e-6):  # the method does not use it
+            self.free.remove(name)
+            return False
+        sizes = (0.5,) if self.last == math.inf else (2.0, 0.5) if self.coarse and self.last < 1.1 * self.best else (2.0,)
+        return any(self.better(f * size, turned, self.clearly) for size in sizes) or found
+
+    # --- checks of the best ----------------------------------------------------------------------------------------
+
+    def settle(self) -> None:
+        """Run as long as was forecast, with other draws. Where that does not suffice, a slow part of the error began small."""
+        self.seed = 2
+        while True:
+            expected = self.wait = self.best
+            rounds = min(max(2 * expected, SHORT), self.track.affords / (1.5 if self.coarse else 2.5))
+            if rounds < min(self.rounds, expected) or not self.again(rounds):
+                return
+            if self.best < 1.5 * expected:
+                if not self.coarse:
+                    self.scaled(2**0.5)  # long steps begin slowly, and may have been judged too early
+                return
+            self.scaled(2**-0.25, 0.5, 2.0)
+
+    def quiet(self) -> None:
+        """Shorter steps where the noise of samples decides the rounds, and not the length of the steps: long ones add to it."""
+        if self.noiseless is not None and self.rounds < self.best < math.inf:
+            (f, factors), ratio = self.at, self.best / self.noiseless.score(*self.at)
+            self.at = max(min(f, FIRST), f / (ratio**0.5 if ratio > 2 else 1.1)), factors
+
+    def calm(self) -> None:
+        """More careful steps, until the error does not grow after the level; the same where none help."""
+        for f, factors in self.careful():
+            rounds = min(ROUNDS, self.track.affords)
+            if rounds < SHORT or not grows(list(self.track.run(self.tuned(f, factors), rounds))):
+                self.best, self.at = self.best * self.at[0] / f, (f, factors)
+                return
+
+    def race(self) -> bool:
+        """The search once more, with runs until the level; False where the budget does not allow it."""
+        if self.track.affords < 3 * self.best:
+            return False
+        before, self.direct = (self.best, self.at), True
+        if self.again(min(3 * self.best + SHORT, self.track.affords / 2.3)):
+            if self.best > 1.3 * before[0] and not self.bias:  # the copy was wrong
+                if self.coarse:
+                    self.better(self.at[0], {name: 0.7 * self.at[1].get(name, 1.0) for name in self.free})
+                for shorter in (2, 4, 8):  # all that are too long may end in cycles that look alike
+                    if not self.better(before[1][0] / shorter, self.at[1]) and self.best <= self.rounds:
+                        break
+            self.scaled(2**0.5, 2**-0.5, 2**0.25, 2**-0.25)
+            self.fields()
+        if self.bias and self.best > self.rounds:
+            self.best, self.at = before
+        return True
+
+    def begin(self) -> bool:
+        """A quadratic is as steep everywhere, a loss may be steeper at the start: shorter steps, where it does not settle with these.
+
+        Do they stay as they are?
+        """
+        f, factors = self.at
+        far = int(min(self.track.affords / 2.3, 2 * SHORT))
+        if far < EARLY / 2:
+            return True
+
+        trace = list(self.track.run(self.tuned(f, factors), far))
+        while (error := highest(trace, 0.75)) > max(0.1 * highest(trace, 0.25, 0.5), 1e-6) and f > self.at[0] / 100:
+            if error < math.inf and self.track.affords < far / 2:
+                break
+            if self.track.straight and not (flat(trace) or grows(trace)):  # it is on its way, however slowly agents agree
+                break
+            other = list(self.track.run(self.tuned(f / 2, factors), far))
+            if error < math.inf and (highest(other, 0.75) > error / 2.5 or other[-1].error > 2.5 * trace[-1].error):
+                break
+            if error < 0.01 and fall(trace) > 0.8 * fall(other) > 0:  # it has overshot, and catches up
+                break
+            f, trace = f / 2, other
+        if f < self.at[0] and self.track.affords > far:
+            other = list(self.track.run(self.tuned(f * 2**0.5, factors), far))
+            if highest(other, 0.75) < highest(trace, 0.75):
+                f, trace = f * 2**0.5, other
+        stay, self.best, self.at = f == self.at[0], self.best * self.at[0] / f, (f, factors)
+        if SHORT <= trace[-1].k and self.track.level < trace[-1].error < math.inf and self.track.metric != "gap":
+            # The first steps may overshoot along flat directions, of which the copy knows nothing.
+            rounds, steady = forecast(*columns(trace), self.track.level)
+            self.best = float(np.clip(rounds, self.best, 3 * self.best)) if steady else self.best
+        return stay
+
+
+def highest(trace: list[Look], since: float, until: float = 1.0) -> float:
+    """The largest error between two shares of the rounds."""
+    return max((look.error for look in trace if since <= look.k / trace[-1].k <= until), default=0.0)
+
+
+def fall(trace: list[Look]) -> float:
+    """Digits by which the error fell in the last four looks; 0 where it rose in between."""
+    errors = [max(look.error, 1e-300) for look in trace[-4:]]
+    return math.log10(errors[0] / errors[-1]) if errors == sorted(errors, reverse=True) else 0.0
+
+
+def columns(trace: list[Look]) -> tuple[Array, Array]:
+    """What `forecast` takes."""
+    return np.array([look.k for look in trace]), np.maximum([look.parts for look in trace], 1e-300)
+
+
+def grows(trace: list[Look]) -> bool:
+    """Does the error, or the disagreement, grow by a rate? Where cliques drift apart it grows like rounds² at most, and then stays."""
+    end, last = trace[-1].k, trace[-1]
+    before = [look for look in trace if end / 4 <= look.k <= 0.6 * end]
+    if end < EARLY or not before:
+        return last.error == math.inf
+    return not last.error + last.apart < GROWS * max(1e-20, *(look.error + look.apart for look in before))
+
+
+def flat(trace: list[Look], within: float = 1.05) -> bool:
+    """Has the error stayed within a factor for the second half of the rounds, but not for all?"""
+    errors = [look.error for look in trace if 2 * look.k >= trace[-1].k]
+    moved = not 0.5 * trace[0].error < errors[-1] < 2 * trace[0].error
+    return trace[-1].k >= EARLY and moved and len(errors) > 1 and max(errors) < within * min(errors)

@@ -1,0 +1,205 @@
+"""Where steps are tried, and what that costs.
+
+A search must end in time, and with the same steps whatever else the machine does. So it reads no clock. It counts calls and entries, and
+each has a price. Prices are microseconds on one core of an AMD EPYC, fitted to cases like those of `decentral bench steps`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from decentral.algorithms.base import PLAIN
+from decentral.errors import DecentralError
+from decentral.estimators import Oracle
+from decentral.loop import Setup, rounds
+from decentral.neighborhood import Neighborhood
+from decentral.state import Array
+from decentral.steps.copy import Quadratics, slopes
+
+FAR = 1e4
+"""Times the first error, for each agent, from which on a run has diverged."""
+PRICES = {
+    "look": 110.0,  # with its forecast
+    "round": 8.0,
+    "state entry": 0.003,  # in each round
+    "gradient": 7.0,
+    "model entry": 0.003,  # in each gradient, as the next five
+    "copy entry": 0.00012,
+    "rotated entry": 0.00045,
+    "sample": 0.008,
+    "data entry": 0.0005,
+    "class entry": 0.00012,
+    "batch": 20.0,
+    "drawn sample": 0.07,
+    "snapshot": 30.0,  # in each round of SVRG
+    "snapshot sample": 0.007,
+    "message": 12.0,
+    "mean": 14.0,
+    "arc entry": 0.0004,
+    "grid message": 10.0,  # of a quantizer, which has kernels
+    "grid entry": 0.001,
+    "other message": 60.0,
+    "other entry": 0.005,
+}
+
+
+def price(counts: dict[str, float]) -> float:
+    """Seconds."""
+    return 1e-6 * sum(PRICES[name] * count for name, count in counts.items())
+
+
+def reading(problem: Any) -> dict[str, float]:
+    """What the full gradients of all agents read."""
+    if isinstance(problem, Quadratics):
+        return {"copy entry": problem.B.size, "rotated entry": 0 if problem.whole else problem.n * problem.V.size}
+    samples, X = int(problem.sizes.sum()), getattr(problem, "X", None)
+    if X is None:
+        return {"data entry": problem.d * (problem.n * problem.d + 4 * samples)}
+    if (classes := problem.d // X.shape[-1]) > 1:
+        return {"sample": samples * classes, "class entry": samples * problem.d}
+    return {"sample": samples, "data entry": samples * min(problem.d, 4 * np.count_nonzero(X[0]))}
+
+
+def gradient_price(problem: Any) -> float:
+    """Seconds for the full gradients of all agents at one point."""
+    return price(reading(problem) | {"gradient": 3, "model entry": 3 * problem.n * problem.d})
+
+
+@dataclass
+class Budget:
+    """Seconds, as `PRICES` count them: those of the whole search, those that are spent, and when the present part of it ends."""
+
+    seconds: float
+    spent: float = 0.0
+    end: float = math.inf
+
+    @property
+    def left(self) -> float:
+        return min(self.end, self.seconds) - self.spent
+
+    def allow(self, share: float) -> None:
+        """The next part of the search gets this share of what is not spent."""
+        self.end = self.spent + share * (self.seconds - self.spent)
+
+
+class Look(NamedTuple):
+    """A run after k rounds: its error, inf where it has diverged; L² times the disagreement; the parts of the error, for `forecast`."""
+
+    k: int
+    error: float
+    apart: float
+    parts: Array
+
+
+class Counted(Oracle):
+    """An oracle that counts its calls."""
+
+    calls = 0
+
+    def __call__(self, memory: Any, x: Array, k: int, t: int = 0) -> Array:
+        self.calls += 1
+        return super().__call__(memory, x, k, t)
+
+
+@dataclass(eq=False)
+class Track:
+    """A problem, or its copy, on which methods run at the expense of a budget.
+
+    metric : "grad_norm_sq" or "gap" at x̄; "": ‖∇F(x̄)‖² + L² (1/N) Σ ‖x_i − x̄‖²
+    first : what errors are divided by;  level : the error, divided so, that is to be reached
+    leak : the share of L² (1/N) Σ ‖x_i − x̄‖² that shows in the metric in the end
+    optimum : (d,), as far as it is known;  compressor : stands for that of the method, if given
+    each : seconds of a round, in the last run
+    """
+
+    oracle: Any
+    hood: Neighborhood
+    budget: Budget
+    metric: str
+    L: float
+    first: float
+    level: float
+    leak: float
+    optimum: Array
+    compressor: Any = None
+
+    def __post_init__(self) -> None:
+        self.copied = isinstance(self.oracle, Quadratics)
+        self.sampled = not self.copied and self.oracle.estimator.name != "full"
+        self._reading = reading(self.oracle.problem)
+        self.each = math.inf
+
+    @property
+    def affords(self) -> int:
+        """Rounds that are left of the budget."""
+        return max(0, int(self.budget.left / self.each))
+
+    def run(self, method: Any, count: int, seed: int = 1, start: Array | None = None) -> Iterator[Look]:
+        """Looks at a run from zero, or from a point (d,). It ends after `count` rounds, when it has diverged, or with the budget."""
+        oracle, problem, budget = self.oracle, self.oracle.problem, self.budget
+        self.hood.seed, oracle.seed, oracle.calls = seed, seed, 0
+        if self.compressor is not None:
+            method = replace(method, compressor=self.compressor)
+        rows: Any = None if start is None else np.broadcast_to(start, (problem.n, problem.d))
+        spacing = 2 if self.sampled and price(self._reading) > 2 * self.each else 8  # a look takes a full gradient
+        self._last: list[Array] = []
+        k, due, looks, before = 0, 0, 0, budget.spent
+        try:
+            for k, state in rounds(Setup(method, self.hood, oracle, rows, count)):
+                if k >= count - 2:
+                    self._last.append(state.x.copy())
+                if k != due and k != count:
+                    continue
+                looks += 1
+                budget.spent = before + price(self._counts(method, state, k, looks))
+                due = k + 1 + k // spacing
+                if k:
+                    self.each = price(self._counts(method, state, k, k / 10 * (not self.sampled))) / k
+                    due = min(due, k + 1 + self.affords)
+                yield (look := self._look(k, state.x))
+                if look.error == math.inf or k and budget.left <= 0:
+                    return
+        except (DecentralError, ArithmeticError, ValueError):  # NaN in a message
+            yield Look(k + 1, math.inf, math.inf, np.empty(0))
+
+    @property
+    def straight(self) -> bool:
+        """Did the last two rounds of the last run go the same way? Steps that are too long go to and fro."""
+        if len(self._last) < 3:
+            return False
+        one, two = np.diff(self._last, axis=0)
+        return bool(np.vdot(one, two) > 0.8 * np.linalg.norm(one) * np.linalg.norm(two))
+
+    def _look(self, k: int, x: Array) -> Look:
+        problem, mean = self.oracle.problem, x.sum(axis=0) / len(x)
+        parts = problem.along(mean, self.metric) if self.copied else np.square(slopes(problem, mean).mean(axis=0)).sum(keepdims=True)
+        parts /= self.first
+        differences = (x - mean).ravel()
+        apart = self.L**2 * float(differences @ differences) / (len(x) * self.first)
+        error = float(parts.sum()) + (0.0 if self.metric else apart)
+        return Look(k, error if error < FAR * len(x) else math.inf, apart, np.concatenate((parts, [self.leak * apart, error])))
+
+    def _counts(self, method: Any, state: Any, k: int, looks: float) -> dict[str, float]:
+        """What a run has done in k rounds."""
+        oracle, hood, (n, d) = self.oracle, self.hood, state.x.shape
+        entries = sum(rows.size for rows in vars(state).values() if isinstance(rows, np.ndarray))
+        full = oracle.calls
+        counts = {"look": looks, "round": k, "state entry": k * entries, "gradient": oracle.calls, "model entry": oracle.calls * n * d}
+        if not self.copied:
+            samples = int(oracle.evaluations.sum())
+            full = looks + samples / oracle.problem.sizes.sum()
+            if self.sampled:
+                sizes, batch, snapshots = oracle.problem.sizes, oracle.estimator.batch, k * (oracle.estimator.name != "saga")
+                counts |= {"batch": oracle.calls * (3 if sizes.min() < batch <= sizes.max() else 1), "snapshot": snapshots}
+                counts |= {"drawn sample": oracle.calls * np.minimum(sizes, batch).sum(), "snapshot sample": snapshots * sizes.sum()}
+        counts["message"] = hood.vectors
+        counts |= {"mean": hood.vectors} if hood.down_bytes else {"arc entry": hood.vectors * hood.m * d}
+        if (compressor := getattr(method, "compressor", PLAIN)).name != "identity":
+            kind = "grid" if hasattr(compressor, "grid") else "other"
+            counts |= {f"{kind} message": hood.vectors, f"{kind} entry": k * entries}
+        return counts | {name: full * count for name, count in self._reading.items()}
