@@ -353,7 +353,7 @@ def _tuned(
     before = checkpoint.parameters if checkpoint else {}
     chosen = before.get("compressor")
     if chosen is None and getattr(getattr(method, "compressor", None), "name", None) == "auto":
-        chosen = _choose(made, facts, ranks, tell)
+        chosen = _choose(dataclasses.replace(made, method=method), facts, ranks, tell)
     if chosen is not None:
         method = dataclasses.replace(method, compressor=compressors.build(chosen))
     if not before and np.isnan(facts.L) and getattr(method, "step_size", None) == "auto":
@@ -391,7 +391,7 @@ def _rate(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say) -> 
 
 
 def _cheapest(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, kept: dict[str, Any], names: list[str]) -> Any:
-    """The method with those of its `choices` for which the least modelled time is expected, each with steps of its own. COLLECTIVE.
+    """The method with those of its `auto_choices` that are to take the least modelled time, each with steps of its own. COLLECTIVE.
 
     A field goes from its default to the next values, as long as that gains a twentieth.
     """
@@ -405,7 +405,7 @@ def _cheapest(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say,
     best: Any = made.method
     begin = time.perf_counter()
     for name in names:
-        values = best.choices[name]
+        values = best.auto_choices[name]
         at = values.index(getattr(best, name))
         for way in (values[:at][::-1], values[at + 1 :]):
             for value in way if getattr(best, name) == values[at] else ():

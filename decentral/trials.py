@@ -145,7 +145,7 @@ class Tuning:
             "factor": FAR if made.expected is None else NEAR,
             "own": {path: own[path] for path in space},
             "space": {path: self.optuna.distributions.distribution_to_json(kind) for path, kind in space.items()},
-            "algorithm": algorithm | {k: v for k, v in numbers.items() if k in ("compressor", *getattr(made.method, "choices", ()))},
+            "algorithm": algorithm | {k: v for k, v in numbers.items() if k in ("compressor", *getattr(made.method, "auto_choices", ()))},
             "left": [path for k, v in numbers.items() if isinstance(v, float) and (path := f"algorithm.{k}") not in steps | space],
         }
 

@@ -62,7 +62,7 @@ class Algorithm(Protocol):
     public: ClassVar[bool] = False
     """Whether it needs samples that all agents have, `Problem.public`, and so a problem with classes that says its outputs."""
     cite: ClassVar[tuple[str, ...]] = ()
-    choices: ClassVar[dict[str, tuple[Any, ...]]] = {}
+    auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {}
     """Fields that change what a round costs, and the values that "auto" chooses from, in their order. The default is among them."""
 
     def tuned(self, facts: Facts) -> Algorithm:
@@ -88,8 +88,8 @@ def auto(value: float, default: float) -> float:
 
 
 def open_choices(method: Any) -> dict[str, Any]:
-    """The fields among the `choices` of a method that are "auto", with their defaults."""
-    return {name: getattr(type(method), name) for name in getattr(method, "choices", ()) if getattr(method, name) == "auto"}
+    """The fields among the `auto_choices` of a method that are "auto", with their defaults."""
+    return {name: getattr(type(method), name) for name in getattr(method, "auto_choices", ()) if getattr(method, name) == "auto"}
 
 
 def check_positive(method: Any, *names: str) -> None:

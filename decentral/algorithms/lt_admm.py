@@ -80,7 +80,7 @@ class LTADMM:
     vectors: ClassVar[int] = 1
     floor: ClassVar[str | None] = None
     cite: ClassVar[tuple[str, ...]] = ("lt-admm",)
-    choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
+    auto_choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
 
     def __post_init__(self) -> None:
         check_local_steps(self)

@@ -97,7 +97,7 @@ class LTADMMCC:
     label: ClassVar[str] = "LT-ADMM-CC"
     floor: ClassVar[str | None] = None
     cite: ClassVar[tuple[str, ...]] = ("lt-admm-cc",)
-    choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS, "form": ("E", "D", "C", "B", "A")}
+    auto_choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS, "form": ("E", "D", "C", "B", "A")}
 
     def __post_init__(self) -> None:
         check_local_steps(self)

@@ -64,7 +64,7 @@ class Scaffold:
     floor: ClassVar[str | None] = None
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("scaffold",)
-    choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
+    auto_choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
 
     def __post_init__(self) -> None:
         check_local_steps(self)

@@ -18,6 +18,7 @@ Rank 0 does all of it, so the steps are the same on any number of ranks.
 
 from __future__ import annotations
 
+import bisect
 import dataclasses
 import math
 from collections.abc import Callable, Mapping
@@ -68,6 +69,8 @@ ENTRIES = 20_000_000
 """Entries of X, the most on which sampled gradients are tried."""
 DIGITS = 10.0
 """By which the error is to fall where a run has no target of x̄."""
+ROUGH = 5e-4
+"""Seconds of a gradient behind the copy, at most, where the search itself has sampled gradients."""
 FINE = 0.01
 """The relative variance ω up to which a compressor changes no rounds: the search runs without it."""
 
@@ -81,7 +84,7 @@ def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
     if all(getattr(method, name, None) != "auto" for name in ("step_size", *SINGLE)):
         return "nothing is on auto"
     if math.isnan(facts.L) or not made.problem.convex:
-        return "the problem is not convex"
+        return "the losses are not known to be smooth and convex"
     if getattr(method, "floor", None) and not target.keys() & _measured(method, facts) or facts.estimator in ("sgd", *LOCAL):
         return "the method ends at an error of its own"
     if getattr(method, "public", False):
@@ -113,16 +116,21 @@ def choose(
     if not slope > 0:  # runs start at the optimum
         return None
     compressor = _narrow(getattr(method, "compressor", None), facts.d)
-    near = target[metric] / (100 if bias else 1) if metric == "grad_norm_sq" else 0.0
-    copy, optimum = _copy(problem, compressor or PLAIN, facts.L, near, budget, rough=facts.stochastic and not bias)
-    first = max(slope / (2 * facts.L), float(copy.along(np.zeros(copy.d), metric).sum())) if metric == "gap" else slope
+    rough = facts.stochastic and not bias  # then the copy is a bound, and no more
+    some = thinned(problem, math.ceil(gradient_price(problem) / ROUGH)) if rough else problem
+    way = _way(some, facts.L, target[metric] / (100 if bias else 1) if metric == "grad_norm_sq" else 0.0, budget)
+    optimum, first, least = way[-1], slope, None
+    if metric == "gap":
+        way, first, least = _until_gap(problem, way, target[metric], facts.mu)
+    copy = _copy(some, way, PLAIN if rough else compressor or PLAIN, budget, rough)
     level, leak = (min(target[metric] / first, 0.97), copy.leak / facts.L**2) if metric else (10**-DIGITS, 1.0)
     hood = InProcess(made.graph, made.weights)
     copied = Track(copy, hood, budget, metric, facts.L, first, level, leak, copy.optimum, _noisier(compressor))
 
-    def itself(problem: Problem) -> Track:
-        oracle = Counted(problem, made.oracle.estimator, np.arange(facts.agents))
-        return dataclasses.replace(copied, oracle=oracle, first=slope, optimum=optimum, compressor=compressor)
+    def itself(on: Problem) -> Track:
+        oracle, known = Counted(on, made.oracle.estimator, np.arange(facts.agents)), least if on is problem else None
+        scale = slope if known is None else first
+        return dataclasses.replace(copied, oracle=oracle, first=scale, least=known, optimum=optimum, compressor=compressor)
 
     track = itself(losses(np.arange(facts.agents), 1)) if facts.stochastic else copied
     search = Search(method, _with(facts, copy.L), track, _longest(method, facts.d))
@@ -158,15 +166,15 @@ def _exact(search: Search, problem: Problem, optimum: Array, itself: Callable[[P
         search.quiet()
     if search.best == math.inf or not track.copied:
         return
-    soon = bool(track.metric) and search.best < 2 * SHORT  # then no run has shown what comes after the target
+    soon = search.best < 2 * SHORT  # then no run has shown what comes after the target
     budget.allow(0.8 if soon else 1.0)
     gradients = min(3 * search.best + SHORT, 4 * SHORT) * getattr(search.tuned(*search.at), "local_steps", 1)
     some = thinned(problem, round(gradients * gradient_price(problem) / max(budget.left, 0.01)))
     if some is not problem:  # fewer samples are steeper
         search.facts = _with(facts, max(facts.L, float(np.linalg.norm(steepest(some, optimum)[2], axis=1).max())))
     search.move(itself(some))
-    whole = track.metric != "gap" and some is problem
-    if not (whole and search.best < 2 * SHORT and search.race()) and search.begin() and whole:
+    whole = search.track.aimed and some is problem
+    if not (whole and soon and search.race()) and search.begin() and whole:
         search.race()
     search.track, search.facts = track, facts
     if soon:
@@ -186,18 +194,17 @@ def _with_bias(search: Search, copied: Track, itself: Track, most: int) -> None:
     if search.track.sampled and search.best < search.rounds:
         return
     search.move(itself)
-    near = _slope(itself.oracle.problem, itself.optimum) < 0.3 * itself.level * itself.first
-    if copied.metric == "gap" or itself.affords < 1.5 * SHORT or not near:
+    near = itself.aimed and next(itself.run(search.tuned(*search.at), 0, start=itself.optimum)).error < 0.3 * itself.level
+    if itself.affords < 1.5 * SHORT or not near:
         search.move(copied)
     balance(search, copied, most)
-    if search.best < most:
-        search.track = copied if copied.metric == "gap" else itself
-        if not search.track.copied or copied.oracle.share > 0.99:
-            search.race()
+    if search.best < most and itself.aimed:
+        search.track = itself
+        search.race()
 
 
 def _measured(method: Any, facts: Facts) -> tuple[str, ...]:
-    """The metrics for which steps can be chosen. Only the copy knows F*, and it has no noise of samples."""
+    """The metrics for which steps can be chosen. The gap may be known on the copy alone, which has no noise of samples."""
     drawn = getattr(method, "floor", None) and getattr(method, "clients", 0)
     return ("grad_norm_sq",) if facts.stochastic or drawn else ("grad_norm_sq", "gap")
 
@@ -212,15 +219,31 @@ def _slope(problem: Problem, x: Array) -> float:
     return float(np.square(slopes(problem, x).mean(axis=0)).sum())
 
 
-def _copy(problem: Problem, compressor: Any, L: float, level: float, budget: Budget, rough: bool) -> tuple[Quadratics, Array]:
-    """The copy at a point where ‖∇F‖² is at a level, and this point. A rough one has fewer samples and directions."""
-    r = min(16, problem.d) if rough else directions(problem.n, problem.d)
-    if rough:
-        problem = thinned(problem, math.ceil(gradient_price(problem) / 5e-4))
+def _way(problem: Problem, L: float, level: float, budget: Budget) -> list[Array]:
+    """Points from zero to one where ‖∇F‖² is at a level, or as near to it as an eighth of the budget gets."""
     each = gradient_price(problem) + 1e-4
     way, used = descend(problem, L, level, int(np.clip(0.12 * budget.seconds / each, 15, 100)))
-    budget.spent += min((used + POWERS + r + 2) * each, budget.seconds / 2)  # however large the problem is, a search follows
-    return copy_of(problem, way, r, r if rough else _width(compressor, r, min(problem.d, WIDTH * (4 if problem.n <= 10 else 1)))), way[-1]
+    budget.spent += min(used * each, budget.seconds / 6)  # however large the problem is, a search follows
+    return way
+
+
+def _until_gap(problem: Problem, way: list[Array], gap: float, mu: float) -> tuple[list[Array], float, float | None]:
+    """The part of a way until F − F* is at a gap; F(0) − F*; and F*, or None where the end of the way may be too far above it."""
+
+    def loss(k: int) -> float:
+        return float(problem.evaluate(way[k][None])[0][0]) / problem.n
+
+    least = loss(-1)
+    end = bisect.bisect(range(len(way)), False, key=lambda k: loss(k) - least <= gap)
+    known = gap > 1e-13 * abs(least) and (end < 0.7 * len(way) or _slope(problem, way[-1]) < 0.2 * mu * gap)
+    return way[: max(end, 1) + 1], max(loss(0) - least, 1e-300), least if known else None
+
+
+def _copy(problem: Problem, way: list[Array], compressor: Any, budget: Budget, rough: bool) -> Quadratics:
+    """The copy at the end of a way, as wide as the compressor needs it. A rough one has fewer directions."""
+    r = min(16, problem.d) if rough else directions(problem.n, problem.d)
+    budget.spent += min((POWERS + r + 2) * (gradient_price(problem) + 1e-4), budget.seconds / 3)
+    return copy_of(problem, way, r, _width(compressor, r, min(problem.d, WIDTH * (4 if problem.n <= 10 else 1))))
 
 
 def _narrow(compressor: Any, d: int) -> Any:

@@ -33,10 +33,13 @@ def balance(search: Search, copied: Track, most: int) -> None:
     times = np.logspace(-5, 9, 700) / copy.L
     flow = np.exp(-2 * np.outer(times, copy.curvatures)) @ copy.along(np.zeros(copy.d), copied.metric) / copied.first
     plain = dataclasses.replace(copied, compressor=PLAIN if search.coarse else None)
-    *_, slow = plain.run(search.tuned(f / 300, factors), EARLY)
+    method = search.tuned(f, factors)
+    given = getattr(search.method, "step_size", "auto") != "auto"
+    *_, slow = plain.run(dataclasses.replace(method, step_size=method.step_size / 300) if given else search.tuned(f / 300, factors), EARLY)
     pace = float(np.interp(-slow.error, -flow, times)) / (slow.k * f / 300)
-    f *= EDGE
-    sizes = f * 2.0 ** (-np.arange(160) / 8)
+    flow *= 1 + max(0.0, 1 / flow[0] - 1) / (1 + copied.L * times / 2) ** 2  # a loss is steeper at its start than the copy, for a while
+    f *= 1.0 if given else EDGE
+    sizes = f * 2.0 ** (-np.arange(1 if given else 160) / 8)
     known: dict[float, float] = {}  # log f -> log b
     for _ in range(RUNS):
         trace = []
@@ -45,6 +48,8 @@ def balance(search: Search, copied: Track, most: int) -> None:
             if flat(trace, 1.15 if look.error >= trace[max(len(trace) - 2, 0)].error else 1.01):
                 break
         if look.error == math.inf:
+            if given:
+                break
             f /= 2
             sizes, search.at = sizes[sizes <= f], (f, factors)
             continue

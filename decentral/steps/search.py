@@ -212,7 +212,8 @@ class Search:
             if self.longest < math.inf and method.compressor.omega(self.facts.d):  # formulas take ω at its worst
                 follows = max(1.0, min(0.5, self.longest / FOLLOWS) / method.reference_step)
                 mixes = [mix | {"reference_step": follows} for mix in mixes]
-        self.anew(np.clip(self.track.affords / 10, 1.5 * EARLY, 2 * SHORT if self.bias else SHORT))
+        rounds = np.clip(self.track.affords / 10, 1.5 * EARLY, 2 * SHORT if self.bias else SHORT)
+        self.anew(max(rounds, min(15 / self.longest, self.track.affords / 6)))  # references take 1 / longest rounds to follow
         careful = [(FIRST / 4**i, dict.fromkeys(self.free, g)) for i in (1, 2, 3) for g in (0.5**i, 1.0)]
         for start in [(FIRST / g, mix) for g in (1, 4) for mix in mixes] + careful:
             if self.better(*start):
@@ -251,8 +252,8 @@ class Search:
             for g in (2**0.5, 2**-0.5):
                 while self.better(self.at[0], {**self.at[1], name: self.at[1].get(name, 1.0) * g}, self.clearly):
                     pass
-        if not self.coarse:
-            self.scaled(1.05)
+        while self.track.copied and not self.coarse and self.better(self.at[0] * 1.05, self.at[1], 0.96):  # less gain: it is at the edge
+            pass
 
     def _turned(self, name: str, g: float) -> bool:
         """Is it better with this field times g, and the others as they are, or shorter where that diverges, else longer?"""
@@ -340,7 +341,7 @@ class Search:
             if highest(other, 0.75) < highest(trace, 0.75):
                 f, trace = f * 2**0.5, other
         stay, self.best, self.at = f == self.at[0], self.best * self.at[0] / f, (f, factors)
-        if SHORT <= trace[-1].k and self.track.level < trace[-1].error < math.inf and self.track.metric != "gap":
+        if SHORT <= trace[-1].k and self.track.level < trace[-1].error < math.inf and self.track.aimed:
             # The first steps may overshoot along flat directions, of which the copy knows nothing.
             rounds, steady = forecast(*columns(trace), self.track.level)
             self.best = float(np.clip(rounds, self.best, 3 * self.best)) if steady else self.best

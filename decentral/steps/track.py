@@ -114,6 +114,7 @@ class Track:
     first : what errors are divided by;  level : the error, divided so, that is to be reached
     leak : the share of L² (1/N) Σ ‖x_i − x̄‖² that shows in the metric in the end
     optimum : (d,), as far as it is known;  compressor : stands for that of the method, if given
+    least : F* of a problem that is no copy. Without it ‖∇F(x̄)‖² stands for the gap, and the level means nothing
     each : seconds of a round, in the last run
     """
 
@@ -127,11 +128,13 @@ class Track:
     leak: float
     optimum: Array
     compressor: Any = None
+    least: float | None = None
 
     def __post_init__(self) -> None:
         self.copied = isinstance(self.oracle, Quadratics)
         self.sampled = not self.copied and self.oracle.estimator.name != "full"
         self._reading = reading(self.oracle.problem)
+        self.aimed = self.copied or self.metric != "gap" or self.least is not None  # is the level that of its errors?
         self.each = math.inf
 
     @property
@@ -177,7 +180,12 @@ class Track:
 
     def _look(self, k: int, x: Array) -> Look:
         problem, mean = self.oracle.problem, x.sum(axis=0) / len(x)
-        parts = problem.along(mean, self.metric) if self.copied else np.square(slopes(problem, mean).mean(axis=0)).sum(keepdims=True)
+        if self.copied:
+            parts = problem.along(mean, self.metric)
+        elif self.least is None:
+            parts = np.square(slopes(problem, mean).mean(axis=0)).sum(keepdims=True)
+        else:
+            parts = np.maximum(problem.evaluate(mean[None])[0] / problem.n - self.least, 0.0)
         parts /= self.first
         differences = (x - mean).ravel()
         apart = self.L**2 * float(differences @ differences) / (len(x) * self.first)
@@ -187,12 +195,12 @@ class Track:
     def _counts(self, method: Any, state: Any, k: int, looks: float) -> dict[str, float]:
         """What a run has done in k rounds."""
         oracle, hood, (n, d) = self.oracle, self.hood, state.x.shape
-        entries = sum(rows.size for rows in vars(state).values() if isinstance(rows, np.ndarray))
+        entries = sum(getattr(getattr(state, name), "size", 0) for name in state.__dataclass_fields__)
         full = oracle.calls
         counts = {"look": looks, "round": k, "state entry": k * entries, "gradient": oracle.calls, "model entry": oracle.calls * n * d}
         if not self.copied:
             samples = int(oracle.evaluations.sum())
-            full = looks + samples / oracle.problem.sizes.sum()
+            full = looks * (1 if self.least is None else 4) + samples / oracle.problem.sizes.sum()
             if self.sampled:
                 sizes, batch, snapshots = oracle.problem.sizes, oracle.estimator.batch, k * (oracle.estimator.name != "saga")
                 counts |= {"batch": oracle.calls * (3 if sizes.min() < batch <= sizes.max() else 1), "snapshot": snapshots}

@@ -350,7 +350,8 @@ def test_a_run_that_diverges_with_tried_steps_starts_again_by_formula(tmp_path, 
 def test_local_steps_suit_what_gradients_and_messages_cost(tmp_path) -> None:
     """Few where gradients are dear, many where messages are: both runs take less modelled time than with the default."""
     def run(t_g: float, **keys: object) -> runner.Outcome:
-        table = {"time": {"t_g": t_g}, "target": {"grad_norm_sq": 1e-10}, "problem": {"name": "logistic", "l2": 0.001}}
+        problem = {"name": "logistic", "l2": 0.1 if t_g == 1 else 0.001}
+        table = {"time": {"t_g": t_g}, "target": {"grad_norm_sq": 1e-10}, "problem": problem}
         return decentral.run(parsed(algorithm={"name": "lt-admm-cc", **keys}, out=str(tmp_path), **LOGISTIC | table))
 
     chosen = []
@@ -367,3 +368,34 @@ def test_local_steps_that_cannot_be_tried_are_the_default() -> None:
     made = decentral.setup(e, optimum=False, say=said.append)
     assert made.method.local_steps == 5 and "local_steps = 5, as by default" in said[-1]
     assert dataclasses.replace(made, method=e.method()[0]).method == made.method
+
+
+def test_local_steps_and_compressor_may_both_be_chosen() -> None:
+    algorithm = {"name": "lt-admm-cc", "local_steps": "auto", "compressor": "auto"}
+    assert rounds_to(decentral.setup(parsed(algorithm=algorithm, graph={"topology": "ring:4"}, **QUADRATIC), optimum=False)) < 300
+
+
+@pytest.mark.parametrize("name", ["nids", "d-psgd"])
+def test_a_modest_gap_is_not_overshot(tmp_path, name: str) -> None:
+    """The steps that suit the optimum throw the models far beyond it. The gradient is small there, and the gap takes 250 rounds."""
+    table = {"problem": {"name": "softmax", "l2": 1e-4}, "data": {"name": "wine", "split": "sorted"}, "target": {"gap": 0.01}}
+    assert decentral.run(parsed(algorithm={"name": name}, out=str(tmp_path), **LOGISTIC | table)).rounds < 80
+
+
+def test_a_bias_that_no_step_lessens_is_no_reason_to_stand_still() -> None:
+    algorithm = {"name": "fedavg", "compressor": "cwmp"}
+    made = decentral.setup(parsed(algorithm=algorithm, target={"grad_norm_sq": 1e-6}, rounds=1000, **LOGISTIC), optimum=False)
+    assert slopes(made, 1000)[-1] < 0.1
+
+
+def test_a_given_step_that_is_too_short_promises_nothing() -> None:
+    said: list[str] = []
+    algorithm = {"name": "choco-sgd", "step_size": 0.01, "compressor": "quantize:4"}
+    decentral.setup(parsed(algorithm=algorithm, target={"grad_norm_sq": 1e-4}, **LOGISTIC), optimum=False, say=said.append)
+    assert "come nearest" in said[-1]
+
+
+def test_steps_are_not_at_the_edge_of_stability() -> None:
+    """A twentieth more saves three rounds in a hundred, and then the error grows again."""
+    e = parsed(algorithm={"name": "lt-admm", "local_steps": 1}, faults=[{"round": 0, "agents": [1]}], **LOGISTIC)
+    assert slopes(decentral.setup(e, optimum=False), 2000)[-1] < 1e-20
