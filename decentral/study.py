@@ -174,7 +174,7 @@ def summary(study: Study) -> Counter[str]:
     said = Counter(str(run.fact("why")) for run in runs if run.status == "failed")
     short = [n for run in runs if run.status == "finished" and (n := run.fact("expected_rounds", default=0)) > run.rounds]
     if short and runs[0].fact("target"):
-        said[f"missed its target, and was expected to need more rounds: set rounds to {max(short):.0f}"] = len(short)
+        said[f"missed its target, and was expected to need more rounds: set rounds to {max(short):.0f} or more"] = len(short)
     for run in runs:
         if (asked := run.settings.get("data.name")) and (had := run.fact("data", "name")) not in (None, asked):
             said[f'had the data "{had}", as "{asked}" could not be had: the same command tries again'] += 1

@@ -118,7 +118,7 @@ def show(rows: Sequence[Row], to: Mapping[str, float], console: Console | None =
         box=need("rich.box", "the table").SIMPLE_HEAD,
         padding=(0, 0, 0, 1),
         pad_edge=False,
-        title=f"to reach {target_text(to)}" + "; median, and quartiles below" * any(len(row.costs) > 1 for row in rows),
+        title=f"to reach {target_text(to)}" + "; median, and quartiles below; ratios seed by seed" * any(row.costs[1:] for row in rows),
         title_justify="left",
         title_style="bold",
     )
@@ -158,7 +158,8 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
         found.setdefault((row.group.method if many else row.group.label, row.reached > 0), []).append(row)
     said = []
     for (name, partly), (row, *others) in found.items():
-        run = next(run for run, spent in zip(row.group.runs, row.costs, strict=True) if not spent)
+        runs = [run for run, spent in zip(row.group.runs, row.costs, strict=True) if not spent]
+        run = sorted(runs, key=lambda run: finite(run, next(iter(to))).min(initial=np.inf))[len(runs) // 2]  # the median, as in the table
         place = f"on {row.group.where}" if row.group.where else ""
         text = f"{place}: " if place else ""
         if partly:
@@ -213,7 +214,7 @@ def latex(rows: Sequence[Row], to: Mapping[str, float]) -> str:
     heads = [*(key.rpartition(".")[2] for key in places), "method", "rounds", "gradients per agent", "bytes per agent"]
     gaps = any(key.startswith("graph.") for key in places)
     if gaps:
-        heads.insert(len(places), "gap")
+        heads.insert(len(places), "spectral gap")
     lines = [f"% to reach {', '.join(f'{metric} = {level:g}' for metric, level in to.items())}; median (quartiles)"]
     lines += ["% (3/5): so many of the runs reached it; --: half of them or more did not"]
     lines += [f"\\begin{{tabular}}{{{'l' * (len(places) + gaps + 1)}rrr}}", "\\toprule", " & ".join(heads) + " \\\\"]

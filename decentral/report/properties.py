@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 SPECTRAL = {"gap": "spectral gap", "effective_neighbors": "effective neighbors"}
 MOST = 24  # places on x; the page of a report draws more, as numbers on an axis
+NAMED = 8  # graphs whose names have room along an axis of their gaps
 SLOW = 0.1  # spectral gap below which the graph decides, and not the problem
 ROOM = 40  # points that stand beside each other in the width of a column
 LONG = 36  # letters of a name that has room in a column
@@ -89,12 +91,12 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
                 if not below and title != shown[0]:
                     panel.tick_params(labelleft=False)
                     panel.set_ylabel("")
-            upper.set_title(title.replace(", ", "\n"), pad=3)
+            upper.set_title(_title(title).replace(", ", "\n"), pad=3)
             upper.tick_params(labelbottom=False)
             upper.set_xlabel("")
         drawn.align_xlabels(panels[:, 1])
         some = f" ({len(shown)} of {len(sets)} settings)" if len(shown) < len(sets) else ""
-        drawn.suptitle(f"to reach {_target(to)}{some}\n{caption(rows)}", fontsize=7)
+        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}{some}\n{caption(rows)}", fontsize=7)
         legend(drawn, [panels[0, 0].plot([], [], **look)[0] for look in looks.values()], width, handlelength=1.0)
     return drawn
 
@@ -126,9 +128,71 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
             panel.set_xscale("log")
             panel.set_xlabel("spectral gap")
             panel.set_ylabel(AXES[cost])
-        drawn.suptitle(f"to reach {_target(to)}, on {len({row.group.where for row in rows})} graphs", fontsize=7)
+        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}, on {len({row.group.where for row in rows})} graphs", fontsize=7)
         legend(drawn, panels[1].lines, PAGE, handlelength=1.0)
     return drawn
+
+
+def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
+    """Bytes and rounds over the spectral gap of a few graphs, which are named above: a line for each method, panels for what else varies.
+
+    None unless each panel has from 3 to `NAMED` graphs with a gap, and there are at most four.
+    """
+    if _subject(rows) != "graph" or all(row.median("rounds") is None for row in rows):
+        return None
+    sets, together = _arranged(sorted(rows, key=lambda row: list(looks).index(row.group.label)), "graph")
+    gaps = {title: [_of_graph(here.values(), "gap") or 0.0 for here in places.values()] for title, places in sets.items()}
+    if len(sets) > 4 or not all(3 <= len(x) <= NAMED and all(x) for x in gaps.values()):
+        return None
+    looks = {label: {key: look[key] for key in ("label", "color", "marker", "dashes")} for label, look in looks_of(together).items()}
+    ticker, width = need("matplotlib.ticker", "a figure"), PAGE if len(sets) > 1 else COLUMN
+    with styled():
+        drawn = blank(width, 4.6 + 0.155 * legend_rows(looks, width))
+        panels = drawn.subplots(2, len(sets), squeeze=False, sharex="col", sharey="row")
+        for (upper, lower), (title, places) in zip(panels.T, sets.items(), strict=True):
+            upper.set_xscale("log")
+            for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
+                missed = _scale(panel, rows, cost)
+                for label, look in looks.items():
+                    own = [(gap, here[label]) for gap, here in zip(gaps[title], places.values(), strict=True) if label in here]
+                    line = [gap for gap, _ in own], [row.median(cost) or np.nan for _, row in own]
+                    panel.plot(*line, color=look["color"], dashes=look["dashes"], linewidth=0.9)
+                    for gap, row in own:
+                        _point(panel, gap, row, {"color": look["color"], "marker": look["marker"], "markersize": 4}, cost, missed)
+                panel.set(xlabel="spectral gap", ylabel=AXES[cost])
+                panel.label_outer()
+            lower.xaxis.set_major_locator(ticker.LogLocator(subs=(1, 2, 5) if max(gaps[title]) < 50 * min(gaps[title]) else (1,)))
+            lower.xaxis.set_major_formatter("{x:g}")
+            lower.xaxis.set_minor_formatter(ticker.NullFormatter())
+            names = upper.secondary_xaxis("top")
+            names.set_xticks(*_apart(gaps[title], [*places], 0.02 * len(sets)), rotation=45, ha="left", rotation_mode="anchor")
+            names.minorticks_off()
+            upper.set_title(_title(title))
+        drawn.align_ylabels(panels[:, 0])
+        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}\n{caption(rows)}", fontsize=7)
+        legend(drawn, [panels[0, 0].plot([], [], **look, markersize=4, linewidth=0.9)[0] for look in looks.values()], width)
+    return drawn
+
+
+def _apart(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[list[float], list[str]]:
+    """Ticks for rising gaps, and their names. Graphs within a share of the axis have one together."""
+    ticks, texts = [gaps[0]], [names[0]]
+    for gap, name in zip(gaps[1:], names[1:], strict=True):
+        if gap / ticks[-1] <= (gaps[-1] / gaps[0]) ** max(share, 0.04):
+            texts[-1] += f", {name}"
+        else:
+            ticks, texts = [*ticks, gap], [*texts, name]
+    return ticks, texts
+
+
+def _title(settings: str) -> str:
+    return re.sub(r"\bagents=(\d+)", r"\1 agents", settings)
+
+
+def _within(rows: Sequence[Row]) -> str:
+    """The rounds that runs had which did not reach the target, where all had as many."""
+    had = {run.rounds for row in rows for run, spent in row.told if not spent and run.status == "finished"}
+    return f" within {had.pop():,} rounds" if len(had) == 1 else ""
 
 
 def _target(to: Mapping[str, float]) -> str:
@@ -216,11 +280,15 @@ def _draw(panel: Axes, places: Mapping[str, Mapping[str, Row]], looks: Mapping[s
     for k, here in enumerate(places.values()):
         panel.axvline(k + 0.5, color="0.85", linewidth=0.5, zorder=1)
         for label, row in here.items():
-            x, look = k + 0.84 * ((list(looks).index(label) + 0.5) / len(looks) - 0.5), looks[label]
-            low, middle, high = (missed if value is None else max(value, 1) for value in row.spread[cost])
-            panel.plot([x, x], [low, high], color=look["color"], linewidth=0.9, zorder=2)
-            alike = row.reached in (0, len(row.costs))
-            panel.plot(x, middle, **look, markerfacecolor=look["color"] if alike else "white", zorder=3)
+            _point(panel, k + 0.84 * ((list(looks).index(label) + 0.5) / len(looks) - 0.5), row, looks[label], cost, missed)
+
+
+def _point(panel: Axes, x: float, row: Row, look: Mapping[str, Any], cost: str, missed: float) -> None:
+    """A median with its quartiles; open where some runs reached the target and others did not."""
+    low, middle, high = (missed if value is None else max(value, 1) for value in row.spread[cost])
+    panel.plot([x, x], [low, high], color=look["color"], linewidth=0.9, zorder=2)
+    alike = row.reached in (0, len(row.costs))
+    panel.plot(x, middle, **look, markerfacecolor=look["color"] if alike else "white", zorder=3)
 
 
 def _name(panel: Axes, places: Mapping[str, Mapping[str, Row]], subject: str, room: float) -> None:

@@ -212,3 +212,18 @@ def test_tuned_steps_are_compared_for_their_own_target_with_tuned_ones(study: li
     ]
     rows = table([*study, *tuned], own)
     assert summary(rows, own).count("(tuned)") >= 2 and summary(rows, {"gap": 1e-2}) == "Steps were tuned for another target."
+
+
+def test_a_few_graphs_stand_at_their_spectral_gap() -> None:
+    """With their names above; two of the same gap share a tick."""
+    rows = []
+    for name, gap, rounds in (("torus", 0.4, 20), ("ring", 0.05, 90), ("hypercube", 0.4, 22), ("star", 0.1, 0)):
+        run = Run(Path(name), "", {"status": "finished", "graph": {"gap": gap}}, {"round": np.arange(501)})
+        group = Group("LEAD", "LEAD", {}, {"graph.topology": name}, (run,), (0,))
+        rows.append(Row(group, ({"rounds": rounds, "bytes_per_agent": 8 * rounds} if rounds else {},), 1.0))
+    figure = properties.along_gap(rows, {"LEAD": {}}, {"gap": 1e-3})
+    upper, lower = figure.axes
+    np.testing.assert_array_equal(lower.lines[0].get_xydata(), [[0.05, 90], [0.1, np.nan], [0.4, 22], [0.4, 20]])
+    assert [text.get_text() for text in upper.child_axes[0].get_xticklabels()] == ["ring", "star", "hypercube, torus"]
+    assert "within 500 rounds" in figure.get_suptitle()
+    assert properties.along_gap(rows[:2], {"LEAD": {}}, {"gap": 1e-3}) is None
