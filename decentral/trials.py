@@ -41,6 +41,8 @@ SAME = 1.01
 """The factor below which nothing new is to be found."""
 BEYOND, LEAST = 4, 500
 """For how many times the rounds to its target the best trial must not diverge, and for how many at least; no more than a run has."""
+OTHER_SEEDS = range(6, 11)
+"""What is added to the seed to confirm the best trial. 1 to 5 are left for the comparison at the end, which must not choose."""
 DIVERGED = 1e30
 """The cost of a trial that diverged: worse than any other, and a number."""
 
@@ -160,8 +162,8 @@ class Tuning:
         return min(self.done().values(), key=lambda trial: (trial.get("lucky", False), not trial["reached"], trial["cost"]))
 
     def confirm(self) -> None:
-        """Run the best beyond the target, and with two other seeds. Where it grows again, as with steps that are too long, or where the
-        first trial, untuned, costs less with those seeds, it was lucky: then the next best.
+        """Run the best beyond the target, and with other seeds. It was lucky where it grows again, as with steps that are too long, or
+        where the first trial, untuned, costs less with those seeds, or reaches the target alone with one. Then the next best.
         """
 
         def unstable(trial: Trial) -> bool:
@@ -171,17 +173,22 @@ class Tuning:
             run = ran(replace(e, target={}, record=record, rounds=rounds))
             return not stays(run, self.base.target)
 
-        def elsewhere(trial: Trial) -> float:
-            e = replace(self.configured(trial), rounds=self.base.rounds)
-            runs = [ran(replace(e, seed=e.seed + k)) for k in (1, 2)]
-            return sum(judged(run, self.goal, self.base.target)["cost"] for run in runs)
+        def worse(trial: Trial, untuned: Trial) -> bool:
+            more = 0.0
+            for k in OTHER_SEEDS:
+                runs = [ran(replace(self.configured(one), rounds=self.base.rounds, seed=self.base.seed + k)) for one in (trial, untuned)]
+                mine, other = (judged(run, self.goal, self.base.target) for run in runs)
+                if other["reached"] and not mine["reached"]:
+                    return True
+                more += mine["cost"] - other["cost"]
+            return more > 0
 
         turn = Turn(self.folder / ".locks" / f"{self.key}-confirm")
         turn.acquire()
         try:
             while self.goal not in METRICS and self.best["set"] and "lucky" not in self.best:
                 best, known = self.best, self.done()
-                lucky = (best["reached"] and unstable(best)) or elsewhere(best) > elsewhere(known[0])
+                lucky = (best["reached"] and unstable(best)) or worse(best, known[0])
                 for n in [n for n, trial in known.items() if trial["set"] == best["set"]]:
                     self.study.set_user_attr(str(n), known[n] | {"lucky": lucky})
         finally:

@@ -69,7 +69,7 @@ def tune(
         if not join:
             if printer and goal in COSTS:
                 printer.stop()
-                printer.say("now the best of each method runs on beyond the target, and with two other seeds")
+                printer.say("now the best of each method runs on beyond the target, and with five other seeds")
             for tuning in tunings:
                 tuning.confirm()
     finally:
@@ -161,3 +161,5 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
     print(f"next      decentral study {study}\n          decentral compare {folder}{to}")
     if all(tuning.best["set"] for tuning in tunings):
         print(f"          decentral report {folder}/*-tuned-*      # their figures, without the untuned ones")
+    else:
+        print(f"          decentral report {folder}")
