@@ -64,7 +64,7 @@ def setup(
     checkpoint : the method takes over its numbers
     optimum : compute F* where the configuration records the gap; this may take longer than all the rest
     formulas : steps that are "auto" come from the formulas of the method, without trying it
-    shorter : times the step_size that trying the method gave
+    shorter : times the steps that trying the method gave
     losses : those of the own agents, in place of [problem] and [data]
     Set-ups of one process that differ only in their method share graph, data, spectrum and F*.
     The compiled kernels use the threads that the configuration gives a rank, from now on.
@@ -375,8 +375,10 @@ def _tuned(
     elif kept is not None:
         tried, expected = _steps(e, dataclasses.replace(made, method=method), facts, ranks, tell, kept, warnings)
         numbers |= tried
-        if "step_size" in tried:
-            numbers["step_size"] *= shorter
+        if shorter != 1:
+            from decentral import steps
+
+            numbers |= steps.shortened(tried, method, facts.d, shorter)
     return dataclasses.replace(method, **numbers), numbers | ({} if chosen is None else {"compressor": chosen}), warnings, expected
 
 

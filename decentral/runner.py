@@ -178,7 +178,7 @@ def run(
         experiment = load(experiment)
     ranks, watch = ranks or Ranks.start(), watch or Warner()
     outcome = _surviving(experiment, force, resume, watch, ranks)
-    for then, how in (("half as long", (False, 0.5)), ("those of the formulas", (True, 1.0))):
+    for then, how in (("half as long", (False, 0.5)), ("an eighth as long", (False, 0.125)), ("those of the formulas", (True, 1.0))):
         if outcome.status != "diverged" or outcome.expected is None:
             break
         if how[1] < 1 and experiment.algorithm.get("step_size", "auto") != "auto":  # it would be the same run

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from decentral.loop import Setup
     from decentral.problems import Problem
 
-__all__ = ["SINGLE", "choose", "raced", "why_not"]
+__all__ = ["SINGLE", "choose", "raced", "shortened", "why_not"]
 
 SECONDS = 0.6
 """The budget with up to `FEW` agents. It is less than the second that a search may take, because prices err."""
@@ -150,6 +150,13 @@ def choose(
     tuned = search.tuned(*search.at)
     numbers = {f.name: getattr(tuned, f.name) for f in dataclasses.fields(method) if getattr(method, f.name) == "auto"}
     return numbers, min(search.best * DIGITS / -math.log10(level), 1e9), search.best if metric else None
+
+
+def shortened(numbers: dict[str, Any], method: Any, d: int, factor: float) -> dict[str, Any]:
+    """Of the fields that `choose` gave, those that make a run diverge, times a factor. The noise of coarse messages grows with mixing."""
+    omega = getattr(method, "compressor", PLAIN).omega(d)
+    names = ("step_size", "mixing_step", "dual_step") if omega is None or omega > FINE else ("step_size",)
+    return {name: numbers[name] * factor for name in names if name in numbers}
 
 
 def _exact(search: Search, problem: Problem, optimum: Array, itself: Callable[[Problem], Track]) -> None:

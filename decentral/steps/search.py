@@ -40,6 +40,8 @@ LAST = 1600
 """Rounds of a candidate that runs until the level."""
 STAYS = 1.5
 """A level of x̄ is reached when the metric stays there for half as many rounds more, and `EARLY`."""
+FARTHER = 10
+"""Times the rounds of a candidate, beyond which a forecast is too rough to end the search for longer steps."""
 SLOW = 1e-3
 """The spectral gap below which a graph mixes too slowly for the rounds of a candidate."""
 GROWS = 10
@@ -70,7 +72,6 @@ class Search:
         self.wait = 0.0  # rounds in which no forecast decides
         self.seed = 1
         self.noiseless: Search | None = None  # on the copy, beside one with sampled gradients
-        self.clearly = 0.9 if track.sampled else 0.97  # what another value of a field must gain: the rest may be luck
         self.anew(SHORT)
         self.move(track)
 
@@ -225,7 +226,8 @@ class Search:
 
     def longer(self) -> None:
         """All steps together in more rounds, where the budget allows it. x̄ begins fast with long steps, and may be slow then."""
-        rounds = min(self.track.affords / (6 + 3 * len(self.free)), LAST if self.track.metric and self.best < LAST else ROUNDS)
+        candidates = 7 if self.best > FARTHER * self.rounds else 6 + 3 * len(self.free)
+        rounds = min(self.track.affords / candidates, LAST if self.track.metric and self.best < LAST else ROUNDS)
         if self.best == math.inf:
             rounds = min(ROUNDS, self.track.affords / 4)
         if rounds > 1.5 * self.rounds and STAYS * self.best + EARLY > self.rounds and self.again(rounds):
@@ -238,8 +240,13 @@ class Search:
     def _lengthen(self) -> None:
         """Longer steps while that is better, in large jumps where they are far too short."""
         jump = 2
-        while (before := self.best) < math.inf and self.better(jump * self.at[0], self.at[1]):
-            jump = 2 if self.best > 0.65 * before else 4 if self.best < 100 * LAST else 16
+        while (before := self.best) < math.inf:
+            if self.better(jump * self.at[0], self.at[1]):
+                jump = 2 if self.best > 0.65 * before else 4 if self.best < 100 * LAST else 16
+            elif jump < 8 and self.last < math.inf and self.best > FARTHER * self.rounds:
+                jump *= 2
+            else:
+                return
 
     def fields(self) -> None:
         """Each field by itself, then all of them a little."""
@@ -250,21 +257,29 @@ class Search:
         self.scaled(2**0.5, 2**-0.5, 2**0.25, 2**-0.25)
         for name in self.free:
             for g in (2**0.5, 2**-0.5):
-                while self.better(self.at[0], {**self.at[1], name: self.at[1].get(name, 1.0) * g}, self.clearly):
+                while self.better(self.at[0], {**self.at[1], name: self.at[1].get(name, 1.0) * g}, self._clearly(g)):
                     pass
         while self.track.copied and not self.coarse and self.better(self.at[0] * 1.05, self.at[1], 0.96):  # less gain: it is at the edge
             pass
+
+    def _clearly(self, g: float) -> float:
+        """The share of the rounds that a field times g must stay below.
+
+        A small gain may be the luck of samples. Or a larger value makes a mode of the graph grow that is too slow to have shown yet.
+        """
+        unseen = self.best > 2 * self.rounds and self.rounds * self.facts.gap < 5 and not (self.coarse or self.bias)
+        return 0.62 if g > 1 and unseen else 0.9 if self.track.sampled else 0.97
 
     def _turned(self, name: str, g: float) -> bool:
         """Is it better with this field times g, and the others as they are, or shorter where that diverges, else longer?"""
         f, factors = self.at
         turned = {**factors, name: factors.get(name, 1.0) * g}
-        found = self.better(f, turned, self.clearly)
+        found = self.better(f, turned, self._clearly(g))
         if not found and self.best < math.inf and math.isclose(self.last, self.best, rel_tol=1e-6):  # the method does not use it
             self.free.remove(name)
             return False
         sizes = (0.5,) if self.last == math.inf else (2.0, 0.5) if self.coarse and self.last < 1.1 * self.best else (2.0,)
-        return any(self.better(f * size, turned, self.clearly) for size in sizes) or found
+        return any(self.better(f * size, turned, self._clearly(g)) for size in sizes) or found
 
     # --- checks of the best ----------------------------------------------------------------------------------------
 

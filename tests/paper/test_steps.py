@@ -399,3 +399,19 @@ def test_steps_are_not_at_the_edge_of_stability() -> None:
     """A twentieth more saves three rounds in a hundred, and then the error grows again."""
     e = parsed(algorithm={"name": "lt-admm", "local_steps": 1}, faults=[{"round": 0, "agents": [1]}], **LOGISTIC)
     assert slopes(decentral.setup(e, optimum=False), 2000)[-1] < 1e-20
+
+
+def test_a_run_that_the_noise_of_messages_drives_apart_mixes_less(tmp_path, monkeypatch) -> None:
+    """No step_size helps there."""
+    monkeypatch.setattr(steps, "choose", lambda *args: ({"step_size": 0.5, "mixing_step": 0.6, "reference_step": 0.2}, 900.0, None))
+    algorithm = {"name": "lead", "compressor": {"name": "rand-k", "k": 2}}
+    e = parsed(algorithm=algorithm, graph={"topology": "ring:8"}, out=str(tmp_path), target={"grad_norm_sq": 1e-8}, **QUADRATIC)
+    outcome = decentral.run(e, watch=runner.Silent())
+    assert outcome.status == "target" and outcome.record["parameters"]["mixing_step"] == 0.6 / 8
+
+
+def test_an_error_that_swings_slowly_does_not_end_the_search() -> None:
+    """On a large star a hundred rounds make twice the steps look worse, where eight times as long ones need a fifth of the rounds."""
+    table = {"graph": {"topology": "star:64"}, "data": {"name": "breast-cancer", "split": {"name": "dirichlet", "alpha": 0.3}}}
+    e = parsed(algorithm={"name": "lt-admm-cc"}, target={"grad_norm_sq": 1e-10}, **LOGISTIC | table)
+    assert min(slopes(decentral.setup(e, optimum=False), 1800)) < 1e-10
