@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 
 __all__ = ["SINGLE", "choose", "raced", "shortened", "why_not"]
 
-SECONDS = 0.6
+SECONDS = 0.65
 """The budget with up to `FEW` agents. It is less than the second that a search may take, because prices err."""
 FEW = 64
 """Agents above which the budget grows with their number, as the time of the run does."""

@@ -209,7 +209,8 @@ class Search:
             method, plain = self.method.tuned(self.facts), dataclasses.replace(self.method, compressor=PLAIN).tuned(self.facts)
             more = {name: getattr(plain, name) / getattr(method, name) for name in self.free if name != "reference_step"}
             if any(abs(g - 1) > 0.1 for g in more.values()):
-                mixes = [{name: g**part for name, g in more.items()} for part in (1.0, 0.5, 0.0)] + [dict.fromkeys(more, 0.4)]
+                parts = (1.0, 0.75, 0.5, 0.0) if max(more.values()) > 20 else (1.0, 0.5, 0.0)
+                mixes = [{name: g**part for name, g in more.items()} for part in parts] + [dict.fromkeys(more, 0.4)]
             if self.longest < math.inf and method.compressor.omega(self.facts.d):  # formulas take ω at its worst
                 follows = max(1.0, min(0.5, self.longest / FOLLOWS) / method.reference_step)
                 mixes = [mix | {"reference_step": follows} for mix in mixes]
@@ -221,7 +222,8 @@ class Search:
                 break
         self._lengthen()
         self.scaled(2.0, 0.5)
-        if len(mixes) > 1 and True in [self.better(g * self.at[0], mix, 0.8) for mix in mixes[:3] for g in (1.0, 2.0)]:
+        less = mixes[mixes.index(self.at[1]) + 1 : -1][:2] if self.at[1] in mixes else []
+        if True in [self.better(g * self.at[0], mix, 0.8) for mix in less for g in (1.0, 2.0)]:
             self.scaled(2.0, 0.5)
 
     def longer(self) -> None:
