@@ -193,8 +193,8 @@ def test_two_at_once_and_one_that_is_stopped(file: Path) -> None:
     while len(states(folder)) < 2:
         time.sleep(0.02)
     first.send_signal(signal.SIGTERM)
-    assert first.wait(60) in (0, 143)  # 0: it had ended
-    assert second.wait(120) == 0
+    stopped, other = first.wait(60), second.wait(120)
+    assert stopped in (0, 143, -signal.SIGTERM) and other == 0  # 0: it had ended; the signal itself: it had no runs yet, or no more
     assert subprocess.run(start, timeout=120, stdout=subprocess.DEVNULL).returncode == 0
     table = rows(folder)
     assert len(table) == 6 and {row["status"] for row in table} == {"finished"}
