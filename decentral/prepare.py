@@ -416,7 +416,7 @@ def _cheapest(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say,
                 best = other
     chosen = ", ".join(f"{name} = {json.dumps(getattr(best, name))}" for name in names)
     if seconds(best) == np.inf:
-        why = steps.why_not(made, facts, e.target).replace("nothing is", "no step size is") or "none that was tried converges"
+        why = steps.why_not(made, facts, e.target) or "none that was tried converges"
         tell(f'{chosen}, as by default: "auto" cannot choose where {why}. decentral tune --vary can')
     else:
         tell(f"{chosen} chosen in {time.perf_counter() - begin:.1f} s: least modelled time at t_g = {e.time.t_g:g}, t_c = {e.time.t_c:g}")

@@ -68,7 +68,10 @@ def rounds_to(made: Setup, method: Any, target: float | None, most: float) -> fl
     try:
         with np.errstate(all="ignore"):
             for k, value in progress(dataclasses.replace(made, method=method, facts=None, rounds=None), 0 if target else made.facts.L, 24):
-                found = min(found, max(1.0, crossing([before, (k, value)], level))) if value <= level else math.inf
+                if not value <= level:
+                    found = math.inf
+                elif found == math.inf:
+                    found = max(1.0, crossing([before, (k, value)], level)) if k else 1.0
                 before = k, value
                 if k >= (most if found == math.inf else 1.3 * found + 20 if target else 0) or not value < 1e6:
                     break

@@ -1,6 +1,6 @@
 """Step sizes on "auto": the method runs on a small copy of the problem, and the steps that need the fewest rounds are taken.
 
-A formula knows L, the largest curvature anywhere. At the optimum the curvature is up to a hundred times smaller. Which multiple of 1/L
+A formula knows L, the largest curvature anywhere. At the optimum the curvature may be far smaller. Which multiple of 1/L
 is best depends on the method, the graph, the compressor and the data. So the method's own `round` decides. Any method that keeps
 the contract gets this.
 
@@ -42,7 +42,7 @@ from decentral.steps.copy import (
     descend,
     directions,
     sample_of,
-    slopes,
+    squared_slope,
     steepest,
     thinned,
 )
@@ -82,7 +82,7 @@ def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
     """
     method = made.method
     if all(getattr(method, name, None) != "auto" for name in ("step_size", *SINGLE)):
-        return "nothing is on auto"
+        return "no step size is on auto"
     if math.isnan(facts.L) or not made.problem.convex:
         return "the losses are not known to be smooth and convex"
     if getattr(method, "floor", None) and not target.keys() & _measured(method, facts) or facts.estimator in ("sgd", *LOCAL):
@@ -112,7 +112,7 @@ def choose(
         method = dataclasses.replace(method, compressor=PLAIN)
     metric = next((name for name in _measured(method, facts) if name in target and (bias or len(target) == 1)), "")
     problem = sample_of(losses, made.problem, facts)
-    slope = _slope(problem, np.zeros(problem.d))
+    slope = squared_slope(problem, np.zeros(problem.d))
     if not slope > 0:  # runs start at the optimum
         return None
     compressor = _narrow(getattr(method, "compressor", None), facts.d)
@@ -143,7 +143,7 @@ def choose(
         if facts.stochastic:
             search.noiseless = Search(method, search.facts, dataclasses.replace(copied, compressor=compressor and PLAIN))
             search.noiseless.anew(SHORT / 2)
-        _exact(search, problem, optimum, itself)
+        _exact(search, problem, itself)
     if search.best == math.inf:
         return None
     search.method = made.method
@@ -159,7 +159,7 @@ def shortened(numbers: dict[str, Any], method: Any, d: int, factor: float) -> di
     return {name: numbers[name] * factor for name in names if name in numbers}
 
 
-def _exact(search: Search, problem: Problem, optimum: Array, itself: Callable[[Problem], Track]) -> None:
+def _exact(search: Search, problem: Problem, itself: Callable[[Problem], Track]) -> None:
     """The search for a method that reaches the optimum, and the check on the problem itself."""
     track, budget, facts = search.track, search.track.budget, search.facts
     budget.allow(0.6 if track.copied else 0.75)
@@ -177,9 +177,10 @@ def _exact(search: Search, problem: Problem, optimum: Array, itself: Callable[[P
     budget.allow(0.8 if soon else 1.0)
     gradients = min(3 * search.best + SHORT, 4 * SHORT) * getattr(search.tuned(*search.at), "local_steps", 1)
     some = thinned(problem, round(gradients * gradient_price(problem) / max(budget.left, 0.01)))
+    check = itself(some)
     if some is not problem:  # fewer samples are steeper
-        search.facts = _with(facts, max(facts.L, float(np.linalg.norm(steepest(some, optimum)[2], axis=1).max())))
-    search.move(itself(some))
+        search.facts = _with(facts, max(facts.L, float(np.linalg.norm(steepest(some, check.optimum)[2], axis=1).max())))
+    search.move(check)
     whole = search.track.aimed and some is problem
     if not (whole and soon and search.race()) and search.begin() and whole:
         search.race()
@@ -221,11 +222,6 @@ def _with(facts: Facts, L: float) -> Facts:
     return dataclasses.replace(facts, L=L, L_max=facts.L_max * L / facts.L, mu=min(facts.mu, L))
 
 
-def _slope(problem: Problem, x: Array) -> float:
-    """‖∇F(x)‖²."""
-    return float(np.square(slopes(problem, x).mean(axis=0)).sum())
-
-
 def _way(problem: Problem, L: float, level: float, budget: Budget) -> list[Array]:
     """Points from zero to one where ‖∇F‖² is at a level, or as near to it as an eighth of the budget gets."""
     each = gradient_price(problem) + 1e-4
@@ -242,7 +238,7 @@ def _until_gap(problem: Problem, way: list[Array], gap: float, mu: float) -> tup
 
     least = loss(-1)
     end = bisect.bisect(range(len(way)), False, key=lambda k: loss(k) - least <= gap)
-    known = gap > 1e-13 * abs(least) and (end < 0.7 * len(way) or _slope(problem, way[-1]) < 0.2 * mu * gap)
+    known = gap > 1e-13 * abs(least) and (end < 0.7 * len(way) or squared_slope(problem, way[-1]) < 0.2 * mu * gap)
     return way[: max(end, 1) + 1], max(loss(0) - least, 1e-300), least if known else None
 
 

@@ -4,8 +4,9 @@ Long steps end above the target, and short ones arrive too late. With steps f ti
 
     e(f, k) = Σ_j a_j exp(−2 λ_j p f k) + b(f)                                             (1)
 
-The sum is gradient flow on the copy, with its curvatures λ_j, and p is the pace of the method. The bias b(f) is measured by runs that
-start at the optimum: they drift to their bias far sooner than a run from zero falls to it. Between these runs b is a power of f.
+The sum is gradient flow on the copy, with its curvatures λ_j, and p is the pace of the method. In its first rounds it is raised to the
+error that the problem itself begins with. The bias b(f) is measured by runs that start at the optimum:
+they drift to their bias far sooner than a run from zero falls to it. Between these runs b is a power of f.
 """
 
 from __future__ import annotations

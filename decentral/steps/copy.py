@@ -114,6 +114,11 @@ def slopes(problem: Problem, x: Array) -> Agents:
     return problem.estimate(np.repeat(x[None], problem.n, axis=0))
 
 
+def squared_slope(problem: Problem, x: Array) -> float:
+    """‖∇F(x)‖²."""
+    return float(np.square(slopes(problem, x).mean(axis=0)).sum())
+
+
 def descend(problem: Problem, L: float, level: float, gradients: int) -> tuple[list[Array], int]:
     """Points of L-BFGS from zero, until ‖∇F‖² is at a level, or has fallen ten digits; and how many of the gradients that took.
 

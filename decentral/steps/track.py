@@ -19,7 +19,7 @@ from decentral.estimators import Oracle
 from decentral.loop import Setup, rounds
 from decentral.neighborhood import Neighborhood
 from decentral.state import Array
-from decentral.steps.copy import Quadratics, slopes
+from decentral.steps.copy import Quadratics, squared_slope
 
 FAR = 1e4
 """Times the first error, for each agent, from which on a run has diverged."""
@@ -183,7 +183,7 @@ class Track:
         if self.copied:
             parts = problem.along(mean, self.metric)
         elif self.least is None:
-            parts = np.square(slopes(problem, mean).mean(axis=0)).sum(keepdims=True)
+            parts = np.array([squared_slope(problem, mean)])
         else:
             parts = np.maximum(problem.evaluate(mean[None])[0] / problem.n - self.least, 0.0)
         parts /= self.first

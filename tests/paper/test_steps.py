@@ -129,7 +129,7 @@ def test_sampled_gradients_get_steps_that_converge(target: dict) -> None:
 
 
 @pytest.mark.parametrize("table, why", [
-    ({"name": "lead", "step_size": 0.1, "mixing_step": 0.5, "reference_step": 0.5}, "nothing is on auto"),
+    ({"name": "lead", "step_size": 0.1, "mixing_step": 0.5, "reference_step": 0.5}, "no step size is on auto"),
     ({"name": "choco-sgd"}, "an error of its own"), ({"name": "lead", "estimator": {"name": "sgd"}}, "an error of its own"),
 ], ids=lambda v: v if isinstance(v, str) else v["name"])  # fmt: skip
 def test_when_formulas_stay(table: dict, why: str) -> None:
