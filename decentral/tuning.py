@@ -144,7 +144,8 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
         keys = dict.fromkeys(["algorithm", *(path.partition(".")[0] for path in tuning.varied)])
         both = tuning.tuned.table(), tuning.base.table()  # tuned and untuned
         found = [{key: table[key] for key in keys} for table in both]
-        cases += [{"name": tuning.name + TUNED, **found[0]}, found[1]] if tuning.best["set"] else found[1:]
+        cases.append({"name": tuning.name + TUNED, **found[0]})  # also where nothing was better: `compare` judges the tuned ones
+        cases += found[1:] if tuning.best["set"] else []
     seeds = [given.seed + k for k in range(1, 6)]
     table = tunings[0].tuned.table() | {"out": given.out, "study": {"name": name, "seeds": seeds, "cases": cases}}
     write_text(study, f"# {command}\n# the best of each method, with seeds that it was not tuned with\n\n{tomli_w.dumps(table)}")
@@ -159,7 +160,4 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
     to += f" --sort {goal}" * (goal in COSTS[1:])
     folder = given.folder.parent / name
     print(f"next      decentral study {study}\n          decentral compare {folder}{to}")
-    if all(tuning.best["set"] for tuning in tunings):
-        print(f"          decentral report {folder}/*-tuned-*      # their figures, without the untuned ones")
-    else:
-        print(f"          decentral report {folder}")
+    print(f"          decentral report {folder}/*-tuned-*      # their figures, without the untuned ones")

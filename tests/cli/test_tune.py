@@ -6,6 +6,7 @@ import json
 import subprocess
 import sys
 import time
+import tomllib
 from dataclasses import replace as replace_outcome
 from pathlib import Path
 from types import SimpleNamespace
@@ -264,3 +265,11 @@ def test_without_optuna(config: Path, command: Command, monkeypatch: pytest.Monk
     monkeypatch.setitem(sys.modules, "optuna", None)
     found = command("tune", config)
     assert found.status == 2 and "pip install 'decentral[tune]'" in found.err and found.err.count("\n") == 1
+
+
+def test_a_method_that_nothing_improved_counts_as_tuned(tmp_path: Path) -> None:
+    """Else the verdict of `compare`, which is about the tuned ones, would leave it out."""
+    e = decentral.configure(algorithm="nids", problem="quadratic", graph="ring:4", out=str(tmp_path))
+    tell(decentral.tune(e, trials=1, workers=1), "decentral tune")
+    (study,) = tmp_path.glob("*/other-seeds-*.toml")
+    assert [case.get("name") for case in tomllib.loads(study.read_text())["study"]["cases"]] == ["nids-tuned"]
