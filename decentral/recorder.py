@@ -230,6 +230,8 @@ class Recorder:
         self, status: str, why: str | None, x: Array | None = None, more: Mapping[str, Array] | None = None, **facts: Any
     ) -> None:  # fmt: skip
         """Write final.npz with x (N, d), rows by agent id, and more arrays; and the outcome. See `trouble` for whether that worked."""
+        if x is not None and status == "target":
+            facts["model_norm"] = float(np.linalg.norm(x.mean(axis=0)))  # ‖x̄‖, which says how large a consensus error is
 
         def write() -> None:
             if x is not None:

@@ -15,7 +15,7 @@ from decentral.errors import ConfigError, unknown
 from decentral.report.extras import need
 from decentral.report.groups import TUNED, Group, groups
 from decentral.report.runs import COSTS, Run
-from decentral.report.targets import chosen, finite, target_text, why_not
+from decentral.report.targets import chosen, finite, first_row, target_text, why_not
 from decentral.report.tidy import spent
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ SORTS = (*COSTS, "bytes", "best")
 FEW = 12  # labels whose failures are told one by one
 ESCAPED = str.maketrans({c: f"\\{c}" for c in "&%$#_{}"} | {"–": "--", "∞": r"$\infty$", "²": "$^2$", "τ": r"$\tau$"})
 NEARLY = 0.9
+APART = 0.1  # of ‖x̄‖: the distance of agents from x̄ that is worth a sentence
 MORE = 1e200  # stands for the cost of a run that did not reach the target: more than that of any other
 
 
@@ -45,6 +46,11 @@ class Row:
     def reached(self) -> int:
         """How many runs reached the target."""
         return sum(map(bool, self.costs))
+
+    @property
+    def label(self) -> str:
+        """That of the group, with "(3/5)" where only some of its runs reached the target."""
+        return self.group.label + ("" if self.reached in (0, len(self.costs)) else f" ({self.reached}/{len(self.costs)})")
 
     @property
     def told(self) -> list[tuple[Run, dict[str, Any]]]:
@@ -134,7 +140,7 @@ def show(rows: Sequence[Row], to: Mapping[str, float], console: Console | None =
         for row in together:
             cells = dict(zip(HEADINGS, row_cells(row), strict=True))
             known = [cells[cost] if wide or cost == "rounds" else cells[cost].partition("\n")[0] for cost in shown]
-            grid.add_row(*(rich_text.Text(cell) for cell in (row.group.label, *known, scientific(row.best))))
+            grid.add_row(*(rich_text.Text(cell) for cell in (row.label, *known, scientific(row.best))))
     console.print(grid)
     for label, sentence in sentences(rows, to):
         console.print(rich_text.Text.assemble((label, "bold"), f" {sentence}"))
@@ -179,9 +185,21 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
         if later:
             place = f"on {row.group.where}: " if row.group.where else ""
             said.append((row.group.label, f"{place}reached it, and diverged later, after {min(later):,} rounds"))
+    if apart := [(share, row.group) for row in rows if (share := _apart(row, to)) > APART]:
+        share, group = max(apart, key=lambda pair: pair[0])
+        far = f"{'up to ' * (len(apart) > 1)}{share:.0%} of its norm away from it" + f" (on {group.where})" * bool(group.where)
+        text = f"reached it with the average model, while agents were {far}; consensus in the target asks them to agree"
+        said.append((_listed(list(dict.fromkeys(group.label for _, group in apart))), text))
     if suited := list(dict.fromkeys(row.group.label for row in rows if any(_for_another(run, to) for run in row.group.runs))):
         said.append((_listed(suited), "had steps for another target; a run with this one as its target may be quicker"))
     return said
+
+
+def _apart(row: Row, to: Mapping[str, float]) -> float:
+    """The root of the consensus error at the target, over ‖x̄‖: the median of the runs that know it. 0 where it is in the target."""
+    known = [run for run in row.group.runs if run.fact("model_norm") and "consensus" in run.trace.keys() - to.keys()]
+    shares = [run.trace["consensus"][k] ** 0.5 / run.fact("model_norm") for run in known if (k := first_row(run, to)) is not None]
+    return float(np.median(shares or 0.0))
 
 
 def _for_another(run: Run, to: Mapping[str, float]) -> bool:
@@ -226,8 +244,7 @@ def latex(rows: Sequence[Row], to: Mapping[str, float]) -> str:
             spent = ["--" if cell.startswith("-") else cell for cell in spent]
             told = [str(row.group.place.get(key, "")) for key in places]
             told += [f"{row.group.middle.fact('graph', 'gap', default=math.nan):.2g}"] * gaps
-            whole = "" if row.reached in (0, len(row.costs)) else f" ({row.reached}/{len(row.costs)})"
-            lines.append(" & ".join(cell.translate(ESCAPED) for cell in (*told, row.group.label + whole, *spent)) + " \\\\")
+            lines.append(" & ".join(cell.translate(ESCAPED) for cell in (*told, row.label, *spent)) + " \\\\")
     return "\n".join([*lines, "\\bottomrule", "\\end{tabular}"])
 
 
@@ -237,8 +254,8 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
     E.g. ``LEAD needs 2.6 times fewer bytes than NIDS, median of 5 seeds.`` Runs with the same place and seed are compared,
     and only labels that have `NEARLY` all places and seeds. Those within 5 % are named together. "" where fewer than two are left.
     A method of somebody's own file is named wherever it gets there. Variants of one method are compared only where there is no other.
-    Tuned steps are compared with tuned ones, for the target that they were tuned for. A method that was stopped at a target of its own,
-    before this one, is not compared.
+    Tuned steps are compared with tuned ones, for the target that they were tuned for. Untuned ones stand in where they do better.
+    A method that was stopped at a target of its own, before this one, is not compared. Seeds that contradict a sentence are counted in it.
     """
     tuned = [row for row in rows if row.group.runs[0].name.endswith(TUNED)]
     if to and any((own := run.fact("target")) and own != to for row in tuned for run in row.group.runs):
@@ -246,7 +263,7 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
     every = [(row.group.label, run, spent) for row in rows for run, spent in zip(row.group.runs, row.costs, strict=True)]
     stopped = {label for label, run, spent in every if run.status == "target" and not spent}
     several = len({row.group.label for row in tuned}) > 1
-    rows = [row for row in (tuned if several else rows) if row.group.label not in stopped]
+    rows = [row for row in ([_or_untuned(row, rows) for row in tuned] if several else rows) if row.group.label not in stopped]
     methods = {row.group.label: row.group.method for row in rows}
     mine = [row.group.label for row in rows if row.group.runs[0].fact("files", "algorithm")]  # of somebody's own file
     said: list[str] = []
@@ -271,8 +288,12 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
             said.append(f"{_listed(leaders)} need{'s' * (len(leaders) == 1)} {times:.2g} times fewer {noun} than {_listed(alike)}")
         else:
             said.append(f"{_listed(leaders)} need about as many {noun}")
-        if not best and (pairs := len(_ratios(spending[ranked[0]], spending[(others or ranked[1:])[0]]))) > 1:
-            said[-1] += f", median of {pairs} " + ("runs" if any(row.group.place for row in rows) else "seeds")
+        ratios = _ratios(spending[ranked[0]], spending[(others or ranked[1:])[0]])
+        of = f"{len(ratios)} {'runs' if any(row.group.place for row in rows) else 'seeds'}"
+        if not best and len(ratios) > 1:
+            said[-1], of = f"{said[-1]}, median of {of}", "them"
+        if others and (against := sum(ratio > 1 for ratio in ratios)):
+            said[-1] += f", but more in {against} of {of}"
         if not best:
             named = {*leaders, *(alike if others else leaders)}
             for label in dict.fromkeys(label for label in mine if label in spending and label not in named):
@@ -280,6 +301,19 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
                 said.append(f"{label} needs {times:.2g} times as many {noun} as {_listed(leaders)}")
         best = best or ranked[0]
     return ". ".join(said) + "." * bool(said)
+
+
+def _or_untuned(tuned: Row, rows: Sequence[Row]) -> Row:
+    """A tuned row, or the untuned one of its method where that reaches the target with more seeds, or as often at less of every cost."""
+
+    def better(row: Row) -> bool:
+        less = all((row.median(cost) or MORE) < (tuned.median(cost) or MORE) for cost in ("rounds", "gradients", "bytes_per_agent"))
+        return row.reached > tuned.reached or row.reached == tuned.reached and less
+
+    if tuned.group.place:  # one label must stand for a method in all places
+        return tuned
+    alike = [row for row in rows if (row.group.method, set(row.group.seeds)) == (tuned.group.method, set(tuned.group.seeds))]
+    return next((row for row in alike if not row.group.runs[0].name.endswith(TUNED) and better(row)), tuned)
 
 
 def _spending(rows: Sequence[Row], cost: str) -> dict[str, dict[Any, float]]:

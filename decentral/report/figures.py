@@ -38,6 +38,8 @@ DASHES = (  # one solid; each other has gaps through which a coinciding curve sh
     (1.6, 3),
 )  # fmt: skip
 MARKERS = "os^DvPX<>"
+USUAL = ("LT-ADMM-CC", "LEAD", "NIDS", "D-PSGD", "CHOCO-SGD", "ATC tracking", "CEDAS", "COLD", "DPDC")
+"""The methods that have these colours and markers in every figure, so that the figures of a paper agree."""
 MANY = 36  # labels; a legend does not name more
 AXES = {
     "rounds": "rounds",
@@ -111,11 +113,12 @@ def looks_of(together: Sequence[Group]) -> dict[str, dict[str, Any]]:
     names, count = list(dict.fromkeys(methods.values())), len(methods)
     by_method = count > MANY or count > len(COLORS) >= len(names) > 1 and count >= 2 * len(names)
     looks: dict[str, dict[str, Any]] = {}
+    hues = _hues(names if by_method else [*methods.values()])
     for k, (label, method) in enumerate(methods.items()):
-        turn = k // len(COLORS)
-        hue, dashes, marker = k, k + 2 * turn, k + 4 * turn
+        hue = hues[names.index(method) if by_method else k]
+        dashes, marker = k + 2 * (k // len(COLORS)), hue + 4 * (hue // len(COLORS))
         if by_method:
-            hue, dashes = names.index(method), sum(methods[other] == method for other in looks)
+            dashes = sum(methods[other] == method for other in looks)
             marker = dashes
         color = COLORS[hue % len(COLORS)]
         looks[label] = {
@@ -125,12 +128,19 @@ def looks_of(together: Sequence[Group]) -> dict[str, dict[str, Any]]:
             "marker": MARKERS[marker % len(MARKERS)],
             "markevery": (0.03 + 0.2 * k / max(count, 1), 0.2),
             "markersize": 3.8,
-            "markerfacecolor": "white" if k % 2 else color,
+            "markerfacecolor": "white" if (k if by_method else hue) % 2 else color,
             "markeredgewidth": 0.8,
             "linewidth": 1.9 - 0.9 * k / max(count - 1, 1),
             "zorder": 2 + 0.01 * k,
         }
     return looks
+
+
+def _hues(methods: Sequence[str]) -> list[int]:
+    """Another number for each curve. The first curve of a `USUAL` method has its place there, and the others take what is free."""
+    own = {methods.index(name): hue for hue, name in enumerate(USUAL) if name in methods}
+    free = (hue for hue in range(len(methods)) if hue not in own.values())
+    return [own[k] if k in own else next(free) for k in range(len(methods))]
 
 
 def legend(figure: Figure, handles: Iterable[Any], width: float, **look: Any) -> None:

@@ -158,7 +158,8 @@ def _labels(
         for key in keys:
             more = {curve: f"{told[curve]}, {in_words(key, varied[key][k])}" for curve, k in namesakes.items()}
             if count == 1 and key in about or len(set(more.values())) > len(set(told.values())):
-                told = more
+                lacks = set(told.values()) - {told[curve] for curve, k in namesakes.items() if varied[key][k] is not None} - {""}
+                told = {curve: text if text in lacks else more[curve] for curve, text in told.items()}  # "identity" has no bits
         if len(set(told.values())) < count:  # folders tell apart what settings do not, but one folder does not stand for many runs
             same = Counter(text for curve, text in told.items() if len(curve) < FOLDER)
             folders = {curve: runs[k].folder for curve, k in namesakes.items() if len(curve) == FOLDER or same[told[curve]] > 1}

@@ -87,16 +87,18 @@ def finite(run: Run, metric: str) -> FloatArray:
 
 
 def why_not(run: Run, target: Mapping[str, float]) -> str:
-    """The sentence for a run that did not reach the target."""
-    values = finite(run, next(iter(target)))
+    """The sentence for a run that did not reach the target. Of several metrics it names the one that ends farthest from its level."""
+    worst = max(target, key=lambda metric: float(finite(run, metric)[-1:].min(initial=np.inf)) / max(target[metric], 1e-200))
+    values, named = finite(run, worst), f" of {worst}" * (len(target) > 1)
     missing = [metric for metric in target if metric not in run.trace]
     if missing:
         return f"{missing[0]} was not recorded"
     if not run.rows and run.status == "failed":
         return f"failed: {run.fact('why')}"
     if not values.size:
-        return "no round recorded" if not run.rows else f"{next(iter(target))} was never finite"
-    best, rounds = f"best {values.min():.2g}", f"{run.rounds:,} round" + "s" * (run.rounds != 1)
+        return "no round recorded" if not run.rows else f"{worst} was never finite"
+    best = f"{worst} ends at {values[-1]:.2g}" if named else f"best {values.min():.2g}"  # agents that start alike agree best at round 0
+    rounds = f"{run.rounds:,} round" + "s" * (run.rounds != 1)
     match run.status:
         case "diverged" | "failed":
             return f"{run.status} after {rounds}: {run.fact('why', default=best)}"
@@ -110,7 +112,7 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
     if run.fact("exact") is False:
         floor, before = _last_tenths(values)
         if floor > 0.95 * before:  # level: not a method that was merely stopped on its way down
-            return f"not reached: floor {floor:.2g}"
+            return f"not reached: floor {floor:.2g}{named}"
         return f"not reached in {rounds}: {best}, still falling towards a floor"
     return f"not reached in {rounds}: {best}"
 

@@ -227,3 +227,45 @@ def test_a_few_graphs_stand_at_their_spectral_gap() -> None:
     assert [text.get_text() for text in upper.child_axes[0].get_xticklabels()] == ["ring", "star", "hypercube, torus"]
     assert "within 500 rounds" in figure.get_suptitle()
     assert properties.along_gap(rows[:2], {"LEAD": {}}, {"gap": 1e-3}) is None
+
+
+def made_up(name: str, method: str, rounds: tuple[int, ...]) -> Row:
+    """A row with a run for each of the rounds; 0: it missed the target."""
+    runs = tuple(Run(Path(name), "", {"status": "finished", "name": name}, {"round": np.arange(9)}) for _ in rounds)
+    costs = tuple(dict.fromkeys(("rounds", "gradients", "bytes_per_agent"), k) if k else {} for k in rounds)
+    return Row(Group(method, name, {}, {}, runs, tuple(range(len(rounds)))), costs, 1.0)
+
+
+def test_the_summary_counts_the_seeds_that_contradict_it() -> None:
+    rows = [made_up("A", "A", (10, 10, 10, 30, 0)), made_up("B", "B", (20,) * 5)]
+    assert summary(rows) == "A needs 2 times fewer bytes than B, median of 5 seeds, but more in 2 of them."
+    assert [row.label for row in rows] == ["A (4/5)", "B"]
+
+
+@pytest.mark.parametrize(("tuned", "named"), [((20, 20, 0), "B,"), ((40, 40, 40), "B,"), ((20, 20, 20), "B-tuned,")])
+def test_a_baseline_does_not_lose_by_its_tuning(tuned: tuple[int, ...], named: str) -> None:
+    rows = [made_up("A-tuned", "A", (10, 10, 10)), made_up("B-tuned", "B", tuned), made_up("B", "B", (30, 30, 30))]
+    assert f"than {named}" in summary(rows)
+
+
+def test_a_method_has_its_colour_whoever_stands_beside_it() -> None:
+    one, two = (looks_of([made_up(name, name, (1,)).group for name in names]) for names in (["LEAD", "NIDS"], ["A", "B", "NIDS", "LEAD"]))
+    assert all(one[name][key] == two[name][key] for name in one for key in ("color", "marker"))
+    assert len({look["color"] for look in two.values()}) == 4
+
+
+def test_agents_that_disagree_at_the_target_are_told_of(tmp_path: Path) -> None:
+    def said(graph: str, **more: float) -> str:
+        keys = {"problem": "quadratic", "rounds": 200, "target": {"grad_norm_sq": 1e-2, **more}, "out": str(tmp_path)}
+        run = Run.read(decentral.run(decentral.configure(algorithm="atc", step_size=0.2, graph=graph, **keys)).folder)
+        return " ".join(text for _, text in sentences(table([run]), run.record["target"]))
+
+    assert "of its norm away" in said("ring:16") and not said("complete:16")
+    assert " of consensus" in said("ring:16", consensus=1e-9)  # the floor that keeps it from the target
+
+
+def test_a_compressor_without_bits_has_none_in_its_label(tmp_path: Path) -> None:
+    keys = {"algorithm": "lead", "graph": "ring:4", "problem": "quadratic", "rounds": 2, "out": str(tmp_path)}
+    for compressor in ("identity", "quantize:4", "quantize:8"):
+        decentral.run(decentral.configure(compressor=compressor, **keys))
+    assert "LEAD (identity)" in [group.label for group in groups(read_runs(tmp_path))]
