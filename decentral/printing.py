@@ -146,7 +146,6 @@ def plan(planned: Sequence[Planned], workers: int) -> None:
     every = [one for all_seeds in lines.values() for one in all_seeds]
     seconds, sent = sum(one.seconds for one in every) / workers, sum(one.bytes for one in every)
     print(f"\nat most   {len(every)} runs, {duration(seconds)} with {workers} at once, {byte_text(sent)} sent between agents")
-    print("          and about a second a run to choose step sizes that are on auto")
 
 
 def tell_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str], others: int) -> None:

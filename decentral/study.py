@@ -28,7 +28,8 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 import topologies
-from decentral import algorithms, compressors, data
+from decentral import algorithms, compressors, data, steps
+from decentral.algorithms.base import open_choices
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest
 from decentral.experiment import SHORT, Experiment, Override, override, parse, read
 from decentral.folder import write_text
@@ -186,7 +187,7 @@ def summary(study: Study) -> Counter[str]:
 
 @dataclass(frozen=True)
 class Estimate:
-    """Seconds, without the choice of step sizes, and bytes of all rounds. A run may reach its target before. `why`: it cannot be run."""
+    """Seconds, with the choice of step sizes, and bytes of all rounds. A run may reach its target before. `why`: it cannot be run."""
 
     seconds: float
     bytes: float
@@ -216,6 +217,9 @@ def _estimate(e: Experiment, tried: float) -> Estimate:
                 break
     except Exception as error:  # also of somebody's own method
         return Estimate(0, 0, str(error) if isinstance(error, DecentralError) else import_failure(error, ""))
-    each = (e.rounds - 1) / max(ran - 1, 1)
+    seconds = start - begin + (time.process_time() - start) * (e.rounds - 1) / max(ran - 1, 1)
+    made.method = e.method()[0]  # with its "auto"
+    if made.facts and not steps.why_not(made, made.facts, e.target):
+        seconds += steps.seconds(made.facts.agents) * (1 + 2 * len(open_choices(made.method)))
     # the first message of some methods is longer than the others
-    return Estimate(start - begin + (time.process_time() - start) * each, sent[-1] + (sent[-1] - sent[-2]) * (e.rounds - ran))
+    return Estimate(seconds, sent[-1] + (sent[-1] - sent[-2]) * (e.rounds - ran))

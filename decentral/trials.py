@@ -199,6 +199,17 @@ class Tuning:
         """Numbers of somebody's own method that stay as they are."""
         return self.study.user_attrs["start"].get("left", []) if ":" in self.base.algorithm["name"] else []
 
+    @property
+    def at_edge(self) -> list[str]:
+        """Keys whose best value is the largest or the smallest that was allowed, as "path = value". 0 and 1 are edges by nature."""
+        start, found = self.study.user_attrs["start"], []
+        for path, text in start["space"].items():
+            kind, value = self.optuna.distributions.json_to_distribution(text), (start["own"] | self.best["set"])[path]
+            values = getattr(kind, "choices", None) or (kind.low, kind.high)
+            if len(values) > 1 and all(isinstance(one, int | float) for one in values) and value in {min(values), max(values)} - {0, 1}:
+                found.append(f"{path} = {value:g}")
+        return found
+
     def configured(self, trial: Trial) -> Experiment:
         """The configuration of a trial."""
         return parse(self.base.table(), [f"{path}={json.dumps(value)}" for path, value in trial["set"].items()])

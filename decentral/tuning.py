@@ -136,6 +136,8 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
     for tuning, (name, *_) in zip(tunings, rows[1:], strict=True):
         if dropped := sum(trial.get("lucky", False) for trial in tuning.done().values()):
             print(f"{name}: {dropped} that cost less did not stay at the target, or cost more with other seeds")
+        for edge in tuning.at_edge:
+            print(f"{name}: {edge} is at the end of what --vary allows, and a value beyond it may be better")
         if tuning.left:
             print(f"{name}: {', '.join(tuning.left)} {'was' if len(tuning.left) == 1 else 'were'} not tuned: add --vary {tuning.left[0]}=…")
     study, name = folder / f"other-seeds-{kind}.toml", f"{given.name}-tuned-{kind}"

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from decentral.loop import Setup
     from decentral.problems import Problem
 
-__all__ = ["SINGLE", "choose", "raced", "shortened", "why_not"]
+__all__ = ["SINGLE", "choose", "raced", "seconds", "shortened", "why_not"]
 
 SECONDS = 0.65
 """The budget with up to `FEW` agents. It is less than the second that a search may take, because prices err."""
@@ -73,6 +73,11 @@ ROUGH = 5e-4
 """Seconds of a gradient behind the copy, at most, where the search itself has sampled gradients."""
 FINE = 0.01
 """The relative variance ω up to which a compressor changes no rounds: the search runs without it."""
+
+
+def seconds(agents: int) -> float:
+    """The budget of a search."""
+    return float(SECONDS * max(1.0, agents / FEW) ** 0.75)
 
 
 def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
@@ -107,7 +112,7 @@ def choose(
     None where nothing converges.
     """
     method: Any = made.method
-    bias, budget = bool(getattr(method, "floor", None)), Budget(SECONDS * max(1.0, facts.agents / FEW) ** 0.75)
+    bias, budget = bool(getattr(method, "floor", None)), Budget(seconds(facts.agents))
     if 0 < (getattr(method, "compressor", PLAIN).omega(facts.d) or 0) <= FINE and not bias:
         method = dataclasses.replace(method, compressor=PLAIN)
     metric = next((name for name in _measured(method, facts) if name in target and (bias or len(target) == 1)), "")

@@ -273,3 +273,9 @@ def test_a_method_that_nothing_improved_counts_as_tuned(tmp_path: Path) -> None:
     tell(decentral.tune(e, trials=1, workers=1), "decentral tune")
     (study,) = tmp_path.glob("*/other-seeds-*.toml")
     assert [case.get("name") for case in tomllib.loads(study.read_text())["study"]["cases"]] == ["nids-tuned"]
+
+
+@pytest.mark.parametrize(("values", "said"), [("0.1,0.3", True), ("0.3,50.0", False)])
+def test_a_best_value_at_the_end_of_its_range_is_told_of(config: Path, command: Command, values: str, said: bool) -> None:
+    found = command("tune", config, "--trials", 8, "--workers", 1, "--vary", f"algorithm.step_size={values}")
+    assert "step_size 0.3" in found.out and ("algorithm.step_size = 0.3 is at the end" in found.out) == said
