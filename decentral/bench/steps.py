@@ -2,25 +2,30 @@
 
 Cells are drawn at random: a method, a graph, data and their split, l2, a compressor, an estimator, a target. Counted are the rounds until
 ‖∇F(x̄)‖² is at the target and stays there; without one, until the error has fallen ten digits. More cells come until the time is over.
+
+Where the chosen steps do not arrive, "a run" has the rounds of `decentral run`. It begins again with shorter steps where they are too long,
+and it ends when it first is at the target. The ratios leave that out.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import math
+import tempfile
 import time
 from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 
-from decentral import experiment
+from decentral import experiment, runner
 from decentral.algorithms import NAMES, load
 from decentral.compression import crossing, progress
 from decentral.errors import DecentralError
 from decentral.loop import Setup
 from decentral.prepare import setup
 from decentral.steps import SINGLE
+from decentral.steps.copy import squared_slope
 
 EXACT = [name for name in NAMES if load(name).floor is None and name not in ("dyna-cold", "dpdc3", "relay-sgd")]
 """Methods that reach the optimum, and that any graph and relative quantizers suit."""
@@ -63,7 +68,7 @@ def cell(number: int) -> experiment.Experiment:
 def rounds_to(made: Setup, method: Any, target: float | None, most: float) -> float:
     """Rounds to the target; inf where they are more than `most`."""
     assert made.facts is not None
-    level = target / np.square(made.problem.estimate(made.start).mean(axis=0)).sum() if target else 1e-10
+    level = target / squared_slope(made.problem, np.zeros(made.problem.d)) if target else 1e-10
     before, found = (0, 1.0), math.inf
     try:
         with np.errstate(all="ignore"):
@@ -96,6 +101,14 @@ def best_of(made: Setup, e: experiment.Experiment, best: float) -> float:
     return best
 
 
+def rounds_of_a_run(made: Setup, e: experiment.Experiment) -> float:
+    """Of its last start; inf where it misses the target, or ten digits of ‖∇F(x̄)‖² where there is none."""
+    target = e.target or {"grad_norm_sq": 1e-10 * squared_slope(made.problem, np.zeros(made.problem.d))}
+    with tempfile.TemporaryDirectory() as out:
+        trace = runner.run(experiment.parse(e.table() | {"out": out}), watch=runner.Silent()).trace
+        return float(min(trace["round"][trace["grad_norm_sq"] <= target["grad_norm_sq"]], default=math.inf))
+
+
 def row(number: int) -> dict[str, Any]:
     """What is measured in a cell. The ratios are NaN where nothing arrives in `ROUNDS`."""
     e = cell(number)
@@ -112,7 +125,7 @@ def row(number: int) -> dict[str, Any]:
         "method": " ".join(word for word in how if word not in (None, "identity", "full")),
         "where": f"{e.graph.topology}:{e.graph.agents}, {e.data['name']}, l2 {e.problem['l2']:g}",
         "formula": formula, "chosen": chosen, "best": best, "formula / best": formula / over, "chosen / best": chosen / over,
-        "search, s": spent,
+        "a run": rounds_of_a_run(made, e) if chosen / over == math.inf else math.nan, "search, s": spent,
     }  # fmt: skip
 
 

@@ -44,6 +44,8 @@ FARTHER = 10
 """Times the rounds of a candidate, beyond which a forecast is too rough to end the search for longer steps."""
 SLOW = 1e-3
 """The spectral gap below which a graph mixes too slowly for the rounds of a candidate."""
+HELD = 3
+"""Times the rounds that x̄ alone would need, from which on the graph decides them."""
 GROWS = 10
 """Times by which the error of a run that diverges grows at least from the second quarter of its rounds to their end."""
 FOLLOWS = 1.25
@@ -304,6 +306,27 @@ class Search:
         if self.noiseless is not None and self.rounds < self.best < math.inf:
             (f, factors), ratio = self.at, self.best / self.noiseless.score(*self.at)
             self.at = max(min(f, FIRST), f / (ratio**0.5 if ratio > 2 else 1.1)), factors
+
+    def unhurried(self, flow: float) -> None:
+        """Shorter steps where the graph decides the rounds, and no candidate ran until the level.
+
+        x̄ alone would need flow / f rounds. Agents that disagree hold it back, for rounds that grow like f. Both are made equal.
+        """
+        f, factors = self.at
+        ratio = self.best * f / flow
+        if self.rounds * self.facts.gap < 5:  # the slowest disagreement has only begun to show
+            ratio = min(ratio**3, 2 * ratio)
+        if self.rounds < STAYS * self.best < math.inf and ratio > HELD:
+            self.at = f / ratio**0.5, factors
+
+    def flow(self) -> float:
+        """Rounds times f, of steps that are so short that agents agree meanwhile."""
+        f, factors = self.at
+        trace = list(self.track.run(self.tuned(f / 100, factors), EARLY))
+        if trace[-1].k < EARLY or trace[-1].error == math.inf:
+            return math.inf
+        times, values = columns(trace)
+        return forecast(times, np.delete(values, -2, axis=1), self.track.level)[0] * f / 100
 
     def calm(self) -> None:
         """More careful steps, until the error does not grow after the level; the same where none help."""

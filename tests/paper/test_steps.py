@@ -415,3 +415,25 @@ def test_an_error_that_swings_slowly_does_not_end_the_search() -> None:
     table = {"graph": {"topology": "star:64"}, "data": {"name": "breast-cancer", "split": {"name": "dirichlet", "alpha": 0.3}}}
     e = parsed(algorithm={"name": "lt-admm-cc"}, target={"grad_norm_sq": 1e-10}, **LOGISTIC | table)
     assert min(slopes(decentral.setup(e, optimum=False), 1800)) < 1e-10
+
+
+def test_steps_are_no_longer_than_a_slow_graph_can_use() -> None:
+    """The first thousands of rounds favor steps that are eight times as long as the best, and need 7,900."""
+    problem = {"name": "quadratic", "d": 10, "L": 1.0, "mu": 0.1, "distance": 10.0, "heterogeneity": 1.0}
+    e = parsed(algorithm={"name": "atc-tracking"}, graph={"topology": "star:256"}, problem=problem, target={"grad_norm_sq": 1e-6})
+    assert slopes(decentral.setup(e, optimum=False), 5000)[-1] <= 1e-6
+
+
+def test_long_steps_damp_the_noise_of_quantized_models() -> None:
+    """Short steps leave less bias, but they end at seven times the target."""
+    table = {"problem": {"name": "softmax", "l2": 0.01}, "data": {"name": "wine", "split": {"name": "dirichlet", "alpha": 0.3}}, "seed": 11}
+    method = {"name": "fedavg", "compressor": "quantize:4"}
+    e = parsed(algorithm=method, graph={"topology": "path:6"}, target={"grad_norm_sq": 1e-4}, **table)
+    assert min(slopes(decentral.setup(e, optimum=False), 300)) <= 1e-4
+
+
+def test_steps_grow_where_their_bias_is_far_below_the_target() -> None:
+    data = {"name": "digits", "split": {"name": "dirichlet", "alpha": 0.3}}
+    table = {"problem": {"name": "softmax", "l2": 1e-4}, "data": data, "graph": {"topology": "path:6"}, "seed": 398}
+    e = parsed(algorithm={"name": "choco-sgd", "compressor": "quantize:8"}, target={"grad_norm_sq": 1e-4}, **table)
+    assert min(slopes(decentral.setup(e, optimum=False), 3000)) <= 1e-4
