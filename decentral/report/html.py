@@ -91,19 +91,27 @@ def _title(runs: Sequence[Run], names: Sequence[str]) -> str:
 def _summary(runs: Sequence[Run], names: Sequence[str]) -> str:
     """What was compared, on what, by which machine, in one paragraph."""
     text = f"{_count(len(runs), 'run')}: {', '.join(names)}."
-    if problem := _values(runs, "problem", "description") or _values(runs, "problem", "name"):
-        text += f" The problem is {problem}"
-        text += f" with {unknowns} unknowns" if (unknowns := _values(runs, "problem", "d")) else ""
-        text += f" on {data}" if (data := _data(runs)) else ""
-        text += f" ({rows} samples)" if data and (rows := _values(runs, "data", "rows")) else ""
-        text += "."
-    if agents := _values(runs, "graph", "agents"):
-        text += f" It is shared by {agents} agents on the graph {_values(runs, 'graph', 'name')}"
+    problems = _distinct(_problem(run) for run in runs)
+    if problems:
+        text += f" The problem{'s are' if problems[1:] else ' is'} {_distinct_text(problems)}."
+    if sizes := sorted({size for run in runs if (size := run.fact("graph", "agents"))}):
+        graphs = _distinct(run.fact("graph", "name") for run in runs)
+        text += f" {'They are' if problems[1:] else 'It is'} shared by {f'{sizes[0]} to ' * (len(sizes) > 1)}{sizes[-1]} agents"
+        text += f" on the graph {graphs[0]}" if len(graphs) == 1 else f" on {len(graphs)} graphs" * bool(graphs)
         text += f" (split: {how})" if (how := _values(runs, "data", "split")) else ""
         text += "."
     where = _distinct_text(_executor(run) for run in runs)
     versions = _distinct_text(_versions(run) for run in runs) or "decentral"
     return text + f" The runs were made {where} with {versions}."
+
+
+def _problem(run: Run) -> str:
+    """The loss, its size and its data; "" where they are not known."""
+    if text := _values([run], "problem", "description") or _values([run], "problem", "name"):
+        text += f" with {unknowns} unknowns" if (unknowns := _values([run], "problem", "d")) else ""
+        text += f" on {data}" if (data := _data([run])) else ""
+        text += f" ({rows} samples)" if data and (rows := _values([run], "data", "rows")) else ""
+    return text
 
 
 def _data(runs: Sequence[Run]) -> str:
@@ -152,7 +160,7 @@ def _table(rows: Sequence[compare.Row]) -> list[dict[str, Any]]:
             texts = [text.split("\n") for text in compare.row_cells(row)]
             bold = [several and value is not None and value == low for value, low in zip(known, least, strict=True)]
             cells = [*zip(texts, known, bold, strict=True), ([compare.scientific(row.best)], row.best, False)]
-            lines.append({"label": row.group.label, "where": where, "cells": cells})
+            lines.append({"label": row.label, "where": where, "cells": cells})
     return lines
 
 

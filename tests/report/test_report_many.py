@@ -269,3 +269,9 @@ def test_a_compressor_without_bits_has_none_in_its_label(tmp_path: Path) -> None
     for compressor in ("identity", "quantize:4", "quantize:8"):
         decentral.run(decentral.configure(compressor=compressor, **keys))
     assert "LEAD (identity)" in [group.label for group in groups(read_runs(tmp_path))]
+
+
+def test_the_page_tells_of_each_problem_by_itself(study: list[Run]) -> None:
+    other = study[0].record | {"problem": {"name": "logistic", "d": 7}, "graph": study[0].record["graph"] | {"agents": 4}}
+    text = page([replace(study[0], record=other), *study[1:]], [], {"gap": 1e-3})
+    assert "The problems are logistic with 7 unknowns; " in text and "shared by 4 to 6 agents on 2 graphs" in text
