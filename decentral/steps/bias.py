@@ -9,7 +9,7 @@ error that the problem itself begins with. The bias b(f) is measured by runs tha
 they drift to their bias far sooner than a run from zero falls to it. Between these runs b is a power of f.
 
 A method that compresses its models themselves adds the same noise in each round, however short its steps are. Longer steps damp that
-noise. So these are tried first, and no shorter ones where they lower the error.
+noise. So these are tried first, and no shorter ones where they bring the error near the target.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ MARGIN = 0.85
 """The share of the bias that a run from the optimum is taken to show."""
 EDGE = 0.85
 """Of the best steps for a few rounds, which may be just beyond the edge of stability: the longest that are taken."""
+NEAR = 4
+"""Times the target: a usual error from which noise takes a run there now and then."""
 RUNS = 4
 """From the optimum, at most."""
 
@@ -83,10 +85,13 @@ def balance(search: Search, copied: Track, most: int) -> None:
 
 
 def _against_noise(search: Search, f: float) -> float:
-    """f, doubled as long as that lowers the error of runs from the optimum. It stays where compression alone does not move x̄."""
+    """f, doubled as long as that lowers the error of runs from the optimum.
+
+    It stays where compression alone does not move x̄, and where no steps bring the error `NEAR` the target.
+    """
     track, factors = search.track, search.at[1]
     first, *_, last = track.run(search.tuned(f / 300, factors), 4, start=track.optimum)
-    if last.error < 2 * first.error + track.level / 10:
+    if not track.level / 10 < last.error - 2 * first.error < 100 * track.level:
         return f
     rounds = int(np.clip(track.affords / 6, EARLY / 2, 4 * SHORT))
 
@@ -94,7 +99,7 @@ def _against_noise(search: Search, f: float) -> float:
         trace = list(track.run(search.tuned(f, factors), rounds, start=track.optimum))
         return float(np.log([look.error for look in trace if 4 * look.k > rounds]).mean()) if trace[-1].k == rounds else math.inf
 
-    least = error(f)
-    while (longer := error(2 * f)) < least:
-        f, least = 2 * f, longer
-    return f
+    best, least = f, error(f)
+    while (longer := error(2 * best)) < least:
+        best, least = 2 * best, longer
+    return best if least < math.log(NEAR * track.level) else f
