@@ -373,7 +373,7 @@ def _progress(method: Any, case: Case, count: int) -> list[str]:
     if isinstance(step := getattr(method, "step_size", None), float):
         for shorter in (step / 10, step / 100):
             if after(dataclasses.replace(method, step_size=shorter)) <= 0.1 * before:
-                start = f"def tuned(self, facts): return super().tuned(dataclasses.replace(facts, L={step / shorter:.0f} * facts.L))"
-                remedy = f'give that. Or let "auto" start from shorter steps, by this line in the class: {start}'
+                start = f"def tuned(self, facts): return super().tuned(replace(facts, L={step / shorter:.0f} * facts.L))"
+                remedy = f'give that. If it came from "auto", import replace from dataclasses and add to the class: {start}'
                 return [f"{said}. With step_size={shorter:.2g} in place of {step:.2g} it shrinks: {remedy}"]
     return [said]

@@ -196,9 +196,9 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
 
 
 def _apart(row: Row, to: Mapping[str, float]) -> float:
-    """The root of the consensus error at the target, over ‖x̄‖: the median of the runs that know it. 0 where it is in the target."""
+    """The root of the consensus error over ‖x̄‖: the median of the runs that ended at this target. 0 where it is in the target."""
     known = [run for run in row.group.runs if run.fact("model_norm") and "consensus" in run.trace.keys() - to.keys()]
-    shares = [run.trace["consensus"][k] ** 0.5 / run.fact("model_norm") for run in known if (k := first_row(run, to)) is not None]
+    shares = [run.trace["consensus"][-1] ** 0.5 / run.fact("model_norm") for run in known if first_row(run, to) == run.rows - 1]
     return float(np.median(shares or 0.0))
 
 
@@ -292,8 +292,9 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
         of = f"{len(ratios)} {'runs' if any(row.group.place for row in rows) else 'seeds'}"
         if not best and len(ratios) > 1:
             said[-1], of = f"{said[-1]}, median of {of}", "them"
-        if others and (against := sum(ratio > 1 for ratio in ratios)):
-            said[-1] += f", but more in {against} of {of}"
+        rivals = [spending[label] for label in (alike if others else [])]
+        if lost := {at for label in leaders for at, own in spending[label].items() if any(rival.get(at, MORE) < own for rival in rivals)}:
+            said[-1] += f", but more in {len(lost)} of {of}"
         if not best:
             named = {*leaders, *(alike if others else leaders)}
             for label in dict.fromkeys(label for label in mine if label in spending and label not in named):
@@ -304,16 +305,17 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
 
 
 def _or_untuned(tuned: Row, rows: Sequence[Row]) -> Row:
-    """A tuned row, or the untuned one of its method where that reaches the target with more seeds, or as often at less of every cost."""
+    """A tuned row, or the untuned one of its method where that reaches the target as often, at less of every cost."""
 
     def better(row: Row) -> bool:
         less = all((row.median(cost) or MORE) < (tuned.median(cost) or MORE) for cost in ("rounds", "gradients", "bytes_per_agent"))
-        return row.reached > tuned.reached or row.reached == tuned.reached and less
+        return row.reached >= tuned.reached and less
 
     if tuned.group.place:  # one label must stand for a method in all places
         return tuned
     alike = [row for row in rows if (row.group.method, set(row.group.seeds)) == (tuned.group.method, set(tuned.group.seeds))]
-    return next((row for row in alike if not row.group.runs[0].name.endswith(TUNED) and better(row)), tuned)
+    untuned = [row for row in alike if not row.group.runs[0].name.endswith(TUNED) and better(row)]
+    return min(untuned, key=lambda row: row.median("bytes_per_agent") or MORE, default=tuned)
 
 
 def _spending(rows: Sequence[Row], cost: str) -> dict[str, dict[Any, float]]:
