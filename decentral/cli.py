@@ -149,6 +149,7 @@ def _report_arguments(made: argparse.ArgumentParser) -> None:
     made.add_argument(
         "--format", action="append", metavar="FORMAT", help="png (the default), pdf or svg; repeat it, or give a,b,c"
     )
+    made.add_argument("--no-titles", action="store_true", help="files of figures without their titles, for a paper that has captions")
     _times(made)
 
 
@@ -486,7 +487,9 @@ def _report(options: argparse.Namespace) -> int:
 
     to = report.parse_target(options.to) if options.to else None
     formats = [name.strip() for given in options.format or ["png"] for name in given.split(",")]
-    print(report.report(_timed(options), options.out, to, formats))
+    page = report.report(_timed(options), options.out, to, formats, not options.no_titles)
+    print(f"figures beside the page: {', '.join(sorted(path.name for path in page.parent.glob(f'*.{formats[0]}')))}", file=sys.stderr)
+    print(page)
     return 0
 
 

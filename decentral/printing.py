@@ -164,6 +164,7 @@ def tell_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str], 
         print(f"          {others} others of an earlier version of the study stay in {folder}: tables and plots leave them out")
     if ended:
         print(f"table     {folder / 'study.csv'}")
+    if ended.total() > ended["failed"]:
         print(f"next      {shlex.join(['decentral', 'compare', str(folder)])}")
         print(f"          {shlex.join(['decentral', 'report', str(folder)])}")
 

@@ -24,10 +24,12 @@ def report(
     out_dir: str | os.PathLike[str] | None = None,
     to: Mapping[str, float] | None = None,
     formats: Sequence[str] = ("png",),
+    titles: bool = True,
 ) -> Path:
     """Write the figures and report.html of some runs into a folder (default_folder); its path.
 
     The page inlines its pictures, so it can be sent alone; `formats` of the figures' files: png, pdf, svg.
+    Without `titles` these files have no words above their panels: a paper has them in the caption.
     Files of an earlier report are replaced, each in one step. ConfigError when a name is taken by any other
     file, when the folder cannot be written, and when there is nothing to show.
     """
@@ -46,8 +48,10 @@ def report(
     for picture in pictures:
         png = figures.render(picture.figure)
         images.append((picture.name, picture.caption, png))
+        if not titles:
+            picture.figure.suptitle("").set_in_layout(False)
         for format in formats:
-            content = png if format == "png" else figures.render(picture.figure, format)
+            content = png if format == "png" and titles else figures.render(picture.figure, format)
             files[f"{picture.name}.{format}"] = content
     files["report.html"] = html.page(runs, images, target).encode()
     _write(folder, files)

@@ -169,7 +169,7 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
         place = f"on {row.group.where}" if row.group.where else ""
         text = f"{place}: " if place else ""
         if partly:
-            text = f"{row.reached} of {len(row.costs)} reached the target {place}".rstrip() + "; another: "
+            text = f"{row.reached} of {len(row.costs)} reached the target {place}".rstrip() + "; one that did not: "
         text += why_not(run, to)
         if run.fact("exact") is False and run.fact("floor_reason") and run.status != "failed":
             text += f" ({run.fact('floor_reason')})"
@@ -178,7 +178,7 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
             places = [other.group.where for other in others]
             few = all(places) and len(places) < 3
             named = f"on {' and on '.join(places)}" if few else f"in {len(places)} more row{'s' * (len(places) > 1)}"
-            text += f"; nor {'with all seeds ' * partly}{named}"
+            text += f"; some seeds also missed it {named}" if partly else f"; nor {named}"
         said.append((name, text))
     for row in rows:
         later = [run.rounds for run, spent in zip(row.group.runs, row.costs, strict=True) if spent and run.status == "diverged"]
@@ -254,7 +254,7 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
     E.g. ``LEAD needs 2.6 times fewer bytes than NIDS, median of 5 seeds.`` Runs with the same place and seed are compared,
     and only labels that have `NEARLY` all places and seeds. Those within 5 % are named together. "" where fewer than two are left.
     A method of somebody's own file is named wherever it gets there. Variants of one method are compared only where there is no other.
-    Tuned steps are compared with tuned ones, for the target that they were tuned for. Untuned ones stand in where they do better.
+    Tuned steps are compared with tuned ones, for the target that they were tuned for. Untuned ones stand in where they cost less.
     A method that was stopped at a target of its own, before this one, is not compared. Seeds that contradict a sentence are counted in it.
     """
     tuned = [row for row in rows if row.group.runs[0].name.endswith(TUNED)]
@@ -263,13 +263,13 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
     every = [(row.group.label, run, spent) for row in rows for run, spent in zip(row.group.runs, row.costs, strict=True)]
     stopped = {label for label, run, spent in every if run.status == "target" and not spent}
     several = len({row.group.label for row in tuned}) > 1
-    rows = [row for row in ([_or_untuned(row, rows) for row in tuned] if several else rows) if row.group.label not in stopped]
+    rows = [row for row in rows if row.group.label not in stopped]
     methods = {row.group.label: row.group.method for row in rows}
     mine = [row.group.label for row in rows if row.group.runs[0].fact("files", "algorithm")]  # of somebody's own file
     said: list[str] = []
-    best = ""
+    best, rated = "", set()
     for cost, noun in (("bytes_per_agent", "bytes"), ("rounds", "rounds"), ("gradients", "gradients")):
-        spending = _spending(rows, cost)
+        spending = _at_their_best(_spending(rows, cost), tuned, methods) if several else _spending(rows, cost)
         everywhere = len({pair for costs in spending.values() for pair in costs})
         spending = {label: costs for label, costs in spending.items() if len(costs) >= NEARLY * everywhere}
         least = {pair: min(costs.get(pair, MORE) for costs in spending.values()) for costs in spending.values() for pair in costs}
@@ -292,30 +292,32 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
         of = f"{len(ratios)} {'runs' if any(row.group.place for row in rows) else 'seeds'}"
         if not best and len(ratios) > 1:
             said[-1], of = f"{said[-1]}, median of {of}", "them"
+        rated |= {*leaders, *(alike if others else [])}
         rivals = [spending[label] for label in (alike if others else [])]
         if lost := {at for label in leaders for at, own in spending[label].items() if any(rival.get(at, MORE) < own for rival in rivals)}:
             said[-1] += f", but more in {len(lost)} of {of}"
         if not best:
-            named = {*leaders, *(alike if others else leaders)}
-            for label in dict.fromkeys(label for label in mine if label in spending and label not in named):
+            for label in dict.fromkeys(label for label in mine if label in spending and label not in rated):
                 times = _times(spending[label], spending[ranked[0]])
                 said.append(f"{label} needs {times:.2g} times as many {noun} as {_listed(leaders)}")
         best = best or ranked[0]
+    for row in rows:
+        if row.group.label in rated and not row.group.place and (missed := len(row.told) - row.reached):
+            said.append(f"{row.group.label} missed the target with {missed} of {len(row.told)} seeds")
     return ". ".join(said) + "." * bool(said)
 
 
-def _or_untuned(tuned: Row, rows: Sequence[Row]) -> Row:
-    """A tuned row, or the untuned one of its method where that reaches the target as often, at less of every cost."""
-
-    def better(row: Row) -> bool:
-        less = all((row.median(cost) or MORE) < (tuned.median(cost) or MORE) for cost in ("rounds", "gradients", "bytes_per_agent"))
-        return row.reached >= tuned.reached and less
-
-    if tuned.group.place:  # one label must stand for a method in all places
-        return tuned
-    alike = [row for row in rows if (row.group.method, set(row.group.seeds)) == (tuned.group.method, set(tuned.group.seeds))]
-    untuned = [row for row in alike if not row.group.runs[0].name.endswith(TUNED) and better(row)]
-    return min(untuned, key=lambda row: row.median("bytes_per_agent") or MORE, default=tuned)
+def _at_their_best(spending: dict[str, dict[Any, float]], tuned: Sequence[Row], methods: Mapping[str, str]) -> dict[str, dict[Any, float]]:
+    """Of `_spending`: each tuned label, or in its place the untuned one of its method that spends least with the same seeds."""
+    labels, found = dict.fromkeys(row.group.label for row in tuned if row.group.label in methods), {}
+    for label in labels:
+        own = spending.get(label)
+        untuned = [other for other in spending if other not in labels and methods[other] == methods[label]]
+        rivals = [label] * bool(own) + [other for other in untuned if not own or own.keys() == spending[other].keys()]
+        if rivals:
+            least = min(rivals, key=lambda other: _times(spending[other], spending[rivals[0]]))
+            found[least] = spending[least]
+    return found
 
 
 def _spending(rows: Sequence[Row], cost: str) -> dict[str, dict[Any, float]]:

@@ -44,10 +44,10 @@ def numbers(rows: Sequence[Row]) -> dict[str, list[float | None]]:
 
 
 def caption(rows: Sequence[Row]) -> str:
-    """What a point stands for, e.g. "medians of 5 seeds, bars: quartiles; open: some did not reach it"."""
+    """What a point stands for, e.g. "medians of 5 seeds, bars: quartiles; open: only some reached it"."""
     said = medians([len(row.costs) for row in rows])
     partly = any(0 < row.reached < len(row.costs) for row in rows)
-    return f"{said}, bars: quartiles" + "; open: some did not reach it" * partly if said else "one run each"
+    return f"{said}, bars: quartiles" + "; open: only some reached it" * partly if said else "one run each"
 
 
 def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
@@ -260,7 +260,7 @@ def _scale(panel: Axes, rows: Sequence[Row], cost: str) -> float:
     ends = np.log10([max(value, 1) for value in spent if value is not None])
     margin = max(0.06 * np.ptp(ends), 0.4 - np.ptp(ends) / 2)
     low, high = ends.min() - margin, ends.max() + margin
-    ticks = ticker.LogLocator(subs=(1, 2, 5) if high - low < 2.3 else (1,)).tick_values(10**low, 10**high)
+    ticks = ticker.LogLocator(subs=(1, 2, 5) if high - low < 2.3 else (1, 3) if high - low < 3.5 else (1,)).tick_values(10**low, 10**high)
     ticks = [value for value in ticks if low <= np.log10(value) <= high - margin / 2]
     texts = [ticker.EngFormatter("B")(value) if cost.startswith("bytes") else f"{value:,.0f}" for value in ticks]
     top, missed = 10 ** (high + 0.2 * (high - low)), 10 ** (high + 0.1 * (high - low))

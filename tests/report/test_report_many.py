@@ -14,9 +14,9 @@ from matplotlib.figure import Figure
 
 import decentral
 from decentral.errors import ConfigError
-from decentral.report import Group, Row, Run, groups, properties, read_runs, summary, table
+from decentral.report import Group, Row, Run, groups, properties, read_runs, report, summary, table
 from decentral.report.compare import sentences
-from decentral.report.figures import looks_of
+from decentral.report.figures import Picture, looks_of
 from decentral.report.html import page
 from decentral.report.plots import convergence
 from decentral.report.tidy import tidy, to_csv
@@ -86,7 +86,7 @@ def test_the_figure_of_costs_says_what_it_shows_and_who_missed_the_target(study:
         runs.append(Run(run.folder, run.config, run.record, {key: column[: 2 if early else None] for key, column in run.trace.items()}))
     figure = drawn(runs, {"gap": 1e-3})
     said = figure.get_suptitle()
-    assert "10^{\N{MINUS SIGN}3}" in said and "3 seeds" in said and "some did not reach it" in said
+    assert "10^{\N{MINUS SIGN}3}" in said and "3 seeds" in said and "only some reached it" in said
     rows = {(row.group.label, row.group.where): row for row in table(runs, {"gap": 1e-3})}
     graphs = [label.get_text().split("\n")[0] for label in figure.axes[1].get_xticklabels()]
     for panel, cost in zip(figure.axes, ("bytes_per_agent", "rounds"), strict=True):
@@ -238,7 +238,8 @@ def made_up(name: str, method: str, rounds: tuple[int, ...]) -> Row:
 
 def test_the_summary_counts_the_seeds_that_contradict_it() -> None:
     rows = [made_up("A", "A", (10, 10, 10, 30, 0)), made_up("B", "B", (20,) * 5)]
-    assert summary(rows) == "A needs 2 times fewer bytes than B, median of 5 seeds, but more in 2 of them."
+    said = "A needs 2 times fewer bytes than B, median of 5 seeds, but more in 2 of them."
+    assert summary(rows) == f"{said} A missed the target with 1 of 5 seeds."
     assert [row.label for row in rows] == ["A (4/5)", "B"]
     rows = [made_up("A", "A", (20, 20, 20)), made_up("B", "B", (40, 40, 40)), made_up("C", "C", (41, 41, 5))]
     assert summary(rows).endswith("than B and C, median of 3 seeds, but more in 1 of them.")
@@ -277,3 +278,20 @@ def test_the_page_tells_of_each_problem_by_itself(study: list[Run]) -> None:
     other = study[0].record | {"problem": {"name": "logistic", "d": 7}, "graph": study[0].record["graph"] | {"agents": 4}}
     text = page([replace(study[0], record=other), *study[1:]], [], {"gap": 1e-3})
     assert "The problems are logistic with 7 unknowns; " in text and "shared by 4 to 6 agents on 2 graphs" in text
+
+
+def test_a_baseline_that_was_tuned_for_bytes_keeps_its_fewer_gradients() -> None:
+    def row(name: str, sent: int, gradients: int) -> Row:
+        return replace(made_up(name, name[0], (1,)), costs=({"rounds": sent, "bytes_per_agent": sent, "gradients": gradients},))
+
+    said = summary([row("A-tuned", 40, 10), row("B-tuned", 10, 80), row("B", 20, 30)])
+    assert said == "B-tuned needs 4 times fewer bytes than A-tuned. A-tuned needs 3 times fewer gradients than B."
+
+
+def test_files_of_figures_may_leave_their_titles_to_a_caption(study: list[Run], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    figure = Figure()
+    figure.suptitle("a title")
+    monkeypatch.setattr("decentral.report.plots.pictures", lambda *_: [Picture("gap", figure, "")])
+    for titles in (True, False):
+        report(study, tmp_path, formats=["svg"], titles=titles)
+        assert ("a title" in (tmp_path / "gap.svg").read_text()) == titles
