@@ -20,7 +20,7 @@ import math
 import numpy as np
 
 from decentral.algorithms.base import PLAIN
-from decentral.steps.search import EARLY, SHORT, Search, flat
+from decentral.steps.search import EARLY, SHORT, Search, flat, grows
 from decentral.steps.track import Track
 
 MARGIN = 0.85
@@ -77,7 +77,9 @@ def balance(search: Search, copied: Track, most: int) -> None:
         best = int(np.argmin(rounds if rounds.min() <= most else bias + np.interp(pace * sizes * most, times, flow)))
         search.best, search.at = float(np.clip(rounds[best], 1, most)), (float(sizes[best]), factors)
         if stable and best == 0 and 4 * bias[0] < track.level and search.best > search.rounds and track.affords > look.k:
-            f, sizes = 2 * sizes[0], 2 * sizes  # the few rounds of the search have favored short steps
+            f, sizes = 2 * sizes[0], 2 * sizes  # the few rounds of the search may have favored short steps
+            if grows(list(copied.run(search.tuned(f / EDGE, factors), 2 * SHORT))) or track.affords < EARLY:
+                return
             continue
         f = max(search.at[0], f * look.k / max(track.affords, 1))  # shorter steps drift more slowly
         if f > sizes[0] or np.abs(at - math.log(f)).min() < 0.2:

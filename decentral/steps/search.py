@@ -316,7 +316,7 @@ class Search:
         ratio = self.best * f / flow
         if self.rounds * self.facts.gap < 5:  # the slowest disagreement has only begun to show
             ratio = min(ratio**3, 2 * ratio)
-        if self.rounds < STAYS * self.best < math.inf and ratio > HELD:
+        if max(SHORT, self.rounds / STAYS) < self.best < math.inf and ratio > HELD:
             self.at = f / ratio**0.5, factors
 
     def flow(self) -> float:
