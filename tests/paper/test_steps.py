@@ -437,3 +437,10 @@ def test_steps_grow_where_their_bias_is_far_below_the_target() -> None:
     table = {"problem": {"name": "softmax", "l2": 1e-4}, "data": data, "graph": {"topology": "path:6"}, "seed": 398}
     e = parsed(algorithm={"name": "choco-sgd", "compressor": "quantize:8"}, target={"grad_norm_sq": 1e-4}, **table)
     assert min(slopes(decentral.setup(e, optimum=False), 3000)) <= 1e-4
+
+
+def test_steps_with_a_small_bias_do_not_grow_beyond_the_edge() -> None:
+    """Runs from the optimum show late that steps diverge where the mixing matrix has an eigenvalue near -1."""
+    table = {"problem": {"name": "softmax", "l2": 0.01}, "data": {"name": "digits"}, "graph": {"topology": "hypercube:16"}}
+    e = parsed(algorithm={"name": "d-psgd"}, target={"grad_norm_sq": 1e-4}, **table)
+    assert slopes(decentral.setup(e, optimum=False), 500)[-1] <= 1e-4
