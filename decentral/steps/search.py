@@ -320,7 +320,9 @@ class Search:
             self.at = f / ratio**0.5, factors
 
     def flow(self) -> float:
-        """Rounds times f, of steps that are so short that agents agree meanwhile."""
+        """Rounds times f, of steps that are so short that agents agree meanwhile; inf where f does not scale `step_size`."""
+        if getattr(self.method, "step_size", "auto") != "auto":
+            return math.inf
         f, factors = self.at
         trace = list(self.track.run(self.tuned(f / 100, factors), EARLY))
         if trace[-1].k < EARLY or trace[-1].error == math.inf:
