@@ -167,7 +167,7 @@ def run(
     watch : what hears of its progress; without one, warnings are Python's (`warnings`)
     force : run again although the folder holds a finished run;  resume : continue from its checkpoint
     A run that diverges, or stays where it is, with steps that were tried on a small copy (`steps`) starts again with half the step_size,
-    and then with the steps of the method's formulas.
+    then with an eighth, and then with the steps of the method's formulas.
     Raises a DecentralError on every rank alike; under MPI a rank that fails by itself ends all ranks with status 1.
     """
     if isinstance(experiment, dict):

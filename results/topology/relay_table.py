@@ -1,6 +1,6 @@
 """The table of RelaySGD with the published medians in brackets, and its figure: rounds over the number of agents.
 
-    python results/topology/relay_table.py results/relay-sgd results/relay-sgd-steps        # the figure is results/relay-sgd/relay-sgd.png
+    python results/topology/relay_table.py results/relay-sgd        # the figure is results/relay-sgd/relay-sgd.png
 """
 
 import csv
@@ -25,24 +25,22 @@ ROWS = {  # method and graph: what it is called here, and the authors' medians
     ("LT-ADMM-CC", "ring"): ("LT-ADMM-CC, 4 bits, ring", ()),
 }
 
-costs = defaultdict(list)  # (method, graph, agents, step size): (rounds, kB) of each seed
-for folder in sys.argv[1:]:
-    for run in csv.DictReader((Path(folder) / "study.csv").read_text(encoding="utf-8").splitlines()):
-        key = run["method"], run["graph.topology"].rpartition(":")[2], int(run["agents"]), run.get("algorithm.step_size", "auto")
-        reached = run["reached"] == "True"
-        costs[key].append((float(run["rounds"]), float(run["bytes_per_agent"]) / 1000) if reached else (np.inf, np.inf))
-best = defaultdict(lambda: (np.inf, np.inf))  # the medians with the best of the step sizes that were tried
-for (method, graph, agents, _), found in costs.items():
-    best[method, graph, agents] = min(best[method, graph, agents], tuple(np.median(found, axis=0)))
+folder = Path(sys.argv[1])
+costs = defaultdict(list)  # (method, graph, agents): (rounds, kB) of each seed
+for run in csv.DictReader((folder / "study.csv").read_text(encoding="utf-8").splitlines()):
+    key = run["method"], run["graph.topology"].rpartition(":")[2], int(run["agents"])
+    reached = run["reached"] == "True"
+    costs[key].append((float(run["rounds"]), float(run["bytes_per_agent"]) / 1000) if reached else (np.inf, np.inf))
+medians = defaultdict(lambda: (np.inf, np.inf), {key: np.median(found, axis=0) for key, found in costs.items()})
 
 figure, panel = plt.subplots(figsize=(7.2, 4.2), layout="constrained")
 print("| N |", " | ".join(map(str, SIZES)), "| kB an agent sends, N = 96 |")
 print("| --- |", "---: | " * 6)
 near = 0
 for k, ((method, graph), (name, published)) in enumerate(ROWS.items()):
-    rounds = [best[method, graph, agents][0] for agents in SIZES]
+    rounds = [medians[method, graph, agents][0] for agents in SIZES]
     cells = [f"{own:,g}" + f" ({theirs:,})" * bool(published) for own, theirs in zip(rounds, published or SIZES, strict=True)]
-    sent = best[method, graph, 96][1]
+    sent = medians[method, graph, 96][1]
     print(f"| {name} |", " | ".join(cells), f"| {sent:,.0f} |" if sent >= 10 else f"| {sent:.1f} |")
     near += sum(abs(own / theirs - 1) <= 0.15 for own, theirs in zip(rounds, published, strict=bool(published)))
     (line,) = panel.loglog(SIZES, rounds, marker="osD^vP*Xph"[k], label=name, linestyle="-" if published else "--")
@@ -52,5 +50,5 @@ panel.set(xlabel="agents", ylabel=r"rounds until $F(\bar x)-F^\star\leq10^{-6}$"
 panel.minorticks_off()
 panel.grid(alpha=0.3)
 figure.legend(loc="outside right upper", frameon=False, fontsize=8)
-figure.savefig(Path(sys.argv[1]) / "relay-sgd.png", dpi=200)
+figure.savefig(folder / "relay-sgd.png", dpi=200)
 print(f"\n{near} of 30 published medians are met within 15 %")
