@@ -117,17 +117,18 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
         drawn = blank(PAGE, 3.0 + 0.155 * legend_rows(looks, PAGE))
         panels = drawn.subplots(1, 2)
         for panel, cost in zip(panels, ("bytes_per_agent", "rounds"), strict=True):
-            missed = _scale(panel, rows, cost)
+            missed = _lanes(panel, rows, cost, [row.group.label for row in rows])
             for label, look in looks.items():
                 own = [(gap, row.median(cost)) for gap, row in placed if row.group.label == label]
                 reached = [(gap, value) for gap, value in own if value is not None]
                 power = exponent(*zip(*reached, strict=True)) if cost == "rounds" and reached else None
                 name = look["label"] if power is None else f"{look['label']}: gap$^{{{-power:.2f}}}$"
-                x, y = zip(*((gap, missed if value is None else max(value, 1)) for gap, value in own), strict=True)
+                x, y = zip(*((gap, missed[label] if value is None else max(value, 1)) for gap, value in own), strict=True)
                 panel.plot(x, y, label=name, color=look["color"], marker=look["marker"], markersize=3.4, linestyle="")
             panel.set_xscale("log")
             panel.set_xlabel("spectral gap")
             panel.set_ylabel(AXES[cost])
+            panel.yaxis.set_label_coords(-0.2, 0.45)  # "not reached" would push it to the other panel
         drawn.suptitle(f"to reach {_target(to)}{_within(rows)}, on {len({row.group.where for row in rows})} graphs", fontsize=7)
         legend(drawn, panels[1].lines, PAGE, handlelength=1.0)
     return drawn
@@ -140,7 +141,8 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
     """
     if _subject(rows) != "graph" or all(row.median("rounds") is None for row in rows):
         return None
-    sets, together = _arranged(sorted(rows, key=lambda row: list(looks).index(row.group.label)), "graph")
+    rows = sorted(rows, key=lambda row: list(looks).index(row.group.label))
+    sets, together = _arranged(rows, "graph")
     gaps = {title: [_of_graph(here.values(), "gap") or 0.0 for here in places.values()] for title, places in sets.items()}
     if len(sets) > 4 or not all(3 <= len(x) <= NAMED and all(x) for x in gaps.values()):
         return None
@@ -152,13 +154,13 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
         for (upper, lower), (title, places) in zip(panels.T, sets.items(), strict=True):
             upper.set_xscale("log")
             for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
-                missed = _scale(panel, rows, cost)
+                missed = _lanes(panel, rows, cost, [group.label for group in together])
                 for label, look in looks.items():
                     own = [(gap, here[label]) for gap, here in zip(gaps[title], places.values(), strict=True) if label in here]
                     line = [gap for gap, _ in own], [row.median(cost) or np.nan for _, row in own]
                     panel.plot(*line, color=look["color"], dashes=look["dashes"], linewidth=0.9)
                     for gap, row in own:
-                        _point(panel, gap, row, {"color": look["color"], "marker": look["marker"], "markersize": 4}, cost, missed)
+                        _point(panel, gap, row, {"color": look["color"], "marker": look["marker"], "markersize": 4}, cost, missed[label])
                 panel.set(xlabel="spectral gap", ylabel=AXES[cost])
                 panel.label_outer()
             lower.xaxis.set_major_locator(ticker.LogLocator(subs=(1, 2, 5) if max(gaps[title]) < 50 * min(gaps[title]) else (1,)))
@@ -272,6 +274,14 @@ def _scale(panel: Axes, rows: Sequence[Row], cost: str) -> float:
     panel.set_yticks(ticks, texts)
     panel.set_ylim(10**low, top if None in spent else 10**high)
     return float(missed)
+
+
+def _lanes(panel: Axes, rows: Sequence[Row], cost: str, labels: Sequence[str]) -> dict[str, float]:
+    """`_scale` for methods that share their x: a height in the band for the label of each row, so that no miss hides another."""
+    middle = _scale(panel, rows, cost)
+    missing = sorted({label for label, row in zip(labels, rows, strict=True) if row.median(cost) is None})
+    half = panel.get_ylim()[1] / middle
+    return dict.fromkeys(labels, middle) | {label: middle * half ** ((2 * k + 1) / len(missing) - 1) for k, label in enumerate(missing)}
 
 
 def _draw(panel: Axes, places: Mapping[str, Mapping[str, Row]], looks: Mapping[str, dict[str, Any]], cost: str, missed: float) -> None:

@@ -295,3 +295,16 @@ def test_files_of_figures_may_leave_their_titles_to_a_caption(study: list[Run], 
     for titles in (True, False):
         report(study, tmp_path, formats=["svg"], titles=titles)
         assert ("a title" in (tmp_path / "gap.svg").read_text()) == titles
+
+
+@pytest.mark.parametrize("draw, graphs", [(properties.along_gap, 4), (properties.over_gap, 30)])
+def test_no_miss_hides_another(draw, graphs: int) -> None:
+    rows = []
+    for k, gap in enumerate(np.geomspace(1e-3, 1, graphs)):
+        run = Run(Path("run"), "", {"status": "finished", "graph": {"gap": float(gap)}}, {"round": np.arange(501)})
+        for label, spent in ("A", {}), ("B", {"rounds": 10, "bytes_per_agent": 80}), ("C", {}):
+            rows.append(Row(Group(label, label, {}, {"graph.topology": f"g{k}"}, (run,), (0,)), (spent,), 1.0))
+    looks = looks_of([row.group for row in rows])
+    panel = draw(rows, looks, {"gap": 1e-3}).axes[1]
+    a, b, c = (next(line.get_ydata()[0] for line in panel.lines if line.get_marker() == looks[label]["marker"]) for label in "ABC")
+    assert b < panel.patches[0].get_y() < a < c < panel.get_ylim()[1]
