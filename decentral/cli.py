@@ -488,7 +488,8 @@ def _report(options: argparse.Namespace) -> int:
     to = report.parse_target(options.to) if options.to else None
     formats = [name.strip() for given in options.format or ["png"] for name in given.split(",")]
     page = report.report(_timed(options), options.out, to, formats, not options.no_titles)
-    print(f"figures beside the page: {', '.join(sorted(path.name for path in page.parent.glob(f'*.{formats[0]}')))}", file=sys.stderr)
+    names = sorted(path.name for path in page.parent.glob(f"*.{formats[0]}"))
+    print(f"figures beside the page: {', '.join(names)}" + "".join(f"; also as {other}" for other in formats[1:]), file=sys.stderr)
     print(page)
     return 0
 

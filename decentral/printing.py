@@ -157,7 +157,7 @@ def tell_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str], 
     ways = [f"{ended[how]} {text}" for how, text in words.items() if ended[how]]
     if missing := runs - ended.total():
         ways.append(f"{missing} did not end: the same command goes on")
-    print(f"outcome   {runs} runs: {', '.join(ways)}")
+    print(f"outcome   {runs} runs: {', '.join(ways) or 'the study has fewer runs than parts'}")
     for reason, count in why.most_common(5):
         print(f"          {count} x {reason}")
     if others:

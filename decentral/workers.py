@@ -69,9 +69,11 @@ def work_off(
     try:
         while True:
             for w, process in enumerate(crew):
-                if (process.exitcode or 0) < 0 and not stopped:
-                    fail(runs[at[w]], f"its process was ended by {signal.Signals(-process.exitcode).name}: is there enough memory?")
-                    crew[w] = start(w)
+                if (why := _death(process.exitcode)) and not stopped:
+                    if not over(runs[at[w]], begun):
+                        fail(runs[at[w]], why)
+                    if over(runs[at[w]], begun):  # else a new worker would die of the same run
+                        crew[w] = start(w)
             alive = any(process.is_alive() for process in crew)
             under_way = [at[w] for w, process in enumerate(crew) if process.is_alive()]
             for i, e in list(left.items()):
@@ -89,6 +91,15 @@ def work_off(
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
+
+
+def _death(status: int | None) -> str:
+    """What a worker with this exit status died of; "" where it lives, is done, or stopped at a signal as it should."""
+    if not status or status - 128 in signal.valid_signals():
+        return ""
+    if status > 0:  # compiled libraries exit where Python would raise
+        return f"its process exited with status {status}"
+    return f"its process was ended by {signal.Signals(-status).name}" + ": is there enough memory?" * (status == -signal.SIGKILL)
 
 
 def over(e: Experiment, begun: str) -> str:

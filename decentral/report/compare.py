@@ -279,8 +279,8 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
             continue
         rest = [label for label in ranked if label not in leaders]
         others = [label for label in rest if methods[label] != methods[ranked[0]]] or rest
-        if best in others:
-            others = [best]
+        if best in others:  # another method stands there with its best variant for this cost
+            others = [best] if methods[best] == methods[ranked[0]] else [label for label in others if methods[label] == methods[best]][:1]
         if others:
             times = _times(spending[others[0]], spending[ranked[0]])
             alike = [label for label in others if abs(_times(spending[label], spending[ranked[0]]) / times - 1) < 0.05]

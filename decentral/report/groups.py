@@ -112,7 +112,10 @@ def groups(runs: Sequence[Run]) -> list[Group]:
     for key, same in list(members.items()):
         if len({seeds[k] for k in same}) < len(same):  # they differ in something else, so their folders tell them apart
             del members[key]
-            members |= {(*key, str(runs[k].folder)): [k] for k in same}
+            above = {runs[k].folder.parent for k in same}  # such as two studies, each with its seeds
+            whole = len(above) < len(same) == len({(runs[k].folder.parent, seeds[k]) for k in same})
+            for k in same:
+                members.setdefault((*key, runs[k].folder.parent if whole else runs[k].folder), []).append(k)
     texts = _labels({key[1:]: same[0] for key, same in members.items()}, runs, own, varied)
     return [
         Group(
@@ -162,9 +165,11 @@ def _labels(
                 told = {curve: text if text in lacks else more[curve] for curve, text in told.items()}  # "identity" has no bits
         if len(set(told.values())) < count:  # folders tell apart what settings do not, but one folder does not stand for many runs
             same = Counter(text for curve, text in told.items() if len(curve) < FOLDER)
-            folders = {curve: runs[k].folder for curve, k in namesakes.items() if len(curve) == FOLDER or same[told[curve]] > 1}
+            folders = {curve: runs[k].folder for curve, k in namesakes.items() if same[told[curve]] > 1}
+            folders |= {curve: curve[-1] for curve in namesakes if len(curve) == FOLDER}
             alike = len({folder.name for folder in folders.values()}) < len(folders)
-            told |= {curve: f", {folder if alike else folder.name}" for curve, folder in folders.items()}
+            for curve, folder in folders.items():
+                told[curve] = told[curve] * (folder != runs[namesakes[curve]].folder) + f", {folder if alike else folder.name}"
         texts |= {curve: f"{name} ({text[2:]})" if text else name for curve, text in told.items()}
     return texts
 

@@ -262,8 +262,9 @@ def _scale(panel: Axes, rows: Sequence[Row], cost: str) -> float:
     ends = np.log10([max(value, 1) for value in spent if value is not None])
     margin = max(0.06 * np.ptp(ends), 0.4 - np.ptp(ends) / 2)
     low, high = ends.min() - margin, ends.max() + margin
-    ticks = ticker.LogLocator(subs=(1, 2, 5) if high - low < 2.3 else (1, 3) if high - low < 3.5 else (1,)).tick_values(10**low, 10**high)
-    ticks = [value for value in ticks if low <= np.log10(value) <= high - margin / 2]
+    subs = next(subs for decades, subs in ((1.2, (1, 2, 3, 5, 7)), (2.3, (1, 2, 5)), (3.5, (1, 3)), (np.inf, (1,))) if high - low < decades)
+    ticks = ticker.LogLocator(subs=subs).tick_values(10**low, 10**high)
+    ticks = [value for value in ticks if max(low, 0) <= np.log10(value) <= high - margin / 2]
     texts = [ticker.EngFormatter("B")(value) if cost.startswith("bytes") else f"{value:,.0f}" for value in ticks]
     top, missed = 10 ** (high + 0.2 * (high - low)), 10 ** (high + 0.1 * (high - low))
     panel.set_yscale("log")
@@ -309,4 +310,7 @@ def _name(panel: Axes, places: Mapping[str, Mapping[str, Row]], subject: str, ro
     if max(len(word) for name in names for word in name) * 0.058 > room:
         panel.set_xticks(range(len(names)), ["  ".join(name) for name in names], rotation=45, ha="right", rotation_mode="anchor")
     panel.set_xlim(-0.5, len(names) - 0.5)
-    panel.set_xlabel("graph, and its\nspectral gap" if subject == "graph" else subject.rpartition(".")[2])
+    group = next(row.group for here in places.values() for row in here.values())
+    keys = [key.removesuffix(".name") for key in group.place | group.own if _thing(key) == subject]
+    words = (keys[0] if len(keys) == 1 else subject).split(".")  # e.g. "compressor: bits"
+    panel.set_xlabel("graph, and its\nspectral gap" if subject == "graph" else ": ".join(words[1:] or words))

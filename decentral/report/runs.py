@@ -140,6 +140,7 @@ def read_runs(*places: str | os.PathLike[str]) -> list[Run]:
     """The runs in the given places, each once, in the order given, and within a place of their start, or of the study's file.
 
     A place is a run folder, a folder with run folders below it, or a glob pattern of such folders.
+    A run that several studies have counts once, unless it ended with other numbers.
     ConfigError when a place holds no run; reports and other files, which lie among runs, do not count.
     """
     runs: dict[Path, Run] = {}
@@ -158,7 +159,11 @@ def read_runs(*places: str | os.PathLike[str]) -> list[Run]:
             runs.setdefault(run.folder.resolve(), run)
     if places and not runs:
         raise ConfigError(_no_run_folder(Path(places[0])))
-    return list(runs.values())
+    once: dict[Any, Run] = {}
+    for folder, run in runs.items():
+        numbers = [values[-1:].tobytes() for name, values in run.trace.items() if name != "seconds"]
+        once.setdefault((folder.name, *numbers) if (folder.parent / LISTED).is_file() else folder, run)
+    return list(once.values())
 
 
 def progress_of(study: Path) -> tuple[int, int]:

@@ -26,6 +26,7 @@ from decentral.loop import rounds
 from decentral.prepare import setup
 from decentral.ranks import Ranks
 from decentral.recorder import read_trace
+from decentral.report import groups, read_runs
 from tests.cli.conftest import Command
 
 ROOT = Path(__file__).parents[2]
@@ -124,6 +125,32 @@ def test_a_run_that_fails_is_a_row(file: Path, command: Command, tmp_path: Path)
     assert "diverged" in why["D-PSGD", "1000000000.0", "ring"]
     assert sum("'State' object has no attribute 'nothing'" in text for text in why.values()) == 2
     assert sum("SIGKILL" in text for text in why.values()) == 2
+
+
+def test_a_run_that_exits_holds_up_no_other(file: Path, command: Command, tmp_path: Path) -> None:
+    own = tmp_path / "own.py"
+    own.write_text(
+        "import os\nfrom dataclasses import dataclass\nfrom decentral.algorithms.d_psgd import DPSGD\n"
+        "@dataclass(frozen=True)\nclass Exits(DPSGD):\n    def round(self, s, k, hood, oracle): os._exit(9)\n"
+    )
+    file.write_text(file.read_text().replace('["lead", "d-psgd"]', f'["{own}:Exits", "lead"]'))
+    assert command("study", file, "--workers", 1).status == 1
+    ended = sorted((row["status"], "exited with status 9" in row["why"]) for row in rows(study.load(file).folder))
+    assert ended == [("failed", True)] * 4 + [("finished", False)] * 8
+
+
+def test_studies_that_share_runs_keep_their_seeds_together(file: Path, command: Command) -> None:
+    assert command("study", file).status == 0
+    assert command("study", file, "--set", "name=more", "--set", "study.vary.algorithm.compressor.bits=[4, 8]").status == 0
+    folders = [file.parent / "results" / name for name in ("graphs", "more")]
+    found = groups(read_runs(*folders))
+    assert [len(group.runs) for group in found] == [2] * 8
+    assert {group.label for group in found} == {"LEAD (bits=2)", "LEAD (bits=4)", "LEAD (bits=8)", "D-PSGD"}
+    for trace in folders[1].glob("lead-*/trace.csv"):  # as if another version had made them
+        trace.write_text("".join(trace.read_text().splitlines(keepends=True)[:-1]))
+    found = groups(read_runs(*folders))
+    assert [len(group.runs) for group in found] == [2] * 10
+    assert {"LEAD (bits=4, graphs)", "LEAD (bits=4, more)", "LEAD (bits=8)"} <= {group.label for group in found}
 
 
 def test_what_varies_in_one_place_goes_to_those_that_have_it(file: Path) -> None:

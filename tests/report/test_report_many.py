@@ -308,3 +308,17 @@ def test_no_miss_hides_another(draw, graphs: int) -> None:
     panel = draw(rows, looks, {"gap": 1e-3}).axes[1]
     a, b, c = (next(line.get_ydata()[0] for line in panel.lines if line.get_marker() == looks[label]["marker"]) for label in "ABC")
     assert b < panel.patches[0].get_y() < a < c < panel.get_ylim()[1]
+
+
+def test_the_summary_takes_the_best_variant_of_a_rival_for_each_cost() -> None:
+    rows = [
+        replace(made_up(name, name[0], (1,)), costs=({"rounds": 10, "gradients": gradients, "bytes_per_agent": sent},))
+        for name, gradients, sent in (("A4", 300, 10), ("A8", 200, 20), ("B", 100, 40))
+    ]
+    assert summary(rows) == "A4 needs 4 times fewer bytes than B. B needs 2 times fewer gradients than A8."
+
+
+def test_the_axis_names_the_key_that_varies() -> None:
+    rows = [made_up(f"A ({bits})", "A", (100 // bits,)) for bits in (2, 4)]
+    rows = [replace(row, group=replace(row.group, own={"algorithm.compressor.bits": 2 + 2 * k})) for k, row in enumerate(rows)]
+    assert properties.figure(rows, looks_of([row.group for row in rows]), {"gap": 1e-3}).axes[1].get_xlabel() == "compressor: bits"
