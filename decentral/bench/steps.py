@@ -110,7 +110,7 @@ def rounds_of_a_run(made: Setup, e: experiment.Experiment) -> float:
 
 
 def row(number: int) -> dict[str, Any]:
-    """What is measured in a cell. The ratios are NaN where nothing arrives in `ROUNDS`."""
+    """What is measured in a cell. The ratios are NaN where nothing arrives in `ROUNDS`, nor before the chosen steps."""
     e = cell(number)
     by_formula = setup(e, optimum=False, formulas=True).method  # the data stay for the next set-up
     begin = time.process_time()
@@ -118,7 +118,7 @@ def row(number: int) -> dict[str, Any]:
     spent, target = time.process_time() - begin, e.target.get("grad_norm_sq")
     chosen, formula = (rounds_to(made, method, target, e.rounds) for method in (made.method, by_formula))
     best = best_of(made, e, min(chosen, formula))
-    compressor, over = e.algorithm.get("compressor", {}), best if best <= ROUNDS else math.nan
+    compressor, over = e.algorithm.get("compressor", {}), best if best <= ROUNDS or best < chosen else math.nan
     sends = f"{compressor['bits']} bits" if "bits" in compressor else compressor.get("name")
     how = e.algorithm["name"], e.algorithm.get("form"), sends, made.oracle.estimator.name
     return {
