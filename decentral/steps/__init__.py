@@ -176,10 +176,13 @@ def _exact(search: Search, problem: Problem, itself: Callable[[Problem], Track])
         search.settle()
         budget.allow(1.0)
         search.quiet()
-    if search.best == math.inf or not track.copied:
+    if search.best == math.inf:
         return
     slow = facts.gap < 0.1 and not track.hood.down_bytes  # a mean over clients waits for no graph
     flow = search.flow() if slow and track.metric and not search.coarse else math.inf
+    if not track.copied:
+        search.unhurried(flow)
+        return
     soon = search.best < 2 * SHORT  # then no run has shown what comes after the target
     budget.allow(0.8 if soon else 1.0)
     gradients = min(3 * search.best + SHORT, 4 * SHORT) * getattr(search.tuned(*search.at), "local_steps", 1)

@@ -314,7 +314,10 @@ class Search:
         """
         f, factors = self.at
         ratio = self.best * f / flow
-        if self.rounds * self.facts.gap < 5:  # the slowest disagreement has only begun to show
+        if self.noiseless is not None and ratio > HELD:  # what noise adds to the rounds is not the graph's
+            rounds = self.noiseless.score(f, factors)
+            ratio = min(ratio, rounds * f / flow) if rounds < math.inf else 0.0
+        if self.noiseless is None and self.rounds * self.facts.gap < 5:  # the slowest disagreement has only begun to show
             ratio = min(ratio**3, 2 * ratio)
         if max(SHORT, self.rounds / STAYS) < self.best < math.inf and ratio > HELD:
             self.at = f / ratio**0.5, factors
@@ -324,7 +327,7 @@ class Search:
         if getattr(self.method, "step_size", "auto") != "auto":
             return math.inf
         f, factors = self.at
-        trace = list(self.track.run(self.tuned(f / 100, factors), EARLY))
+        trace = list((self.noiseless or self).track.run(self.tuned(f / 100, factors), EARLY))
         if trace[-1].k < EARLY or trace[-1].error == math.inf:
             return math.inf
         times, values = columns(trace)

@@ -444,3 +444,11 @@ def test_steps_with_a_small_bias_do_not_grow_beyond_the_edge() -> None:
     table = {"problem": {"name": "softmax", "l2": 0.01}, "data": {"name": "digits"}, "graph": {"topology": "hypercube:16"}}
     e = parsed(algorithm={"name": "d-psgd"}, target={"grad_norm_sq": 1e-4}, **table)
     assert slopes(decentral.setup(e, optimum=False), 500)[-1] <= 1e-4
+
+
+def test_sampled_gradients_get_shorter_steps_on_a_slow_graph_too() -> None:
+    """The rounds that the search can try favor steps that need 3,400."""
+    table = {"problem": {"name": "softmax", "l2": 0.1}, "data": {"name": "digits", "split": "sorted"}, "seed": 2144}
+    method = {"name": "proxskip", "estimator": {"name": "l-svrg", "batch": 8}}
+    e = parsed(algorithm=method, graph={"topology": "ring:32"}, target={"grad_norm_sq": 1e-6}, **table)
+    assert slopes(decentral.setup(e, optimum=False), 2000)[-1] <= 1e-6
