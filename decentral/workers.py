@@ -33,6 +33,8 @@ from decentral.recorder import DONE, read_record, write_record
 
 LOOK = 0.25
 """Seconds between two looks at what is finished."""
+LEFT = -1
+"""In place of the run that a worker is at, when it has ended without dying."""
 QUICK = 60.0
 """Seconds of a run whose last state is not worth its place: it is soon made again. One that missed its target keeps it, for more rounds."""
 
@@ -69,9 +71,9 @@ def work_off(
     try:
         while True:
             for w, process in enumerate(crew):
-                if (why := _death(process.exitcode)) and not stopped:
-                    if not over(runs[at[w]], begun):
-                        fail(runs[at[w]], why)
+                if process.exitcode is not None and at[w] != LEFT and not stopped:
+                    if over(runs[at[w]], begun) in ("", "diverged"):  # it may have been about to begin again
+                        fail(runs[at[w]], _death(process.exitcode))
                     if over(runs[at[w]], begun):  # else a new worker would die of the same run
                         crew[w] = start(w)
             alive = any(process.is_alive() for process in crew)
@@ -93,11 +95,9 @@ def work_off(
             signal.signal(number, handler)
 
 
-def _death(status: int | None) -> str:
-    """What a worker with this exit status died of; "" where it lives, is done, or stopped at a signal as it should."""
-    if not status or status - 128 in signal.valid_signals():
-        return ""
-    if status > 0:  # compiled libraries exit where Python would raise
+def _death(status: int) -> str:
+    """What a worker with this exit status died of."""
+    if status >= 0:  # compiled libraries exit where Python would raise
         return f"its process exited with status {status}"
     return f"its process was ended by {signal.Signals(-status).name}" + ": is there enough memory?" * (status == -signal.SIGKILL)
 
@@ -153,12 +153,15 @@ def _live(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
 def _work(order: Sequence[int], runs: Sequence[Experiment], at: Any, w: int, begun: str) -> None:
     """Run what is left, until the parent ends."""
     parent = os.getppid()
-    for i in order:
-        if os.getppid() != parent:
-            return
-        at[w] = i
-        if not over(runs[i], begun) and not busy(runs[i].folder):
-            _one(runs[i], begun)
+    try:
+        for i in order:
+            if os.getppid() != parent:
+                return
+            at[w] = i
+            if not over(runs[i], begun) and not busy(runs[i].folder):
+                _one(runs[i], begun)
+    finally:
+        at[w] = LEFT
 
 
 def _one(e: Experiment, begun: str) -> None:

@@ -6,11 +6,12 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 
-from decentral.report.runs import FloatArray, Run
+from decentral.report.runs import LISTED, FloatArray, Run
 from decentral.report.tidy import varying
 
 TUNED = "-tuned"
@@ -31,6 +32,7 @@ class Group:
     own : these settings, by key, e.g. algorithm.compressor.bits
     place : settings of graph, problem and data, by key. Groups of one place are compared with each other
     runs, seeds : one per seed
+    folder : tells it from another group with the same settings
     """
 
     method: str
@@ -39,6 +41,7 @@ class Group:
     place: dict[str, Any]
     runs: tuple[Run, ...]
     seeds: tuple[Any, ...]
+    folder: Path | None = None
 
     @property
     def where(self) -> str:
@@ -113,7 +116,8 @@ def groups(runs: Sequence[Run]) -> list[Group]:
         if len({seeds[k] for k in same}) < len(same):  # they differ in something else, so their folders tell them apart
             del members[key]
             above = {runs[k].folder.parent for k in same}  # such as two studies, each with its seeds
-            whole = len(above) < len(same) == len({(runs[k].folder.parent, seeds[k]) for k in same})
+            whole = len(above) < len(same) or all((folder / LISTED).is_file() for folder in above)
+            whole &= len({(runs[k].folder.parent, seeds[k]) for k in same}) == len(same)
             for k in same:
                 members.setdefault((*key, runs[k].folder.parent if whole else runs[k].folder), []).append(k)
     texts = _labels({key[1:]: same[0] for key, same in members.items()}, runs, own, varied)
@@ -125,6 +129,7 @@ def groups(runs: Sequence[Run]) -> list[Group]:
             {name: varied[name][same[0]] for name in setting},
             tuple(runs[k] for k in same),
             tuple(seeds[k] for k in same),
+            *key[FOLDER:],
         )
         for key, same in sorted(members.items(), key=lambda item: item[0][0])
     ]
@@ -167,7 +172,7 @@ def _labels(
             same = Counter(text for curve, text in told.items() if len(curve) < FOLDER)
             folders = {curve: runs[k].folder for curve, k in namesakes.items() if same[told[curve]] > 1}
             folders |= {curve: curve[-1] for curve in namesakes if len(curve) == FOLDER}
-            alike = len({folder.name for folder in folders.values()}) < len(folders)
+            alike = len({folder.name for folder in folders.values()}) < len(set(folders.values()))
             for curve, folder in folders.items():
                 told[curve] = told[curve] * (folder != runs[namesakes[curve]].folder) + f", {folder if alike else folder.name}"
         texts |= {curve: f"{name} ({text[2:]})" if text else name for curve, text in told.items()}

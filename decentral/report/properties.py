@@ -211,7 +211,8 @@ def _arranged(rows: Sequence[Row], subject: str) -> tuple[dict[str, dict[str, di
         along = {key: value for key, value in settings.items() if _thing(key) == subject}
         beside = {key: value for key, value in settings.items() if key not in along and key.partition(".")[0] in SETTING}
         own = {key: value for key, value in row.group.own.items() if key not in along | beside}
-        label = row.group.label if own == row.group.own else f"{row.group.method} ({_words(own)})".removesuffix(" ()")
+        words = _words(own | {"folder.name": row.group.folder})
+        label = row.group.label if own == row.group.own else f"{row.group.method} ({words})".removesuffix(" ()")
         together.append(replace(row.group, label=label))
         place = _words(along)
         if len(along) == 1:  # the axis has its name

@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from decentral.errors import ConfigError, nearest, unknown
-from decentral.recorder import read_trace, settled
+from decentral.recorder import DONE, read_trace, settled
 
 FloatArray = NDArray[np.float64]
 
@@ -140,7 +140,7 @@ def read_runs(*places: str | os.PathLike[str]) -> list[Run]:
     """The runs in the given places, each once, in the order given, and within a place of their start, or of the study's file.
 
     A place is a run folder, a folder with run folders below it, or a glob pattern of such folders.
-    A run that several studies have counts once, unless it ended with other numbers.
+    A run that several studies have counts once.
     ConfigError when a place holds no run; reports and other files, which lie among runs, do not count.
     """
     runs: dict[Path, Run] = {}
@@ -159,11 +159,20 @@ def read_runs(*places: str | os.PathLike[str]) -> list[Run]:
             runs.setdefault(run.folder.resolve(), run)
     if places and not runs:
         raise ConfigError(_no_run_folder(Path(places[0])))
-    once: dict[Any, Run] = {}
+    return _once(runs)
+
+
+def _once(runs: Mapping[Path, Run]) -> list[Run]:
+    """One of the runs that studies share, a finished one first. All, where any two finished with other numbers, as two versions may."""
+    twins: dict[Any, list[Run]] = {}
     for folder, run in runs.items():
-        numbers = [values[-1:].tobytes() for name, values in run.trace.items() if name != "seconds"]
-        once.setdefault((folder.name, *numbers) if (folder.parent / LISTED).is_file() else folder, run)
-    return list(once.values())
+        twins.setdefault(folder.name if (folder.parent / LISTED).is_file() else folder, []).append(run)
+    kept = [[run for run in same if run.status in DONE] or same[:1] for same in twins.values()]
+
+    def end(run: Run) -> list[bytes]:
+        return [values[-1:].tobytes() for name, values in run.trace.items() if name != "seconds"]
+
+    return list(runs.values()) if any(end(run) != end(same[0]) for same in kept for run in same[1:]) else [same[0] for same in kept]
 
 
 def progress_of(study: Path) -> tuple[int, int]:

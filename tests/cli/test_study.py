@@ -131,11 +131,11 @@ def test_a_run_that_exits_holds_up_no_other(file: Path, command: Command, tmp_pa
     own = tmp_path / "own.py"
     own.write_text(
         "import os\nfrom dataclasses import dataclass\nfrom decentral.algorithms.d_psgd import DPSGD\n"
-        "@dataclass(frozen=True)\nclass Exits(DPSGD):\n    def round(self, s, k, hood, oracle): os._exit(9)\n"
+        "@dataclass(frozen=True)\nclass Exits(DPSGD):\n    def round(self, s, k, hood, oracle): os._exit(0)\n"
     )
     file.write_text(file.read_text().replace('["lead", "d-psgd"]', f'["{own}:Exits", "lead"]'))
     assert command("study", file, "--workers", 1).status == 1
-    ended = sorted((row["status"], "exited with status 9" in row["why"]) for row in rows(study.load(file).folder))
+    ended = sorted((row["status"], "exited with status 0" in row["why"]) for row in rows(study.load(file).folder))
     assert ended == [("failed", True)] * 4 + [("finished", False)] * 8
 
 
@@ -146,11 +146,13 @@ def test_studies_that_share_runs_keep_their_seeds_together(file: Path, command: 
     found = groups(read_runs(*folders))
     assert [len(group.runs) for group in found] == [2] * 8
     assert {group.label for group in found} == {"LEAD (bits=2)", "LEAD (bits=4)", "LEAD (bits=8)", "D-PSGD"}
-    for trace in folders[1].glob("lead-*/trace.csv"):  # as if another version had made them
-        trace.write_text("".join(trace.read_text().splitlines(keepends=True)[:-1]))
+    twin = next(folder for folder in folders[0].glob("lead-*") if (folders[1] / folder.name).exists())
+    (twin / "trace.csv").write_text("".join((twin / "trace.csv").read_text().splitlines(keepends=True)[:-1]))  # as by another version
     found = groups(read_runs(*folders))
-    assert [len(group.runs) for group in found] == [2] * 10
+    assert [len(group.runs) for group in found] == [2] * 12
     assert {"LEAD (bits=4, graphs)", "LEAD (bits=4, more)", "LEAD (bits=8)"} <= {group.label for group in found}
+    (twin / "run.json").write_text((twin / "run.json").read_text().replace('"finished"', '"interrupted"'))
+    assert [run.status for run in read_runs(*folders)] == ["finished"] * 16
 
 
 def test_what_varies_in_one_place_goes_to_those_that_have_it(file: Path) -> None:

@@ -322,3 +322,13 @@ def test_the_axis_names_the_key_that_varies() -> None:
     rows = [made_up(f"A ({bits})", "A", (100 // bits,)) for bits in (2, 4)]
     rows = [replace(row, group=replace(row.group, own={"algorithm.compressor.bits": 2 + 2 * k})) for k, row in enumerate(rows)]
     assert properties.figure(rows, looks_of([row.group for row in rows]), {"gap": 1e-3}).axes[1].get_xlabel() == "compressor: bits"
+
+
+def test_studies_with_the_same_settings_are_both_drawn() -> None:
+    row = made_up("A", "A", (10,))
+    rows = [
+        replace(row, group=replace(row.group, label=f"A ({n}, {folder})", own={"graph.agents": n}, folder=Path(folder)))
+        for folder in ("before", "after") for n in (4, 8)
+    ]  # fmt: skip
+    figure = properties.figure(rows, looks_of([row.group for row in rows]), {"gap": 1e-3})
+    assert [text.get_text() for text in figure.legends[0].get_texts()] == ["A (before)", "A (after)"]
