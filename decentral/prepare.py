@@ -50,13 +50,15 @@ LARGEST = 1e100
 """Curvature of a loss at most."""
 LONG = 10_000
 """Rounds that something must be wrong for."""
+AGAIN = 3
+"""Times that a run begins again with more careful steps, at most."""
 KEPT = 1 << 30
 """Bytes of samples up to which a process keeps the data of its last run for the next one."""
 
 
 def setup(
     experiment: Experiment, *, ranks: Ranks | None = None, say: Say | None = None, checkpoint: Checkpoint | None = None,
-    optimum: bool = True, formulas: bool = False, shorter: float = 1.0, losses: Any = None,
+    optimum: bool = True, formulas: bool = False, again: int = 0, losses: Any = None,
 ) -> Setup:  # fmt: skip
     """What a run of this configuration is made of, on this rank. COLLECTIVE under MPI.
 
@@ -64,7 +66,7 @@ def setup(
     checkpoint : the method takes over its numbers
     optimum : compute F* where the configuration records the gap; this may take longer than all the rest
     formulas : steps that are "auto" come from the formulas of the method, without trying it
-    shorter : times the steps that trying the method gave
+    again : how often the run has diverged with the steps that trying the method gave, up to `AGAIN`; they are more careful each time
     losses : those of the own agents, in place of [problem] and [data]
     Set-ups of one process that differ only in their method share graph, data, spectrum and F*.
     The compiled kernels use the threads that the configuration gives a rank, from now on.
@@ -129,7 +131,7 @@ def setup(
             tell(f"estimator.batch = {batch}: {have if few > 1 else '1 agent has fewer samples, and takes'} all of them in each step")
         made = Setup(method, hood, oracle, start, e.rounds, None, problem, data, placement, f_star)
         facts = Facts(**ranks.share(lambda: _facts(made, constants)))
-        method, parameters, warnings, expected = _tuned(e, made, facts, ranks, tell, checkpoint, None if formulas else kept, shorter)
+        method, parameters, warnings, expected = _tuned(e, made, facts, ranks, tell, checkpoint, None if formulas else kept, again)
         made = dataclasses.replace(made, method=method, parameters=parameters, facts=facts, expected=expected)
         made.warnings = warnings
     for warning in made.warnings:
@@ -338,7 +340,7 @@ def _facts(made: Setup, constants: tuple[float, float, float, float]) -> dict[st
 
 def _tuned(
     e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, checkpoint: Checkpoint | None, kept: dict[str, Any] | None,
-    shorter: float,
+    again: int,
 ) -> tuple[Any, dict[str, Any], list[str], float | None]:
     """The method with numbers for "auto"; these numbers; what its theory warns of; the rounds that are expected. COLLECTIVE.
 
@@ -374,11 +376,15 @@ def _tuned(
         expected = checkpoint.expected if checkpoint else None
     elif kept is not None:
         tried, expected = _steps(e, dataclasses.replace(made, method=method), facts, ranks, tell, kept, warnings)
-        numbers |= tried
-        if shorter != 1:
+        if again and expected is not None:
             from decentral import steps
 
-            numbers |= steps.shortened(tried, method, facts.d, shorter)
+            careful = steps.more_careful(tried, method, facts.d, again)
+            now = ", ".join(f"{name} = {value:.3g} in place of {tried[name]:.3g}" for name, value in careful.items())
+            warnings.append(f"the steps on \"auto\" did not hold, and the run began again, with {now or 'the steps of the formulas'}")
+            slower = max((tried[name] / value for name, value in careful.items()), default=0.0)
+            tried, expected = careful and tried | careful, expected * slower if careful and again < AGAIN else None
+        numbers |= tried
     return dataclasses.replace(method, **numbers), numbers | ({} if chosen is None else {"compressor": chosen}), warnings, expected
 
 

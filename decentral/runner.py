@@ -33,7 +33,7 @@ from decentral.folder import PATIENCE, Lock, now
 from decentral.loop import Setup, rounds
 from decentral.metrics import Metrics, Row, largest, reached
 from decentral.patience import Patience
-from decentral.prepare import setup, single_threaded
+from decentral.prepare import AGAIN, setup, single_threaded
 from decentral.provenance import provenance
 from decentral.ranks import Ranks, version
 from decentral.recorder import (
@@ -73,6 +73,8 @@ MOST = 1e20
 
 SETTLED = 100
 """Rounds in which no run is taken to stay where it is."""
+REGROWN = 100.0
+"""An error has grown again when it is so many times larger than it ever was from some round k to 2k, not long before."""
 LOST = "lost"
 """The status of a run that others go on with."""
 
@@ -157,6 +159,19 @@ class Warner(Silent):
             warnings.warn_explicit(text, RunWarning, "decentral", 0)  # where it was said helps nobody
 
 
+class Once:
+    """A watch that tells no sentence twice: a run that begins again is set up again."""
+
+    def __init__(self, watch: Watch):
+        self.watch, self.said = watch, set[str]()
+        self.start, self.progress, self.stop = watch.start, watch.progress, watch.stop
+
+    def say(self, sentence: str) -> None:
+        if sentence not in self.said:
+            self.said.add(sentence)
+            self.watch.say(sentence)
+
+
 def run(
     experiment: Experiment | str | Path | dict[str, Any], *, force: bool = False, resume: bool = False, watch: Watch | None = None,
     ranks: Ranks | None = None,
@@ -166,8 +181,7 @@ def run(
     experiment : or the path of a configuration file, or the keys of `decentral.configure`
     watch : what hears of its progress; without one, warnings are Python's (`warnings`)
     force : run again although the folder holds a finished run;  resume : continue from its checkpoint
-    A run that diverges, or stays where it is, with steps that were tried on a small copy (`steps`) starts again with half the step_size,
-    then with an eighth, and then with the steps of the method's formulas.
+    A run that diverges, or stays where it is, with steps that were tried on a small copy begins again with `steps.more_careful` ones.
     Raises a DecentralError on every rank alike; under MPI a rank that fails by itself ends all ranks with status 1.
     """
     if isinstance(experiment, dict):
@@ -176,22 +190,18 @@ def run(
         experiment = configure(**experiment)
     elif not isinstance(experiment, Experiment):
         experiment = load(experiment)
-    ranks, watch = ranks or Ranks.start(), watch or Warner()
-    outcome = _surviving(experiment, force, resume, watch, ranks)
-    for then, how in (("half as long", (False, 0.5)), ("an eighth as long", (False, 0.125)), ("those of the formulas", (True, 1.0))):
+    ranks, watch = ranks or Ranks.start(), Once(watch or Warner())
+    outcome = _surviving(experiment, force, resume, watch, ranks, 0)
+    for again in range(1, AGAIN + 1):
         if outcome.status != "diverged" or outcome.expected is None:
             break
-        if how[1] < 1 and experiment.algorithm.get("step_size", "auto") != "auto":  # it would be the same run
-            continue
         if ranks.rank == 0:
-            watch.say(f"warning: {outcome.why}. The steps were tried on a small copy of the problem: now {then}")
-        outcome = _surviving(experiment, True, False, watch, ranks, *how)
+            watch.say(f"warning: {outcome.why}".partition("; try ")[0])  # that is done now
+        outcome = _surviving(experiment, True, False, watch, ranks, again)
     return outcome
 
 
-def _surviving(
-    experiment: Experiment, force: bool, resume: bool, watch: Watch, ranks: Ranks, formulas: bool = False, shorter: float = 1.0
-) -> Outcome:  # fmt: skip
+def _surviving(experiment: Experiment, force: bool, resume: bool, watch: Watch, ranks: Ranks, again: int) -> Outcome:
     """`_run`, and again with those who are left whenever agents were lost."""
     left, continues = None, experiment.transport.on_loss == "continue"
     lock = Lock(experiment.folder if continues or ranks.rank == 0 else Path())  # its name is a digest, which takes the others 4 ms
@@ -203,7 +213,7 @@ def _surviving(
     try:
         while True:
             begun: list[Run] = []
-            how = (force, resume, watch, ranks, formulas, shorter, lock, left, begun)
+            how = (force, resume, watch, ranks, again, lock, left, begun)
             outcome = ranks.surviving(partial(_run, experiment, *how), continues, begun)
             if outcome is not None and outcome.status != LOST:
                 return outcome
@@ -221,8 +231,8 @@ def _surviving(
 
 
 def _run(
-    experiment: Experiment, force: bool, resume: bool, watch: Watch, ranks: Ranks, formulas: bool, shorter: float, lock: Lock,
-    left: Left | None, runs: list[Run],
+    experiment: Experiment, force: bool, resume: bool, watch: Watch, ranks: Ranks, again: int, lock: Lock, left: Left | None,
+    runs: list[Run],
 ) -> Outcome:  # fmt: skip
     """`run`, until its end or until agents are lost.
 
@@ -254,7 +264,7 @@ def _run(
                 ranks.share(lambda: _take(lock, watch))  # another rank may write the folder now
                 if ranks.rank == 0:
                     watch.say(sentence(checkpoint.lost[-1], len(left.ids)))
-            made = setup(phase, ranks=ranks, say=watch.say, checkpoint=checkpoint, formulas=formulas, shorter=shorter)
+            made = setup(phase, ranks=ranks, say=watch.say, checkpoint=checkpoint, again=again)
             if checkpoint is not None:
                 made.first = checkpoint.first
                 if left is not None:
@@ -377,7 +387,7 @@ class Run:
         self.state: Any = None
         self.first: Row = {}
         self.last: Row = {}
-        self.least: dict[int, float] = dict(checkpoint.least if checkpoint else ())  # see `_stays`
+        self.errors = {b: (least, most) for b, least, most in (checkpoint.errors if checkpoint else ())}  # see `_stuck`
         self.k, self.seconds = (checkpoint.round, checkpoint.seconds) if checkpoint else (0, 0.0)
         self.scale = checkpoint.scale if checkpoint else 1.0
         self.sent = np.zeros(4)
@@ -526,7 +536,7 @@ class Run:
                 source = (origin(self.experiment), version(), _data(self.setup))
                 counts = (int(totals[3]), hood.vectors, self.scale, beyond or [])
                 state = Checkpoint(*facts, self.setup.parameters, *rows_of, *counts, *source, down_bytes=int(totals[4]))
-                state.expected, state.least = self.setup.expected, [*self.least.items()]
+                state.expected, state.errors = self.setup.expected, [(b, *ends) for b, ends in self.errors.items()]
                 state.degrees, state.ranks, state.parts = hood.graph.degree, hood.placement, [name for name, _ in parts]
                 if self.checkpoint is not None:
                     state.lost, state.first = self.checkpoint.lost, self.checkpoint.first
@@ -560,26 +570,33 @@ class Run:
                 if not any(self.metrics.beyond) and all(np.isfinite(v) for row in later for v in row.values()):
                     self._save(later, keep=1)  # for a lower target, some day
                 return self._end("target", None, self.hood.collect("agents", x), int(row["round"]))
-            if self._stays(row):
+            if stuck := self._stuck(row):
                 self._write(found[: i + 1])
-                stays = f"grad_norm_sq has stayed at {row['grad_norm_sq']:.1e} for half of the rounds"
-                return self._end("diverged", f"round {row['round']}: {stays}: the steps are too long", None, int(row["round"]))
+                return self._end("diverged", f"round {row['round']}: {stuck}: the steps are too long", None, int(row["round"]))
         self._write(found)
         return None
 
-    def _stays(self, row: Row) -> bool:
-        """Whether the error no longer falls, after the rounds in which the steps that were chosen should have taken it to the optimum.
+    def _stuck(self, row: Row) -> str:
+        """How the error fails to fall, with steps that were chosen to take it to the optimum; "" as long as it may.
 
-        Steps that are too long may end in a cycle. The least error of the rounds from 2^b on is compared with that of those before.
+        Steps that are too long may end in a cycle, or in swings that grow slowly. The least and the largest error of the rounds from
+        2^b on are compared with those of the rounds before.
         """
         made, k, error = self.setup, int(row["round"]), row.get("grad_norm_sq")
         if made.expected is None or getattr(made.method, "floor", None) or error is None:
-            return False
-        least, b = self.least, k.bit_length()
-        begins = b not in least and k > max(made.expected, SETTLED) and {0, b - 2, b - 1} <= least.keys()
-        least[b] = min(error, least.get(b, error))
+            return ""
+        seen, b = self.errors, k.bit_length()
+        begins, (least, most) = b not in seen, seen.get(b, (error, error))
+        seen[b] = min(least, error), max(most, error)
+        if k <= SETTLED or not {0, b - 2, b - 1} <= seen.keys():
+            return ""
         eps = float(np.finfo(self.experiment.dtype).eps)
-        return begins and least[b - 1] > max(0.9 * least[b - 2], eps * least[0], 1e3 * eps**2)
+        rounding = max(eps * seen[0][0], 1e3 * eps**2)
+        if error > REGROWN * max(min(seen[b - 1][1], seen[b - 2][1]), rounding):
+            return f"grad_norm_sq has grown again, to {error:.1e}"
+        if begins and k > made.expected and seen[b - 1][0] > max(0.9 * seen[b - 2][0], rounding):
+            return f"grad_norm_sq has stayed at {error:.1e} for half of the rounds"
+        return ""
 
     def _diverged(self, i: int, row: Row) -> str:
         """Who has what in row `i` of the last flush. COLLECTIVE."""

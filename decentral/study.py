@@ -166,13 +166,14 @@ def begin(study: Study) -> int:
 
 
 def summary(study: Study) -> Counter[str]:
-    """Write study.csv, a row for each run that there is; the reasons of those that failed, and what other data some had."""
+    """Write study.csv, a row for each run that there is; what is to be said of some, such as why they failed."""
     found = [run.experiment.folder for run in study.runs if (run.experiment.folder / "run.json").exists()]
     if not found:
         return Counter()
     runs = read_runs(*found)
     write_text(study.folder / "study.csv", to_csv(tidy(runs)))
     said = Counter(str(run.fact("why")) for run in runs if run.status == "failed")
+    said.update('began again, as its first steps on "auto" did not hold' for run in runs if run.began_again)
     short = [n for run in runs if run.status == "finished" and (n := run.fact("expected_rounds", default=0)) > run.rounds]
     if short and runs[0].fact("target"):
         said[f"missed its target, and was expected to need more rounds: set rounds to {max(short):.0f} or more"] = len(short)

@@ -20,12 +20,14 @@ import numpy as np
 
 from decentral import experiment, runner
 from decentral.algorithms import NAMES, load
+from decentral.algorithms.base import PLAIN
 from decentral.compression import crossing, progress
 from decentral.errors import DecentralError
 from decentral.loop import Setup
 from decentral.prepare import setup
 from decentral.steps import SINGLE
 from decentral.steps.copy import squared_slope
+from decentral.steps.search import late
 
 EXACT = [name for name in NAMES if load(name).floor is None and name not in ("dyna-cold", "dpdc3", "relay-sgd")]
 """Methods that reach the optimum, and that any graph and relative quantizers suit."""
@@ -36,7 +38,10 @@ PROBLEMS = {
     "breast-cancer": "logistic", "mushrooms": "logistic",
 }  # fmt: skip
 """Data, and the loss on them."""
-COMPRESSORS = ("identity", "quantize:8", "quantize:8", "quantize:4", "quantize:2", {"name": "rand-k", "fraction": 0.6})
+COMPRESSORS = (
+    "identity", "quantize:8", "quantize:8", "quantize:4", "quantize:2", {"name": "rand-k", "fraction": 0.6},
+    {"name": "top-k", "fraction": 0.2}, "scaled-sign",
+)  # fmt: skip
 ESTIMATORS = (*["full"] * 10, {"name": "saga", "batch": 8}, {"name": "l-svrg", "batch": 8})
 TRIALS = 40
 ROUNDS = 1000
@@ -86,15 +91,22 @@ def rounds_to(made: Setup, method: Any, target: float | None, most: float) -> fl
 
 
 def best_of(made: Setup, e: experiment.Experiment, best: float) -> float:
-    """The fewest rounds of random choices, and of the ones that are known."""
+    """The fewest rounds of random choices, and of the ones that are known.
+
+    Choices lie around the formulas. These say little for biased messages, where any share of the mixing without compression is drawn.
+    """
     facts, raw, rng = made.facts, e.method()[0], np.random.default_rng(e.seed)
     assert facts is not None
+    biased = late(raw, facts.d)
     for _ in range(TRIALS):
         f = 2 ** rng.uniform(-3, 8)
-        method = raw.tuned(dataclasses.replace(facts, L=facts.L / f, L_max=facts.L_max / f, mu=facts.mu / f))
-        factors = {name: 2 ** rng.uniform(-1.5, 1.5) for name in SINGLE if getattr(raw, name, None) == "auto"}
+        like = dataclasses.replace(raw, compressor=PLAIN) if biased else raw
+        method = like.tuned(dataclasses.replace(facts, L=facts.L / f, L_max=facts.L_max / f, mu=facts.mu / f))
+        less = 2 ** rng.uniform(-7, 0) if biased else 1.0
+        free = [name for name in SINGLE if getattr(raw, name, None) == "auto"]
+        fields = {name: getattr(method, name) * 2 ** rng.uniform(-1.5, 1.5) * (1.0 if name == "reference_step" else less) for name in free}
         try:
-            method = dataclasses.replace(method, **{name: getattr(method, name) * g for name, g in factors.items()})
+            method = dataclasses.replace(method, **fields, **({"compressor": raw.compressor} if biased else {}))
         except DecentralError:  # out of its range
             continue
         best = min(best, rounds_to(made, method, e.target.get("grad_norm_sq"), min(best, ROUNDS)))

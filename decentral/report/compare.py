@@ -190,6 +190,9 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
         far = f"{'up to ' * (len(apart) > 1)}{share:.0%} of its norm away from it" + f" (on {group.where})" * bool(group.where)
         text = f"reached it with the average model, while agents were {far}; consensus in the target asks them to agree"
         said.append((_listed(list(dict.fromkeys(group.label for _, group in apart))), text))
+    if again := [row.group.label for row in rows for run in row.group.runs if run.began_again]:
+        text = f"began again with more careful steps in {len(again)} run{'s' * (len(again) > 1)}; costs are those of the last start"
+        said.append((_listed(list(dict.fromkeys(again))), text))
     if suited := list(dict.fromkeys(row.group.label for row in rows if any(_for_another(run, to) for run in row.group.runs))):
         said.append((_listed(suited), "had steps for another target; a run with this one as its target may be quicker"))
     return said

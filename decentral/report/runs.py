@@ -88,6 +88,11 @@ class Run:
         return str(self.fact("label", default=self.fact("algorithm", default=self.name)))
 
     @property
+    def began_again(self) -> bool:
+        """Did its first steps on "auto" diverge? Its trace is that of the last start."""
+        return any("the run began again" in warning for warning in self.fact("warnings", default=[]))
+
+    @property
     def status(self) -> str:
         return str(self.fact("status", default="running"))
 

@@ -47,7 +47,7 @@ from decentral.steps.copy import (
     thinned,
 )
 from decentral.steps.rates import raced
-from decentral.steps.search import FOLLOWS, LAST, SHORT, SINGLE, Search
+from decentral.steps.search import FOLLOWS, LAST, SHORT, SINGLE, Search, late
 from decentral.steps.track import Budget, Counted, Track, gradient_price
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from decentral.loop import Setup
     from decentral.problems import Problem
 
-__all__ = ["SINGLE", "choose", "raced", "seconds", "shortened", "why_not"]
+__all__ = ["SINGLE", "choose", "more_careful", "raced", "seconds", "why_not"]
 
 SECONDS = 0.65
 """The budget with up to `FEW` agents. It is less than the second that a search may take, because prices err."""
@@ -157,11 +157,20 @@ def choose(
     return numbers, min(search.best * DIGITS / -math.log10(level), 1e9), search.best if metric else None
 
 
-def shortened(numbers: dict[str, Any], method: Any, d: int, factor: float) -> dict[str, Any]:
-    """Of the fields that `choose` gave, those that make a run diverge, times a factor. The noise of coarse messages grows with mixing."""
+def more_careful(numbers: dict[str, Any], method: Any, d: int, again: int) -> dict[str, Any]:
+    """Smaller values for some fields that `choose` gave, when a run begins again for the first to third time; {}: take the formulas.
+
+    step_size is halved, and then an eighth. The noise of coarse messages grows with mixing, so that shrinks as well. Where messages are
+    `late`, mixing shrinks faster than step_size, and a third time: the formulas of most methods do not know of the delay.
+    """
+    factors = {"step_size": (0.5, 0.125, 0.0)[again - 1]}
     omega = getattr(method, "compressor", PLAIN).omega(d)
-    names = ("step_size", "mixing_step", "dual_step") if omega is None or omega > FINE else ("step_size",)
-    return {name: numbers[name] * factor for name in names if name in numbers}
+    if late(method, d):
+        factors = {"step_size": 0.5 ** (again if getattr(method, "floor", None) else again / 2), "mixing_step": 0.25**again}
+        factors |= dict.fromkeys(("dual_step", "penalty", "relaxation"), 0.5**again)
+    elif omega is None or omega > FINE:
+        factors |= dict.fromkeys(("mixing_step", "dual_step"), factors["step_size"])
+    return {name: numbers[name] * factor for name, factor in factors.items() if name in numbers and factor}
 
 
 def _exact(search: Search, problem: Problem, itself: Callable[[Problem], Track]) -> None:

@@ -66,6 +66,7 @@ class Search:
         self.bias = bool(getattr(method, "floor", None))
         self.direct = self.bias  # forecast nothing: a bias comes late
         self.coarse = getattr(method, "compressor", PLAIN).name != "identity"
+        self.late = late(method, facts.d)
         self.free = [name for name in SINGLE if getattr(method, name, None) == "auto"]
         self.at: tuple[float, Factors] = (FIRST, {})
         self.last = math.inf  # rounds of the last candidate
@@ -103,6 +104,8 @@ class Search:
         except (DecentralError, ArithmeticError, ValueError):  # a field out of its range
             return math.inf
         if self.track.affords < min(EARLY, limit) or getattr(method, "reference_step", 0.0) > self.longest:
+            return math.inf
+        if self.late and "mixing_step" in self.free and method.mixing_step > 1:  # it gains little, and diverges late
             return math.inf
         after = (limit + 2) * STAYS + EARLY if self.track.metric else limit + 2  # the last look is where it has lost
         # Few noisy rounds hide the flat directions, and favor short steps. But noise makes no run faster than that on the copy.
@@ -194,7 +197,8 @@ class Search:
         f, factors = self.at
         if self.coarse:  # a slow reference is no safer
             mixing = {name: factors.get(name, 1.0) for name in self.free if name != "reference_step"}
-            return [(f / less**0.5, factors | {name: g / less for name, g in mixing.items()}) for less in (1, 1.5, 3, 10, 100)]
+            shorter = 0.0 if self.late and not self.bias else 0.5  # see `late`
+            return [(f / less**shorter, factors | {name: g / less for name, g in mixing.items()}) for less in (1, 1.5, 3, 10, 100)]
         ways = (1, 1.0), (2**0.25, 1.0), (2**0.75, 0.5), (4, 0.0), (16, 0.0)
         return [(f / shorter, {name: g**part for name, g in factors.items()}) for shorter, part in ways]
 
@@ -204,7 +208,7 @@ class Search:
         """All steps together, in few rounds.
 
         Formulas are careful with coarse compressors, and mix little. So the mixing without compression is tried first, and less of it
-        where that diverges, or is clearly better.
+        where that diverges, or is clearly better. `late` messages may need a thousandth of it.
         """
         mixes: list[Factors] = [{}]
         if self.coarse:
@@ -213,20 +217,41 @@ class Search:
             if any(abs(g - 1) > 0.1 for g in more.values()):
                 parts = (1.0, 0.75, 0.5, 0.0) if max(more.values()) > 20 else (1.0, 0.5, 0.0)
                 mixes = [{name: g**part for name, g in more.items()} for part in parts] + [dict.fromkeys(more, 0.4)]
-            if self.longest < math.inf and method.compressor.omega(self.facts.d):  # formulas take ω at its worst
-                follows = max(1.0, min(0.5, self.longest / FOLLOWS) / method.reference_step)
+            if self.longest < math.inf and (self.late or method.compressor.omega(self.facts.d)):  # formulas take ω at its worst
+                best = self.longest / FOLLOWS
+                best = min(1.0, round(best, 3)) if self.late else min(0.5, best)  # a slow reference makes messages later still
+                follows = max(1.0, best / method.reference_step)
                 mixes = [mix | {"reference_step": follows} for mix in mixes]
         rounds = np.clip(self.track.affords / 10, 1.5 * EARLY, 2 * SHORT if self.bias else SHORT)
         self.anew(max(rounds, min(15 / self.longest, self.track.affords / 6)))  # references take 1 / longest rounds to follow
+        if self.late and not self.bias and not self.better(FIRST, mixes[0]) and self._from_plain(mixes[0]):
+            return
         careful = [(FIRST / 4**i, dict.fromkeys(self.free, g)) for i in (1, 2, 3) for g in (0.5**i, 1.0)]
         for start in [(FIRST / g, mix) for g in (1, 4) for mix in mixes] + careful:
-            if self.better(*start):
+            if self.best < math.inf or self.better(*start):
                 break
         self._lengthen()
         self.scaled(2.0, 0.5)
         less = mixes[mixes.index(self.at[1]) + 1 : -1][:2] if self.at[1] in mixes else []
         if True in [self.better(g * self.at[0], mix, 0.8) for mix in less for g in (1.0, 2.0)]:
             self.scaled(2.0, 0.5)
+
+    def _from_plain(self, full: Factors) -> bool:
+        """The step_size without compression, with ever less of the full mixing. Does any converge?"""
+        names, f = [name for name in self.free if name != "reference_step"], FIRST
+        if not names:
+            return False
+        if getattr(self.method, "step_size", None) == "auto":
+            track = dataclasses.replace(self.track, compressor=PLAIN)
+            plain = Search(dataclasses.replace(self.method, compressor=PLAIN), self.facts, track)
+            plain.sizes()
+            f = plain.tuned(*plain.at).step_size / self.tuned(1.5, {}).step_size  # two thirds, as the best may be at the edge
+        self.anew(np.clip(self.track.affords / 10, 1.5 * EARLY, 1.5 * SHORT))
+        for less in (3**i for i in range(8)):
+            if not self.better(f, full | {name: full.get(name, 1.0) / less for name in names}, 0.6) and self.best < math.inf:
+                break
+        self.scaled(2.0, 0.5)
+        return self.best < math.inf
 
     def longer(self) -> None:
         """All steps together in more rounds, where the budget allows it. x̄ begins fast with long steps, and may be slow then."""
@@ -391,6 +416,16 @@ class Search:
             rounds, steady = forecast(*columns(trace), self.track.level)
             self.best = float(np.clip(rounds, self.best, 3 * self.best)) if steady else self.best
         return stay
+
+
+def late(method: Any, d: int) -> bool:
+    """Does a method send biased messages to neighbors, such as those of top-k?
+
+    Neighbors then learn of a change rounds later. That delay makes agents swing around each other, the more the more they mix. Long
+    steps damp the swings. So to shorten all steps together, which helps against noise, does not help here.
+    """
+    compressor = getattr(method, "compressor", PLAIN)
+    return bool(compressor.relative) and compressor.omega(d) is None and not getattr(method, "common", False)
 
 
 def highest(trace: list[Look], since: float, until: float = 1.0) -> float:

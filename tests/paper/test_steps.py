@@ -13,6 +13,8 @@ from decentral import experiment, runner, steps
 from decentral.compression import crossing, progress
 from decentral.loop import Setup
 from decentral.problems.reference import optimum
+from decentral.report import compare
+from decentral.report.runs import read_runs
 from decentral.steps import copy, search, track
 
 LOGISTIC = {
@@ -344,7 +346,7 @@ def test_a_run_that_diverges_with_tried_steps_starts_again_by_formula(tmp_path, 
 
     outcome = decentral.run(e, watch=Heard())
     assert outcome.status == "target" and outcome.expected is None, outcome
-    assert sum("now those of the formulas" in sentence for sentence in said) == 1
+    assert sum("began again, with the steps of the formulas" in sentence for sentence in said) == 1
 
 
 def test_local_steps_suit_what_gradients_and_messages_cost(tmp_path) -> None:
@@ -452,3 +454,56 @@ def test_sampled_gradients_get_shorter_steps_on_a_slow_graph_too() -> None:
     method = {"name": "proxskip", "estimator": {"name": "l-svrg", "batch": 8}}
     e = parsed(algorithm=method, graph={"topology": "ring:32"}, target={"grad_norm_sq": 1e-6}, **table)
     assert slopes(decentral.setup(e, optimum=False), 2000)[-1] <= 1e-6
+
+
+@pytest.mark.parametrize("name, compressor, graph, data, level, most", [
+    ("cedas", {"name": "top-k", "fraction": 0.1}, "complete:8", "breast-cancer", 1e-10, 350),
+    ("lead", {"name": "top-k-quantize", "fraction": 0.25}, "hypercube:16", "synthetic", 1e-6, 100),
+    ("dpdc2", "scaled-sign", "torus:16", "breast-cancer", 1e-6, 300),
+])  # fmt: skip
+def test_biased_messages_get_long_steps_that_mix_little(name, compressor, graph: str, data: str, level: float, most: int) -> None:
+    """All steps shorter, and slow references, take three times the rounds or more."""
+    table = {"problem": {"name": "logistic", "l2": 0.1}, "data": {"name": data, "split": "iid"}, "graph": {"topology": graph}, "seed": 38}
+    e = parsed(algorithm={"name": name, "compressor": compressor}, target={"grad_norm_sq": level}, **table)
+    assert slopes(decentral.setup(e, optimum=False), most)[-1] <= level
+
+
+def test_biased_messages_are_not_mixed_beyond_the_mean() -> None:
+    """A mixing_step of 1.4 saves four rounds of sixteen, and diverges later with any step_size."""
+    table = LOGISTIC | {"problem": {"name": "logistic", "l2": 0.1}, "graph": {"topology": "torus:16"}, "seed": 35}
+    e = parsed(algorithm={"name": "choco-sgd", "compressor": "scaled-sign"}, target={"grad_norm_sq": 1e-4}, **table)
+    assert min(slopes(decentral.setup(e, optimum=False), 100)) <= 1e-4
+
+
+SWINGS = {"step_size": 1.26, "mixing_step": 0.0067, "reference_step": 0.25}
+"""Steps of LEAD with top-k with which the error falls for some hundred rounds, and then grows back to where it began."""
+
+
+def swinging(out: object, **tables: object) -> experiment.Experiment:
+    table = LOGISTIC | {"problem": {"name": "logistic", "l2": 0.003}, "graph": {"topology": "grid:20"}, "record": {"every": 5}}
+    algorithm = {"name": "lead", "compressor": {"name": "top-k", "fraction": 0.1}}
+    return parsed(algorithm=algorithm, out=str(out), **table | {"rounds": 1500} | tables)
+
+
+def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypatch) -> None:
+    """Long before the rounds that were expected, and without ever being far above its start."""
+    monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
+    said: list[str] = []
+    watch = runner.Silent()
+    watch.say = said.append
+    outcome = decentral.run(swinging(tmp_path), watch=watch)
+    numbers = outcome.record["parameters"]
+    assert outcome.status == "finished" and outcome.row["grad_norm_sq"] < 1e-2
+    assert numbers["mixing_step"] / numbers["step_size"] < 0.4 * SWINGS["mixing_step"] / SWINGS["step_size"]
+    assert "has grown again" in "".join(said) and "in place of 0.0067" in said[-1] and len(set(said)) == len(said)
+    runs, to = read_runs(outcome.folder), {"grad_norm_sq": 1e-2}
+    assert "began again with more careful steps in 1 run" in str(compare.sentences(compare.table(runs, to), to))
+
+
+def test_a_resumed_run_sees_its_error_grow_in_the_same_round(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
+    monkeypatch.setattr(runner, "AGAIN", 0)
+    whole = decentral.run(swinging(tmp_path / "whole"), watch=runner.Silent())
+    decentral.run(swinging(tmp_path / "parts", rounds=whole.rounds - 20), watch=runner.Silent())
+    rest = decentral.run(swinging(tmp_path / "parts"), resume=True, watch=runner.Silent())
+    assert "has grown again" in whole.why and rest.why == whole.why
