@@ -108,14 +108,14 @@ def choose(
     """The steps of the method of a set-up, as fields; the rounds that ten digits take at their pace, and the target. On rank 0 alone.
 
     losses : makes those of some agents, by their ids, on every k-th of their samples, with float64
-    target : levels of metrics at which the run ends. Where it is neither ‖∇F(x̄)‖² nor F(x̄) − F*, it has no rounds (None)
+    target : levels of metrics at which the run ends. It has no rounds (None) unless it is ‖∇F(x̄)‖² or F(x̄) − F*, perhaps with consensus
     None where nothing converges.
     """
     method: Any = made.method
     bias, budget = bool(getattr(method, "floor", None)), Budget(seconds(facts.agents))
     if 0 < (getattr(method, "compressor", PLAIN).omega(facts.d) or 0) <= FINE and not bias:
         method = dataclasses.replace(method, compressor=PLAIN)
-    metric = next((name for name in _measured(method, facts) if name in target and (bias or len(target) == 1)), "")
+    metric = next((name for name in _measured(method, facts) if name in target and (bias or target.keys() <= {name, "consensus"})), "")
     problem = sample_of(losses, made.problem, facts)
     slope = squared_slope(problem, np.zeros(problem.d))
     if not slope > 0:  # runs start at the optimum
@@ -130,7 +130,8 @@ def choose(
     copy = _copy(some, way, PLAIN if rough else compressor or PLAIN, budget, rough)
     level, leak = (min(target[metric] / first, 0.97), copy.leak / facts.L**2) if metric else (10**-DIGITS, 1.0)
     hood = InProcess(made.graph, made.weights)
-    copied = Track(copy, hood, budget, metric, facts.L, first, level, leak, copy.optimum, _noisier(compressor))
+    agree = target[metric] / (target["consensus"] * facts.L**2) if metric and target.get("consensus") and not bias else 0.0
+    copied = Track(copy, hood, budget, metric, facts.L, first, level, leak, copy.optimum, _noisier(compressor), agree=agree)
 
     def itself(on: Problem) -> Track:
         oracle, known = Counted(on, made.oracle.estimator, np.arange(facts.agents)), least if on is problem else None

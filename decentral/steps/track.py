@@ -114,6 +114,7 @@ class Track:
     first : what errors are divided by;  level : the error, divided so, that is to be reached
     leak : the share of L² (1/N) Σ ‖x_i − x̄‖² that shows in the metric in the end
     optimum : (d,), as far as it is known;  compressor : stands for that of the method, if given
+    agree : the share of L² (1/N) Σ ‖x_i − x̄‖² that is added to a metric, where the target asks agents to agree
     least : F* of a problem that is no copy. Without it ‖∇F(x̄)‖² stands for the gap, and the level means nothing
     each : seconds of a round, in the last run
     """
@@ -129,6 +130,7 @@ class Track:
     optimum: Array
     compressor: Any = None
     least: float | None = None
+    agree: float = 0.0
 
     def __post_init__(self) -> None:
         self.copied = isinstance(self.oracle, Quadratics)
@@ -189,8 +191,9 @@ class Track:
         parts /= self.first
         differences = (x - mean).ravel()
         apart = self.L**2 * float(differences @ differences) / (len(x) * self.first)
-        error = float(parts.sum()) + (0.0 if self.metric else apart)
-        return Look(k, error if error < FAR * len(x) else math.inf, apart, np.concatenate((parts, [self.leak * apart, error])))
+        error = float(parts.sum()) + (self.agree if self.metric else 1.0) * apart
+        parts = np.concatenate((parts, [(self.leak + self.agree) * apart, error]))
+        return Look(k, error if error < FAR * len(x) else math.inf, apart, parts)
 
     def _counts(self, method: Any, state: Any, k: int, looks: float) -> dict[str, float]:
         """What a run has done in k rounds."""

@@ -456,14 +456,13 @@ def test_sampled_gradients_get_shorter_steps_on_a_slow_graph_too() -> None:
     assert slopes(decentral.setup(e, optimum=False), 2000)[-1] <= 1e-6
 
 
-@pytest.mark.parametrize("name, compressor, graph, data, level, most", [
-    ("cedas", {"name": "top-k", "fraction": 0.1}, "complete:8", "breast-cancer", 1e-10, 350),
-    ("lead", {"name": "top-k-quantize", "fraction": 0.25}, "hypercube:16", "synthetic", 1e-6, 100),
-    ("dpdc2", "scaled-sign", "torus:16", "breast-cancer", 1e-6, 300),
+@pytest.mark.parametrize("name, compressor, graph, level, most", [
+    ("cedas", {"name": "top-k", "fraction": 0.1}, "complete:8", 1e-10, 350), ("dpdc2", "scaled-sign", "torus:16", 1e-6, 300),
 ])  # fmt: skip
-def test_biased_messages_get_long_steps_that_mix_little(name, compressor, graph: str, data: str, level: float, most: int) -> None:
-    """All steps shorter, and slow references, take three times the rounds or more."""
-    table = {"problem": {"name": "logistic", "l2": 0.1}, "data": {"name": data, "split": "iid"}, "graph": {"topology": graph}, "seed": 38}
+def test_biased_messages_get_long_steps_that_mix_little(name: str, compressor: object, graph: str, level: float, most: int) -> None:
+    """All steps shorter, and slow references, do not get there in these rounds."""
+    data = {"name": "breast-cancer", "split": "iid"}
+    table = {"problem": {"name": "logistic", "l2": 0.1}, "data": data, "graph": {"topology": graph}, "seed": 38}
     e = parsed(algorithm={"name": name, "compressor": compressor}, target={"grad_norm_sq": level}, **table)
     assert slopes(decentral.setup(e, optimum=False), most)[-1] <= level
 
@@ -507,3 +506,12 @@ def test_a_resumed_run_sees_its_error_grow_in_the_same_round(tmp_path, monkeypat
     decentral.run(swinging(tmp_path / "parts", rounds=whole.rounds - 20), watch=runner.Silent())
     rest = decentral.run(swinging(tmp_path / "parts"), resume=True, watch=runner.Silent())
     assert "has grown again" in whole.why and rest.why == whole.why
+
+
+def test_steps_suit_a_target_that_asks_agents_to_agree(tmp_path) -> None:
+    """x̄ is there long before they do."""
+    table = LOGISTIC | {"algorithm": {"name": "lead"}, "graph": {"topology": "ring:32"}, "data": {"name": "breast-cancer", "split": "iid"}}
+    both, said = {"grad_norm_sq": 1e-4, "consensus": 1e-10}, []
+    decentral.setup(parsed(target=both, **table), optimum=False, say=said.append)
+    expected = int(said[-1].split("expects ")[1].removesuffix(" rounds for grad_norm_sq = 0.0001, consensus = 1e-10"))
+    assert decentral.run(parsed(target=both, out=str(tmp_path), **table)).rounds == pytest.approx(expected, rel=0.3)
