@@ -478,7 +478,7 @@ def _compare(options: argparse.Namespace) -> int:
         if options.latex:
             print(compare.latex(rows, target))
         else:
-            compare.show(rows, target)
+            compare.show(rows, target, first="gradients" if options.sort == "gradients" else "bytes")
     return 0
 
 
@@ -488,8 +488,10 @@ def _report(options: argparse.Namespace) -> int:
     to = report.parse_target(options.to) if options.to else None
     formats = [name.strip() for given in options.format or ["png"] for name in given.split(",")]
     page = report.report(_timed(options), options.out, to, formats, not options.no_titles)
-    names = sorted(path.name for path in page.parent.glob(f"*.{formats[0]}"))
-    print(f"figures beside the page: {', '.join(names)}" + "".join(f"; also as {other}" for other in formats[1:]), file=sys.stderr)
+    print(f"figures beside the page, as {' and '.join(formats)}:", file=sys.stderr)
+    for names, what in report.CONTENTS.items():
+        if there := [name for name in names if (page.parent / f"{name}.{formats[0]}").exists()]:
+            print(f"  {what}: {', '.join(there)}", file=sys.stderr)
     print(page)
     return 0
 

@@ -145,7 +145,7 @@ def plan(planned: Sequence[Planned], workers: int) -> None:
     console.print(table)
     every = [one for all_seeds in lines.values() for one in all_seeds]
     seconds, sent = sum(one.seconds for one in every) / workers, sum(one.bytes for one in every)
-    print(f"\nat most   {len(every)} runs, {duration(seconds)} with {workers} at once, {byte_text(sent)} sent between agents")
+    print(f"\nestimate  {len(every)} runs, {duration(seconds)} with {workers} at once, at most {byte_text(sent)} sent between agents")
 
 
 def tell_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str], others: int) -> None:

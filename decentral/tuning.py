@@ -70,8 +70,9 @@ def tune(
             if printer and goal in COSTS:
                 printer.stop()
                 printer.say("now the best of each method runs on beyond the target, and with five other seeds")
-            for tuning in tunings:
-                tuning.confirm()
+                printer.count(0, len(tunings), "method")
+            helpers += [worker(_confirm, tunings[::-1][k:], None) for k in range(min(workers, len(tunings)) - 1)]
+            _confirm(tunings, printer if goal in COSTS else None)
     finally:
         for helper in helpers:
             helper.terminate()  # a run that is left writes a checkpoint
@@ -104,6 +105,13 @@ def _work(tunings: list[Tuning], trials: int, join: bool, printer: Printer | Non
         time.sleep(0 if ran else 0.2)
 
 
+def _confirm(tunings: list[Tuning], printer: Printer | None) -> None:
+    for k, tuning in enumerate(tunings, 1):
+        tuning.confirm()
+        if printer:
+            printer.at(k, "confirmed")
+
+
 def spent(tuning: Tuning, trial: Trial) -> str:
     """What a trial cost, in the unit of the goal."""
     if not trial["reached"]:
@@ -118,13 +126,13 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
     for tuning in tunings:
         first, best = tuning.done()[0], tuning.best
         ratio = f"{best['cost'] / first['cost']:.2f}" if first["reached"] and first["cost"] and goal in COSTS else "-"
-        differ = {path: value for path, value in best["set"].items() if value != first["steps"].get(path)}
-        values = {path.partition(".")[2]: number(v) if isinstance(v, int | float) else v for path, v in differ.items()}
+        ran = best["steps"] | best["set"]
+        values = {path.partition(".")[2]: number(v) if isinstance(v, int | float) else v for path, v in ran.items()}
         changed = ", ".join(f"{path} {value}" for path, value in values.items())
         alike = [other for other in tunings if other.name == tuning.name]
         which = f"-{alike.index(tuning) + 1}" if len(alike) > 1 else ""
         name = tuning.base.algorithm["name"] if which else tuning.name
-        rows.append((name, spent(tuning, first), spent(tuning, best), ratio, changed or "nothing better"))
+        rows.append((name, spent(tuning, first), spent(tuning, best), ratio, changed if best["set"] else f"nothing better than {changed}"))
         kind = "-".join([goal, *(path.rpartition(".")[2] for path in tuning.varied)])  # another tuning leaves these files as they are
         files.append(folder / f"best-{tuning.name}{which}-{kind}.toml")
         remark = f"# {command}\n# the best of {tuning.trials} trials: {rows[-1][2]}; untuned: {rows[-1][1]}\n\n"
@@ -162,4 +170,4 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
     to += f" --sort {goal}" * (goal in COSTS[1:])
     folder = given.folder.parent / name
     print(f"next      decentral study {study}\n          decentral compare {folder}{to}")
-    print(f"          decentral report {folder}/*-tuned-*      # their figures, without the untuned ones")
+    print(f"          decentral report {folder}")

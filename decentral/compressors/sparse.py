@@ -38,7 +38,8 @@ class Sparse(Compressor):
 
     def __post_init__(self) -> None:
         if (self.k is None) == (self.fraction is None):
-            raise ConfigError(f"compressor {self.name} needs either k, a number of entries, or fraction, a share of them")
+            example = f'{{ name = "{self.name}", fraction = 0.1 }}'
+            raise ConfigError(f"compressor {self.name} needs either k, a number of entries, or fraction, a share of them: e.g. {example}")
         if self.k is not None and self.k < 1:
             raise ConfigError(f"algorithm.compressor.k = {self.k}: give a whole number from 1 to the entries of a message")
         if self.fraction is not None and not 0 < self.fraction <= 1:

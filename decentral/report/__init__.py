@@ -10,13 +10,21 @@ from pathlib import Path
 from decentral.errors import ConfigError, unknown
 from decentral.report.compare import Row, show, summary, table
 from decentral.report.groups import Group, groups
-from decentral.report.runs import Run, read_runs
+from decentral.report.runs import COSTS, Run, read_runs
 from decentral.report.targets import common_target, parse_target
 
 __all__ = [
     "Group", "Row", "Run", "common_target", "default_folder", "groups", "parse_target", "read_runs", "report", "show", "summary",
     "table",
 ]  # fmt: skip
+
+CONTENTS = {
+    ("gap", "properties"): "cost until the target, against what varies",
+    ("overview", *COSTS): "error over each cost",
+    ("consensus",): "disagreement over rounds",
+    ("graph", "split"): "the agents and their data",
+}
+"""What the figures of these names show."""
 
 
 def report(

@@ -113,8 +113,8 @@ def table(
     return found
 
 
-def show(rows: Sequence[Row], to: Mapping[str, float], console: Console | None = None) -> None:
-    """Print the table, why some did not reach the target, and the summary."""
+def show(rows: Sequence[Row], to: Mapping[str, float], console: Console | None = None, first: str = "bytes") -> None:
+    """Print the table, why some did not reach the target, and the `summary`, which begins with the `first` cost."""
     rich_table, rich_text = need("rich.table", "the table"), need("rich.text", "the table")
     if console is None:
         console = need("rich.console", "the table").Console()
@@ -142,14 +142,27 @@ def show(rows: Sequence[Row], to: Mapping[str, float], console: Console | None =
             known = [cells[cost] if wide or cost == "rounds" else cells[cost].partition("\n")[0] for cost in shown]
             grid.add_row(*(rich_text.Text(cell) for cell in (row.label, *known, scientific(row.best))))
     console.print(grid)
-    for label, sentence in sentences(rows, to):
+    for label, sentence in [*untold(rows), *sentences(rows, to)]:
         console.print(rich_text.Text.assemble((label, "bold"), f" {sentence}"))
     for row in rows:
         if lost := max(sum(len(loss["agents"]) for loss in run.fact("lost", default=[])) for run in row.group.runs):
             text = f" lost {lost} agent{'s' * (lost > 1)}, and went on to the optimum of the others"
             console.print(rich_text.Text.assemble((row.group.label, "bold"), text))
-    if said := summary(rows, to):
+    if said := summary(rows, to, first):
         console.print(rich_text.Text(said))
+
+
+def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
+    """What decides the costs, and is in no label because it does not vary: e.g. ``LT-ADMM-CC``, ``makes 5 local steps a round``."""
+    said: dict[tuple[str, str, str], list[str]] = {}
+    for method in dict.fromkeys(row.group.method for row in rows):
+        runs = [run for row in rows if row.group.method == method for run in row.group.runs]
+        compressors, steps = {run.compressor for run in runs}, {run.fact("parameters", "local_steps", default=1) for run in runs}
+        if len(compressors) == 1 and (compressor := compressors.pop()) not in ("", "auto"):
+            said.setdefault(("compresses", "compress", f"by {compressor}"), []).append(method)
+        if len(steps) == 1 and isinstance(count := steps.pop(), int) and count > 1:
+            said.setdefault(("makes", "make", f"{count} local steps a round"), []).append(method)
+    return [(_listed(methods), f"{many if methods[1:] else one} {what}") for (one, many, what), methods in said.items()]
 
 
 def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, str]]:
@@ -190,6 +203,8 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
         far = f"{'up to ' * (len(apart) > 1)}{share:.0%} of its norm away from it" + f" (on {group.where})" * bool(group.where)
         text = f"reached it with the average model, while agents were {far}; consensus in the target asks them to agree"
         said.append((_listed(list(dict.fromkeys(group.label for _, group in apart))), text))
+    if kept := [row.group.label for row in rows if _tuned(row) and row.group.runs[0].settings.get("algorithm.step_size") == "auto"]:
+        said.append((_listed(kept), 'kept the steps of "auto", as no trial of tuning had better ones'))
     if again := [row.group.label for row in rows for run in row.group.runs if run.began_again]:
         text = f"began again with more careful steps in {len(again)} run{'s' * (len(again) > 1)}; costs are those of the last start"
         said.append((_listed(list(dict.fromkeys(again))), text))
@@ -224,7 +239,7 @@ def row_cells(row: Row) -> list[str]:
         if median is not None and low is not None and low != high:
             if high is None:
                 high = np.inf
-            cell += "\n" + (byte_text(low, high) if cost.startswith("bytes") else f"{_short(low)}–{_short(high)}")
+            cell += "\n" + (byte_text(low, high, like=median) if cost.startswith("bytes") else f"{_short(low)}–{_short(high)}")
         cells.append(cell)
     return cells
 
@@ -236,31 +251,35 @@ def latex(rows: Sequence[Row], to: Mapping[str, float]) -> str:
     gaps = any(key.startswith("graph.") for key in places)
     if gaps:
         heads.insert(len(places), "spectral gap")
-    lines = [f"% to reach {', '.join(f'{metric} = {level:g}' for metric, level in to.items())}; median (quartiles)"]
-    lines += ["% (3/5): so many of the runs reached it; --: half of them or more did not"]
+    lines = ["% \\usepackage{booktabs}", f"% to reach {target_text(to)}; median (quartiles)"]
+    if any(row.reached < len(row.costs) for row in rows):
+        lines.append("% (k/n): k of n runs reached it; --: half of them or more did not")
+    lines += [f"% {who} {what}".replace("\n", " ") for who, what in (*untold(rows), *sentences(rows, to))]
     lines += [f"\\begin{{tabular}}{{{'l' * (len(places) + gaps + 1)}rrr}}", "\\toprule", " & ".join(heads) + " \\\\"]
     for _, together in itertools.groupby(rows, lambda row: row.group.place):
         lines.append("\\midrule")
-        for row in together:
+        for k, row in enumerate(together):
             cells = dict(zip(HEADINGS, row_cells(row), strict=True))
             spent = [cells[cost].replace("\n", " (") + ")" * ("\n" in cells[cost]) for cost in ("rounds", "gradients", "bytes_per_agent")]
             spent = ["--" if cell.startswith("-") else cell for cell in spent]
             told = [str(row.group.place.get(key, "")) for key in places]
             told += [f"{row.group.middle.fact('graph', 'gap', default=math.nan):.2g}"] * gaps
+            told = [""] * len(told) if k else told  # once for all methods
             lines.append(" & ".join(cell.translate(ESCAPED) for cell in (*told, row.label, *spent)) + " \\\\")
     return "\n".join([*lines, "\\bottomrule", "\\end{tabular}"])
 
 
-def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
+def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: str = "bytes") -> str:
     """Who needs the fewest bytes, and who else leads in rounds or gradients, in sentences that can be quoted.
 
     E.g. ``LEAD needs 2.6 times fewer bytes than NIDS, median of 5 seeds.`` Runs with the same place and seed are compared,
     and only labels that have `NEARLY` all places and seeds. Those within 5 % are named together. "" where fewer than two are left.
-    A method of somebody's own file is named wherever it gets there. Variants of one method are compared only where there is no other.
+    A method of somebody's own file is named wherever it gets there, also against the next two baselines.
+    Variants of one method are compared only where there is no other.
     Tuned steps are compared with tuned ones, for the target that they were tuned for. Untuned ones stand in where they cost less.
     A method that was stopped at a target of its own, before this one, is not compared. Seeds that contradict a sentence are counted in it.
     """
-    tuned = [row for row in rows if row.group.runs[0].name.endswith(TUNED)]
+    tuned = [row for row in rows if _tuned(row)]
     if to and any((own := run.fact("target")) and own != to for row in tuned for run in row.group.runs):
         return "Steps were tuned for another target."
     every = [(row.group.label, run, spent) for row in rows for run, spent in zip(row.group.runs, row.costs, strict=True)]
@@ -271,7 +290,8 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
     mine = [row.group.label for row in rows if row.group.runs[0].fact("files", "algorithm")]  # of somebody's own file
     said: list[str] = []
     best, rated = "", set()
-    for cost, noun in (("bytes_per_agent", "bytes"), ("rounds", "rounds"), ("gradients", "gradients")):
+    for noun in sorted(("bytes", "rounds", "gradients"), key=lambda noun: noun != first):
+        cost = "bytes_per_agent" if noun == "bytes" else noun
         spending = _at_their_best(_spending(rows, cost), tuned, methods) if several else _spending(rows, cost)
         everywhere = len({pair for costs in spending.values() for pair in costs})
         spending = {label: costs for label, costs in spending.items() if len(costs) >= NEARLY * everywhere}
@@ -303,11 +323,41 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None) -> str:
             for label in dict.fromkeys(label for label in mine if label in spending and label not in rated):
                 times = _times(spending[label], spending[ranked[0]])
                 said.append(f"{label} needs {times:.2g} times as many {noun} as {_listed(leaders)}")
+            for label in dict.fromkeys(label for label in mine if label in rest):
+                baselines = [other for other in rest if other not in mine][:2]
+                said += [f"{label} needs {_against(spending[label], spending[other], noun, other)}" for other in baselines]
         best = best or ranked[0]
     for row in rows:
         if row.group.label in rated and not row.group.place and (missed := len(row.told) - row.reached):
             said.append(f"{row.group.label} missed the target with {missed} of {len(row.told)} seeds")
     return ". ".join(said) + "." * bool(said)
+
+
+def _against(costs: Mapping[Any, float], others: Mapping[Any, float], noun: str, other: str) -> str:
+    """E.g. "1.3 times fewer bytes than LEAD, but more in 1 of 5"."""
+    times, ratios = _times(costs, others), _ratios(costs, others)
+    if 1 / 1.05 < times < 1.05:
+        return f"about as many {noun} as {other}"
+    said = f"{times:.2g} times as many {noun} as" if times > 1 else f"{1 / times:.2g} times fewer {noun} than"
+    against = sum(ratio < 1 if times > 1 else ratio > 1 for ratio in ratios)
+    return f"{said} {other}" + f", but {'fewer' if times > 1 else 'more'} in {against} of {len(ratios)}" * bool(against)
+
+
+def _tuned(row: Row) -> bool:
+    return row.group.runs[0].name.endswith(TUNED)
+
+
+def in_the_verdict(rows: Sequence[Row]) -> list[Row]:
+    """Without the rows of a tuned method that `summary` leaves out in bytes: either its untuned steps, or its tuned ones.
+
+    Both stay where those that count miss the target with some seeds.
+    """
+    tuned, methods = [row for row in rows if _tuned(row)], {row.group.label: row.group.method for row in rows}
+    if len({row.group.label for row in tuned}) < 2:
+        return list(rows)
+    counted = _at_their_best(_spending(rows, "bytes_per_agent"), tuned, methods)
+    decided = {methods[label] for label, costs in counted.items() if MORE not in costs.values()}
+    return [row for row in rows if row.group.label in counted or row.group.method not in decided]
 
 
 def _at_their_best(spending: dict[str, dict[Any, float]], tuned: Sequence[Row], methods: Mapping[str, str]) -> dict[str, dict[Any, float]]:
@@ -367,12 +417,12 @@ def scientific(value: float | None) -> str:
     return "-" if value is None else f"{value:.1e}"
 
 
-def byte_text(*values: float | None) -> str:
-    """Bytes with a decimal unit and three significant digits; two values as a range. "-" for None."""
+def byte_text(*values: float | None, like: float | None = None) -> str:
+    """Bytes with three significant digits and a decimal unit, that of `like` or the first; two values as a range. "-" for None."""
     known = [value for value in values if value is not None]
     if not known:
         return "-"
-    power = min(max(int(np.log10(max(known[0], 1) * 1.0005) // 3), 0), 4)
+    power = min(max(int(np.log10(max(like or known[0], 1) * 1.0005) // 3), 0), 4)
     return "–".join(_short(value / 1000**power) for value in known) + " " + ("B", "kB", "MB", "GB", "TB")[power]
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import math
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -37,7 +38,7 @@ DASHES = (  # one solid; each other has gaps through which a coinciding curve sh
     (1, 0), (5, 1.6), (1.3, 1.3), (7, 1.6, 1.3, 1.6), (3, 1.5), (6, 1.4, 1.3, 1.4, 1.3, 1.4), (9, 3), (4, 4),
     (1.6, 3),
 )  # fmt: skip
-MARKERS = "os^DvPX<>"
+MARKERS = "os^DvP><X"
 USUAL = ("LT-ADMM-CC", "LEAD", "NIDS", "D-PSGD", "CHOCO-SGD", "ATC tracking", "CEDAS", "COLD", "DPDC")
 """The methods that have these colours and markers in every figure, so that the figures of a paper agree."""
 MANY = 36  # labels; a legend does not name more
@@ -82,6 +83,11 @@ def blank(width: float, height: float) -> Figure:
     """An empty figure of a size in inches."""
     make: type[Figure] = need("matplotlib.figure", "a figure").Figure
     return make(figsize=(width, height), layout="constrained")
+
+
+def words_above(settings: str) -> str:
+    """Settings in words, as they stand above a panel."""
+    return re.sub(r"\bagents=(\d+)", r"\1 agents", settings)
 
 
 def styled() -> Any:

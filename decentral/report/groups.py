@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.report.runs import LISTED, FloatArray, Run
+from decentral.report.runs import COMPRESSOR, LISTED, FloatArray, Run
 from decentral.report.tidy import varying
 
 TUNED = "-tuned"
@@ -165,6 +165,8 @@ def _labels(
         told = told if len(set(told.values())) > 1 else dict.fromkeys(namesakes, "")
         for key in keys:
             more = {curve: f"{told[curve]}, {in_words(key, varied[key][k])}" for curve, k in namesakes.items()}
+            if key == COMPRESSOR and len({varied[key][k] for k in namesakes.values()}) > 1:
+                more = {curve: f"{told[curve]}, {runs[k].compressor or varied[key][k]}" for curve, k in namesakes.items()}
             if count == 1 and key in about or len(set(more.values())) > len(set(told.values())):
                 lacks = set(told.values()) - {told[curve] for curve, k in namesakes.items() if varied[key][k] is not None} - {""}
                 told = {curve: text if text in lacks else more[curve] for curve, text in told.items()}  # "identity" has no bits

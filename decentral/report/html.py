@@ -57,7 +57,7 @@ def page(
         several=several,
         repeated=len(together) < len(runs),
         rows=_table(rows),
-        missed=compare.sentences(rows, to),
+        missed=[*compare.untold(rows), *compare.sentences(rows, to)],
         times=_times(runs),
         figures=[figure for figure in figures if figure["name"] not in COSTS],
         folded=[figure for figure in figures if figure["name"] in COSTS],  # the overview shows most of them

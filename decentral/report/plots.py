@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -13,9 +14,21 @@ from numpy.typing import NDArray
 from decentral.errors import ConfigError, unknown
 from decentral.report import holdings, properties
 from decentral.report.clock import in_words
-from decentral.report.compare import table
+from decentral.report.compare import in_the_verdict, table
 from decentral.report.extras import need
-from decentral.report.figures import AXES, COLUMN, METRICS, PAGE, Picture, blank, legend, legend_rows, looks_of, styled
+from decentral.report.figures import (
+    AXES,
+    COLUMN,
+    METRICS,
+    PAGE,
+    Picture,
+    blank,
+    legend,
+    legend_rows,
+    looks_of,
+    styled,
+    words_above,
+)
 from decentral.report.groups import SMALLEST, Group, groups, medians
 from decentral.report.runs import FloatArray, Run
 from decentral.report.targets import chosen, first_row, target_text
@@ -45,22 +58,25 @@ def pictures(
     if not any(run.rows for run in runs):
         raise ConfigError("nothing to draw: no run has recorded a round yet")
     target, together = dict(to or {}), groups(runs)
+    rows, aim = in_the_verdict(table(runs, target)), chosen(runs, target)
+    shown = {row.group.runs: row for row in rows}
+    together = [group for group in together if group.runs in shown]
     looks = looks_of(together)
+    places = len({group.where for group in together})
+    curves = [replace(group, label=shown[group.runs].label) for group in together] if places == 1 else together  # "LEAD (3/5)"
     metric = next(iter(target), "grad_norm_sq")
     what = {"grad_norm_sq": "squared norm of the gradient at the average iterate"}.get(metric, metric)
-    several = " Lines are medians over seeds, bands are quartiles." if len(together) < len(runs) else ""
-    places = len({group.where for group in together})
+    several = " Lines are medians over seeds, bands are quartiles." if any(group.runs[1:] for group in together) else ""
     more = f" {PANELS} of {places} graphs and problems are shown." if places > PANELS else ""
-    figure = overview(together, metric, to=target)
+    figure = overview(curves, metric, to=target)
     over = "four costs" if places == 1 else AXES["bytes_per_agent"]
     made = [Picture("overview", figure, f"Progress ({what}) over {over}.{several}{more}")]
     for axis, label in AXES.items():
         if places > 1 and axis.startswith("bytes"):  # the overview has it
             continue
-        figure = convergence(together, axis, metric, to=target)
+        figure = convergence(curves, axis, metric, to=target)
         expected = " Thin dashed lines: the rates that the search of step sizes expected." if _expects(together, axis, metric) else ""
         made.append(Picture(axis, figure, f"Progress over {label}.{several}{expected}{more}"))
-    rows, aim = table(runs, target), chosen(runs, target)
     if (drawn := properties.figure(rows, looks, aim)) is not None:
         made.append(Picture("properties", drawn, f"Cost to reach {target_text(aim)}: {properties.caption(rows)}."))
     if (drawn := properties.over_gap(rows, looks, aim)) is not None:
@@ -68,7 +84,7 @@ def pictures(
     elif (drawn := properties.along_gap(rows, looks, aim)) is not None:
         made.append(Picture("gap", drawn, f"Cost to reach {target_text(aim)} over the spectral gap: {properties.caption(rows)}."))
     if any((run.trace.get("consensus", np.empty(0)) > 0).any() for run in runs):
-        figure = convergence(together, "rounds", "consensus", to=target)
+        figure = convergence(curves, "rounds", "consensus", to=target)
         caption = f"Consensus error: mean squared distance of the agents from their average.{several}{more}"
         made.append(Picture("consensus", figure, caption))
     for name, draw, facts, describe in (
@@ -96,7 +112,7 @@ def convergence(
     if len(places) > PANELS:  # some of all
         places = [places[k * len(places) // PANELS] for k in range(PANELS)]
     looks = looks_of(together)
-    columns = 1 if len(places) == 1 else 2 if len(places) in (2, 4) else 3
+    places, columns = _grid(places)
     rows, width = math.ceil(len(places) / columns), COLUMN if len(places) == 1 else PAGE
     with styled():
         figure = blank(width, (2.35 if rows == 1 else 0.5 + 1.6 * rows) + 0.155 * legend_rows(looks, width))
@@ -112,7 +128,7 @@ def convergence(
             if _expects(together, axis, metric):
                 handles += _draw_expected(panel, place, looks, metric)
             if len(places) > 1:
-                panel.set_title(place[0].where, pad=3)
+                panel.set_title(words_above(place[0].where), pad=3)
                 if k + columns < len(places):  # the panel below has the same
                     panel.set_xlabel("")
                 if panel.get_xscale() == "linear":
@@ -121,6 +137,18 @@ def convergence(
             panel.set_ylabel(METRICS.get(metric, metric))
         legend(figure, handles, width, title=_of_seeds(together))
     return figure
+
+
+def _grid(places: list[list[Group]]) -> tuple[list[list[Group]], int]:
+    """Places in the order of their panels, and the columns. All pairs of two settings have one in rows and one in columns."""
+    keys = list(places[0][0].place)
+    values = [list(dict.fromkeys(repr(place[0].place[key]) for place in places)) for key in keys]
+    if len(keys) == 2 and math.prod(map(len, values)) == len(places):
+        for across in sorted((0, 1), key=lambda k: -len(values[k])):
+            if 1 < len(values[across]) <= 4:
+                order = (1 - across, across)
+                return sorted(places, key=lambda at: [values[k].index(repr(at[0].place[keys[k]])) for k in order]), len(values[across])
+    return places, 1 if len(places) == 1 else 2 if len(places) in (2, 4) else 3
 
 
 def overview(
@@ -197,7 +225,7 @@ def _draw(
         if logarithmic:
             x, y = x[x > 0], y[:, x > 0]
         kept, look = thin(y[1]), looks[group.label]
-        handles += panel.plot(x[kept], y[1, kept], **look)
+        handles += panel.plot(x[kept], y[1, kept], **look | {"markevery": _marked(x[kept], right, logarithmic, *look["markevery"])})
         if len(group.runs) > 1:
             panel.fill_between(x[kept], y[0, kept], y[2, kept], color=look["color"], alpha=0.18, linewidth=0, zorder=1.5)
     ticker = need("matplotlib.ticker", "a figure")
@@ -237,6 +265,14 @@ def _draw(
     return handles
 
 
+def _marked(x: FloatArray, right: float, logarithmic: bool, first: float, apart: float) -> list[int]:
+    """Where a curve has markers: evenly along what is shown of its x, from a share on. Even steps along a noisy curve would be blobs."""
+    if not len(x):
+        return []
+    places = (np.geomspace if logarithmic else np.linspace)(x[0], max(x[0], min(x[-1], right)), 101)
+    return sorted({int(k) for k in np.searchsorted(x, places[round(100 * first) :: round(100 * apart)]).clip(max=len(x) - 1)})
+
+
 def _expects(together: Sequence[Group], axis: str, metric: str) -> bool:
     """Are expected rates drawn beside the curves?"""
     few = len({group.label for group in together}) <= FEW
@@ -249,8 +285,8 @@ def _draw_expected(panel: Axes, place: Sequence[Group], looks: Mapping[str, dict
     for group in place:
         x, y = _curve(group, "rounds", metric)
         if (expected := group.expected) and len(x):
-            ends = [x[0], x[0] + expected], [y[1, 0], 1e-10 * y[1, 0]]
-            panel.plot(*ends, color=looks[group.label]["color"], **thin)
+            shares = np.append(0.0, np.geomspace(0.1 / max(expected, 1), 1, 100))  # it is curved where rounds are logarithmic
+            panel.plot(x[0] + expected * shares, y[1, 0] * 1e-10**shares, color=looks[group.label]["color"], **thin)
     return panel.plot([], [], color="0.3", label="expected rate", **thin)
 
 
@@ -284,4 +320,4 @@ def _extent(
     positive = [end for end in ends if end > 0]
     if not positive:
         return last, False
-    return min(last, 1.25 * max(positive)), max(positive) > WIDE * min(positive)
+    return min(1.02 * last, 1.25 * max(positive)), max(positive) > WIDE * min(positive)

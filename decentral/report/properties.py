@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+import textwrap
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -10,9 +10,20 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.report.compare import Row
+from decentral.report.compare import Row, untold
 from decentral.report.extras import need
-from decentral.report.figures import AXES, COLUMN, METRICS, PAGE, blank, legend, legend_rows, looks_of, styled
+from decentral.report.figures import (
+    AXES,
+    COLUMN,
+    METRICS,
+    PAGE,
+    blank,
+    legend,
+    legend_rows,
+    looks_of,
+    styled,
+    words_above,
+)
 from decentral.report.groups import SETTING, TUNED, Group, in_words, medians
 from decentral.report.tidy import GRAPH
 
@@ -91,12 +102,12 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
                 if not below and title != shown[0]:
                     panel.tick_params(labelleft=False)
                     panel.set_ylabel("")
-            upper.set_title(_title(title).replace(", ", "\n"), pad=3)
+            upper.set_title(words_above(title).replace(", ", "\n"), pad=3)
             upper.tick_params(labelbottom=False)
             upper.set_xlabel("")
         drawn.align_xlabels(panels[:, 1])
         some = f" ({len(shown)} of {len(sets)} settings)" if len(shown) < len(sets) else ""
-        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}{some}\n{caption(rows)}", fontsize=7)
+        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}{some}\n{caption(rows)}{_sent(rows, width)}", fontsize=7)
         legend(drawn, [panels[0, 0].plot([], [], **look)[0] for look in looks.values()], width, handlelength=1.0)
     return drawn
 
@@ -163,15 +174,16 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
                         _point(panel, gap, row, {"color": look["color"], "marker": look["marker"], "markersize": 4}, cost, missed[label])
                 panel.set(xlabel="spectral gap", ylabel=AXES[cost])
                 panel.label_outer()
-            lower.xaxis.set_major_locator(ticker.LogLocator(subs=(1, 2, 5) if max(gaps[title]) < 50 * min(gaps[title]) else (1,)))
+            span = max(gaps[title]) / min(gaps[title])
+            lower.xaxis.set_major_locator(ticker.LogLocator(subs=(1, 2, 5) if span < 50 else (1, 3) if span < 500 else (1,)))
             lower.xaxis.set_major_formatter("{x:g}")
             lower.xaxis.set_minor_formatter(ticker.NullFormatter())
             names = upper.secondary_xaxis("top")
             names.set_xticks(*_apart(gaps[title], [*places], 0.02 * len(sets)), rotation=45, ha="left", rotation_mode="anchor")
             names.minorticks_off()
-            upper.set_title(_title(title))
+            upper.set_title(words_above(title))
         drawn.align_ylabels(panels[:, 0])
-        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}\n{caption(rows)}", fontsize=7)
+        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}\n{caption(rows)}{_sent(rows, width)}", fontsize=7)
         legend(drawn, [panels[0, 0].plot([], [], **look, markersize=4, linewidth=0.9)[0] for look in looks.values()], width)
     return drawn
 
@@ -187,8 +199,10 @@ def _apart(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[l
     return ticks, texts
 
 
-def _title(settings: str) -> str:
-    return re.sub(r"\bagents=(\d+)", r"\1 agents", settings)
+def _sent(rows: Sequence[Row], width: float) -> str:
+    """`untold`, as lines of a title that is so many inches wide."""
+    said = "; ".join(f"{who} {what}" for who, what in untold(rows))
+    return "".join(f"\n{line}" for line in textwrap.wrap(said, round(17 * width)))
 
 
 def _within(rows: Sequence[Row]) -> str:

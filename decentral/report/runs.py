@@ -22,6 +22,9 @@ FloatArray = NDArray[np.float64]
 
 COSTS = ("rounds", "gradients", "bytes_per_agent", "bytes_per_arc", "modelled", "seconds")  # what a run spends: the axes
 SEARCH_DEPTH = 4  # folders below the one asked for in which runs are looked for
+COMPRESSOR = "algorithm.compressor.name"
+SIZES = tuple(f"algorithm.compressor.{key}" for key in ("bits", "levels", "k", "fraction"))
+"""Keys without which the name of a compressor says little."""
 LISTED = "runs.txt"  # in the folder of a study: its runs, in the order of its file. An earlier version of it may have left others
 
 
@@ -86,6 +89,13 @@ class Run:
     def label(self) -> str:
         """The method as its paper writes it."""
         return str(self.fact("label", default=self.fact("algorithm", default=self.name)))
+
+    @property
+    def compressor(self) -> str:
+        """Its name and size, e.g. "top-k, k=3"; "" where messages are not compressed."""
+        settings = self.settings
+        sizes = [f"{key.rpartition('.')[2]}={settings[key]:g}" for key in SIZES if settings.get(key)]
+        return "" if settings.get(COMPRESSOR, "identity") == "identity" else ", ".join([settings[COMPRESSOR], *sizes])
 
     @property
     def began_again(self) -> bool:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral.errors import ConfigError
-from decentral.report.runs import COSTS, Run, read_runs
+from decentral.report.runs import COMPRESSOR, COSTS, SIZES, Run, read_runs
 from decentral.report.targets import chosen, finite, first_row, why_not
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
     """The keys of the configurations that vary, with their value in each run, or None; the seed always.
 
     A key varies where it differs among runs with the same names of what it belongs to: "bits" among those of one compressor
-    and method. Others follow from a name, as a step size does that only one method has.
+    and method. Others follow from a name, as a step size does that only one method has. `SIZES` vary with the compressor.
     """
     settings = [run.settings for run in runs]
     if not all(settings):  # a configuration cannot be read
@@ -69,7 +69,7 @@ def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
         among: dict[Any, set[str]] = {}
         for run, setting, value in zip(runs, settings, values, strict=True):
             among.setdefault(_names(key, run, setting), set()).add(repr(value))
-        if any(len(different) > 1 for different in among.values()):
+        if any(len(different) > 1 for different in among.values()) or key in SIZES and COMPRESSOR in found:
             found[key] = values
     return found
 

@@ -278,7 +278,7 @@ def test_sentences(file: Path, change: str, sentence: str) -> None:
 def test_list(file: Path, command: Command) -> None:
     result = command("study", file, "--list")
     assert result.status == 0, result.err
-    assert "graph.topology" in result.out and "at most   12 runs" in result.out
+    assert "graph.topology" in result.out and "estimate  12 runs" in result.out
     assert not (file.parent / "results").exists()
 
 
@@ -309,7 +309,7 @@ def test_runs_of_an_earlier_version_are_left_out(file: Path, command: Command) -
     assert [json.loads(path.read_text())["status"] for path in folder.glob("*/run.json")] == ["finished"] * 16
     assert "8 of 8 runs are there already" in command("study", file, "--list").out
     table = command("compare", folder, "--latex", "--to", "grad_norm_sq=1e-2").out
-    assert [line for line in table.splitlines() if line.startswith("5 & 0.46 & LEAD")] and "rounds=" not in table
+    assert table.count("\n5 & 0.46 & ") == 1 and table.count(" & LEAD & ") == 2 and "rounds=" not in table
     assert table.count(r" \\") == 5 and table.endswith("\\bottomrule\n\\end{tabular}\n")  # a heading, two graphs, two methods
 
 

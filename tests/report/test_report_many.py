@@ -15,10 +15,10 @@ from matplotlib.figure import Figure
 import decentral
 from decentral.errors import ConfigError
 from decentral.report import Group, Row, Run, groups, properties, read_runs, report, summary, table
-from decentral.report.compare import sentences
+from decentral.report.compare import byte_text, in_the_verdict, latex, sentences, untold
 from decentral.report.figures import Picture, looks_of
 from decentral.report.html import page
-from decentral.report.plots import convergence
+from decentral.report.plots import convergence, pictures
 from decentral.report.tidy import tidy, to_csv
 
 SEEDS = (1, 2, 3)
@@ -332,3 +332,62 @@ def test_studies_with_the_same_settings_are_both_drawn() -> None:
     ]  # fmt: skip
     figure = properties.figure(rows, looks_of([row.group for row in rows]), {"gap": 1e-3})
     assert [text.get_text() for text in figure.legends[0].get_texts()] == ["A (before)", "A (after)"]
+
+
+def test_a_method_of_ones_own_is_held_against_each_baseline() -> None:
+    rows = fabricate({"A": [10, 10, 10], "Mine": [20, 20, 40], "B": [30, 30, 30]})
+    rows[1].group.runs[0].record["files"] = {"algorithm": "12345678"}
+    assert "Mine needs 1.5 times fewer bytes than B, but more in 1 of 3." in summary(rows)
+    assert summary(rows, first="gradients").startswith("B needs 1.5 times fewer gradients than Mine")
+
+
+def test_the_expected_rate_falls_on_a_logarithmic_axis_too(study: list[Run]) -> None:
+    """A line of two points from round 0 would be level there."""
+    figure = convergence(groups(study), to={"grad_norm_sq": 1e-8})
+    dashed = [line for line in figure.axes[0].lines if line.get_linewidth() == 0.7 and line.get_alpha() and len(line.get_xdata())]
+    for line in dashed:
+        x, y = line.get_data()
+        assert 1 < x[50] < x[-1] / 3 and y[50] == pytest.approx(y[0] * 1e-10 ** (x[50] / x[-1]))
+    assert dashed
+
+
+def test_two_settings_are_rows_and_columns(study: list[Run]) -> None:
+    names = ("ring", "torus", "star", "path")
+    together = [replace(groups(study)[0], place={"graph.topology": name, "graph.agents": n}) for name in names for n in (16, 64)]
+    assert [panel.get_title() for panel in convergence(together).axes] == [f"{name}, {n} agents" for n in (16, 64) for name in names]
+
+
+def test_what_decides_the_costs_is_said_where_it_does_not_vary(write_run, tmp_path: Path) -> None:
+    write_run(tmp_path / "a", "LT-ADMM-CC", edit={"parameters": {"local_steps": 5}})
+    write_run(tmp_path / "b", "LEAD")
+    rows = table(read_runs(tmp_path))
+    assert untold(rows) == [("LT-ADMM-CC and LEAD", "compress by quantize, bits=8"), ("LT-ADMM-CC", "makes 5 local steps a round")]
+    assert "% LT-ADMM-CC makes 5 local steps a round" in latex(rows, {"grad_norm_sq": 1e-10})
+
+
+def test_the_size_of_a_compressor_is_named_where_compressors_vary(write_run, tmp_path: Path) -> None:
+    write_run(tmp_path / "a")
+    config = write_run(tmp_path / "b") / "config.toml"
+    config.write_text(config.read_text().replace('"quantize"\nbits = 8', '"top-k"\nk = 3'))
+    runs = read_runs(tmp_path)
+    assert [group.label for group in groups(runs)] == ["LEAD (quantize, bits=8)", "LEAD (top-k, k=3)"]
+    assert tidy(runs)["algorithm.compressor.k"] == [None, 3]
+
+
+def test_a_curve_says_how_many_seeds_reached_the_target(write_run, tmp_path: Path) -> None:
+    for seed, rounds in enumerate((1500, 1500, 50)):
+        config = write_run(tmp_path / str(seed), rounds=rounds) / "config.toml"
+        config.write_text(f'seed = {seed}\n[algorithm]\nname = "lead"\n')
+    overview = pictures(read_runs(tmp_path), {"grad_norm_sq": 1e-10})[0].figure
+    assert [text.get_text() for text in overview.legends[0].get_texts()] == ["LEAD (2/3)"]
+
+
+@pytest.mark.parametrize("tuned, drawn", [([20, 20, 20], ["B-tuned"]), ([40, 40, 40], ["B"]), ([20, 20, None], ["B-tuned", "B"])])
+def test_figures_have_the_steps_that_count_in_the_verdict(tuned: list[int | None], drawn: list[str]) -> None:
+    rows = fabricate({"A-tuned": [10, 10, 10], "B-tuned": tuned, "B": [30, 30, 30]})
+    rows = [replace(row, group=replace(row.group, method=row.group.label[0])) for row in rows]
+    assert [row.group.label for row in in_the_verdict(rows)] == ["A-tuned", *drawn]
+
+
+def test_quartiles_have_the_unit_of_their_median() -> None:
+    assert byte_text(993e3, 1.1e6, like=1.02e6) == "0.993–1.1 MB"
