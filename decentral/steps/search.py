@@ -70,6 +70,7 @@ class Search:
         self.free = [name for name in SINGLE if getattr(method, name, None) == "auto"]
         self.at: tuple[float, Factors] = (FIRST, {})
         self.last = math.inf  # rounds of the last candidate
+        self.trace: list[Look] = []  # its run
         self.told: dict[int, float] = {}  # what was forecast of it after k rounds
         self.rival = self.told  # the same of the best
         self.wait = 0.0  # rounds in which no forecast decides
@@ -113,6 +114,10 @@ class Search:
         if least >= limit:
             return least
         needed = self._needed(method, int(min(self.rounds, after)), limit)
+        # The error of L-SVRG stays level until the last agent has renewed its first snapshot. That says nothing against usual steps.
+        stale = self.facts.estimator == "l-svrg" and self.rounds * self.facts.batch < 5 * self.facts.samples
+        if stale and least and f <= FIRST and self.trace[-1].k >= EARLY and not grows(self.trace):
+            needed = min(needed, 2 * least)
         return needed if needed <= self.rounds else max(needed, least)
 
     def _needed(self, method: Any, most: int, limit: float) -> float:
@@ -122,7 +127,7 @@ class Search:
         """
         track, level = self.track, self.track.level
         now, ratios, since = math.inf, (0.0, 0.0), math.inf
-        trace: list[Look] = []
+        trace = self.trace = []
         for look in track.run(method, most, self.seed):
             k, error = look[:2]
             trace.append(look)

@@ -515,3 +515,10 @@ def test_steps_suit_a_target_that_asks_agents_to_agree(tmp_path) -> None:
     decentral.setup(parsed(target=both, **table), optimum=False, say=said.append)
     expected = int(said[-1].split("expects ")[1].removesuffix(" rounds for grad_norm_sq = 0.0001, consensus = 1e-10"))
     assert decentral.run(parsed(target=both, out=str(tmp_path), **table)).rounds == pytest.approx(expected, rel=0.3)
+
+
+def test_first_snapshots_that_linger_do_not_shorten_the_steps() -> None:
+    """For 150 rounds the error is the higher the longer the steps are. Those that look best then need 3,000 rounds."""
+    table = {"problem": {"name": "softmax", "l2": 0.01}, "data": {"name": "digits", "split": "iid"}, "graph": {"topology": "star:10"}}
+    e = parsed(algorithm={"name": "lt-admm", "estimator": {"name": "l-svrg", "batch": 8}}, seed=5085, **table)
+    assert rounds_to(decentral.setup(e, optimum=False), 6) < 700
