@@ -61,7 +61,7 @@ class Checkpoint(Struct, eq=False):
     parameters : the algorithm's numbers, those of "auto" included;  saturated : entries of messages that were clipped
     vectors : exchanged with each neighbor so far;  down_bytes : see `Neighborhood`;  scale : see `runner.GROWTH`
     lost : the agents and ranks that were lost, as run.json has them;  first : the round from which the others went on
-    expected, errors : see `Outcome` and `Run._stuck`
+    expected, errors : see `Outcome` and `Run._stuck`;  again : the warning of a run that began again, if it did
     rows : of the trace, where a target ended the run a few rounds before this state
     origin, version, data : what computed it, see `origin`; the version of decentral; the name of the data set
     path : the file that it was read from
@@ -89,6 +89,7 @@ class Checkpoint(Struct, eq=False):
     first: int = 0
     expected: float | None = None
     errors: list[tuple[int, float, float]] = field(default_factory=list)
+    again: list[str] = field(default_factory=list)
     degrees: Array = field(default_factory=lambda: np.zeros(0, np.int64))
     ranks: Array = field(default_factory=lambda: np.zeros(0, np.int64))
     parts: list[str] = field(default_factory=list)
@@ -136,7 +137,7 @@ class Checkpoint(Struct, eq=False):
 
 FACTS = (
     "round", "seconds", "wire_bytes", "ideal_bits", "transport_bytes", "saturated", "vectors", "down_bytes", "parameters", "kinds",
-    "scale", "rows", "origin", "version", "data", "lost", "first", "expected", "errors", "parts",
+    "scale", "rows", "origin", "version", "data", "lost", "first", "expected", "errors", "again", "parts",
 )  # fmt: skip
 OF_AGENTS = ("evaluations", "sizes", "degrees", "ranks")
 

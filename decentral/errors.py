@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+BEGAN_AGAIN = 'the steps on "auto" did not hold, and the run began again'
+"""How the warning begins by which checkpoints and reports know of it."""
+
 
 class DecentralError(Exception):
     """Base of every error that is meant for a person; the command line prints it without a traceback."""

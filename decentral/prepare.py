@@ -24,7 +24,7 @@ from decentral import compressors, kernels, memory, problems
 from decentral.algorithms.base import open_choices
 from decentral.algorithms.facts import Facts
 from decentral.assembly import Data, build_graph, build_mixing, describe, without_data
-from decentral.errors import ConfigError
+from decentral.errors import BEGAN_AGAIN, ConfigError
 from decentral.estimators import LOCAL, Oracle
 from decentral.experiment import Experiment
 from decentral.graph import Graph
@@ -373,7 +373,8 @@ def _tuned(
     expected = None
     if before:
         numbers |= {name: value for name, value in before.items() if name != "compressor"}
-        expected = checkpoint.expected if checkpoint else None
+        assert checkpoint is not None
+        expected, warnings = checkpoint.expected, warnings + checkpoint.again
     elif kept is not None:
         tried, expected = _steps(e, dataclasses.replace(made, method=method), facts, ranks, tell, kept, warnings)
         if again and expected is not None:
@@ -381,7 +382,7 @@ def _tuned(
 
             careful = steps.more_careful(tried, method, facts.d, again)
             now = ", ".join(f"{name} = {value:.3g} in place of {tried[name]:.3g}" for name, value in careful.items())
-            warnings.append(f"the steps on \"auto\" did not hold, and the run began again, with {now or 'the steps of the formulas'}")
+            warnings.append(f"{BEGAN_AGAIN}, with {now or 'the steps of the formulas'}")
             slower = max((tried[name] / value for name, value in careful.items()), default=0.0)
             tried, expected = careful and tried | careful, expected * slower if careful and again < AGAIN else None
         numbers |= tried

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from decentral import kernels
 from decentral.checkpoint import Checkpoint, checkpoints, latest, origin, save_part
-from decentral.errors import ConfigError, DecentralError, DivergedError, RunWarning
+from decentral.errors import BEGAN_AGAIN, ConfigError, DecentralError, DivergedError, RunWarning
 from decentral.experiment import Experiment, load, read
 from decentral.folder import PATIENCE, Lock, now
 from decentral.loop import Setup, rounds
@@ -537,6 +537,7 @@ class Run:
                 counts = (int(totals[3]), hood.vectors, self.scale, beyond or [])
                 state = Checkpoint(*facts, self.setup.parameters, *rows_of, *counts, *source, down_bytes=int(totals[4]))
                 state.expected, state.errors = self.setup.expected, [(b, *ends) for b, ends in self.errors.items()]
+                state.again = [warning for warning in self.setup.warnings if BEGAN_AGAIN in warning]
                 state.degrees, state.ranks, state.parts = hood.graph.degree, hood.placement, [name for name, _ in parts]
                 if self.checkpoint is not None:
                     state.lost, state.first = self.checkpoint.lost, self.checkpoint.first

@@ -175,9 +175,10 @@ def summary(study: Study) -> Counter[str]:
     said = Counter(str(run.fact("why")) for run in runs if run.status == "failed")
     said.update('began again, as its first steps on "auto" did not hold' for run in runs if run.began_again)
     short = [run for run in runs if run.status == "finished" and run.fact("target") and run.fact("expected_rounds", default=0) > run.rounds]
-    for label, count in Counter(run.label for run in short).items():
-        most = max(run.fact("expected_rounds") for run in short if run.label == label)
-        said[f"{label} missed its target, and was expected to need more rounds: up to {most:,.0f}"] = count
+    if short:
+        most = {run.label: run.fact("expected_rounds") for run in sorted(short, key=lambda run: run.fact("expected_rounds"))}
+        needs = ", ".join(f"{label} up to {count:,.0f}" for label, count in most.items())
+        said[f"missed its target, and was expected to need more rounds: {needs}"] = len(short)
     for run in runs:
         if (asked := run.settings.get("data.name")) and (had := run.fact("data", "name")) not in (None, asked):
             said[f'had the data "{had}", as "{asked}" could not be had: the same command tries again'] += 1

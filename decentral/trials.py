@@ -186,7 +186,7 @@ class Tuning:
         turn = Turn(self.folder / ".locks" / f"{self.key}-confirm")
         turn.acquire()
         try:
-            while self.goal not in METRICS and self.best["set"] and "lucky" not in self.best:
+            while self.best["set"] and "lucky" not in self.best:
                 best, known = self.best, self.done()
                 lucky = (best["reached"] and unstable(best)) or worse(best, known[0])
                 for n in [n for n, trial in known.items() if trial["set"] == best["set"]]:

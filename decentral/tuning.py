@@ -66,13 +66,13 @@ def tune(
     helpers = [worker(_work, tunings, trials, True, None) for _ in range(min(workers, trials * len(names)) - 1)]
     try:
         _work(tunings, trials, join, printer)
-        if not join:
-            if printer and goal in COSTS:
+        if not join and goal in COSTS:
+            if printer:
                 printer.stop()
                 printer.say("now the best of each method runs on beyond the target, and with five other seeds")
                 printer.count(0, len(tunings), "method")
             helpers += [worker(_confirm, tunings[::-1][k:], None) for k in range(min(workers, len(tunings)) - 1)]
-            _confirm(tunings, printer if goal in COSTS else None)
+            _confirm(tunings, printer)
     finally:
         for helper in helpers:
             helper.terminate()  # a run that is left writes a checkpoint
@@ -128,7 +128,7 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
         ratio = f"{best['cost'] / first['cost']:.2f}" if first["reached"] and first["cost"] and goal in COSTS else "-"
         ran = best["steps"] | best["set"]
         values = {path.partition(".")[2]: number(v) if isinstance(v, int | float) else v for path, v in ran.items()}
-        changed = ", ".join(f"{path} {value}" for path, value in values.items())
+        changed = ", ".join(f"{path} {value}" for path, value in values.items()) or "the first"
         alike = [other for other in tunings if other.name == tuning.name]
         which = f"-{alike.index(tuning) + 1}" if len(alike) > 1 else ""
         name = tuning.base.algorithm["name"] if which else tuning.name

@@ -203,8 +203,9 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
         far = f"{'up to ' * (len(apart) > 1)}{share:.0%} of its norm away from it" + f" (on {group.where})" * bool(group.where)
         text = f"reached it with the average model, while agents were {far}; consensus in the target asks them to agree"
         said.append((_listed(list(dict.fromkeys(group.label for _, group in apart))), text))
-    if kept := [row.group.label for row in rows if _tuned(row) and row.group.runs[0].settings.get("algorithm.step_size") == "auto"]:
-        said.append((_listed(kept), 'kept the steps of "auto", as no trial of tuning had better ones'))
+    unnamed = [row.group for row in rows if _tuned(row) and "tuned" not in row.group.label]
+    if kept := dict.fromkeys(group.label for group in unnamed if group.runs[0].settings.get("algorithm.step_size") == "auto"):
+        said.append((_listed([*kept]), 'kept the steps of "auto" after tuning'))
     if again := [row.group.label for row in rows for run in row.group.runs if run.began_again]:
         text = f"began again with more careful steps in {len(again)} run{'s' * (len(again) > 1)}; costs are those of the last start"
         said.append((_listed(list(dict.fromkeys(again))), text))
@@ -348,14 +349,16 @@ def _tuned(row: Row) -> bool:
 
 
 def in_the_verdict(rows: Sequence[Row]) -> list[Row]:
-    """Without the rows of a tuned method that `summary` leaves out in bytes: either its untuned steps, or its tuned ones.
+    """Without the rows of a tuned method that `summary` counts in no cost: either its untuned steps, or its tuned ones.
 
     Both stay where those that count miss the target with some seeds.
     """
     tuned, methods = [row for row in rows if _tuned(row)], {row.group.label: row.group.method for row in rows}
     if len({row.group.label for row in tuned}) < 2:
         return list(rows)
-    counted = _at_their_best(_spending(rows, "bytes_per_agent"), tuned, methods)
+    counted: dict[str, dict[Any, float]] = {}
+    for cost in ("bytes_per_agent", "rounds", "gradients"):
+        counted |= _at_their_best(_spending(rows, cost), tuned, methods)
     decided = {methods[label] for label, costs in counted.items() if MORE not in costs.values()}
     return [row for row in rows if row.group.label in counted or row.group.method not in decided]
 

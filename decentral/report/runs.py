@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from decentral.errors import ConfigError, nearest, unknown
+from decentral.errors import BEGAN_AGAIN, ConfigError, nearest, unknown
 from decentral.recorder import DONE, read_trace, settled
 
 FloatArray = NDArray[np.float64]
@@ -94,13 +94,13 @@ class Run:
     def compressor(self) -> str:
         """Its name and size, e.g. "top-k, k=3"; "" where messages are not compressed."""
         settings = self.settings
-        sizes = [f"{key.rpartition('.')[2]}={settings[key]:g}" for key in SIZES if settings.get(key)]
+        sizes = [f"{key.rpartition('.')[2]}={settings[key]}" for key in SIZES if settings.get(key)]
         return "" if settings.get(COMPRESSOR, "identity") == "identity" else ", ".join([settings[COMPRESSOR], *sizes])
 
     @property
     def began_again(self) -> bool:
         """Did its first steps on "auto" diverge? Its trace is that of the last start."""
-        return any("the run began again" in warning for warning in self.fact("warnings", default=[]))
+        return any(BEGAN_AGAIN in warning for warning in self.fact("warnings", default=[]))
 
     @property
     def status(self) -> str:

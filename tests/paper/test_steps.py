@@ -495,7 +495,9 @@ def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypa
     assert outcome.status == "finished" and outcome.row["grad_norm_sq"] < 1e-2
     assert numbers["mixing_step"] / numbers["step_size"] < 0.4 * SWINGS["mixing_step"] / SWINGS["step_size"]
     assert "has grown again" in "".join(said) and "in place of 0.0067" in said[-1] and len(set(said)) == len(said)
-    runs, to = read_runs(outcome.folder), {"grad_norm_sq": 1e-2}
+    longer = decentral.run(swinging(tmp_path, rounds=1510), resume=True, watch=runner.Silent())
+    runs, to = read_runs(longer.folder), {"grad_norm_sq": 1e-2}
+    assert runs[0].fact("parameters") == numbers
     assert "began again with more careful steps in 1 run" in str(compare.sentences(compare.table(runs, to), to))
 
 

@@ -386,7 +386,10 @@ def test_a_curve_says_how_many_seeds_reached_the_target(write_run, tmp_path: Pat
 def test_figures_have_the_steps_that_count_in_the_verdict(tuned: list[int | None], drawn: list[str]) -> None:
     rows = fabricate({"A-tuned": [10, 10, 10], "B-tuned": tuned, "B": [30, 30, 30]})
     rows = [replace(row, group=replace(row.group, method=row.group.label[0])) for row in rows]
+    rows = [replace(row, costs=tuple(spent and spent | {"gradients": spent["rounds"]} for spent in row.costs)) for row in rows]
     assert [row.group.label for row in in_the_verdict(rows)] == ["A-tuned", *drawn]
+    fewer = tuple(spent and spent | {"gradients": 1} for spent in rows[1].costs)
+    assert "B-tuned" in [row.group.label for row in in_the_verdict([rows[0], replace(rows[1], costs=fewer), rows[2]])]
 
 
 def test_quartiles_have_the_unit_of_their_median() -> None:
