@@ -202,7 +202,7 @@ class Search:
         f, factors = self.at
         if self.coarse:  # a slow reference is no safer
             mixing = {name: factors.get(name, 1.0) for name in self.free if name != "reference_step"}
-            shorter = 0.0 if self.late and not self.bias else 0.5  # see `late`
+            shorter = 0.25 if self.late and not self.bias else 0.5  # see `late`
             return [(f / less**shorter, factors | {name: g / less for name, g in mixing.items()}) for less in (1, 1.5, 3, 10, 100)]
         ways = (1, 1.0), (2**0.25, 1.0), (2**0.75, 0.5), (4, 0.0), (16, 0.0)
         return [(f / shorter, {name: g**part for name, g in factors.items()}) for shorter, part in ways]
