@@ -383,8 +383,9 @@ def _tuned(
             careful = steps.more_careful(tried, method, facts.d, again)
             now = ", ".join(f"{name} = {value:.3g} in place of {tried[name]:.3g}" for name, value in careful.items())
             warnings.append(f"{BEGAN_AGAIN}, with {now or 'the steps of the formulas'}")
-            slower = max((tried[name] / value for name, value in careful.items()), default=0.0)
-            tried, expected = careful and tried | careful, expected * slower if careful and again < AGAIN else None
+            last = not careful or again == AGAIN  # a run that expects nothing does not begin again
+            expected = None if last else expected * max(tried[name] / value for name, value in careful.items())
+            tried = tried | careful if careful else {}
         numbers |= tried
     return dataclasses.replace(method, **numbers), numbers | ({} if chosen is None else {"compressor": chosen}), warnings, expected
 

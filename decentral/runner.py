@@ -593,7 +593,8 @@ class Run:
             return ""
         eps = float(np.finfo(self.experiment.dtype).eps)
         rounding = max(eps * seen[0][0], 1e3 * eps**2)
-        if error > REGROWN * max(min(seen[b - 1][1], seen[b - 2][1]), rounding):
+        dense = k >= 32 * self.experiment.record.every  # else the few rows before may all lie where an error that swings is low
+        if dense and error > REGROWN * max(min(seen[b - 1][1], seen[b - 2][1]), rounding):
             return f"grad_norm_sq has grown again, to {error:.1e}"
         if begins and k > made.expected and seen[b - 1][0] > max(0.9 * seen[b - 2][0], rounding):
             return f"grad_norm_sq has stayed at {error:.1e} for half of the rounds"

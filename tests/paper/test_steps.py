@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral import experiment, runner, steps
+from decentral import experiment, metrics, runner, steps
 from decentral.compression import crossing, progress
 from decentral.loop import Setup
 from decentral.problems.reference import optimum
@@ -524,3 +524,16 @@ def test_first_snapshots_that_linger_do_not_shorten_the_steps() -> None:
     table = {"problem": {"name": "softmax", "l2": 0.01}, "data": {"name": "digits", "split": "iid"}, "graph": {"topology": "star:10"}}
     e = parsed(algorithm={"name": "lt-admm", "estimator": {"name": "l-svrg", "batch": 8}}, seed=5085, **table)
     assert rounds_to(decentral.setup(e, optimum=False), 6) < 700
+
+
+def test_a_few_rows_of_an_error_that_swings_end_no_run(tmp_path, monkeypatch) -> None:
+    """Round 100 alone stands for the rounds from 64 to 128, and the error may pass zero there."""
+    monkeypatch.setattr(steps, "choose", lambda *args: ({"step_size": 0.01}, 1e5, None))
+    flush = metrics.Metrics.flush
+
+    def dipping(self: metrics.Metrics) -> list:
+        return [row | {"grad_norm_sq": 1e-9} if row["round"] == 100 else row for row in flush(self)]
+
+    monkeypatch.setattr(metrics.Metrics, "flush", dipping)
+    e = parsed(algorithm={"name": "nids"}, rounds=400, record={"every": 100}, out=str(tmp_path), **LOGISTIC)
+    assert decentral.run(e, watch=runner.Silent()).record["parameters"]["step_size"] == 0.01
