@@ -180,9 +180,13 @@ class Search:
         return True
 
     def scaled(self, *factors: float) -> None:
-        """All steps times each of these, while that is better."""
+        """All steps times each of these, while that is better.
+
+        In a `race`, longer steps must save nearly their share of the rounds. Those that save less have left a cycle by luck.
+        """
         for g in factors:
-            while self.best < math.inf and self.better(self.at[0] * g, self.at[1]):
+            by = g**-0.75 if g > 1 and self.direct and not (self.bias or self.coarse) else 0.99
+            while self.best < math.inf and self.better(self.at[0] * g, self.at[1], by):
                 pass
 
     def again(self, rounds: float) -> bool:
@@ -291,7 +295,7 @@ class Search:
         self.scaled(2**0.5, 2**-0.5, 2**0.25, 2**-0.25)
         for name in self.free:
             for g in (2**0.5, 2**-0.5):
-                while self.better(self.at[0], {**self.at[1], name: self.at[1].get(name, 1.0) * g}, self._clearly(g)):
+                while self._nudged(name, g):
                     pass
         while self.track.copied and not self.coarse and self.better(self.at[0] * 1.05, self.at[1], 0.96):  # less gain: it is at the edge
             pass
@@ -314,6 +318,19 @@ class Search:
             return False
         sizes = (0.5,) if self.last == math.inf else (2.0, 0.5) if self.coarse and self.last < 1.1 * self.best else (2.0,)
         return any(self.better(f * size, turned, self._clearly(g)) for size in sizes) or found
+
+    def _nudged(self, name: str, g: float) -> bool:
+        """Is it better with this field times g? One that changes no rounds may move the edge of stability, and allow longer steps."""
+        f, factors = self.at
+        turned = {**factors, name: factors.get(name, 1.0) * g}
+        if self.better(f, turned, self._clearly(g)):
+            return True
+        if self.late or self.last > 1.1 * self.best or not self.better(f * 2**0.25, turned, min(0.9, self._clearly(g))):
+            return False
+        self.scaled(2**0.25)
+        while self.better(self.at[0] * 2**0.25, {**turned, name: self.at[1][name] * g**0.5}, 0.9):  # along that edge
+            self.scaled(2**0.25)
+        return True
 
     # --- checks of the best ----------------------------------------------------------------------------------------
 
@@ -383,6 +400,11 @@ class Search:
                 for shorter in (2, 4, 8):  # all that are too long may end in cycles that look alike
                     if not self.better(before[1][0] / shorter, self.at[1]) and self.best <= self.rounds:
                         break
+            elif 1 / 1.1 < self.best / before[0] < 1.1 and not (self.bias or self.coarse):
+                at = self.at
+                self.scaled(2**0.25)
+                if self.at == at:  # the copy was right, also of the edge
+                    return True
             self.scaled(2**0.5, 2**-0.5, 2**0.25, 2**-0.25)
             self.fields()
         if self.bias and self.best > self.rounds:

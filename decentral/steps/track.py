@@ -136,6 +136,8 @@ class Track:
         self.copied = isinstance(self.oracle, Quadratics)
         self.sampled = not self.copied and self.oracle.estimator.name != "full"
         self._reading = reading(self.oracle.problem)
+        passes = 0 if self.copied else 1 if self.least is None else 4
+        self._look_price = price({"look": 1}) + passes * price(self._reading)
         self.aimed = self.copied or self.metric != "gap" or self.least is not None  # is the level that of its errors?
         self.each = math.inf
 
@@ -161,10 +163,11 @@ class Track:
                 if k != due and k != count:
                     continue
                 looks += 1
-                budget.spent = before + price(self._counts(method, state, k, looks))
+                so_far = price(self._counts(method, state, k))
+                budget.spent = before + so_far + looks * self._look_price
                 due = k + 1 + k // spacing
                 if k:
-                    self.each = price(self._counts(method, state, k, k / 10 * (not self.sampled))) / k
+                    self.each = so_far / k + self._look_price / 10 * (not self.sampled)
                     due = min(due, k + 1 + self.affords)
                 yield (look := self._look(k, state.x))
                 if look.error == math.inf or k and budget.left <= 0:
@@ -195,15 +198,15 @@ class Track:
         parts = np.concatenate((parts, [(self.leak + self.agree) * apart, error]))
         return Look(k, error if error < FAR * len(x) else math.inf, apart, parts)
 
-    def _counts(self, method: Any, state: Any, k: int, looks: float) -> dict[str, float]:
-        """What a run has done in k rounds."""
+    def _counts(self, method: Any, state: Any, k: int) -> dict[str, float]:
+        """What a run has done in k rounds, without the looks."""
         oracle, hood, (n, d) = self.oracle, self.hood, state.x.shape
         entries = sum(getattr(getattr(state, name), "size", 0) for name in state.__dataclass_fields__)
         full = oracle.calls
-        counts = {"look": looks, "round": k, "state entry": k * entries, "gradient": oracle.calls, "model entry": oracle.calls * n * d}
+        counts = {"round": k, "state entry": k * entries, "gradient": oracle.calls, "model entry": oracle.calls * n * d}
         if not self.copied:
             samples = int(oracle.evaluations.sum())
-            full = looks * (1 if self.least is None else 4) + samples / oracle.problem.sizes.sum()
+            full = samples / oracle.problem.sizes.sum()
             if self.sampled:
                 sizes, batch, snapshots = oracle.problem.sizes, oracle.estimator.batch, k * (oracle.estimator.name != "saga")
                 counts |= {"batch": oracle.calls * (3 if sizes.min() < batch <= sizes.max() else 1), "snapshot": snapshots}

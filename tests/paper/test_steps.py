@@ -85,6 +85,14 @@ def test_a_field_that_allows_longer_steps_is_varied() -> None:
     assert decentral.setup(e, optimum=False).expected < 150
 
 
+def test_a_field_is_followed_along_the_edge_of_stability() -> None:
+    """Twice the mixing_step with twice the step diverges here, and each alone gains nothing. With mixing_step = 1 it takes 760 rounds."""
+    data = {"name": "breast-cancer", "split": {"name": "dirichlet", "alpha": 0.3}}
+    tables = {"data": data, "graph": {"topology": "exponential:64"}, "seed": 2, "target": {"grad_norm_sq": 1e-10}}
+    made = decentral.setup(parsed(algorithm={"name": "lead", "compressor": "quantize:8"}, **LOGISTIC | tables), optimum=False)
+    assert slopes(made, 450)[-1] < 1e-10
+
+
 def test_two_bits_get_short_steps_that_mix_well() -> None:
     """The formulas mix a twentieth as much as without compression. The best steps near them need more than 200 rounds."""
     algorithm = {"name": "lt-admm-cc", "compressor": {"name": "quantize", "bits": 2}}
