@@ -133,10 +133,12 @@ def show(rows: Sequence[Row], to: Mapping[str, float], console: Console | None =
     grid.add_column("method", overflow="fold", min_width=max((len(row.group.where) for row in rows), default=0))
     for heading in (*(HEADINGS[cost] for cost in shown), "best"):
         grid.add_column(heading, justify="right", overflow="fold")
-    for place, together in itertools.groupby(rows, lambda row: row.group.where):
+    for place, (*together,) in itertools.groupby(rows, lambda row: row.group.where):
         if place:
             grid.add_section()
             grid.add_row(rich_text.Text(place, style="bold", no_wrap=True))
+            if (gap := together[0].group.gap) and len({row.group.gap for row in rows}) > 1:
+                grid.add_row(rich_text.Text(f"spectral gap {gap:.2g}", style="dim"))
         for row in together:
             cells = dict(zip(HEADINGS, row_cells(row), strict=True))
             known = [cells[cost] if wide or cost == "rounds" else cells[cost].partition("\n")[0] for cost in shown]
@@ -191,7 +193,7 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
             places = [other.group.where for other in others]
             few = all(places) and len(places) < 3
             named = f"on {' and on '.join(places)}" if few else f"in {len(places)} more row{'s' * (len(places) > 1)}"
-            text += f"; some seeds also missed it {named}" if partly else f"; nor {named}"
+            text += f"; some seeds also missed it {named}" if partly else f"; it is also missed {named}"
         said.append((name, text))
     for row in rows:
         later = [run.rounds for run, spent in zip(row.group.runs, row.costs, strict=True) if spent and run.status == "diverged"]
@@ -253,18 +255,19 @@ def latex(rows: Sequence[Row], to: Mapping[str, float]) -> str:
     if gaps:
         heads.insert(len(places), "spectral gap")
     lines = ["% \\usepackage{booktabs}", f"% to reach {target_text(to)}; median (quartiles)"]
-    if any(row.reached < len(row.costs) for row in rows):
-        lines.append("% (k/n): k of n runs reached it; --: half of them or more did not")
+    if missed := any(row.reached < len(row.costs) for row in rows):
+        lines.append(f"% (k/n): k of n runs reached it; --: half of them or more did not; best: the least {next(iter(to))} of a run")
+        heads.append("best")
     lines += [f"% {who} {what}".replace("\n", " ") for who, what in (*untold(rows), *sentences(rows, to))]
-    lines += [f"\\begin{{tabular}}{{{'l' * (len(places) + gaps + 1)}rrr}}", "\\toprule", " & ".join(heads) + " \\\\"]
+    lines += [f"\\begin{{tabular}}{{{'l' * (len(places) + gaps + 1)}{'r' * (3 + missed)}}}", "\\toprule", " & ".join(heads) + " \\\\"]
     for _, together in itertools.groupby(rows, lambda row: row.group.place):
         lines.append("\\midrule")
         for k, row in enumerate(together):
             cells = dict(zip(HEADINGS, row_cells(row), strict=True))
             spent = [cells[cost].replace("\n", " (") + ")" * ("\n" in cells[cost]) for cost in ("rounds", "gradients", "bytes_per_agent")]
-            spent = ["--" if cell.startswith("-") else cell for cell in spent]
+            spent = ["--" if cell.startswith("-") else cell for cell in spent] + [scientific(row.best)] * missed
             told = [str(row.group.place.get(key, "")) for key in places]
-            told += [f"{row.group.middle.fact('graph', 'gap', default=math.nan):.2g}"] * gaps
+            told += [f"{row.group.gap or math.nan:.2g}"] * gaps
             told = [""] * len(told) if k else told  # once for all methods
             lines.append(" & ".join(cell.translate(ESCAPED) for cell in (*told, row.label, *spent)) + " \\\\")
     return "\n".join([*lines, "\\bottomrule", "\\end{tabular}"])

@@ -114,11 +114,13 @@ def looks_of(together: Sequence[Group]) -> dict[str, dict[str, Any]]:
     Curves that coincide stay distinguishable: later ones are thinner and dashed, so that earlier ones show
     beside and between them, and the markers of each start at another place. Where methods have many variants, a method
     has one colour, and its variants differ in dashes and marker. More than MANY are not named in a legend, but their methods are.
+    A method of somebody's own file is never thin: the figure is about it.
     """
     methods = {group.label: group.method for group in together}
     names, count = list(dict.fromkeys(methods.values())), len(methods)
     by_method = count > MANY or count > len(COLORS) >= len(names) > 1 and count >= 2 * len(names)
     looks: dict[str, dict[str, Any]] = {}
+    mine = {group.label for group in together if group.runs and group.runs[0].fact("files", "algorithm")}
     hues = _hues(names if by_method else [*methods.values()])
     for k, (label, method) in enumerate(methods.items()):
         hue = hues[names.index(method) if by_method else k]
@@ -136,7 +138,7 @@ def looks_of(together: Sequence[Group]) -> dict[str, dict[str, Any]]:
             "markersize": 3.8,
             "markerfacecolor": "white" if (k if by_method else hue) % 2 else color,
             "markeredgewidth": 0.8,
-            "linewidth": 1.9 - 0.9 * k / max(count - 1, 1),
+            "linewidth": 1.9 if label in mine else 1.9 - 0.9 * k / max(count - 1, 1),
             "zorder": 2 + 0.01 * k,
         }
     return looks

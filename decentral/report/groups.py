@@ -50,6 +50,12 @@ class Group:
         return ", ".join(in_words(key, value) for key, value in (given or self.place).items())
 
     @cached_property
+    def gap(self) -> float | None:
+        """The spectral gap of the mixing matrix: the median over the runs, None where it is not known."""
+        known = [value for run in self.runs if (value := run.fact("graph", "gap")) is not None]
+        return float(np.median(known)) if known else None
+
+    @cached_property
     def middle(self) -> Run:
         """The run of median length. The curves of the group are given at its rounds."""
         return sorted(self.runs, key=lambda run: run.rounds)[len(self.runs) // 2]

@@ -77,12 +77,12 @@ def pictures(
         figure = convergence(curves, axis, metric, to=target)
         expected = " Thin dashed lines: the rates that the search of step sizes expected." if _expects(together, axis, metric) else ""
         made.append(Picture(axis, figure, f"Progress over {label}.{several}{expected}{more}"))
-    if (drawn := properties.figure(rows, looks, aim)) is not None:
-        made.append(Picture("properties", drawn, f"Cost to reach {target_text(aim)}: {properties.caption(rows)}."))
     if (drawn := properties.over_gap(rows, looks, aim)) is not None:
         made.append(Picture("gap", drawn, f"Cost to reach {target_text(aim)} over the spectral gap. Powers fit gaps below 0.1."))
     elif (drawn := properties.along_gap(rows, looks, aim)) is not None:
         made.append(Picture("gap", drawn, f"Cost to reach {target_text(aim)} over the spectral gap: {properties.caption(rows)}."))
+    elif (drawn := properties.figure(rows, looks, aim)) is not None:
+        made.append(Picture("properties", drawn, f"Cost to reach {target_text(aim)}: {properties.caption(rows)}."))
     if any((run.trace.get("consensus", np.empty(0)) > 0).any() for run in runs):
         figure = convergence(curves, "rounds", "consensus", to=target)
         caption = f"Consensus error: mean squared distance of the agents from their average.{several}{more}"

@@ -6,6 +6,7 @@ import textwrap
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -124,8 +125,9 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
     placed = [(gap, row) for row in rows if (gap := _of_graph([row], "gap"))]
     if len({gap for gap, _ in placed}) <= MOST or all(row.median("rounds") is None for row in rows):
         return None
+    graphs = len({row.group.where for row in rows})
     with styled():
-        drawn = blank(PAGE, 3.0 + 0.155 * legend_rows(looks, PAGE))
+        drawn = blank(PAGE, 3.2 + 0.155 * legend_rows(looks, PAGE))
         panels = drawn.subplots(1, 2)
         for panel, cost in zip(panels, ("bytes_per_agent", "rounds"), strict=True):
             missed = _lanes(panel, rows, cost, [row.group.label for row in rows])
@@ -137,10 +139,10 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
                 x, y = zip(*((gap, missed[label] if value is None else max(value, 1)) for gap, value in own), strict=True)
                 panel.plot(x, y, label=name, color=look["color"], marker=look["marker"], markersize=3.4, linestyle="")
             panel.set_xscale("log")
-            panel.set_xlabel("spectral gap")
+            panel.set_xlabel(_gap_of(rows))
             panel.set_ylabel(AXES[cost])
             panel.yaxis.set_label_coords(-0.2, 0.45)  # "not reached" would push it to the other panel
-        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}, on {len({row.group.where for row in rows})} graphs", fontsize=7)
+        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}, on {graphs} graphs{_sent(rows, PAGE)}", fontsize=7)
         legend(drawn, panels[1].lines, PAGE, handlelength=1.0)
     return drawn
 
@@ -158,6 +160,8 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
     if len(sets) > 4 or not all(3 <= len(x) <= NAMED and all(x) for x in gaps.values()):
         return None
     looks = {label: {key: look[key] for key in ("label", "color", "marker", "dashes")} for label, look in looks_of(together).items()}
+    for look, size in zip(looks.values(), np.linspace(6, 3, max(len(looks), 4)), strict=False):  # none hides an earlier one
+        look |= {"markersize": size, "markeredgewidth": 0.7}
     ticker, width = need("matplotlib.ticker", "a figure"), PAGE if len(sets) > 1 else COLUMN
     with styled():
         drawn = blank(width, 4.6 + 0.155 * legend_rows(looks, width))
@@ -171,8 +175,8 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
                     line = [gap for gap, _ in own], [row.median(cost) or np.nan for _, row in own]
                     panel.plot(*line, color=look["color"], dashes=look["dashes"], linewidth=0.9)
                     for gap, row in own:
-                        _point(panel, gap, row, {"color": look["color"], "marker": look["marker"], "markersize": 4}, cost, missed[label])
-                panel.set(xlabel="spectral gap", ylabel=AXES[cost])
+                        _point(panel, gap, row, look, cost, missed[label])
+                panel.set(xlabel=_gap_of(rows), ylabel=AXES[cost])
                 panel.label_outer()
             span = max(gaps[title]) / min(gaps[title])
             lower.xaxis.set_major_locator(ticker.LogLocator(subs=(1, 2, 5) if span < 50 else (1, 3) if span < 500 else (1,)))
@@ -184,7 +188,7 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
             upper.set_title(words_above(title))
         drawn.align_ylabels(panels[:, 0])
         drawn.suptitle(f"to reach {_target(to)}{_within(rows)}\n{caption(rows)}{_sent(rows, width)}", fontsize=7)
-        legend(drawn, [panels[0, 0].plot([], [], **look, markersize=4, linewidth=0.9)[0] for look in looks.values()], width)
+        legend(drawn, [panels[0, 0].plot([], [], **look, linewidth=0.9)[0] for look in looks.values()], width)
     return drawn
 
 
@@ -200,9 +204,26 @@ def _apart(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[l
 
 
 def _sent(rows: Sequence[Row], width: float) -> str:
-    """`untold`, as lines of a title that is so many inches wide."""
-    said = "; ".join(f"{who} {what}" for who, what in untold(rows))
+    """What was trained, and `untold`, as lines of a title that is so many inches wide."""
+    said = "; ".join([*_trained(rows), *(f"{who} {what}" for who, what in untold(rows))])
     return "".join(f"\n{line}" for line in textwrap.wrap(said, round(17 * width)))
+
+
+def _shared(rows: Sequence[Row], *keys: str) -> Any:
+    """A fact that is the same in all runs; else None."""
+    values = {run.fact(*keys) for row in rows for run in row.group.runs}
+    return values.pop() if len(values) == 1 else None
+
+
+def _trained(rows: Sequence[Row]) -> list[str]:
+    """The problem and the data in words, as far as all runs have the same; [] where they share neither."""
+    known = [words for words in (_shared(rows, "problem", "description"), _shared(rows, "data", "name")) if words]
+    return [", on ".join(known).replace("$", r"\$")] if known else []
+
+
+def _gap_of(rows: Sequence[Row]) -> str:
+    weights = _shared(rows, "graph", "weights")
+    return "spectral gap" + f" (weights: {Path(weights or '').name})" * bool(weights)
 
 
 def _within(rows: Sequence[Row]) -> str:

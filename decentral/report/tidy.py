@@ -32,12 +32,14 @@ def tidy(
     COSTS : spent until the target. Gradients are per agent, bytes are those on the wire
     best : the smallest value of the target's first metric
     expected_rounds : in which the error was to fall ten digits, where step sizes were tried and the method has no bias
+    chosen.FIELD : what "auto" made of a field of the method, e.g. chosen.step_size
     GRAPH : facts of the graph; spectral_gap is that of the mixing matrix, effective_neighbors its n_W(0.99), see `effective`
     folder : of the run
     """
     target = chosen(runs, to)
     costs = [spent(run, target) for run in runs]
     found = [finite(run, next(iter(target))) for run in runs]
+    auto = [_on_auto(run) for run in runs]
     columns: dict[str, list[Any]] = {
         "status": [run.status for run in runs],
         "why": [None if cost else why_not(run, target) for run, cost in zip(runs, costs, strict=True)],
@@ -45,11 +47,18 @@ def tidy(
         **{name: [cost.get(name) for cost in costs] for name in COSTS},
         "best": [float(values.min()) if values.size else None for values in found],
         "expected_rounds": [run.fact("expected_rounds") for run in runs],
+        **{f"chosen.{name}": [own.get(name) for own in auto] for name in dict.fromkeys(name for own in auto for name in own)},
         **{"spectral_gap" if fact == "gap" else fact: [run.fact("graph", fact) for run in runs] for fact in GRAPH},
         "folder": [str(run.folder) for run in runs],
     }
     varied = {f"config.{key}" if key in columns else key: values for key, values in varying(runs).items()}
     return {"method": [run.label for run in runs], **varied, **columns}
+
+
+def _on_auto(run: Run) -> dict[str, Any]:
+    """The values that a run took for the fields of its method on "auto"; for a compressor, none."""
+    taken = run.fact("parameters", default={})
+    return {name: value for name, value in taken.items() if run.settings.get(f"algorithm.{name}") == "auto" and not isinstance(value, dict)}
 
 
 def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:

@@ -92,7 +92,8 @@ def test_who_never_reached_the_target_is_told_with_the_graph(write_run, tmp_path
             (folder / "config.toml").write_text((folder / "config.toml").read_text() + f'[graph]\ntopology = "{graph}"\n')
             runs.append(Run.read(folder))
     ((label, sentence),) = sentences(table(runs, TO), TO)
-    assert label == "D-PSGD" and sentence.startswith("on star: not reached: floor 2.1e-05") and sentence.endswith("; nor on path")
+    assert label == "D-PSGD" and sentence.startswith("on star: not reached: floor 2.1e-05")
+    assert sentence.endswith("; it is also missed on path")
 
 
 def test_the_cheapest_comes_first_and_the_unreached_last(nine):

@@ -14,7 +14,7 @@ from matplotlib.figure import Figure
 
 import decentral
 from decentral.errors import ConfigError
-from decentral.report import Group, Row, Run, groups, properties, read_runs, report, summary, table
+from decentral.report import Group, Row, Run, groups, properties, read_runs, report, show, summary, table
 from decentral.report.compare import byte_text, in_the_verdict, latex, sentences, untold
 from decentral.report.figures import Picture, looks_of
 from decentral.report.html import page
@@ -49,6 +49,28 @@ def test_the_tidy_table_has_what_varied_and_what_it_cost(study: list[Run]) -> No
     assert float(first["seconds"]) == columns["seconds"][0] and first["why"] == ""
     never = tidy(study, {"gap": 1e-300})
     assert set(never["rounds"]) == {None} and never["why"][0] is not None
+
+
+def test_the_tidy_table_has_the_values_of_what_was_on_auto(study: list[Run]) -> None:
+    columns = tidy(study)
+    assert "chosen.step_size" not in columns
+    assert columns["chosen.mixing_step"] == [run.fact("parameters", "mixing_step") if run.label == "LEAD" else None for run in study]
+
+
+def test_tables_have_the_spectral_gap_and_how_far_a_miss_came(study: list[Run], capsys: pytest.CaptureFixture[str]) -> None:
+    never = {"gap": 1e-300}
+    show(rows := table(study, never), never)
+    assert "spectral gap 0.33" in capsys.readouterr().out
+    assert f"-- & -- & -- & {rows[0].best:.1e} " in latex(rows, never)
+    assert "best" not in latex(table(study), {"gap": 1e-3})
+
+
+def test_a_figure_names_what_all_its_runs_share(study: list[Run]) -> None:
+    rings = [replace(run, config=run.config.replace('"ring"', '"path"')) for run in study if run.settings["graph.topology"] == "ring"]
+    drawn = {picture.name: picture.figure for picture in pictures([*study, *rings])}
+    assert "properties" not in drawn  # it would show the same
+    assert study[0].fact("problem", "description")[:20] in drawn["gap"].get_suptitle()
+    assert drawn["gap"].axes[1].get_xlabel() == "spectral gap (weights: metropolis)"
 
 
 def test_results_are_a_frame(study: list[Run]) -> None:
