@@ -160,7 +160,7 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
     if len(sets) > 4 or not all(3 <= len(x) <= NAMED and all(x) for x in gaps.values()):
         return None
     looks = {label: {key: look[key] for key in ("label", "color", "marker", "dashes")} for label, look in looks_of(together).items()}
-    for look, size in zip(looks.values(), np.linspace(6, 3, max(len(looks), 4)), strict=False):  # none hides an earlier one
+    for look, size in zip(looks.values(), np.linspace(5.2, 3, max(len(looks), 4)), strict=False):  # none hides an earlier one
         look |= {"markersize": size, "markeredgewidth": 0.7}
     ticker, width = need("matplotlib.ticker", "a figure"), PAGE if len(sets) > 1 else COLUMN
     with styled():
@@ -205,8 +205,8 @@ def _apart(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[l
 
 def _sent(rows: Sequence[Row], width: float) -> str:
     """What was trained, and `untold`, as lines of a title that is so many inches wide."""
-    said = "; ".join([*_trained(rows), *(f"{who} {what}" for who, what in untold(rows))])
-    return "".join(f"\n{line}" for line in textwrap.wrap(said, round(17 * width)))
+    said = [*_trained(rows), "; ".join(f"{who} {what}" for who, what in untold(rows))]
+    return "".join(f"\n{line}" for words in said for line in textwrap.wrap(words, round(17 * width), break_on_hyphens=False))
 
 
 def _shared(rows: Sequence[Row], *keys: str) -> Any:
