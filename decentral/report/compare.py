@@ -137,7 +137,8 @@ def show(rows: Sequence[Row], to: Mapping[str, float], console: Console | None =
         if place:
             grid.add_section()
             grid.add_row(rich_text.Text(place, style="bold", no_wrap=True))
-            if (gap := together[0].group.gap) and len({row.group.gap for row in rows}) > 1:
+            gap, *others = {row.group.gap for row in together}  # others: graphs that are told apart by the labels
+            if gap and not others and len({row.group.gap for row in rows}) > 1:
                 grid.add_row(rich_text.Text(f"spectral gap {gap:.2g}", style="dim"))
         for row in together:
             cells = dict(zip(HEADINGS, row_cells(row), strict=True))
@@ -251,12 +252,14 @@ def latex(rows: Sequence[Row], to: Mapping[str, float]) -> str:
     """The medians, with quartiles, as a table of LaTeX (booktabs), with the spectral gap where graphs differ."""
     places = list(dict.fromkeys(key for row in rows for key in row.group.place))
     heads = [*(key.rpartition(".")[2] for key in places), "method", "rounds", "gradients per agent", "bytes per agent"]
-    gaps = any(key.startswith("graph.") for key in places)
+    one_each = len({(row.group.where, row.group.gap) for row in rows}) == len({row.group.where for row in rows})
+    gaps = one_each and any(key.startswith("graph.") for key in places)
     if gaps:
         heads.insert(len(places), "spectral gap")
     lines = ["% \\usepackage{booktabs}", f"% to reach {target_text(to)}; median (quartiles)"]
     if missed := any(row.reached < len(row.costs) for row in rows):
-        lines.append(f"% (k/n): k of n runs reached it; --: half of them or more did not; best: the least {next(iter(to))} of a run")
+        lines.append("% (k/n): k of n runs reached it; --: half of them or more did not")
+        lines.append(f"% best: the median of the runs' least {next(iter(to))}")
         heads.append("best")
     lines += [f"% {who} {what}".replace("\n", " ") for who, what in (*untold(rows), *sentences(rows, to))]
     lines += [f"\\begin{{tabular}}{{{'l' * (len(places) + gaps + 1)}{'r' * (3 + missed)}}}", "\\toprule", " & ".join(heads) + " \\\\"]

@@ -205,7 +205,7 @@ def _apart(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[l
 
 def _sent(rows: Sequence[Row], width: float) -> str:
     """What was trained, and `untold`, as lines of a title that is so many inches wide."""
-    said = [*_trained(rows), "; ".join(f"{who} {what}" for who, what in untold(rows))]
+    said = [_trained(rows), "; ".join(f"{who} {what}" for who, what in untold(rows))]
     return "".join(f"\n{line}" for words in said for line in textwrap.wrap(words, round(17 * width), break_on_hyphens=False))
 
 
@@ -215,10 +215,15 @@ def _shared(rows: Sequence[Row], *keys: str) -> Any:
     return values.pop() if len(values) == 1 else None
 
 
-def _trained(rows: Sequence[Row]) -> list[str]:
-    """The problem and the data in words, as far as all runs have the same; [] where they share neither."""
-    known = [words for words in (_shared(rows, "problem", "description"), _shared(rows, "data", "name")) if words]
-    return [", on ".join(known).replace("$", r"\$")] if known else []
+def _trained(rows: Sequence[Row]) -> str:
+    """The problem and the data in words, as far as all runs have the same."""
+    problem, data = _shared(rows, "problem", "description") or "", _shared(rows, "data", "name") or ""
+    if data == "generated":  # its description lists every setting
+        problem, data = problem.partition(",")[0], ""
+    elif data == "file":
+        files = {Path(run.settings.get("data.path", "")).name for row in rows for run in row.group.runs}
+        data = files.pop() if len(files) == 1 else ""
+    return ", on ".join(filter(None, (problem, data))).replace("$", r"\$")
 
 
 def _gap_of(rows: Sequence[Row]) -> str:

@@ -63,13 +63,17 @@ def test_tables_have_the_spectral_gap_and_how_far_a_miss_came(study: list[Run], 
     assert "spectral gap 0.33" in capsys.readouterr().out
     assert f"-- & -- & -- & {rows[0].best:.1e} " in latex(rows, never)
     assert "best" not in latex(table(study), {"gap": 1e-3})
+    mixed = [replace(row, group=replace(row.group, place={"graph.agents": k % 2})) for k, row in enumerate(rows)]
+    mixed.sort(key=lambda row: row.group.where)  # two graphs below each heading
+    show(mixed, never)
+    assert "spectral gap" not in capsys.readouterr().out + latex(mixed, never)
 
 
 def test_a_figure_names_what_all_its_runs_share(study: list[Run]) -> None:
     rings = [replace(run, config=run.config.replace('"ring"', '"path"')) for run in study if run.settings["graph.topology"] == "ring"]
     drawn = {picture.name: picture.figure for picture in pictures([*study, *rings])}
     assert "properties" not in drawn  # it would show the same
-    assert study[0].fact("problem", "description")[:20] in drawn["gap"].get_suptitle()
+    assert study[0].fact("problem", "description").partition(",")[0] + "\n" in drawn["gap"].get_suptitle()
     assert drawn["gap"].axes[1].get_xlabel() == "spectral gap (weights: metropolis)"
 
 
