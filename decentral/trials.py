@@ -2,13 +2,14 @@
 
 A trial is a run with a folder of its own. The first has the steps of "auto". The others move one step size at a time away from those of
 the best so far, by a factor that shrinks when none is better (a pattern search). Where more than steps is varied, half of the trials
-vary that, each with the steps of "auto", as Optuna proposes. Its journal lies beside the run folders, so that any number of processes on
-any machines share the trials. Who has the lock of a trial runs it. The lock of a killed process is free, and its trial goes on from
-its last checkpoint.
+vary that, each with the steps of "auto", as Optuna proposes; where that half suffices, each listed combination has one trial.
+Optuna's journal lies beside the run folders, so that any number of processes on any machines share the trials. Who has the lock of a
+trial runs it. The lock of a killed process is free, and its trial goes on from its last checkpoint.
 """
 
 from __future__ import annotations
 
+import itertools
 import json
 import math
 import os
@@ -200,6 +201,18 @@ class Tuning:
         return self.study.user_attrs["start"].get("left", []) if ":" in self.base.algorithm["name"] else []
 
     @property
+    def untried(self) -> str:
+        """E.g. "7 of 12" combinations of the lists of `vary`; "" where all were tried."""
+        listed, left = self._combinations()
+        return f"{len(left)} of {listed}" * bool(left)
+
+    @property
+    def values(self) -> dict[str, Any]:
+        """All that was tuned, as the best trial has it."""
+        found: dict[str, Any] = self.best["steps"] | self.study.user_attrs["start"]["own"] | self.best["set"]
+        return found
+
+    @property
     def at_edge(self) -> list[str]:
         """Keys whose best value is the largest or the smallest that was allowed, as "path = value". 0 and 1 are edges by nature."""
         start, found = self.study.user_attrs["start"], []
@@ -256,7 +269,11 @@ class Tuning:
     def _ask(self, n: int) -> Trial:
         """What trial n is to set: nothing in the first."""
         start, trial = self.study.user_attrs["start"], Trial()
-        if start["space"] and (n < self.trials / 2 or not start["steps"]):
+        listed, left = self._combinations()
+        few = 0 < listed <= (self.trials / 2 if start["steps"] else self.trials)  # draws would repeat some, and miss others
+        if few and (left or start["steps"]):
+            trial = {"set": left[0] if left else {}}
+        elif start["space"] and (n < self.trials / 2 or not start["steps"]):
             samplers, kinds = self.optuna.samplers, self.optuna.distributions
             self.study.sampler = samplers.TPESampler(seed=crc32(f"{self.given.seed} {n}".encode()))  # processes draw differently
             with warnings.catch_warnings():
@@ -270,6 +287,14 @@ class Tuning:
             trial["rounds"] = min([other["rounds"] for other in self.done().values() if other["reached"]], default=self.base.rounds)
         self.study.set_user_attr(str(n), trial)
         return trial
+
+    def _combinations(self) -> tuple[int, list[dict[str, Any]]]:
+        """How many the lists of `vary` have, and those that no trial has had; none where one is a range."""
+        start = self.study.user_attrs["start"]
+        kinds = {path: self.optuna.distributions.json_to_distribution(text) for path, text in start["space"].items()}
+        every = [dict(zip(kinds, one, strict=True)) for one in itertools.product(*(getattr(k, "choices", ()) for k in kinds.values()))]
+        tried = [start["own"], *(start["own"] | trial["set"] for n, trial in self.study.user_attrs.items() if n.isdecimal())]
+        return len(every) * bool(kinds), [one for one in every if not any(one.items() <= other.items() for other in tried)]
 
     def _beside(self, start: dict[str, Any]) -> dict[str, Any]:
         """The best trial so far with one of its step sizes larger or smaller, as no trial has had it."""

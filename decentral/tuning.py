@@ -126,8 +126,7 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
     for tuning in tunings:
         first, best = tuning.done()[0], tuning.best
         ratio = f"{best['cost'] / first['cost']:.2f}" if first["reached"] and first["cost"] and goal in COSTS else "-"
-        ran = best["steps"] | best["set"]
-        values = {path.partition(".")[2]: number(v) if isinstance(v, int | float) else v for path, v in ran.items()}
+        values = {path.partition(".")[2]: number(v) if isinstance(v, int | float) else v for path, v in tuning.values.items()}
         changed = ", ".join(f"{path} {value}" for path, value in values.items()) or "the first"
         alike = [other for other in tunings if other.name == tuning.name]
         which = f"-{alike.index(tuning) + 1}" if len(alike) > 1 else ""
@@ -146,6 +145,8 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
             print(f"{name}: {dropped} that cost less did not stay at the target, or cost more with other seeds")
         for edge in tuning.at_edge:
             print(f"{name}: {edge} is at the end of what --vary allows, and a value beyond it may be better")
+        if tuning.untried:
+            print(f"{name}: {tuning.untried} combinations of --vary were not tried; twice as many --trials as combinations try all")
         if tuning.left:
             print(f"{name}: {', '.join(tuning.left)} {'was' if len(tuning.left) == 1 else 'were'} not tuned: add --vary {tuning.left[0]}=…")
     study, name = folder / f"other-seeds-{kind}.toml", f"{given.name}-tuned-{kind}"

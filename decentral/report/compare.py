@@ -287,8 +287,8 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     A method that was stopped at a target of its own, before this one, is not compared. Seeds that contradict a sentence are counted in it.
     """
     tuned = [row for row in rows if _tuned(row)]
-    if to and any((own := run.fact("target")) and own != to for row in tuned for run in row.group.runs):
-        return "Steps were tuned for another target."
+    if to and (other := [own for row in tuned for run in row.group.runs if (own := run.fact("target")) and own != to]):
+        return f"Steps were tuned for {target_text(other[0])}, so this table does not rank the methods: tune them for this target."
     every = [(row.group.label, run, spent) for row in rows for run, spent in zip(row.group.runs, row.costs, strict=True)]
     stopped = {label for label, run, spent in every if run.status == "target" and not spent}
     several = len({row.group.label for row in tuned}) > 1
@@ -329,7 +329,7 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
         if not best:
             for label in dict.fromkeys(label for label in mine if label in spending and label not in rated):
                 times = _times(spending[label], spending[ranked[0]])
-                said.append(f"{label} needs {times:.2g} times as many {noun} as {_listed(leaders)}")
+                said.append(f"{label} needs {'about' if times < 1.05 else f'{times:.2g} times'} as many {noun} as {_listed(leaders)}")
             for label in dict.fromkeys(label for label in mine if label in rest):
                 baselines = [other for other in rest if other not in mine][:2]
                 said += [f"{label} needs {_against(spending[label], spending[other], noun, other)}" for other in baselines]

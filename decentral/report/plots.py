@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -21,6 +22,7 @@ from decentral.report.figures import (
     COLUMN,
     METRICS,
     PAGE,
+    STYLE,
     Picture,
     blank,
     legend,
@@ -29,7 +31,7 @@ from decentral.report.figures import (
     styled,
     words_above,
 )
-from decentral.report.groups import SMALLEST, Group, groups, medians
+from decentral.report.groups import SMALLEST, TUNED, Group, groups, medians
 from decentral.report.runs import FloatArray, Run
 from decentral.report.targets import chosen, first_row, target_text
 
@@ -87,6 +89,9 @@ def pictures(
         figure = convergence(curves, "rounds", "consensus", to=target)
         caption = f"Consensus error: mean squared distance of the agents from their average.{several}{more}"
         made.append(Picture("consensus", figure, caption))
+    tuned = {run.label for run in runs if run.name.endswith(TUNED)}
+    if tuned == {run.label for run in runs} and any("tuned" not in group.label for group in together):
+        _remark(made, "all were tuned; a tuning that gained nothing is not drawn")
     for name, draw, facts, describe in (
         ("graph", holdings.graph, holdings.graph_facts, holdings.graph_caption),
         ("split", holdings.split, holdings.split_facts, holdings.split_caption),
@@ -95,6 +100,15 @@ def pictures(
         for k, run in enumerate(list(reversed(different.values()))[:GRAPHS], start=1):
             made.append(Picture(name if k == 1 else f"{name}-{k}", draw(run), describe(run)))
     return made
+
+
+def _remark(made: Sequence[Picture], words: str) -> None:
+    """Add words above the legend of each figure."""
+    for picture in made:
+        for below in picture.figure.legends:
+            lines = [below.get_title().get_text(), *textwrap.wrap(words, round(17 * picture.figure.get_figwidth()))]
+            below.set_title("\n".join(filter(None, lines)))
+            below.get_title().set_fontsize(STYLE["legend.title_fontsize"])
 
 
 def convergence(

@@ -168,6 +168,15 @@ def test_words_can_be_varied_too(config: Path, command: Command) -> None:
     assert Path("results/small-tune/best-lt-admm-cc-rounds-form.toml").exists()
 
 
+def test_each_listed_value_is_tried_once_where_the_trials_suffice(config: Path, command: Command) -> None:
+    vary = "algorithm.local_steps=1,2,3,5"
+    (tuning,) = decentral.tune(decentral.load(config), ["lt-admm"], trials=8, vary=[vary], workers=1)
+    assert [tuning.done()[n]["set"] for n in range(4)] == [{}, *({"algorithm.local_steps": steps} for steps in (1, 2, 3))]
+    assert "algorithm.step_size" in tuning.done()[4]["set"] and not tuning.untried
+    found = command("tune", config, "--methods", "lt-admm", "--trials", 2, "--workers", 1, "--vary", f"{vary},8")
+    assert "4 of 5 combinations of --vary were not tried" in found.out and "local_steps 5" in found.out
+
+
 def test_again_goes_on(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[Any] = []
 

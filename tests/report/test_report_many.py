@@ -237,7 +237,10 @@ def test_tuned_steps_are_compared_for_their_own_target_with_tuned_ones(study: li
         for run in study
     ]
     rows = table([*study, *tuned], own)
-    assert summary(rows, own).count("(tuned)") >= 2 and summary(rows, {"gap": 1e-2}) == "Steps were tuned for another target."
+    assert summary(rows, own).count("(tuned)") >= 2
+    for runs, said in ((tuned, True), (study, False)):  # no label says "tuned" in either
+        assert ("all were tuned" in pictures(runs)[0].figure.legends[0].get_title().get_text()) == said
+    assert summary(rows, {"gap": 1e-2}).startswith("Steps were tuned for gap ≤ 0.001, so this table does not rank")
 
 
 def test_a_few_graphs_stand_at_their_spectral_gap() -> None:
