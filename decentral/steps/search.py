@@ -397,6 +397,8 @@ class Search:
             if self.best > 1.3 * before[0] and not self.bias:  # the copy was wrong
                 if self.coarse:
                     self.better(self.at[0], {name: 0.7 * self.at[1].get(name, 1.0) for name in self.free})
+                elif self.best <= self.rounds:  # they arrive, so the edge may be only a little nearer
+                    self.better(self.at[0] / 2**0.25, self.at[1])
                 for shorter in (2, 4, 8):  # all that are too long may end in cycles that look alike
                     if not self.better(before[1][0] / shorter, self.at[1]) and self.best <= self.rounds:
                         break
