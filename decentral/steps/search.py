@@ -402,11 +402,6 @@ class Search:
                 for shorter in (2, 4, 8):  # all that are too long may end in cycles that look alike
                     if not self.better(before[1][0] / shorter, self.at[1]) and self.best <= self.rounds:
                         break
-            elif 1 / 1.1 < self.best / before[0] < 1.1 and not (self.bias or self.coarse):
-                at = self.at
-                self.scaled(2**0.25)
-                if self.at == at:  # the copy was right, also of the edge
-                    return True
             self.scaled(2**0.5, 2**-0.5, 2**0.25, 2**-0.25)
             self.fields()
         if self.bias and self.best > self.rounds:
