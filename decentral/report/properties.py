@@ -150,14 +150,14 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
 def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
     """Bytes and rounds over the spectral gap of a few graphs, which are named above: a line for each method, panels for what else varies.
 
-    None unless each panel has from 3 to `NAMED` graphs with a gap, and there are at most four.
+    None unless each panel has from 3 to `NAMED` graphs with a gap, and there are at most three.
     """
     if _subject(rows) != "graph" or all(row.median("rounds") is None for row in rows):
         return None
     rows = sorted(rows, key=lambda row: list(looks).index(row.group.label))
     sets, together = _arranged(rows, "graph")
     gaps = {title: [_of_graph(here.values(), "gap") or 0.0 for here in places.values()] for title, places in sets.items()}
-    if len(sets) > 4 or not all(3 <= len(x) <= NAMED and all(x) for x in gaps.values()):
+    if len(sets) > 3 or not all(3 <= len(x) <= NAMED and all(x) for x in gaps.values()):
         return None
     looks = {label: {key: look[key] for key in ("label", "color", "marker", "dashes")} for label, look in looks_of(together).items()}
     for look, size in zip(looks.values(), np.linspace(5.2, 3, max(len(looks), 4)), strict=False):  # none hides an earlier one
