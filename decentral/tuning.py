@@ -127,7 +127,7 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
         first, best = tuning.done()[0], tuning.best
         ratio = f"{best['cost'] / first['cost']:.2f}" if first["reached"] and first["cost"] and goal in COSTS else "-"
         values = {path.partition(".")[2]: number(v) if isinstance(v, int | float) else v for path, v in tuning.values.items()}
-        changed = ", ".join(f"{path} {value}" for path, value in values.items()) or "the first"
+        changed = ", ".join(f"{path} {value}" for path, value in values.items())
         alike = [other for other in tunings if other.name == tuning.name]
         which = f"-{alike.index(tuning) + 1}" if len(alike) > 1 else ""
         name = tuning.base.algorithm["name"] if which else tuning.name

@@ -122,7 +122,7 @@ def exponent(gaps: Sequence[float], rounds: Sequence[float]) -> float | None:
 
 def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
     """Bytes and rounds to the target over the spectral gap, with the powers of it that fit; None for no more than MOST graphs."""
-    placed = [(gap, row) for row in rows if (gap := _of_graph([row], "gap"))]
+    placed = [(gap, row) for row in rows if (gap := row.group.gap)]
     if len({gap for gap, _ in placed}) <= MOST or all(row.median("rounds") is None for row in rows):
         return None
     graphs = len({row.group.where for row in rows})
@@ -228,7 +228,7 @@ def _trained(rows: Sequence[Row]) -> str:
 
 def _gap_of(rows: Sequence[Row]) -> str:
     weights = _shared(rows, "graph", "weights")
-    return "spectral gap" + f" (weights: {Path(weights or '').name})" * bool(weights)
+    return "spectral gap" + f" (weights: {weights})" * bool(weights)
 
 
 def _within(rows: Sequence[Row]) -> str:

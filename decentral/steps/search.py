@@ -182,7 +182,7 @@ class Search:
     def scaled(self, *factors: float) -> None:
         """All steps times each of these, while that is better.
 
-        In a `race`, longer steps must save nearly their share of the rounds. Those that save less have left a cycle by luck.
+        In a `race`, longer steps must save nearly their share of the rounds. Those that save less may have left a cycle by luck.
         """
         for g in factors:
             by = g**-0.75 if g > 1 and self.direct and not (self.bias or self.coarse) else 0.99
