@@ -442,12 +442,12 @@ def _steps(
     if steps.why_not(made, facts, e.target):
         return {}, None
     key = f"steps {made.method} {json.loads(e.essence)['algorithm']} {e.target}"  # the second has the content of somebody's own files
-    key += f" {e.rounds}" * bool(getattr(made.method, "floor", None))
+    key += f" {e.rounds}" * bool(getattr(made.method, "floor", None) or steps.late(made.method, facts.d))  # their search reads them
     if key not in kept:
         begin = time.perf_counter()
 
         def choose() -> dict[str, Any]:
-            found = steps.choose(made, facts, lambda agents, every: _exact_losses(e, made, agents, every), e.target)
+            found = steps.choose(made, facts, lambda agents, every: _exact_losses(e, made, agents, every), e.target, tell)
             return dict(zip(("numbers", "rounds", "to_target"), found, strict=True)) if found else {}
 
         chosen = ranks.share(choose)

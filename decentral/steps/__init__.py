@@ -12,6 +12,7 @@ the contract gets this.
 
 `choose` makes the copy, searches on it, and checks the best on the problem itself, which may be steeper where a run starts. The noise of
 sampled gradients is not in the copy. With them the search runs on the problem itself, and the copy gives a lower bound of the rounds.
+The copy is least like the problem where messages are biased. If its steps fail on the problem then, a longer search follows there.
 
 Rank 0 does all of it, so the steps are the same on any number of ranks.
 """
@@ -47,7 +48,7 @@ from decentral.steps.copy import (
     thinned,
 )
 from decentral.steps.rates import raced
-from decentral.steps.search import FOLLOWS, LAST, SHORT, SINGLE, Search, late
+from decentral.steps.search import DRAWS, FOLLOWS, LAST, LONG, SHORT, SINGLE, Search, late
 from decentral.steps.track import Budget, Counted, Track, gradient_price
 
 if TYPE_CHECKING:
@@ -55,10 +56,12 @@ if TYPE_CHECKING:
     from decentral.loop import Setup
     from decentral.problems import Problem
 
-__all__ = ["SINGLE", "choose", "more_careful", "raced", "seconds", "why_not"]
+__all__ = ["SINGLE", "choose", "late", "more_careful", "raced", "seconds", "why_not"]
 
-SECONDS = 0.65
+SECONDS = 0.9
 """The budget with up to `FEW` agents. It is less than the second that a search may take, because prices err."""
+SECOND = 10
+"""Times the budget for a second search, where the steps of the first fail on the problem itself. Only biased messages get one."""
 FEW = 64
 """Agents above which the budget grows with their number, as the time of the run does."""
 LEAST = (300, 1500)
@@ -69,7 +72,7 @@ ENTRIES = 20_000_000
 """Entries of X, the most on which sampled gradients are tried."""
 DIGITS = 10.0
 """By which the error is to fall where a run has no target of x̄."""
-ROUGH = 5e-4
+ROUGH = 1e-3
 """Seconds of a gradient behind the copy, at most, where the search itself has sampled gradients."""
 FINE = 0.01
 """The relative variance ω up to which a compressor changes no rounds: the search runs without it."""
@@ -103,16 +106,19 @@ def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
 
 @np.errstate(all="ignore")
 def choose(
-    made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float]
+    made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float], say: Callable[[str], None]
 ) -> tuple[dict[str, Any], float, float | None] | None:  # fmt: skip
     """The steps of the method of a set-up, as fields; the rounds that ten digits take at their pace, and the target. On rank 0 alone.
 
     losses : makes those of some agents, by their ids, on every k-th of their samples, with float64
     target : levels of metrics at which the run ends. It has no rounds (None) unless it is ‖∇F(x̄)‖² or F(x̄) − F*, perhaps with consensus
+    say : hears of a second search, which takes longer
     None where nothing converges.
     """
     method: Any = made.method
-    bias, budget = bool(getattr(method, "floor", None)), Budget(seconds(facts.agents))
+    bias = bool(getattr(method, "floor", None))
+    checked = late(method, facts.d) and not (bias or facts.stochastic)  # by the run of `_second`, which takes its share
+    budget = Budget(seconds(facts.agents) * (0.85 if checked else 1.0))
     if 0 < (getattr(method, "compressor", PLAIN).omega(facts.d) or 0) <= FINE and not bias:
         method = dataclasses.replace(method, compressor=PLAIN)
     metric = next((name for name in _measured(method, facts) if name in target and (bias or target.keys() <= {name, "consensus"})), "")
@@ -150,6 +156,9 @@ def choose(
             search.noiseless = Search(method, search.facts, dataclasses.replace(copied, compressor=compressor and PLAIN))
             search.noiseless.anew(SHORT / 2)
         _exact(search, problem, itself)
+        most = made.rounds or LAST
+        if checked and search.best < math.inf and (search.best <= most or metric and most >= LONG):
+            _second(search, problem, itself, most, say)
     if search.best == math.inf:
         return None
     search.method = made.method
@@ -211,6 +220,22 @@ def _exact(search: Search, problem: Problem, itself: Callable[[Problem], Track])
     search.unhurried(flow)
 
 
+def _second(search: Search, problem: Problem, itself: Callable[[Problem], Track], most: int, say: Callable[[str], None]) -> None:
+    """Run the best steps until the level on the problem itself. Where they fail in a run of so many rounds, search there.
+
+    The copy mixes the entries of a row, and has few flat directions. Both change what biased messages leave out.
+    """
+    budget, more = search.track.budget, SECOND * seconds(search.facts.agents)
+    gradients = DRAWS * min(search.best, LAST / 4) * getattr(search.tuned(*search.at), "local_steps", 1)
+    track = itself(thinned(problem, math.ceil(gradients * gradient_price(problem) / more)))
+    budget.seconds += more
+    budget.allow(1.0)
+    search.move(track)
+    if track.aimed and track.affords > 8 * min(search.best, LONG) and not search.holds(most):
+        say(f"with these biased messages the first step sizes are slow or fail: searching for about {more:.0f} s more")
+        search.roam(most)
+
+
 def _with_bias(search: Search, copied: Track, itself: Track, most: int) -> None:
     """The search for a method that ends at an error of its own, in a run of so many rounds."""
     budget = copied.budget
@@ -245,7 +270,7 @@ def _with(facts: Facts, L: float) -> Facts:
 
 def _way(problem: Problem, L: float, level: float, budget: Budget) -> list[Array]:
     """Points from zero to one where ‖∇F‖² is at a level, or as near to it as an eighth of the budget gets."""
-    each = gradient_price(problem) + 1e-4
+    each = gradient_price(problem) + 1.5e-4
     way, used = descend(problem, L, level, int(np.clip(0.12 * budget.seconds / each, 15, 100)))
     budget.spent += min(used * each, budget.seconds / 6)  # however large the problem is, a search follows
     return way
@@ -266,7 +291,7 @@ def _until_gap(problem: Problem, way: list[Array], gap: float, mu: float) -> tup
 def _copy(problem: Problem, way: list[Array], compressor: Any, budget: Budget, rough: bool) -> Quadratics:
     """The copy at the end of a way, as wide as the compressor needs it. A rough one has fewer directions."""
     r = min(16, problem.d) if rough else directions(problem.n, problem.d)
-    budget.spent += min((POWERS + r + 2) * (gradient_price(problem) + 1e-4), budget.seconds / 3)
+    budget.spent += min((POWERS + r + 2) * (gradient_price(problem) + 1.5e-4), budget.seconds / 3)
     return copy_of(problem, way, r, _width(compressor, r, min(problem.d, WIDTH * (4 if problem.n <= 10 else 1))))
 
 

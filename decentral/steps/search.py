@@ -19,6 +19,7 @@ import numpy as np
 from decentral.algorithms.base import PLAIN
 from decentral.compression import crossing
 from decentral.errors import DecentralError
+from decentral.random import Key, Purpose
 from decentral.state import Array
 from decentral.steps.forecast import forecast
 
@@ -50,6 +51,12 @@ GROWS = 10
 """Times by which the error of a run that diverges grows at least from the second quarter of its rounds to their end."""
 FOLLOWS = 1.25
 """The longest λ of a reference u ← u + λ C(v − u), over the one that leaves the least distance to v on average. At 2 none is gained."""
+LATER = 1.5
+"""Times the expected rounds, in which steps that hold reach the level."""
+LONG = 1000
+"""Rounds above which steps for `late` messages are searched again, even where they hold."""
+DRAWS = 60
+"""Random steps of the second search, at most."""
 
 Factors = dict[str, float]
 """What single fields are multiplied by."""
@@ -407,6 +414,43 @@ class Search:
         if self.bias and self.best > self.rounds:
             self.best, self.at = before
         return True
+
+    def holds(self, most: int) -> bool:
+        """Do the best steps reach the level about when they were expected to, within `most` and `LONG` rounds?"""
+        expected, self.direct, self.seed = self.best, True, 1
+        if expected > LONG:
+            return False
+        self.anew(min(most, LATER * expected + EARLY))
+        arrives = self.better(*self.at) and self.best <= self.rounds
+        self.best = self.best if arrives else expected
+        return arrives
+
+    def roam(self, most: int) -> None:
+        """Random steps, with runs until the level: between the formulas and the best so far, and then near the best of these.
+
+        With `late` messages the rounds jump between steps that are nearly the same, so one field at a time finds little.
+        """
+        before, (f, factors), budget = (self.best, self.at), self.at, self.track.budget
+        draws = Key(0, Purpose.TEST, 6, np.arange(DRAWS)).normal(1 + len(self.free))
+        draws *= [1.0, *(0.3 if name in ("relaxation", "reference_step") else 0.7 for name in self.free)]
+
+        def near(f: float, factors: Factors, draw: Array) -> bool:
+            size, *others = (2**draw).tolist()
+            return self.better(f * size, {name: factors.get(name, 1.0) * g for name, g in zip(self.free, others, strict=True)})
+
+        self.anew(min(most, LAST, self.track.affords / 12))
+        budget.allow(0.5)
+        self.better(f, factors)
+        for i, draw in enumerate(draws[: DRAWS // 2]):
+            part = 1.4 * (0.618 * (i + 1) % 1)  # evenly spread, however few the budget allows
+            near(f, {name: g if name == "reference_step" else g**part for name, g in factors.items()}, draw)
+        budget.allow(1.0)
+        if self.best == math.inf and not self.again(self.rounds):
+            self.best, self.at = before
+            return
+        for draw in draws[DRAWS // 2 :]:
+            while near(*self.at, 0.7 * draw):
+                pass
 
     def begin(self) -> bool:
         """A quadratic is as steep everywhere, a loss may be steeper at the start: shorter steps, where it does not settle with these.

@@ -1,7 +1,8 @@
 """Where steps are tried, and what that costs.
 
 A search must end in time, and with the same steps whatever else the machine does. So it reads no clock. It counts calls and entries, and
-each has a price. Prices are microseconds on one core of an AMD EPYC, fitted to cases like those of `decentral bench steps`.
+each has a price. Prices are microseconds on one core of an Intel Xeon of 2 GHz, fitted to cases like those of `decentral bench steps`.
+Few machines are slower.
 """
 
 from __future__ import annotations
@@ -24,27 +25,27 @@ from decentral.steps.copy import Quadratics, squared_slope
 FAR = 1e4
 """Times the first error, for each agent, from which on a run has diverged."""
 PRICES = {
-    "look": 110.0,  # with its forecast
-    "round": 8.0,
-    "state entry": 0.003,  # in each round
-    "gradient": 7.0,
-    "model entry": 0.003,  # in each gradient, as the next five
-    "copy entry": 0.00012,
-    "rotated entry": 0.00045,
-    "sample": 0.008,
-    "data entry": 0.0005,
-    "class entry": 0.00012,
-    "batch": 20.0,
-    "drawn sample": 0.07,
-    "snapshot": 30.0,  # in each round of SVRG
-    "snapshot sample": 0.007,
-    "message": 12.0,
-    "mean": 14.0,
-    "arc entry": 0.0004,
-    "grid message": 10.0,  # of a quantizer, which has kernels
-    "grid entry": 0.001,
-    "other message": 60.0,
-    "other entry": 0.005,
+    "look": 150.0,  # with its forecast
+    "round": 12.0,
+    "state entry": 0.0055,  # in each round
+    "gradient": 13.0,
+    "model entry": 0.0065,  # in each gradient, as the next five
+    "copy entry": 0.00015,
+    "rotated entry": 0.00075,
+    "sample": 0.015,
+    "data entry": 0.0011,
+    "class entry": 0.0003,
+    "batch": 40.0,
+    "drawn sample": 0.1,
+    "snapshot": 70.0,  # in each round of SVRG
+    "snapshot sample": 0.012,
+    "message": 19.0,
+    "mean": 40.0,
+    "arc entry": 0.0006,
+    "quick message": 27.0,  # of quantizers, signs and top-k, whose kernels do nearly all
+    "quick entry": 0.002,
+    "other message": 120.0,
+    "other entry": 0.01,
 }
 
 
@@ -214,6 +215,6 @@ class Track:
         counts["message"] = hood.vectors
         counts |= {"mean": hood.vectors} if hood.down_bytes else {"arc entry": hood.vectors * hood.m * d}
         if (compressor := getattr(method, "compressor", PLAIN)).name != "identity":
-            kind = "grid" if hasattr(compressor, "grid") else "other"
+            kind = "quick" if hasattr(compressor, "grid") or compressor.name in ("top-k", "scaled-sign", "norm-sign") else "other"
             counts |= {f"{kind} message": hood.vectors, f"{kind} entry": k * entries}
         return counts | {name: full * count for name, count in self._reading.items()}

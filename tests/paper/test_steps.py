@@ -472,7 +472,19 @@ def test_biased_messages_get_long_steps_that_mix_little(name: str, compressor: o
     data = {"name": "breast-cancer", "split": "iid"}
     table = {"problem": {"name": "logistic", "l2": 0.1}, "data": data, "graph": {"topology": graph}, "seed": 38}
     e = parsed(algorithm={"name": name, "compressor": compressor}, target={"grad_norm_sq": level}, **table)
-    assert slopes(decentral.setup(e, optimum=False), most)[-1] <= level
+    said: list[str] = []
+    assert slopes(decentral.setup(e, optimum=False, say=said.append), most)[-1] <= level
+    assert "searching for" not in "".join(said)
+
+
+def test_a_second_search_follows_where_biased_messages_fail_on_the_problem(monkeypatch: pytest.MonkeyPatch) -> None:
+    table = LOGISTIC | {"data": {"name": "breast-cancer", "split": "iid"}, "graph": {"topology": "exponential:16"}, "seed": 216}
+    table |= {"algorithm": {"name": "lead", "compressor": {"name": "top-k-quantize", "fraction": 0.25}}, "target": {"grad_norm_sq": 1e-10}}
+    said: list[str] = []
+    first = decentral.setup(parsed(**table, rounds=100), optimum=False, say=said.append)  # so short a run waits for no second search
+    assert "searching for" not in "".join(said) and min(slopes(first, 1000)) > 1e-10
+    second = decentral.setup(parsed(**table), optimum=False, say=said.append)
+    assert "searching for about 9 s more" in "".join(said) and slopes(second, 400)[-1] <= 1e-10
 
 
 def test_biased_messages_are_not_mixed_beyond_the_mean() -> None:
