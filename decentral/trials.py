@@ -146,7 +146,7 @@ class Tuning:
         return {
             "steps": steps,
             "factor": FAR if made.expected is None else NEAR,
-            "own": {path: own[path] for path in space},
+            "own": {path: own[path] for path in space if path in own},
             "space": {path: self.optuna.distributions.distribution_to_json(kind) for path, kind in space.items()},
             "algorithm": algorithm | {k: v for k, v in numbers.items() if k in ("compressor", *getattr(made.method, "auto_choices", ()))},
             "left": [path for k, v in numbers.items() if isinstance(v, float) and (path := f"algorithm.{k}") not in steps | space],
@@ -202,9 +202,10 @@ class Tuning:
 
     @property
     def untried(self) -> str:
-        """E.g. "7 of 12" combinations of the lists of `vary`; "" where all were tried."""
+        """A sentence on the combinations of the lists of `vary` that no trial has had; "" where there are none."""
         listed, left = self._combinations()
-        return f"{len(left)} of {listed}" * bool(left)
+        enough = max(2 * listed, self.trials + len(left))
+        return f"{len(left)} of {listed} combinations of --vary were not tried; --trials {enough} tries them" * bool(left)
 
     @property
     def values(self) -> dict[str, Any]:
@@ -217,7 +218,7 @@ class Tuning:
         """Keys whose best value is the largest or the smallest that was allowed, as "path = value". 0 and 1 are edges by nature."""
         start, found = self.study.user_attrs["start"], []
         for path, text in start["space"].items():
-            kind, value = self.optuna.distributions.json_to_distribution(text), (start["own"] | self.best["set"])[path]
+            kind, value = self.optuna.distributions.json_to_distribution(text), (start["own"] | self.best["set"]).get(path)
             values = getattr(kind, "choices", None) or (kind.low, kind.high)
             if len(values) > 1 and all(isinstance(one, int | float) for one in values) and value in {min(values), max(values)} - {0, 1}:
                 found.append(f"{path} = {value:g}")
@@ -356,14 +357,15 @@ def stays(run: Run, target: Mapping[str, float]) -> bool:
 
 
 def _range(kinds: Any, path: str, text: str, own: dict[str, Any]) -> Any:
-    """What "1,2,5" or "8..128" stands for. The value that the configuration has is always in it."""
+    """What "1,2,5" or "8..128" stands for. The value that the configuration has is in it, unless that is a table, or none."""
     low, dots, high = text.partition("..")
     values = [value_of(part) for part in ((low, high) if dots else text.split(","))]
-    if own.setdefault(path, values[0]) not in values:
+    if own.get(path, values[0]) not in values:
         values.append(own[path])
     if not dots:
         return kinds.CategoricalDistribution(values)
     if not all(isinstance(value, int | float) for value in values):
-        raise ConfigError(f"--vary {path}={text}: a range has two numbers, e.g. 8..128, and {path} is {own[path]}")
+        now = f", and {path} is {own[path]}" if path in own else ""
+        raise ConfigError(f"--vary {path}={text}: a range has two numbers, e.g. 8..128{now}")
     kind = kinds.IntDistribution if all(isinstance(value, int) for value in values) else kinds.FloatDistribution
     return kind(min(values), max(values), log=min(values) > 0)

@@ -146,7 +146,7 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
         for edge in tuning.at_edge:
             print(f"{name}: {edge} is at the end of what --vary allows, and a value beyond it may be better")
         if tuning.untried:
-            print(f"{name}: {tuning.untried} combinations of --vary were not tried; twice as many --trials as combinations try all")
+            print(f"{name}: {tuning.untried}")
         if tuning.left:
             print(f"{name}: {', '.join(tuning.left)} {'was' if len(tuning.left) == 1 else 'were'} not tuned: add --vary {tuning.left[0]}=…")
     study, name = folder / f"other-seeds-{kind}.toml", f"{given.name}-tuned-{kind}"

@@ -177,6 +177,21 @@ def test_each_listed_value_is_tried_once_where_the_trials_suffice(config: Path, 
     assert "4 of 5 combinations of --vary were not tried" in found.out and "local_steps 5" in found.out
 
 
+def test_the_trials_that_are_advised_try_what_was_left(config: Path) -> None:
+    def untried(trials: int) -> str:
+        (tuning,) = decentral.tune(decentral.load(config), ["lt-admm"], trials=trials, vary=["algorithm.local_steps=1,2,3,5,8"], workers=1)
+        return tuning.untried
+
+    advice = untried(9)
+    assert advice and not untried(int(advice.split()[-3]))
+
+
+def test_the_first_listed_value_is_tried_where_the_configuration_has_a_table(config: Path) -> None:
+    vary = "algorithm.compressor=identity,quantize:4"
+    (tuning,) = decentral.tune(decentral.load(config), ["lead"], trials=4, vary=[vary], workers=1)
+    assert [tuning.done()[n]["set"] for n in range(3)] == [{}, *({"algorithm.compressor": one} for one in ("identity", "quantize:4"))]
+
+
 def test_again_goes_on(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[Any] = []
 
