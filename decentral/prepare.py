@@ -408,7 +408,7 @@ def _cheapest(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say,
     from decentral import steps
 
     def seconds(method: Any) -> float:
-        _, rounds = _steps(e, dataclasses.replace(made, method=method), facts, ranks, _silent, kept, [])
+        _, rounds = _steps(e, dataclasses.replace(made, method=method), facts, ranks, tell, kept, [], final=False)
         gradients = made.oracle.estimator.cost(facts.samples, getattr(method, "local_steps", 1), made.problem.small_coefficients)
         return np.inf if rounds is None else rounds * (e.time.t_g * gradients + e.time.t_c * getattr(method, "vectors", 1))
 
@@ -432,9 +432,12 @@ def _cheapest(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say,
 
 
 def _steps(
-    e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, kept: dict[str, Any], warnings: list[str]
+    e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, kept: dict[str, Any], warnings: list[str], final: bool = True
 ) -> tuple[dict[str, Any], float | None]:
-    """Fields that are "auto" with the numbers that trying the method gives, and the rounds expected; ({}, None): not tried. COLLECTIVE."""
+    """Fields that are "auto" with the numbers that trying the method gives, and the rounds expected; ({}, None): not tried. COLLECTIVE.
+
+    final : the run will take this method, so tell what was chosen
+    """
     if "auto" not in vars(made.method).values():
         return {}, None
     from decentral import steps
@@ -472,7 +475,8 @@ def _steps(
     elif hint and count > LONG:
         warnings.append(f"{what} would take {count:,.0f} rounds{hint}")
     expects = f"those that come nearest to {what}" if nearest else f"expects {count:.0f} rounds for {what}"
-    tell(f"step sizes chosen in {seconds:.1f} s: {expects}")
+    if final:
+        tell(f"step sizes chosen in {seconds:.1f} s: {expects}")
     return chosen["numbers"], float(chosen["rounds"])
 
 

@@ -13,6 +13,7 @@ the contract gets this.
 `choose` makes the copy, searches on it, and checks the best on the problem itself, which may be steeper where a run starts. The noise of
 sampled gradients is not in the copy. With them the search runs on the problem itself, and the copy gives a lower bound of the rounds.
 The copy is least like the problem where messages are biased. If its steps fail on the problem then, a longer search follows there.
+That is for methods that reach the optimum, with full gradients.
 
 Rank 0 does all of it, so the steps are the same on any number of ranks.
 """
@@ -156,8 +157,9 @@ def choose(
             search.noiseless = Search(method, search.facts, dataclasses.replace(copied, compressor=compressor and PLAIN))
             search.noiseless.anew(SHORT / 2)
         _exact(search, problem, itself)
-        most = made.rounds or LAST
-        if checked and search.best < math.inf and (search.best <= most or metric and most >= LONG):
+        most = LAST if made.rounds is None else made.rounds
+        soon, misses = search.best <= min(most, 2.5 * LAST), metric and LONG <= most < search.best < math.inf
+        if checked and (soon or misses):  # else the run is short, or it arrives far later than any candidate could
             _second(search, problem, itself, most, say)
     if search.best == math.inf:
         return None
@@ -231,7 +233,7 @@ def _second(search: Search, problem: Problem, itself: Callable[[Problem], Track]
     budget.seconds += more
     budget.allow(1.0)
     search.move(track)
-    if track.aimed and track.affords > 8 * min(search.best, LONG) and not search.holds(most):
+    if track.affords > 8 * min(search.best, LONG) and not search.holds(most):
         say(f"with these biased messages the first step sizes are slow or fail: searching for about {more:.0f} s more")
         search.roam(most)
 

@@ -422,7 +422,7 @@ class Search:
             return False
         self.anew(min(most, LATER * expected + EARLY))
         arrives = self.better(*self.at) and self.best <= self.rounds
-        self.best = self.best if arrives else expected
+        self.best = self.best if arrives and self.track.aimed else expected
         return arrives
 
     def roam(self, most: int) -> None:
@@ -440,7 +440,7 @@ class Search:
 
         self.anew(min(most, LAST, self.track.affords / 12))
         budget.allow(0.5)
-        self.better(f, factors)
+        converged = self.better(f, factors)
         for i, draw in enumerate(draws[: DRAWS // 2]):
             part = 1.4 * (0.618 * (i + 1) % 1)  # evenly spread, however few the budget allows
             near(f, {name: g if name == "reference_step" else g**part for name, g in factors.items()}, draw)
@@ -451,6 +451,8 @@ class Search:
         for draw in draws[DRAWS // 2 :]:
             while near(*self.at, 0.7 * draw):
                 pass
+        if self.best > self.rounds:  # none has arrived, and their scores are too hopeful
+            self.best, self.at = max(self.best, before[0]), before[1] if converged else self.at
 
     def begin(self) -> bool:
         """A quadratic is as steep everywhere, a loss may be steeper at the start: shorter steps, where it does not settle with these.
