@@ -92,10 +92,13 @@ class Tuning:
             return "give PATH=VALUES, e.g. algorithm.local_steps=1,2,5 or algorithm.estimator.batch=8..128"
         if (key := path.strip().partition(".")[0]) in ("name", "out", "seed", "rounds", "target"):
             return f"{key} is the same for all trials, or they could not be compared"
+        first, *others = values.replace("..", ",").split(",")
         try:
-            parse(self.base.table(), [f"{path}={values.replace('..', ',').split(',')[0]}"])
+            parse(self.base.table(), [f"{path}={first}"])
         except ConfigError as error:
             return str(error)
+        for value in others:  # the key is there, so a wrong value is refused before any trial
+            parse(self.base.table(), [f"{path}={value}"])
         self.varied[path.strip()] = values
         return ""
 

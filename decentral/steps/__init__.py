@@ -61,7 +61,7 @@ __all__ = ["SINGLE", "choose", "late", "more_careful", "raced", "seconds", "why_
 
 SECONDS = 0.9
 """The budget with up to `FEW` agents. It is less than the second that a search may take, because prices err."""
-SECOND = 10
+PATIENCE = 10
 """Times the budget for a second search, where the steps of the first fail on the problem itself. Only biased messages get one."""
 FEW = 64
 """Agents above which the budget grows with their number, as the time of the run does."""
@@ -227,7 +227,7 @@ def _second(search: Search, problem: Problem, itself: Callable[[Problem], Track]
 
     The copy mixes the entries of a row, and has few flat directions. Both change what biased messages leave out.
     """
-    budget, more = search.track.budget, SECOND * seconds(search.facts.agents)
+    budget, more = search.track.budget, PATIENCE * seconds(search.facts.agents)
     gradients = DRAWS * min(search.best, LAST / 4) * getattr(search.tuned(*search.at), "local_steps", 1)
     track = itself(thinned(problem, math.ceil(gradients * gradient_price(problem) / more)))
     budget.seconds += more

@@ -192,6 +192,12 @@ def test_the_first_listed_value_is_tried_where_the_configuration_has_a_table(con
     assert [tuning.done()[n]["set"] for n in range(3)] == [{}, *({"algorithm.compressor": one} for one in ("identity", "quantize:4"))]
 
 
+def test_a_wrong_listed_value_is_refused_before_any_trial(config: Path) -> None:
+    with pytest.raises(decentral.errors.ConfigError, match="nonsense"):
+        decentral.tune(decentral.load(config), ["lead"], trials=4, vary=["algorithm.compressor=identity,nonsense"], workers=1)
+    assert not Path("results/small-tune/journal.log").exists()
+
+
 def test_again_goes_on(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[Any] = []
 

@@ -489,7 +489,7 @@ def test_a_second_search_follows_where_biased_messages_fail_on_the_problem(monke
 
 def test_a_second_search_in_which_nothing_arrives_promises_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first digits fall fast, and make some 2,500 rounds seem enough. It takes 10,000."""
-    monkeypatch.setattr(steps, "SECOND", 4)
+    monkeypatch.setattr(steps, "PATIENCE", 4)
     table = LOGISTIC | {"problem": {"name": "logistic", "l2": 1e-4}, "target": {"grad_norm_sq": 1e-10}}
     e, said = parsed(algorithm={"name": "beer", "compressor": {"name": "top-k", "fraction": 0.1}}, **table), list[str]()
     assert decentral.setup(e, optimum=False, say=said.append).expected > 7000 and "searching for" in "".join(said)
