@@ -1255,19 +1255,33 @@ static int NAME(pick)(const void *from, int64_t rows, int64_t d, int64_t width, 
     return 1;
 }
 
-/* `products` of samples with few entries: each goes to the lane that it has there, those of the last step first. Zeros change no sum. */
+/* `products` of samples with few entries: each goes to the lane that it has there, those of the last step first. Zeros change no sum.
+ * Where the samples have many more entries than x, x is put into these lanes once. */
 CLONES static void NAME(few_products)(const Model *m, const REAL *x, const REAL *const *a, int64_t some, REAL *out) {
     const int64_t width = m->width;
     const uint32_t rest = (uint32_t)(m->d % NAME(WIDTH)), body = (uint32_t)m->d - rest;
     NAME(vector) only[NAME(WIDTH)];
     for (int l = 0; l < NAME(WIDTH); l++)
         for (int k = 0; k < NAME(WIDTH); k++) only[l][k] = k == l;
-    for (int64_t j = 0; j < some; j++, out += m->classes) {
+#define IN_LANE(k) (only[((k) - ((k) >= body ? rest : 0)) % NAME(WIDTH)] * x[k])
+    int64_t j = 0;
+    NAME(vector) lanes[NEAR / sizeof(NAME(vector))];
+    if (m->d <= (int64_t)(sizeof lanes / sizeof *lanes) && 2 * m->d < some * width) {
+        for (uint32_t k = 0; k < m->d; k++) lanes[k] = IN_LANE(k);
+        for (; j + 4 <= some; j += 4) {
+            NAME(vector) s[4] = {{0}};
+            for (int64_t e = 0; e < width; e++)
+                for (int l = 0; l < 4; l++) s[l] += a[j + l][e] * lanes[NAME(places)(m, a[j + l])[e]];
+            for (int l = 0; l < 4; l++) out[(j + l) * m->classes] = NAME(fold)(&s[l]);
+        }
+    }
+    for (; j < some; j++) {
         const uint32_t *at = NAME(places)(m, a[j]);
         NAME(vector) s = {0};
-        for (int64_t e = 0; e < width; e++) s += a[j][e] * only[(at[e] - (at[e] >= body ? rest : 0)) % NAME(WIDTH)] * x[at[e]];
-        *out = NAME(fold)(&s);
+        for (int64_t e = 0; e < width; e++) s += a[j][e] * IN_LANE(at[e]);
+        out[j * m->classes] = NAME(fold)(&s);
     }
+#undef IN_LANE
 }
 
 #define LOAD(p) (*(const NAME(unaligned) *)(p))
@@ -1397,8 +1411,10 @@ CLONES static void NAME(combine)(const Model *m, REAL *restrict sum, const REAL 
         const int all = end - begin == m->d;
         for (int64_t j = 0; j < some; j++) {
             const uint32_t *restrict at = NAME(places)(m, a[j]);
+            const REAL c = coef[j * C], *restrict row = a[j];
+#pragma GCC unroll 4
             for (int64_t e = 0; e < m->width; e++)
-                if (all || (at[e] >= begin && at[e] < end)) sum[at[e]] += coef[j * C] * a[j][e];
+                if (all || (at[e] >= begin && at[e] < end)) sum[at[e]] += c * row[e];
         }
         return;
     }
@@ -1499,42 +1515,50 @@ CLONES static void NAME(gram)(const void *X, const uint32_t *restrict at, const 
         for (int64_t j = 0; j < i; j++) out[i * d + j] = out[j * d + i] = out[i * d + j] + out[j * d + i];
 }
 
-/* log(1 + e) of samples that weigh the same is the logarithm of a product, which 64 factors up to 2 do not overflow. */
-CLONES static void NAME(losses)(const Losses *s) {
-    enum { POINTS = 32 };
-    const REAL *y = s->y, *w = s->w;
-    for (int64_t first = 0; first < s->K; first += POINTS) {
-        const int64_t points = s->K - first < POINTS ? s->K - first : POINTS, vectors = points / NAME(WIDTH);
-        const REAL *from = (const REAL *)s->points + first;
-        REAL *losses = (REAL *)s->losses + first, *to = (REAL *)s->gradients + first;
-        REAL t[POINTS];
-        double product[POINTS], sum[POINTS] = {0};
-        for (int64_t k = 0; k < POINTS; k++) product[k] = 1;
-        for (int64_t h = 0, factors = 0; h < s->S; h++) {
-            const REAL *a = (const REAL *)s->X + h * s->width;
-            const uint32_t *at = s->places + h * s->width;
-            const double b = (double)y[h], weight = (double)w[h];
-            for (int64_t v = 0; v < vectors; v++) {
-                NAME(vector) all = {0};
-                for (int64_t e = 0; e < s->width; e++) all += a[e] * ((const NAME(unaligned) *)(from + at[e] * s->K))[v];
-                ((NAME(unaligned) *)t)[v] = all;
-            }
-            for (int64_t k = 0; k < points; k++) {
-                const double margin = b * (double)t[k], e = exponential(-fabs(margin)), one = 1 + e;
-                product[k] *= one;
-                sum[k] += margin < 0 ? -margin : 0;
-                t[k] = (REAL)(-weight * b * ((margin < 0 ? 1 : e) / one));
-            }
-            for (int64_t e = 0; e < s->width; e++)
-                for (int64_t v = 0; v < vectors; v++) ((NAME(unaligned) *)(to + at[e] * s->K))[v] += a[e] * ((NAME(unaligned) *)t)[v];
-            if (++factors < 64 && h + 1 < s->S && w[h + 1] == w[h]) continue;
-            for (int64_t k = 0; k < points; k++) {
-                losses[k] += (REAL)(weight * (sum[k] + log(product[k])));
-                product[k] = 1, sum[k] = 0;
-            }
-            factors = 0;
+/* `losses` at the points from `first` on, which fill so many vectors. A whole BLOCK of them stays in registers.
+ * log(1 + e) of samples that weigh the same is the logarithm of a product, which 64 factors up to 2 do not overflow. */
+INLINE void NAME(some_losses)(const Losses *s, int64_t first, int64_t vectors) {
+    enum { MOST = BLOCK * NAME(WIDTH) };
+    const int64_t points = vectors * NAME(WIDTH), K = s->K, width = s->width;
+    const REAL *y = s->y, *w = s->w, *from = (const REAL *)s->points + first;
+    REAL *losses = (REAL *)s->losses + first, *restrict to = (REAL *)s->gradients + first;
+    double product[MOST], sum[MOST] = {0};
+    for (int64_t k = 0; k < points; k++) product[k] = 1;
+    for (int64_t h = 0, factors = 0; h < s->S; h++) {
+        const REAL *a = (const REAL *)s->X + h * width;
+        const uint32_t *at = s->places + h * width;
+        const double b = (double)y[h], weight = (double)w[h];
+        NAME(vector) all[BLOCK];
+        REAL t[MOST];
+        for (int v = 0; v < vectors; v++) all[v] = (NAME(vector)){0};
+        for (int64_t e = 0; e < width; e++)
+            for (int v = 0; v < vectors; v++) all[v] += a[e] * ((const NAME(unaligned) *)(from + at[e] * K))[v];
+        for (int v = 0; v < vectors; v++) ((NAME(unaligned) *)t)[v] = all[v];
+        for (int64_t k = 0; k < points; k++) {
+            const double margin = b * (double)t[k], e = exponential(-fabs(margin)), one = 1 + e;
+            product[k] *= one;
+            sum[k] += margin < 0 ? -margin : 0;
+            t[k] = (REAL)(-weight * b * ((margin < 0 ? 1 : e) / one));
         }
+        for (int v = 0; v < vectors; v++) all[v] = ((NAME(unaligned) *)t)[v];
+        for (int64_t e = 0; e < width; e++) {
+            NAME(unaligned) *row = (NAME(unaligned) *)(to + at[e] * K);
+            const REAL entry = a[e];
+            for (int v = 0; v < vectors; v++) row[v] += entry * all[v];
+        }
+        if (++factors < 64 && h + 1 < s->S && w[h + 1] == w[h]) continue;
+        for (int64_t k = 0; k < points; k++) {
+            losses[k] += (REAL)(weight * (sum[k] + log(product[k])));
+            product[k] = 1, sum[k] = 0;
+        }
+        factors = 0;
     }
+}
+
+CLONES static void NAME(losses)(const Losses *s) {
+    int64_t first = 0;
+    for (; first + BLOCK * NAME(WIDTH) <= s->K; first += BLOCK * NAME(WIDTH)) NAME(some_losses)(s, first, BLOCK);
+    if (first < s->K) NAME(some_losses)(s, first, (s->K - first) / NAME(WIDTH));
 }
 
 #endif
