@@ -11,7 +11,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
@@ -51,6 +51,8 @@ class Setup:
     parameters  the numbers that `decentral.setup` gave its method, as run.json has them
     expected    rounds in which the error falls ten digits, where the steps of the method were tried (`steps`); else None
     warnings    sentences of the method where its theory does not cover what was asked
+
+    `others_arrive`, if given, is for a run that has missed its target: it searches for steps that reach it, and says if there are any.
     """
 
     method: Algorithm
@@ -67,6 +69,7 @@ class Setup:
     expected: float | None = None
     first: int = 0
     warnings: list[str] = field(init=False, default_factory=list)
+    others_arrive: Callable[[], bool] | None = field(init=False, default=None, repr=False)
 
     def __post_init__(self) -> None:
         if self.problem is None:

@@ -14,6 +14,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from zlib import crc32
 
@@ -51,7 +52,7 @@ LARGEST = 1e100
 LONG = 10_000
 """Rounds that something must be wrong for."""
 AGAIN = 3
-"""Times that a run begins again with more careful steps, at most."""
+"""Times that a run begins again with other steps, at most."""
 KEPT = 1 << 30
 """Bytes of samples up to which a process keeps the data of its last run for the next one."""
 
@@ -66,7 +67,7 @@ def setup(
     checkpoint : the method takes over its numbers
     optimum : compute F* where the configuration records the gap; this may take longer than all the rest
     formulas : steps that are "auto" come from the formulas of the method, without trying it
-    again : how often the run has diverged with the steps that trying the method gave, up to `AGAIN`; they are more careful each time
+    again : how often the run has failed with the steps that trying the method gave, up to `AGAIN`; it gets other ones each time
     losses : those of the own agents, in place of [problem] and [data]
     Set-ups of one process that differ only in their method share graph, data, spectrum and F*.
     The compiled kernels use the threads that the configuration gives a rank, from now on.
@@ -131,9 +132,7 @@ def setup(
             tell(f"estimator.batch = {batch}: {have if few > 1 else '1 agent has fewer samples, and takes'} all of them in each step")
         made = Setup(method, hood, oracle, start, e.rounds, None, problem, data, placement, f_star)
         facts = Facts(**ranks.share(lambda: _facts(made, constants)))
-        method, parameters, warnings, expected = _tuned(e, made, facts, ranks, tell, checkpoint, None if formulas else kept, again)
-        made = dataclasses.replace(made, method=method, parameters=parameters, facts=facts, expected=expected)
-        made.warnings = warnings
+        made = _tuned(e, made, facts, ranks, tell, checkpoint, None if formulas else kept, again)
     for warning in made.warnings:
         tell(f"warning: {warning}")
     return made
@@ -341,14 +340,14 @@ def _facts(made: Setup, constants: tuple[float, float, float, float]) -> dict[st
 def _tuned(
     e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, checkpoint: Checkpoint | None, kept: dict[str, Any] | None,
     again: int,
-) -> tuple[Any, dict[str, Any], list[str], float | None]:
-    """The method with numbers for "auto"; these numbers; what its theory warns of; the rounds that are expected. COLLECTIVE.
+) -> Setup:
+    """The set-up with numbers for "auto", what the theory of its method warns of, and the rounds that are expected. COLLECTIVE.
 
     The numbers are those of the checkpoint, else of `steps.choose` (`kept` has those that were chosen before; None: do not), else
     of the method's formulas.
     """
     method: Any = made.method
-    asked = open_choices(method)
+    asked, known = open_choices(method), facts
     method = dataclasses.replace(method, **asked)
     if facts.estimator in LOCAL and getattr(method, "step_size", None) == "auto":
         method = dataclasses.replace(method, step_size=1.0)
@@ -362,6 +361,8 @@ def _tuned(
         facts = _rate(e, dataclasses.replace(made, method=method), facts, ranks, tell)
     if asked and not before and kept is not None:
         method = _cheapest(e, dataclasses.replace(made, method=method), facts, ranks, tell, kept, [*asked])
+    method = dataclasses.replace(method, **{name: before[name] for name in asked if name in before})
+    made = dataclasses.replace(made, method=method)  # with its steps on "auto"
     method = dataclasses.replace(method, **{name: value for name, value in before.items() if name != "compressor"})
     numbers = ranks.share(lambda: _numbers(method, facts, str(made.hood.dtype)))
     warnings = list(dataclasses.replace(method, **numbers).check(facts))  # not of steps that were tried
@@ -376,18 +377,65 @@ def _tuned(
         assert checkpoint is not None
         expected, warnings = checkpoint.expected, warnings + checkpoint.again
     elif kept is not None:
-        tried, expected = _steps(e, dataclasses.replace(made, method=method), facts, ranks, tell, kept, warnings)
+        tried, expected = _steps(e, made, facts, ranks, tell, kept, warnings)
         if again and expected is not None:
-            from decentral import steps
-
-            careful = steps.more_careful(tried, method, facts.d, again)
-            now = ", ".join(f"{name} = {value:.3g} in place of {tried[name]:.3g}" for name, value in careful.items())
+            first, (tried, expected) = tried, _other_steps(e, made, facts, ranks, tell, kept, again)
+            now = ", ".join(f"{name} = {value:.3g} in place of {first[name]:.3g}" for name, value in tried.items() if value != first[name])
             warnings.append(f"{BEGAN_AGAIN}, with {now or 'the steps of the formulas'}")
-            last = not careful or again == AGAIN  # a run that expects nothing does not begin again
-            expected = None if last else expected * max(tried[name] / value for name, value in careful.items())
-            tried = tried | careful if careful else {}
         numbers |= tried
-    return dataclasses.replace(method, **numbers), numbers | ({} if chosen is None else {"compressor": chosen}), warnings, expected
+    parameters = numbers | ({} if chosen is None else {"compressor": chosen})
+    method = dataclasses.replace(method, **numbers)
+    tuned = dataclasses.replace(made, method=method, parameters=parameters, facts=known, expected=expected)
+    tuned.warnings = warnings
+    if kept is not None and expected is not None and e.target and not e.gone and not any(BEGAN_AGAIN in one for one in warnings):
+        tuned.others_arrive = partial(_others_arrive, e, made, facts, ranks, tell, kept)
+    return tuned
+
+
+def _other_steps(
+    e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, kept: dict[str, Any], again: int
+) -> tuple[dict[str, Any], float | None]:
+    """`_steps` for a run that begins again for the first to last time: those of a second search, if any, then more careful ones.
+
+    ({}, None) stands for the formulas. A run that expects no rounds does not begin again. COLLECTIVE.
+    """
+    from decentral import steps
+
+    second = _second(e, made, facts, ranks, tell, kept)
+    chosen, times = (second, again - 1) if second else (_searched(e, made, facts, ranks, kept)[0], again)
+    tried, expected = chosen["numbers"], float(chosen["rounds"])
+    if not times:
+        return tried, expected
+    if not (careful := steps.more_careful(tried, made.method, facts.d, times)):
+        return {}, None
+    return tried | careful, None if again == AGAIN else expected * max(tried[name] / value for name, value in careful.items())
+
+
+def _second(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, kept: dict[str, Any]) -> dict[str, Any]:
+    """What a second search finds; {} where the method gets none, or the steps stay. COLLECTIVE."""
+    from decentral import steps
+
+    if not steps.searched_again(made.method, facts):
+        return {}
+    seconds = steps.PATIENCE * steps.seconds(facts.agents)
+    tell(f"these biased messages may need other step sizes: searching on the problem itself for up to {seconds:.0f} s")
+    first, second = (_searched(e, made, facts, ranks, kept, second)[0] for second in (False, True))
+    return second if second.get("numbers") != first["numbers"] else {}
+
+
+def _others_arrive(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, kept: dict[str, Any]) -> bool:
+    """After a run has missed its target: does a second search find steps that reach it? COLLECTIVE.
+
+    A short run that was not expected to arrive gets no such search.
+    """
+    from decentral import steps
+
+    if not steps.searched_again(made.method, facts):
+        return False
+    expected = _searched(e, made, facts, ranks, kept)[0].get("to_target")
+    if expected is None or e.rounds < min(expected, steps.LONG):
+        return False
+    return bool(_second(e, made, facts, ranks, tell, kept).get("to_target", np.inf) < e.rounds)
 
 
 def _rate(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say) -> Facts:
@@ -444,18 +492,7 @@ def _steps(
 
     if steps.why_not(made, facts, e.target):
         return {}, None
-    key = f"steps {made.method} {json.loads(e.essence)['algorithm']} {e.target}"  # the second has the content of somebody's own files
-    key += f" {e.rounds}" * bool(getattr(made.method, "floor", None) or steps.late(made.method, facts.d))  # their search reads them
-    if key not in kept:
-        begin = time.perf_counter()
-
-        def choose() -> dict[str, Any]:
-            found = steps.choose(made, facts, lambda agents, every: _exact_losses(e, made, agents, every), e.target, tell)
-            return dict(zip(("numbers", "rounds", "to_target"), found, strict=True)) if found else {}
-
-        chosen = ranks.share(choose)
-        kept[key] = chosen, time.perf_counter() - begin
-    chosen, seconds = kept[key]
+    chosen, seconds = _searched(e, made, facts, ranks, kept)
     unlike = made.data is not None and facts.L > 100 and e.data.get("scale") is None
     hint = '. Features of very different size do this: data.scale = "standard" makes them alike' * unlike
     if not chosen:
@@ -478,6 +515,27 @@ def _steps(
     if final:
         tell(f"step sizes chosen in {seconds:.1f} s: {expects}")
     return chosen["numbers"], float(chosen["rounds"])
+
+
+def _searched(
+    e: Experiment, made: Setup, facts: Facts, ranks: Ranks, kept: dict[str, Any], second: bool = False
+) -> tuple[dict[str, Any], float]:
+    """What `steps.choose` gives as "numbers", "rounds" and "to_target", {} for None; and its seconds. `kept` keeps them. COLLECTIVE."""
+    from decentral import steps
+
+    key = f"steps {made.method} {json.loads(e.essence)['algorithm']} {e.target}"  # the second has the content of somebody's own files
+    key += f" {e.rounds}" * bool(getattr(made.method, "floor", None) or second)  # these searches read them
+    if key not in kept:
+        begin = time.perf_counter()
+
+        def choose() -> dict[str, Any]:
+            best = steps.choose(made, facts, lambda agents, every: _exact_losses(e, made, agents, every), e.target, second)
+            return dict(zip(("numbers", "rounds", "to_target"), best, strict=True)) if best else {}
+
+        chosen = ranks.share(choose)
+        kept[key] = chosen, time.perf_counter() - begin
+    found: tuple[dict[str, Any], float] = kept[key]
+    return found
 
 
 def _exact_losses(e: Experiment, made: Setup, agents: Array, every: int) -> Problem:

@@ -181,7 +181,8 @@ def run(
     experiment : or the path of a configuration file, or the keys of `decentral.configure`
     watch : what hears of its progress; without one, warnings are Python's (`warnings`)
     force : run again although the folder holds a finished run;  resume : continue from its checkpoint
-    A run that diverges, or stays where it is, with steps that were tried on a small copy begins again with `steps.more_careful` ones.
+    A run that diverges, or stays where it is, with steps that were tried on a small copy begins again with other ones.
+    So does one that misses its target where a second search finds steps that reach it, see `steps.searched_again`.
     Raises a DecentralError on every rank alike; under MPI a rank that fails by itself ends all ranks with status 1.
     """
     if isinstance(experiment, dict):
@@ -484,6 +485,8 @@ class Run:
         if times > WORSE:
             why = f"{metric} ended {times:.2g} times as large as it began: the method diverged; try a smaller step_size"
             return self._end("diverged", why, None, self.k)
+        if self.setup.others_arrive and self.setup.others_arrive():
+            return self._end("diverged", f"round {self.k}: the target is not reached, and other step sizes reach it", None, self.k)
         self._save(keep=1)  # for more rounds, some day
         return self._end("finished", None, hood.collect("agents", self.state.x), self.k)
 

@@ -3,7 +3,7 @@
 Cells are drawn at random: a method, a graph, data and their split, l2, a compressor, an estimator, a target. Counted are the rounds until
 ‖∇F(x̄)‖² is at the target and stays there; without one, until the error has fallen ten digits. More cells come until the time is over.
 
-Where the chosen steps do not arrive, "a run" has the rounds of `decentral run`. It begins again with more careful steps where they fail,
+Where the chosen steps do not arrive, "a run" has the rounds of `decentral run`. It begins again with other steps where they fail,
 and it ends when it first is at the target. The ratios leave that out.
 """
 

@@ -210,7 +210,7 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
     if kept := dict.fromkeys(group.label for group in unnamed if group.runs[0].settings.get("algorithm.step_size") == "auto"):
         said.append((_listed([*kept]), 'kept the steps of "auto" after tuning'))
     if again := [row.group.label for row in rows for run in row.group.runs if run.began_again]:
-        text = f"began again with more careful steps in {len(again)} run{'s' * (len(again) > 1)}; costs are those of the last start"
+        text = f"began again with other steps in {len(again)} run{'s' * (len(again) > 1)}; costs are those of the last start"
         said.append((_listed(list(dict.fromkeys(again))), text))
     if suited := list(dict.fromkeys(row.group.label for row in rows if any(_for_another(run, to) for run in row.group.runs))):
         said.append((_listed(suited), "had steps for another target; a run with this one as its target may be quicker"))

@@ -12,8 +12,7 @@ the contract gets this.
 
 `choose` makes the copy, searches on it, and checks the best on the problem itself, which may be steeper where a run starts. The noise of
 sampled gradients is not in the copy. With them the search runs on the problem itself, and the copy gives a lower bound of the rounds.
-The copy is least like the problem where messages are biased. If its steps fail on the problem then, a longer search follows there.
-That is for methods that reach the optimum, with full gradients.
+The copy is least like the problem where messages are biased. If a run fails with its steps then, a second search follows on the problem.
 
 Rank 0 does all of it, so the steps are the same on any number of ranks.
 """
@@ -49,7 +48,7 @@ from decentral.steps.copy import (
     thinned,
 )
 from decentral.steps.rates import raced
-from decentral.steps.search import DRAWS, FOLLOWS, LAST, LONG, SHORT, SINGLE, Search, late
+from decentral.steps.search import DRAWS, FOLLOWS, LAST, SHORT, SINGLE, Search, late
 from decentral.steps.track import Budget, Counted, Track, gradient_price
 
 if TYPE_CHECKING:
@@ -57,12 +56,14 @@ if TYPE_CHECKING:
     from decentral.loop import Setup
     from decentral.problems import Problem
 
-__all__ = ["SINGLE", "choose", "late", "more_careful", "raced", "seconds", "why_not"]
+__all__ = ["SINGLE", "choose", "late", "more_careful", "raced", "searched_again", "seconds", "why_not"]
 
 SECONDS = 0.9
 """The budget with up to `FEW` agents. It is less than the second that a search may take, because prices err."""
 PATIENCE = 10
-"""Times the budget for a second search, where the steps of the first fail on the problem itself. Only biased messages get one."""
+"""Times the budget for a second search, after a run has failed with the steps of the first. See `searched_again`."""
+LONG = 1000
+"""Rounds of a run from which on a missed target gets a second search, even where the miss was expected."""
 FEW = 64
 """Agents above which the budget grows with their number, as the time of the run does."""
 LEAST = (300, 1500)
@@ -105,21 +106,25 @@ def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
     return ""
 
 
+def searched_again(method: Any, facts: Facts) -> bool:
+    """Does a run that fails get a second search? With `late` messages shorter steps are no safer. A bias or noise would blur it."""
+    return late(method, facts.d) and not (getattr(method, "floor", None) or facts.stochastic)
+
+
 @np.errstate(all="ignore")
 def choose(
-    made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float], say: Callable[[str], None]
+    made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float], second: bool = False
 ) -> tuple[dict[str, Any], float, float | None] | None:  # fmt: skip
     """The steps of the method of a set-up, as fields; the rounds that ten digits take at their pace, and the target. On rank 0 alone.
 
     losses : makes those of some agents, by their ids, on every k-th of their samples, with float64
     target : levels of metrics at which the run ends. It has no rounds (None) unless it is ‖∇F(x̄)‖² or F(x̄) − F*, perhaps with consensus
-    say : hears of a second search, which takes longer
+    second : a run has failed with the steps of the first search, so go on from these on the problem itself, `PATIENCE` times as long
     None where nothing converges.
     """
     method: Any = made.method
     bias = bool(getattr(method, "floor", None))
-    checked = late(method, facts.d) and not (bias or facts.stochastic)  # by the run of `_second`, which takes its share
-    budget = Budget(seconds(facts.agents) * (0.85 if checked else 1.0))
+    budget = Budget(seconds(facts.agents) * (0.85 if searched_again(method, facts) else 1.0))  # prices err most there
     if 0 < (getattr(method, "compressor", PLAIN).omega(facts.d) or 0) <= FINE and not bias:
         method = dataclasses.replace(method, compressor=PLAIN)
     metric = next((name for name in _measured(method, facts) if name in target and (bias or target.keys() <= {name, "consensus"})), "")
@@ -157,10 +162,8 @@ def choose(
             search.noiseless = Search(method, search.facts, dataclasses.replace(copied, compressor=compressor and PLAIN))
             search.noiseless.anew(SHORT / 2)
         _exact(search, problem, itself)
-        most = LAST if made.rounds is None else made.rounds
-        soon, misses = search.best <= min(most, 2.5 * LAST), metric and LONG <= most < search.best < math.inf
-        if checked and (soon or misses):  # else the run is short, or it arrives far later than any candidate could
-            _second(search, problem, itself, most, say)
+        if second and search.best < math.inf:
+            _second(search, problem, itself, made.rounds or LAST)
     if search.best == math.inf:
         return None
     search.method = made.method
@@ -222,8 +225,8 @@ def _exact(search: Search, problem: Problem, itself: Callable[[Problem], Track])
     search.unhurried(flow)
 
 
-def _second(search: Search, problem: Problem, itself: Callable[[Problem], Track], most: int, say: Callable[[str], None]) -> None:
-    """Run the best steps until the level on the problem itself. Where they fail in a run of so many rounds, search there.
+def _second(search: Search, problem: Problem, itself: Callable[[Problem], Track], most: int) -> None:
+    """The search on the problem itself for a run of so many rounds, unless its rounds take too long.
 
     The copy mixes the entries of a row, and has few flat directions. Both change what biased messages leave out.
     """
@@ -233,8 +236,7 @@ def _second(search: Search, problem: Problem, itself: Callable[[Problem], Track]
     budget.seconds += more
     budget.allow(1.0)
     search.move(track)
-    if track.affords > 8 * min(search.best, LONG) and not search.holds(most):
-        say(f"with these biased messages the first step sizes are slow or fail: searching for about {more:.0f} s more")
+    if track.affords > 8 * min(search.best, LONG):
         search.roam(most)
 
 

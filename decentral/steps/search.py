@@ -51,10 +51,6 @@ GROWS = 10
 """Times by which the error of a run that diverges grows at least from the second quarter of its rounds to their end."""
 FOLLOWS = 1.25
 """The longest λ of a reference u ← u + λ C(v − u), over the one that leaves the least distance to v on average. At 2 none is gained."""
-LATER = 1.5
-"""Times the expected rounds, in which steps that hold reach the level."""
-LONG = 1000
-"""Rounds above which steps for `late` messages are searched again, even where they hold."""
 DRAWS = 60
 """Random steps of the second search, at most."""
 
@@ -415,16 +411,6 @@ class Search:
             self.best, self.at = before
         return True
 
-    def holds(self, most: int) -> bool:
-        """Do the best steps reach the level about when they were expected to, within `most` and `LONG` rounds?"""
-        expected, self.direct, self.seed = self.best, True, 1
-        if expected > LONG:
-            return False
-        self.anew(min(most, LATER * expected + EARLY))
-        arrives = self.better(*self.at) and self.best <= self.rounds
-        self.best = self.best if arrives and self.track.aimed else expected
-        return arrives
-
     def roam(self, most: int) -> None:
         """Random steps, with runs until the level: between the formulas and the best so far, and then near the best of these.
 
@@ -438,6 +424,7 @@ class Search:
             size, *others = (2**draw).tolist()
             return self.better(f * size, {name: factors.get(name, 1.0) * g for name, g in zip(self.free, others, strict=True)})
 
+        self.direct, self.seed = True, 1
         self.anew(min(most, LAST, self.track.affords / 12))
         budget.allow(0.5)
         converged = self.better(f, factors)

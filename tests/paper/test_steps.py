@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import math
+from typing import Any
 
 import numpy as np
 import pytest
@@ -472,27 +473,56 @@ def test_biased_messages_get_long_steps_that_mix_little(name: str, compressor: o
     data = {"name": "breast-cancer", "split": "iid"}
     table = {"problem": {"name": "logistic", "l2": 0.1}, "data": data, "graph": {"topology": graph}, "seed": 38}
     e = parsed(algorithm={"name": name, "compressor": compressor}, target={"grad_norm_sq": level}, **table)
+    assert slopes(decentral.setup(e, optimum=False), most)[-1] <= level
+
+
+def heard(e: experiment.Experiment, **how: bool) -> tuple[runner.Outcome, str]:
+    """A run, and all that it said."""
     said: list[str] = []
-    assert slopes(decentral.setup(e, optimum=False, say=said.append), most)[-1] <= level
-    assert "searching for" not in "".join(said)
+    watch = runner.Silent()
+    watch.say = said.append
+    return decentral.run(e, watch=watch, **how), "\n".join(said)
 
 
-def test_a_second_search_follows_where_biased_messages_fail_on_the_problem(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_second_search_follows_a_run_that_fails_with_biased_messages(tmp_path) -> None:
     table = LOGISTIC | {"data": {"name": "breast-cancer", "split": "iid"}, "graph": {"topology": "exponential:16"}, "seed": 216}
     table |= {"algorithm": {"name": "lead", "compressor": {"name": "top-k-quantize", "fraction": 0.25}}, "target": {"grad_norm_sq": 1e-10}}
-    said: list[str] = []
-    first = decentral.setup(parsed(**table, rounds=100), optimum=False, say=said.append)  # so short a run waits for no second search
-    assert "searching for" not in "".join(said) and min(slopes(first, 1000)) > 1e-10
-    second = decentral.setup(parsed(**table), optimum=False, say=said.append)
-    assert "searching for about 9 s more" in "".join(said) and slopes(second, 400)[-1] <= 1e-10
+    e, said = parsed(**table, out=str(tmp_path)), list[str]()
+    assert min(slopes(decentral.setup(e, optimum=False, say=said.append), 1000)) > 1e-10 and "searching" not in "".join(said)
+    outcome, told = heard(e)
+    assert outcome.status == "target" and outcome.rounds < 400
+    assert told.index("step sizes chosen") < told.index("searching on the problem itself for up to 9 s") < told.index("began again")
 
 
-def test_a_second_search_in_which_nothing_arrives_promises_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("target, algorithm", [
+    ({"grad_norm_sq": 1e-10}, {"name": "lead"}), ({"gap": 1e-8}, {"name": "lt-admm-cc", "local_steps": "auto"}),
+], ids=["lead", "local-steps"])  # fmt: skip
+def test_a_run_that_misses_its_target_begins_again_with_steps_that_reach_it(tmp_path, monkeypatch, target: dict, algorithm: dict) -> None:
+    """Its first steps are far too short, and promise 150 rounds. A resumed run decides as one that was never stopped."""
+    choose = steps.choose
+
+    def hopeful(*how: Any) -> Any:
+        numbers, rounds, to_target = choose(*how)
+        return (numbers, rounds, to_target) if how[-1] else (numbers | {"step_size": numbers["step_size"] / 100}, 1e5, 150.0)
+
+    monkeypatch.setattr(steps, "choose", hopeful)
+    monkeypatch.setattr(steps, "PATIENCE", 2)
+    table = {"algorithm": algorithm | {"compressor": {"name": "top-k", "fraction": 0.5}}, "target": target, "out": str(tmp_path)}
+    table |= LOGISTIC | {"problem": {"name": "logistic", "l2": 0.1}}
+    short, said = heard(parsed(**table, rounds=100))
+    assert short.status == "finished" and "searching" not in said
+    outcome, said = heard(parsed(**table, rounds=200), resume=True)
+    assert "going on from round 100" in said and "round 200: the target is not reached" in said
+    assert outcome.status == "target" and read_runs(outcome.folder)[0].began_again
+    assert outcome.record["parameters"].get("local_steps") == short.record["parameters"].get("local_steps")
+
+
+def test_a_run_stays_as_it_is_where_nothing_arrives_in_the_second_search(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The first digits fall fast, and make some 2,500 rounds seem enough. It takes 10,000."""
     monkeypatch.setattr(steps, "PATIENCE", 4)
-    table = LOGISTIC | {"problem": {"name": "logistic", "l2": 1e-4}, "target": {"grad_norm_sq": 1e-10}}
-    e, said = parsed(algorithm={"name": "beer", "compressor": {"name": "top-k", "fraction": 0.1}}, **table), list[str]()
-    assert decentral.setup(e, optimum=False, say=said.append).expected > 7000 and "searching for" in "".join(said)
+    table = LOGISTIC | {"problem": {"name": "logistic", "l2": 1e-4}, "target": {"grad_norm_sq": 1e-10}, "out": str(tmp_path)}
+    outcome, said = heard(parsed(algorithm={"name": "beer", "compressor": {"name": "top-k", "fraction": 0.1}}, **table))
+    assert (outcome.status, outcome.rounds) == ("finished", 3000) and "searching" in said and "began again" not in said
 
 
 def test_biased_messages_are_not_mixed_beyond_the_mean() -> None:
@@ -515,10 +545,8 @@ def swinging(out: object, **tables: object) -> experiment.Experiment:
 def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypatch) -> None:
     """Long before the rounds that were expected, and without ever being far above its start."""
     monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
-    said: list[str] = []
-    watch = runner.Silent()
-    watch.say = said.append
-    outcome = decentral.run(swinging(tmp_path), watch=watch)
+    outcome, told = heard(swinging(tmp_path))
+    said = told.splitlines()
     numbers = outcome.record["parameters"]
     assert outcome.status == "finished" and outcome.row["grad_norm_sq"] < 1e-2
     assert numbers["mixing_step"] / numbers["step_size"] < 0.4 * SWINGS["mixing_step"] / SWINGS["step_size"]
@@ -526,7 +554,7 @@ def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypa
     longer = decentral.run(swinging(tmp_path, rounds=1510), resume=True, watch=runner.Silent())
     runs, to = read_runs(longer.folder), {"grad_norm_sq": 1e-2}
     assert runs[0].fact("parameters") == numbers
-    assert "began again with more careful steps in 1 run" in str(compare.sentences(compare.table(runs, to), to))
+    assert "began again with other steps in 1 run" in str(compare.sentences(compare.table(runs, to), to))
 
 
 def test_a_resumed_run_sees_its_error_grow_in_the_same_round(tmp_path, monkeypatch) -> None:
