@@ -418,7 +418,7 @@ def _second(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, k
     if not steps.searched_again(made.method, facts):
         return {}
     seconds = steps.PATIENCE * steps.seconds(facts.agents)
-    tell(f"these biased messages may need other step sizes: searching on the problem itself for up to {seconds:.0f} s")
+    tell(f"these biased messages may need other step sizes: searching on the problem itself for about {seconds:.0f} s")
     first, second = (_searched(e, made, facts, ranks, kept, second)[0] for second in (False, True))
     return second if second.get("numbers") != first["numbers"] else {}
 
@@ -426,11 +426,11 @@ def _second(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, k
 def _others_arrive(e: Experiment, made: Setup, facts: Facts, ranks: Ranks, tell: Say, kept: dict[str, Any]) -> bool:
     """After a run has missed its target: does a second search find steps that reach it? COLLECTIVE.
 
-    A short run that was not expected to arrive gets no such search.
+    A short run that was not expected to arrive gets no such search. Nor does a target that rounding may hide: the search has float64.
     """
     from decentral import steps
 
-    if not steps.searched_again(made.method, facts):
+    if not steps.searched_again(made.method, facts) or min(e.target.values()) < 1e3 * float(np.finfo(e.dtype).eps) ** 2:
         return False
     expected = _searched(e, made, facts, ranks, kept)[0].get("to_target")
     if expected is None or e.rounds < min(expected, steps.LONG):

@@ -474,8 +474,7 @@ class Run:
                 self._save()
                 save_at = np.inf if saves else clock() + max(FIRST, (clock() - began) / SHARE)
             if stopped:
-                why = f"stopped by {signal.Signals(stopped).name} after round {k}"
-                return self._end("interrupted", why, None, k, stopped)
+                return self._stopped(stopped)
             since = clock()
         if ended := self._flush():
             return ended
@@ -485,10 +484,18 @@ class Run:
         if times > WORSE:
             why = f"{metric} ended {times:.2g} times as large as it began: the method diverged; try a smaller step_size"
             return self._end("diverged", why, None, self.k)
-        if self.setup.others_arrive and self.setup.others_arrive():
-            return self._end("diverged", f"round {self.k}: the target is not reached, and other step sizes reach it", None, self.k)
         self._save(keep=1)  # for more rounds, some day
+        if self.setup.others_arrive is not None:
+            arrive = self.setup.others_arrive()
+            if stopped := int(hood.max(np.array([interrupts.signal], np.float64))[0]):  # that may have taken seconds
+                return self._stopped(stopped)
+            if arrive:
+                return self._end("diverged", f"round {self.k}: the target is not reached, and other step sizes reach it", None, self.k)
         return self._end("finished", None, hood.collect("agents", self.state.x), self.k)
+
+    def _stopped(self, number: int) -> Outcome:
+        """The end by a signal, once the state is saved. COLLECTIVE."""
+        return self._end("interrupted", f"stopped by {signal.Signals(number).name} after round {self.k}", None, self.k, number)
 
     def _rest(self, k: int, patience: Patience) -> None:
         """From round k on slow ranks rest as `patience` says."""
@@ -650,9 +657,10 @@ class Run:
                 self.watch.say(f"warning: {sentence}")
             of = self.setup.data.dataset if self.setup.data else None
             scaling = {name: array for name in ("shift", "size") if (array := getattr(of, name, None)) is not None}
+            over = status != "diverged" or self.setup.expected is None  # else `run` begins again, and may be stopped before it has
             self.recorder.finish(
-                status, why, x, scaling, rounds_run=rounds, seconds=self.last.get("seconds", self.seconds), cost=cost,
-                transport_bytes=int(totals[2]), down_bytes=int(totals[4]), saturated=int(totals[3]),
+                status if over else "interrupted", why, x, scaling, rounds_run=rounds, seconds=self.last.get("seconds", self.seconds),
+                cost=cost, transport_bytes=int(totals[2]), down_bytes=int(totals[4]), saturated=int(totals[3]),
                 warnings=self.setup.warnings + remarks,
             )  # fmt: skip
         trouble = self.recorder.trouble if self.recorder else ""

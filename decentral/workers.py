@@ -72,15 +72,13 @@ def work_off(
         while True:
             for w, process in enumerate(crew):
                 if process.exitcode is not None and at[w] != LEFT and not stopped:
-                    if over(runs[at[w]], begun) in ("", "diverged"):  # it may have been about to begin again
+                    if not over(runs[at[w]], begun):
                         fail(runs[at[w]], _death(process.exitcode))
                     if over(runs[at[w]], begun):  # else a new worker would die of the same run
                         crew[w] = start(w)
             alive = any(process.is_alive() for process in crew)
-            under_way = [at[w] for w, process in enumerate(crew) if process.is_alive()]
             for i, e in list(left.items()):
-                status = over(e, begun)
-                if status and not (status == "diverged" and i in under_way):  # it may begin again with shorter steps
+                if status := over(e, begun):
                     ended[status] += 1
                     del left[i]
             told(ended, len(runs))

@@ -1265,8 +1265,8 @@ CLONES static void NAME(few_products)(const Model *m, const REAL *x, const REAL 
         for (int k = 0; k < NAME(WIDTH); k++) only[l][k] = k == l;
 #define IN_LANE(k) (only[((k) - ((k) >= body ? rest : 0)) % NAME(WIDTH)] * x[k])
     int64_t j = 0;
-    NAME(vector) lanes[NEAR / sizeof(NAME(vector))];
-    if (m->d <= (int64_t)(sizeof lanes / sizeof *lanes) && 2 * m->d < some * width) {
+    if (m->d <= NEAR / 2 / (int64_t)sizeof(NAME(vector)) && 2 * m->d < some * width) {
+        NAME(vector) lanes[m->d];
         for (uint32_t k = 0; k < m->d; k++) lanes[k] = IN_LANE(k);
         for (; j + 4 <= some; j += 4) {
             NAME(vector) s[4] = {{0}};

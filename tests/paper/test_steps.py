@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 import math
+import signal
 from typing import Any
 
 import numpy as np
 import pytest
 
 import decentral
-from decentral import experiment, metrics, runner, steps
+from decentral import experiment, metrics, prepare, runner, steps
 from decentral.compression import crossing, progress
 from decentral.loop import Setup
 from decentral.problems.reference import optimum
@@ -21,6 +22,7 @@ from decentral.steps import copy, search, track
 LOGISTIC = {
     "problem": {"name": "logistic", "l2": 0.01}, "data": {"name": "breast-cancer", "split": "sorted"}, "graph": {"topology": "ring:8"}
 }  # fmt: skip
+CHOOSE = steps.choose
 QUADRATIC = {"problem": {"name": "quadratic", "d": 10, "mu": 0.5, "L": 1.0}}
 
 
@@ -491,30 +493,59 @@ def test_a_second_search_follows_a_run_that_fails_with_biased_messages(tmp_path)
     assert min(slopes(decentral.setup(e, optimum=False, say=said.append), 1000)) > 1e-10 and "searching" not in "".join(said)
     outcome, told = heard(e)
     assert outcome.status == "target" and outcome.rounds < 400
-    assert told.index("step sizes chosen") < told.index("searching on the problem itself for up to 9 s") < told.index("began again")
+    assert told.index("step sizes chosen") < told.index("searching on the problem itself for about 9 s") < told.index("began again")
+
+
+def missing(monkeypatch: pytest.MonkeyPatch, out: object, algorithm: dict, **tables: object) -> experiment.Experiment:
+    """A run of 200 rounds with top-k, whose first steps are far too short and promise 150."""
+
+    def hopeful(*how: Any) -> Any:
+        numbers, rounds, to_target = CHOOSE(*how)
+        return (numbers, rounds, to_target) if how[-1] else (numbers | {"step_size": numbers["step_size"] / 100}, 1e5, 150.0)
+
+    monkeypatch.setattr(steps, "choose", hopeful)
+    monkeypatch.setattr(steps, "PATIENCE", 2)
+    monkeypatch.setattr(prepare, "_last", ("", {}))
+    table = LOGISTIC | {"problem": {"name": "logistic", "l2": 0.1}, "target": {"grad_norm_sq": 1e-10}, "rounds": 200, "out": str(out)}
+    return parsed(algorithm=algorithm | {"compressor": {"name": "top-k", "fraction": 0.5}}, **table | tables)
 
 
 @pytest.mark.parametrize("target, algorithm", [
     ({"grad_norm_sq": 1e-10}, {"name": "lead"}), ({"gap": 1e-8}, {"name": "lt-admm-cc", "local_steps": "auto"}),
 ], ids=["lead", "local-steps"])  # fmt: skip
 def test_a_run_that_misses_its_target_begins_again_with_steps_that_reach_it(tmp_path, monkeypatch, target: dict, algorithm: dict) -> None:
-    """Its first steps are far too short, and promise 150 rounds. A resumed run decides as one that was never stopped."""
-    choose = steps.choose
-
-    def hopeful(*how: Any) -> Any:
-        numbers, rounds, to_target = choose(*how)
-        return (numbers, rounds, to_target) if how[-1] else (numbers | {"step_size": numbers["step_size"] / 100}, 1e5, 150.0)
-
-    monkeypatch.setattr(steps, "choose", hopeful)
-    monkeypatch.setattr(steps, "PATIENCE", 2)
-    table = {"algorithm": algorithm | {"compressor": {"name": "top-k", "fraction": 0.5}}, "target": target, "out": str(tmp_path)}
-    table |= LOGISTIC | {"problem": {"name": "logistic", "l2": 0.1}}
-    short, said = heard(parsed(**table, rounds=100))
+    """A resumed run decides as one that was never stopped."""
+    short, said = heard(missing(monkeypatch, tmp_path, algorithm, target=target, rounds=100))
     assert short.status == "finished" and "searching" not in said
-    outcome, said = heard(parsed(**table, rounds=200), resume=True)
+    outcome, said = heard(missing(monkeypatch, tmp_path, algorithm, target=target), resume=True)
     assert "going on from round 100" in said and "round 200: the target is not reached" in said
     assert outcome.status == "target" and read_runs(outcome.folder)[0].began_again
     assert outcome.record["parameters"].get("local_steps") == short.record["parameters"].get("local_steps")
+
+
+def test_a_signal_in_the_second_search_stops_the_run_and_loses_no_round(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
+    e, watch = missing(monkeypatch, tmp_path, {"name": "lead"}), runner.Silent()
+    watch.say = lambda sentence: "searching" in sentence and signal.raise_signal(signal.SIGTERM)
+    stopped = decentral.run(e, watch=watch)
+    assert (stopped.status, stopped.rounds, stopped.exit_status) == ("interrupted", 200, 143)
+    outcome, said = heard(e, resume=True)
+    assert outcome.status == "target" and "starting" not in said and "round 200: the target is not reached" in said
+
+
+def test_a_run_that_is_stopped_before_it_begins_again_is_not_over(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*how: Any) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(prepare, "_other_steps", interrupt)
+        decentral.run(swinging(tmp_path), watch=runner.Silent())
+    assert heard(swinging(tmp_path), resume=True)[0].status == "finished"
+
+
+def test_a_target_below_the_rounding_of_float32_gets_no_second_search(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
+    outcome, said = heard(missing(monkeypatch, tmp_path, {"name": "lead"}, dtype="float32", target={"grad_norm_sq": 1e-17}))
+    assert outcome.status == "finished" and "searching" not in said
 
 
 def test_a_run_stays_as_it_is_where_nothing_arrives_in_the_second_search(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
