@@ -7,6 +7,7 @@ Heavy modules are imported inside the command that needs them.
 from __future__ import annotations
 
 import argparse
+import dataclasses
 import functools
 import gc
 import os
@@ -366,7 +367,12 @@ def _names(what: str) -> list[tuple[str, str]]:
         case "compressors":
             from decentral import compressors
 
-            return [(name, first_line(compressors.load(name))) for name in compressors.NAMES]
+            def keys(kind: Any) -> str:
+                names = ", ".join(f.name for f in dataclasses.fields(kind) if f.init)
+                return f" Keys: {names}." if names else ""
+
+            lines = [(name, first_line(kind) + keys(kind)) for name in compressors.NAMES for kind in [compressors.load(name)]]
+            return [*lines, ('under [algorithm], e.g. compressor = { name = "top-k", fraction = 0.1 }', "")]
         case "estimators":
             from decentral import estimators
 

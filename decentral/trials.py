@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Any
 from zlib import crc32
 
-import numpy as np
 from msgspec.structs import replace
 
 from decentral.errors import ConfigError, DecentralError
@@ -32,7 +31,7 @@ from decentral.ranks import Ranks
 from decentral.recorder import unwritable
 from decentral.report.extras import need
 from decentral.report.runs import Run, flat
-from decentral.report.targets import DEFAULT_TARGET, first_row
+from decentral.report.targets import DEFAULT_TARGET, first_row, stays
 from decentral.steps import SINGLE
 from decentral.workers import continued
 
@@ -40,7 +39,7 @@ NEAR, FAR = 1.5, 4.0
 """The first factor between step sizes: where "auto" has tried the method, and where it has not."""
 SAME = 1.01
 """The factor below which nothing new is to be found."""
-BEYOND, LEAST = 4, 500
+BEYOND, LEAST = 4, 2000
 """For how many times the rounds to its target the best trial must not diverge, and for how many at least; no more than a run has."""
 OTHER_SEEDS = range(6, 11)
 """What is added to the seed to confirm the best trial. 1 to 5 are left for the comparison at the end, which must not choose."""
@@ -162,12 +161,15 @@ class Tuning:
 
     @property
     def best(self) -> Trial:
-        """The trial that cost least, the first of several; none that `confirm` found lucky."""
-        return min(self.done().values(), key=lambda trial: (trial.get("lucky", False), not trial["reached"], trial["cost"]))
+        """The trial that cost least, the first of several; none that `confirm` found lucky, unless all that arrive were."""
+        done = self.done()
+        held = [trial for trial in done.values() if not trial.get("lucky") and trial["reached"] >= done.get(0, trial)["reached"]]
+        return min(held or done.values(), key=lambda trial: (not trial["reached"], trial["cost"]))
 
     def confirm(self) -> None:
         """Run the best beyond the target, and with other seeds. It was lucky where it grows again, as with steps that are too long, or
         where the first trial, untuned, costs less with those seeds, or reaches the target alone with one. Then the next best.
+        The first trial must not grow again either, and is no measure for the others if it does. Then trials that were cut short go on.
         """
 
         def unstable(trial: Trial) -> bool:
@@ -187,12 +189,21 @@ class Tuning:
                 more += mine["cost"] - other["cost"]
             return more > 0
 
+        def another_arrives() -> bool:
+            for n, trial in sorted(self.done().items(), key=lambda item: item[1]["cost"]):
+                if not trial["reached"] and trial["rounds"] < self.base.rounds and trial["cost"] < DIVERGED:
+                    whole = judged(ran(self.configured(trial)), self.goal, self.base.target)
+                    self.study.set_user_attr(str(n), trial | whole)
+                    if whole["reached"]:
+                        return True
+            return False
+
         turn = Turn(self.folder / ".locks" / f"{self.key}-confirm")
         turn.acquire()
         try:
-            while self.best["set"] and "lucky" not in self.best:
+            while "lucky" not in self.best or self.best["lucky"] and another_arrives():
                 best, known = self.best, self.done()
-                lucky = (best["reached"] and unstable(best)) or worse(best, known[0])
+                lucky = best["reached"] and unstable(best) or bool(best["set"]) and not known[0].get("lucky") and worse(best, known[0])
                 for n in [n for n, trial in known.items() if trial["set"] == best["set"]]:
                     self.study.set_user_attr(str(n), known[n] | {"lucky": lucky})
         finally:
@@ -233,9 +244,9 @@ class Tuning:
 
     @property
     def tuned(self) -> Experiment:
-        """The best trial as a configuration to run."""
+        """The best trial as a configuration to run. The first has its steps as numbers here: "auto" gives others with another seed."""
         e = self.given
-        chosen = self.configured(self.best)
+        chosen = self.configured({"set": self.best["set"] or self.best["steps"]})
         return replace(chosen, name=f"{e.name}-{self.name}", out=e.out, transport=e.transport)
 
     def run(self, n: int) -> bool:
@@ -344,19 +355,6 @@ def judged(run: Run, goal: str, target: Mapping[str, float]) -> Trial:
     ends = [(run.trace[metric].max(), run.trace[metric][-1], level) for metric, level in target.items()]
     share = min(math.log(most / last) / math.log(most / level) for most, last, level in ends if last > level)  # of the digits
     return trial | {"cost": float(spent[-1]) / max(share, 1e-3)}
-
-
-def stays(run: Run, target: Mapping[str, float]) -> bool:
-    """Does a run that was at the target stay near it? A metric may lose a digit again, or half of those by which it had fallen."""
-    there = first_row(run, target)
-    if run.status == "diverged" or there is None:
-        return False
-    for metric, level in target.items():
-        digits = np.log10(np.maximum(run.trace[metric], level))  # rounding may take a gap to 0 and below
-        before, later = np.nanmax(digits[: there + 1]), np.nanmax(digits[there:])
-        if later > max((before + np.log10(level)) / 2, np.log10(level) + 1):
-            return False
-    return True
 
 
 def _range(kinds: Any, path: str, text: str, own: dict[str, Any]) -> Any:

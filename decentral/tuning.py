@@ -141,7 +141,11 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
         print("".join(f"{cell:<{w}}" for cell, w in zip(row, wide, strict=True)).rstrip())
     kind = "-".join([goal, *dict.fromkeys(path.rpartition(".")[2] for tuning in tunings for path in tuning.varied)])
     for tuning, (name, *_) in zip(tunings, rows[1:], strict=True):
-        if dropped := sum(trial.get("lucky", False) for trial in tuning.done().values()):
+        if tuning.best.get("lucky"):
+            print(f"{name}: no steps that were tried held when they ran on; these reach the target first")
+        elif tuning.done()[0].get("lucky"):
+            print(f"{name}: its untuned steps did not stay at the target")
+        if dropped := sum(trial.get("lucky", False) and trial["cost"] < tuning.best["cost"] for trial in tuning.done().values()):
             print(f"{name}: {dropped} that cost less did not stay at the target, or cost more with other seeds")
         for edge in tuning.at_edge:
             print(f"{name}: {edge} is at the end of what --vary allows, and a value beyond it may be better")
@@ -156,7 +160,7 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
         both = tuning.tuned.table(), tuning.base.table()  # tuned and untuned
         found = [{key: table[key] for key in keys} for table in both]
         cases.append({"name": tuning.name + TUNED, **found[0]})  # also where nothing was better: `compare` judges the tuned ones
-        cases += found[1:] if tuning.best["set"] else []
+        cases += found[1:] if found[1] != found[0] else []
     seeds = [given.seed + k for k in range(1, 6)]
     table = tunings[0].tuned.table() | {"out": given.out, "study": {"name": name, "seeds": seeds, "cases": cases}}
     write_text(study, f"# {command}\n# the best of each method, with seeds that it was not tuned with\n\n{tomli_w.dumps(table)}")

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral.errors import ConfigError, unknown
+from decentral.recorder import DONE
 from decentral.report.extras import need
 from decentral.report.groups import TUNED, Group, groups
 from decentral.report.runs import COSTS, Run
-from decentral.report.targets import chosen, finite, first_row, target_text, why_not
+from decentral.report.targets import chosen, finite, first_row, grown, stays, target_text, why_not
 from decentral.report.tidy import spent
 
 if TYPE_CHECKING:
@@ -187,7 +188,8 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
         if partly:
             text = f"{row.reached} of {len(row.costs)} reached the target {place}".rstrip() + "; one that did not: "
         text += why_not(run, to)
-        if run.fact("exact") is False and run.fact("floor_reason") and run.status != "failed":
+        level = run.status != "failed" and not any(grown(run, metric) for metric in to)
+        if level and run.fact("exact") is False and run.fact("floor_reason"):
             text += f" ({run.fact('floor_reason')})"
         text += "".join(f"; {warning}" for warning in run.fact("warnings", default=[]) if "better ones may exist" in warning)
         if others:
@@ -197,18 +199,17 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
             text += f"; some seeds also missed it {named}" if partly else f"; it is also missed {named}"
         said.append((name, text))
     for row in rows:
-        later = [run.rounds for run, spent in zip(row.group.runs, row.costs, strict=True) if spent and run.status == "diverged"]
-        if later:
-            place = f"on {row.group.where}: " if row.group.where else ""
+        there = [run for run, spent in zip(row.group.runs, row.costs, strict=True) if spent]
+        place = f"on {row.group.where}: " if row.group.where else ""
+        if later := [run.rounds for run in there if run.status == "diverged"]:
             said.append((row.group.label, f"{place}reached it, and diverged later, after {min(later):,} rounds"))
+        elif left := sum(any(grown(run, metric) for metric in to) and not stays(run, to) for run in there):
+            said.append((row.group.label, f"{place}reached it, and left it again in {left} of {len(row.costs)} runs"))
     if apart := [(share, row.group) for row in rows if (share := _apart(row, to)) > APART]:
         share, group = max(apart, key=lambda pair: pair[0])
         far = f"{'up to ' * (len(apart) > 1)}{share:.0%} of its norm away from it" + f" (on {group.where})" * bool(group.where)
         text = f"reached it with the average model, while agents were {far}; consensus in the target asks them to agree"
         said.append((_listed(list(dict.fromkeys(group.label for _, group in apart))), text))
-    unnamed = [row.group for row in rows if _tuned(row) and "tuned" not in row.group.label]
-    if kept := dict.fromkeys(group.label for group in unnamed if group.runs[0].settings.get("algorithm.step_size") == "auto"):
-        said.append((_listed([*kept]), 'kept the steps of "auto" after tuning'))
     if again := [row.group.label for row in rows for run in row.group.runs if run.began_again]:
         text = f"began again with other steps in {len(again)} run{'s' * (len(again) > 1)}; costs are those of the last start"
         said.append((_listed(list(dict.fromkeys(again))), text))
@@ -280,7 +281,7 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     """Who needs the fewest bytes, and who else leads in rounds or gradients, in sentences that can be quoted.
 
     E.g. ``LEAD needs 2.6 times fewer bytes than NIDS, median of 5 seeds.`` Runs with the same place and seed are compared,
-    and only labels that have `NEARLY` all places and seeds. Those within 5 % are named together. "" where fewer than two are left.
+    and only labels that have `NEARLY` all places and seeds. Those within 5 % are named together. A method may arrive alone.
     A method of somebody's own file is named wherever it gets there, also against the next two baselines.
     Variants of one method are compared only where there is no other.
     Tuned steps are compared with tuned ones, for the target that they were tuned for. Untuned ones stand in where they cost less.
@@ -337,6 +338,11 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     for row in rows:
         if row.group.label in rated and not row.group.place and (missed := len(row.told) - row.reached):
             said.append(f"{row.group.label} missed the target with {missed} of {len(row.told)} seeds")
+    arrived = {row.group.method for row in rows if row.reached}
+    if not said and not stopped and len(arrived) == 1 < len(set(methods.values())) and all(run.status in DONE for _, run, _ in every):
+        own = [spent for label, _, spent in every if methods[label] in arrived]
+        some = f", in {sum(map(bool, own))} of {len(own)} runs" * (not all(own))
+        said.append(f"Only {arrived.pop()} reaches the target{some}")
     return ". ".join(said) + "." * bool(said)
 
 

@@ -12,6 +12,8 @@ from decentral.report.runs import FloatArray, Run
 
 DEFAULT_TARGET = {"grad_norm_sq": 1e-10}
 OTHER_METRICS = ("gap", "test_error", "test_loss", "loss", "error_rate", "consensus")
+GROWN = 100.0
+"""Times by which a metric grows again, at least, where steps are too long. Noise around a floor is less."""
 
 
 def parse_target(text: str) -> dict[str, float]:
@@ -80,6 +82,19 @@ def first_row(run: Run, target: Mapping[str, float]) -> int | None:
     return int(np.argmax(reached)) if reached.any() else None
 
 
+def stays(run: Run, target: Mapping[str, float]) -> bool:
+    """Does a run that was at the target stay near it? A metric may lose a digit again, or half of those by which it had fallen."""
+    there = first_row(run, target)
+    if run.status == "diverged" or there is None:
+        return False
+    for metric, level in target.items():
+        digits = np.log10(np.maximum(run.trace[metric], level))  # rounding may take a gap to 0 and below
+        before, later = np.nanmax(digits[: there + 1]), np.nanmax(digits[there:])
+        if later > max((before + np.log10(level)) / 2, np.log10(level) + 1):
+            return False
+    return True
+
+
 def finite(run: Run, metric: str) -> FloatArray:
     """The finite values of a metric; none where it was not recorded."""
     values = run.trace.get(metric, np.empty(0))
@@ -109,12 +124,21 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
         case "target":
             own = target_text(run.fact("target", default={}))
             return f"not reached: stopped after {rounds} at its own target, {own}"
+    if grown(run, worst):
+        return f"not reached in {rounds}: {worst} has grown again, to {values[-1]:.2g}; its steps may be too long"
     if run.fact("exact") is False:
         floor, before = _last_tenths(values)
         if floor > 0.95 * before:  # level: not a method that was merely stopped on its way down
             return f"not reached: floor {floor:.2g}{named}"
         return f"not reached in {rounds}: {best}, still falling towards a floor"
     return f"not reached in {rounds}: {best}"
+
+
+def grown(run: Run, metric: str) -> bool:
+    """Does a metric end `GROWN` times as high as in some earlier tenth of the rounds? Medians count: x̄ may pass the optimum."""
+    values = finite(run, metric)
+    tenths = [float(np.median(part)) for part in np.array_split(values, 10)] if len(values) >= 30 else [0.0]
+    return tenths[-1] > GROWN * max(min(tenths), 1e-12 * float(values[0] if len(values) else 0.0))
 
 
 def _last_tenths(values: FloatArray) -> tuple[float, float]:

@@ -108,6 +108,17 @@ def test_steps_that_diverge_beyond_a_loose_target_are_not_the_best(config: Path)
     assert best.row["grad_norm_sq"] < 1e-20
 
 
+@pytest.mark.parametrize("count", [1, 5])
+def test_untuned_steps_that_diverge_beyond_the_target_are_not_the_best_either(config: Path, command: Command, count: int) -> None:
+    config.with_name("late.py").write_text(LATE)
+    loose = {"target.grad_norm_sq": 0.01, "problem.mu": 0.01, "algorithm.name": "late.py:Late", "algorithm.step_size": 1.5}
+    given = [word for key, value in (loose | {"algorithm.mixing_step": 1.7}).items() for word in ("--set", f"{key}={value}")]
+    found = command("tune", config, *given, "--trials", count, "--workers", 1)
+    assert ("its untuned steps did not stay at the target" if count > 1 else "no steps that were tried held") in found.out
+    (best,) = Path("results/small-tune").glob("best-*.toml")
+    assert (decentral.load(best).algorithm["step_size"] < 1.2) == (count > 1) and "not reached" not in found.out
+
+
 def test_steps_hold_where_the_metric_of_the_target_is_not_recorded_otherwise(config: Path) -> None:
     data = {"name": "breast-cancer", "test": 0.2, "scale": "standard"}
     given = [("target", {"test_error": 0.05}), ("problem", {"name": "logistic"}), ("data", data)]
@@ -302,7 +313,8 @@ def test_a_method_that_nothing_improved_counts_as_tuned(tmp_path: Path) -> None:
     e = decentral.configure(algorithm="nids", problem="quadratic", graph="ring:4", out=str(tmp_path))
     tell(decentral.tune(e, trials=1, workers=1), "decentral tune")
     (study,) = tmp_path.glob("*/other-seeds-*.toml")
-    assert [case.get("name") for case in tomllib.loads(study.read_text())["study"]["cases"]] == ["nids-tuned"]
+    tuned, untuned = tomllib.loads(study.read_text())["study"]["cases"]
+    assert tuned["name"] == "nids-tuned" and tuned["algorithm"]["step_size"] > 0 and untuned["algorithm"].get("step_size", "auto") == "auto"
 
 
 @pytest.mark.parametrize(("values", "said"), [("0.1,0.3", True), ("0.3,50.0", False)])

@@ -163,7 +163,8 @@ def test_the_summary_compares_seed_by_seed() -> None:
     assert summary(rows) == "A needs 2.5 times fewer bytes than B, median of 3 seeds. B needs 2.4 times fewer gradients than A."
     assert rows[2].reached == 1 and rows[2].spread["rounds"] == (None, None, None)
     assert summary(fabricate({"A": [10], "B": [26]})).startswith("A needs 2.6 times fewer bytes than B. ")
-    assert summary(fabricate({"A": [10], "B": [None]})) == ""
+    assert summary(fabricate({"A": [10], "B": [None]})) == "Only A reaches the target."
+    assert summary(fabricate({"A": [10, None], "B": [None, None]})) == "Only A reaches the target, in 1 of 2 runs."
 
 
 def test_a_method_of_ones_own_is_always_named() -> None:
@@ -228,6 +229,14 @@ def test_who_reaches_the_target_and_diverges_later_is_named(study: list[Run]) ->
     later = [replace(run, record=run.record | {"status": "diverged"} if run is study[0] else run.record) for run in study]
     (said,) = sentences(table(later), {"gap": 1e-3})
     assert said[0] == study[0].label and "reached it, and diverged later" in said[1]
+
+
+def test_an_error_that_grows_again_is_no_floor(study: list[Run]) -> None:
+    falls, grows = np.geomspace(1, 1e-6, 30), np.geomspace(1e-6, 1, 70)
+    trace = {name: np.arange(100.0) for name in study[0].trace} | {"gap": np.concatenate([falls, grows])}
+    rows = [replace(study[0], record=study[0].record | {"status": "finished", "exact": False, "floor_reason": "a bias"}, trace=trace)]
+    missed, left = (str(sentences(table(rows, to), to)) for to in ({"gap": 1e-9}, {"gap": 1e-5}))
+    assert "gap has grown again, to 1" in missed and "bias" not in missed and "left it again in 1 of 1 runs" in left
 
 
 def test_tuned_steps_are_compared_for_their_own_target_with_tuned_ones(study: list[Run]) -> None:
