@@ -339,7 +339,10 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
         if row.group.label in rated and not row.group.place and (missed := len(row.told) - row.reached):
             said.append(f"{row.group.label} missed the target with {missed} of {len(row.told)} seeds")
     arrived = {row.group.method for row in rows if row.reached}
-    if not said and not stopped and len(arrived) == 1 < len(set(methods.values())) and all(run.status in DONE for _, run, _ in every):
+    over = all(run.status in DONE for _, run, _ in every)
+    if said and over:
+        said += [f"{method} does not reach the target" for method in dict.fromkeys(methods[own] for own in mine) if method not in arrived]
+    elif over and not stopped and len(arrived) == 1 < len(set(methods.values())):
         own = [spent for label, _, spent in every if methods[label] in arrived]
         some = f", in {sum(map(bool, own))} of {len(own)} runs" * (not all(own))
         said.append(f"Only {arrived.pop()} reaches the target{some}")

@@ -91,7 +91,7 @@ def pictures(
         made.append(Picture("consensus", figure, caption))
     tuned = {run.label for run in runs if run.name.endswith(TUNED)}
     if tuned == {run.label for run in runs} and any("tuned" not in group.label for group in together):
-        _remark(made, "all were tuned; a tuning that gained nothing is not drawn")
+        _remark(made, "all methods were tuned; untuned steps are drawn where they cost less, or the target was missed")
     for name, draw, facts, describe in (
         ("graph", holdings.graph, holdings.graph_facts, holdings.graph_caption),
         ("split", holdings.split, holdings.split_facts, holdings.split_caption),

@@ -172,6 +172,9 @@ def test_a_method_of_ones_own_is_always_named() -> None:
     assert "Mine needs 4 times" not in summary(rows)
     rows[2].group.runs[0].record["files"] = {"algorithm": "12345678"}
     assert summary(rows).startswith("A needs 2.6 times fewer bytes than B. Mine needs 4 times as many bytes as A. ")
+    rows = fabricate({"A": [10], "B": [26], "Mine": [None]})
+    rows[2].group.runs[0].record["files"] = {"algorithm": "12345678"}
+    assert summary(rows).endswith(". Mine does not reach the target.")
 
 
 def test_the_table_and_the_sentence_below_have_one_ratio(study: list[Run]) -> None:
@@ -248,7 +251,7 @@ def test_tuned_steps_are_compared_for_their_own_target_with_tuned_ones(study: li
     rows = table([*study, *tuned], own)
     assert summary(rows, own).count("(tuned)") >= 2
     for runs, said in ((tuned, True), (study, False)):  # no label says "tuned" in either
-        assert ("all were tuned" in pictures(runs)[0].figure.legends[0].get_title().get_text()) == said
+        assert ("were tuned" in pictures(runs)[0].figure.legends[0].get_title().get_text()) == said
     assert summary(rows, {"gap": 1e-2}).startswith("Steps were tuned for gap ≤ 0.001, so this table does not rank")
 
 
