@@ -277,6 +277,9 @@ def _run(
             runs.append(begun)
             with Interrupts() as interrupts:  # until then a signal ends the process at once
                 outcome = begun.go(interrupts)
+                if outcome.status == "diverged" and outcome.expected is not None:  # it would begin again, and forget a signal
+                    outcome.signal = int(made.hood.max(np.array([interrupts.signal], np.float64))[0])
+                    outcome.status = "interrupted" if outcome.signal else outcome.status
             made.hood.close()
             return outcome
         except BaseException as error:

@@ -161,7 +161,7 @@ class Tuning:
 
     @property
     def best(self) -> Trial:
-        """The trial that cost least, the first of several; none that `confirm` found lucky, unless all that arrive were."""
+        """The trial that cost least, the first of several. It is none that `confirm` found lucky, as long as another one arrives."""
         done = self.done()
         held = [trial for trial in done.values() if not trial.get("lucky") and trial["reached"] >= done.get(0, trial)["reached"]]
         return min(held or done.values(), key=lambda trial: (not trial["reached"], trial["cost"]))
@@ -189,25 +189,33 @@ class Tuning:
                 more += mine["cost"] - other["cost"]
             return more > 0
 
-        def another_arrives() -> bool:
-            for n, trial in sorted(self.done().items(), key=lambda item: item[1]["cost"]):
-                if not trial["reached"] and trial["rounds"] < self.base.rounds and trial["cost"] < DIVERGED:
-                    whole = judged(ran(self.configured(trial)), self.goal, self.base.target)
-                    self.study.set_user_attr(str(n), trial | whole)
-                    if whole["reached"]:
-                        return True
-            return False
+        def lucky(trial: Trial, untuned: Trial) -> bool:
+            if trial["reached"] and unstable(trial):
+                return True
+            return bool(trial["set"]) and worse(trial, untuned) and not (untuned["reached"] and unstable(untuned))
 
         turn = Turn(self.folder / ".locks" / f"{self.key}-confirm")
         turn.acquire()
         try:
-            while "lucky" not in self.best or self.best["lucky"] and another_arrives():
-                best, known = self.best, self.done()
-                lucky = best["reached"] and unstable(best) or bool(best["set"]) and not known[0].get("lucky") and worse(best, known[0])
-                for n in [n for n, trial in known.items() if trial["set"] == best["set"]]:
-                    self.study.set_user_attr(str(n), known[n] | {"lucky": lucky})
+            while (best := self.best).get("lucky") is not False:
+                known = self.done()
+                cut = [n for n, trial in known.items() if self._cut_short(trial) and (trial == best or best.get("lucky"))]
+                if cut:
+                    n = min(cut, key=lambda n: known[n]["cost"])
+                    whole = judged(ran(self.configured(known[n])), self.goal, self.base.target)
+                    self.study.set_user_attr(str(n), known[n] | whole | {"whole": True})
+                elif "lucky" in best:
+                    return
+                else:
+                    found = lucky(best, known[0])
+                    for n in [n for n, trial in known.items() if trial["set"] == best["set"]]:
+                        self.study.set_user_attr(str(n), known[n] | {"lucky": found})
         finally:
             turn.release()
+
+    def _cut_short(self, trial: Trial) -> bool:
+        """Was it ended where the best before it had arrived?"""
+        return not (trial["reached"] or "whole" in trial) and trial["rounds"] < self.base.rounds and trial["cost"] < DIVERGED
 
     @property
     def left(self) -> list[str]:

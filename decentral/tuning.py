@@ -160,7 +160,8 @@ def tell(tunings: Sequence[Tuning], command: str) -> None:
         both = tuning.tuned.table(), tuning.base.table()  # tuned and untuned
         found = [{key: table[key] for key in keys} for table in both]
         cases.append({"name": tuning.name + TUNED, **found[0]})  # also where nothing was better: `compare` judges the tuned ones
-        cases += found[1:] if found[1] != found[0] else []
+        refused = tuning.done()[0].get("lucky") and not tuning.best.get("lucky")  # the study ends at the target, and would not see why
+        cases += [] if refused or found[1] == found[0] else found[1:]
     seeds = [given.seed + k for k in range(1, 6)]
     table = tunings[0].tuned.table() | {"out": given.out, "study": {"name": name, "seeds": seeds, "cases": cases}}
     write_text(study, f"# {command}\n# the best of each method, with seeds that it was not tuned with\n\n{tomli_w.dumps(table)}")

@@ -339,7 +339,7 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
         if row.group.label in rated and not row.group.place and (missed := len(row.told) - row.reached):
             said.append(f"{row.group.label} missed the target with {missed} of {len(row.told)} seeds")
     arrived = {row.group.method for row in rows if row.reached}
-    over = all(run.status in DONE for _, run, _ in every)
+    over = all(run.status in DONE and all(len(finite(run, metric)) for metric in to or ()) for _, run, _ in every)
     if said and over:
         said += [f"{method} does not reach the target" for method in dict.fromkeys(methods[own] for own in mine) if method not in arrived]
     elif over and not stopped and len(arrived) == 1 < len(set(methods.values())):

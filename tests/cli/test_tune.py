@@ -119,6 +119,18 @@ def test_untuned_steps_that_diverge_beyond_the_target_are_not_the_best_either(co
     assert (decentral.load(best).algorithm["step_size"] < 1.2) == (count > 1) and "not reached" not in found.out
 
 
+def test_a_trial_that_was_cut_short_is_judged_whole_before_it_is_the_best(config: Path) -> None:
+    """The first steps are too short to arrive, and those of 1.6 grow later."""
+    config.with_name("late.py").write_text(LATE)
+    loose = {"target.grad_norm_sq": 0.01, "problem.mu": 0.01, "algorithm.name": "late.py:Late", "algorithm.step_size": 1.0}
+    (tuning,) = decentral.tune(decentral.load(config, list(loose.items())), trials=2, workers=1)
+    first, cut = tuning.done()[0], {"reached": False, "rounds": 1, "cost": 5.0, "value": 1.0, "set": {"algorithm.step_size": 1.6}}
+    tuning.study.set_user_attr("0", {key: value for key, value in first.items() if key != "lucky"} | {"reached": False, "cost": 9e3})
+    tuning.study.set_user_attr("1", cut | {"steps": first["steps"] | cut["set"]})
+    tuning.confirm()
+    assert tuning.done()[1]["reached"] and tuning.done()[1]["lucky"] and not tuning.best["set"]
+
+
 def test_steps_hold_where_the_metric_of_the_target_is_not_recorded_otherwise(config: Path) -> None:
     data = {"name": "breast-cancer", "test": 0.2, "scale": "standard"}
     given = [("target", {"test_error": 0.05}), ("problem", {"name": "logistic"}), ("data", data)]
