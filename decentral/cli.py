@@ -7,7 +7,6 @@ Heavy modules are imported inside the command that needs them.
 from __future__ import annotations
 
 import argparse
-import dataclasses
 import functools
 import gc
 import os
@@ -365,10 +364,12 @@ def _names(what: str) -> list[tuple[str, str]]:
             gossip, federated = "gossip, each agent with its neighbors on the graph:", "federated, a mean over the clients that take part:"
             return [(gossip, ""), *found[False], (federated, ""), *found[True]]
         case "compressors":
+            from dataclasses import fields
+
             from decentral import compressors
 
             def keys(kind: Any) -> str:
-                names = ", ".join(f.name for f in dataclasses.fields(kind) if f.init)
+                names = ", ".join(f.name for f in fields(kind) if f.init)
                 return f" Keys: {names}." if names else ""
 
             lines = [(name, first_line(kind) + keys(kind)) for name in compressors.NAMES for kind in [compressors.load(name)]]

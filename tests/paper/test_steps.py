@@ -543,6 +543,17 @@ def test_a_run_that_is_stopped_before_it_begins_again_is_not_over(tmp_path, monk
     assert heard(swinging(tmp_path), resume=True)[0].status == "finished"
 
 
+def test_a_signal_that_comes_as_the_steps_fail_is_not_forgotten(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def stuck(self: runner.Run, row: dict) -> str:
+        signal.raise_signal(signal.SIGTERM)
+        return "it has grown again"
+
+    monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
+    monkeypatch.setattr(runner.Run, "_stuck", stuck)
+    outcome, said = heard(swinging(tmp_path))
+    assert outcome.exit_status == 143 and "began again" not in said
+
+
 def test_a_target_below_the_rounding_of_float32_gets_no_second_search(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
     outcome, said = heard(missing(monkeypatch, tmp_path, {"name": "lead"}, dtype="float32", target={"grad_norm_sq": 1e-17}))
     assert outcome.status == "finished" and "searching" not in said
