@@ -121,7 +121,7 @@ def construct(kind: type[T], values: dict[str, Any], where: str, name: str = "")
             for key, v in values.items()
             if _whole(v) and not _fits(v, hints[key]) and _fits(int(v), hints[key])
         }
-        if whole:  # 1e3 is a whole number, though a float of TOML
+        if whole:  # 1e3 is an integer, though a float of TOML
             return construct(kind, {**values, **whole}, where, name)
         raise ConfigError(_sentence(error, kind, values, where)) from None
 
@@ -159,7 +159,7 @@ def _words(hint: Any) -> str:
             return "a list" + "".join(f" of {_words(entry).removeprefix('a ')}s" for entry in arguments[:1])
         case origin if origin is dict or dataclasses.is_dataclass(origin):
             return "a table"
-    return {int: "a whole number", float: "a number", str: "a string", bool: "true or false"}.get(hint, str(hint))
+    return {int: "an integer", float: "a number", str: "a string", bool: "true or false"}.get(hint, str(hint))
 
 
 def _guess(given: Any, hint: Any) -> str:

@@ -169,7 +169,7 @@ def whole(family: str, name: str, value: Any, least: int, most: int | None = Non
         raise GraphError(f'topology "{family}": {name} = {value} is not possible with so few agents; use more agents')
     range_ = f"from {least} to {most}" if most is not None else f"of at least {least}"
     guess = f" (nearest: {least if value < least else most})" if right else ""
-    raise GraphError(f'topology "{family}": {name} = {value!r}; allowed: a whole number {range_}{guess}')
+    raise GraphError(f'topology "{family}": {name} = {value!r}; allowed: an integer {range_}{guess}')
 
 
 def sizes(family: str, agents: int, form: str, possible: Callable[[int], bool]) -> None:

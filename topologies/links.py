@@ -66,7 +66,7 @@ class Links:
 
     @classmethod
     def between(cls, format: str, edges: Iterable[Sequence[str]], nodes: Iterable[str] = (), **more: Any) -> Links:
-        """From pairs of names. Where all names are whole numbers, 1 and 1.0 are the same node."""
+        """From pairs of names. Where all names are integers, 1 and 1.0 are the same node."""
         ends = [end for edge in edges for end in edge]
         spelled = list(dict.fromkeys([*nodes, *ends]))
         values: list[Any] = whole_numbers(spelled) or spelled
@@ -79,7 +79,7 @@ class Links:
 
 
 def whole_numbers(words: Sequence[str]) -> list[int] | None:
-    """The values of the words, if all are whole numbers, as in 7, 7.0 or 7.000e+00."""
+    """The values of the words, if all are integers, as in 7, 7.0 or 7.000e+00."""
     if not all(map(WHOLE.fullmatch, words)) or not all(
         float(word).is_integer() for word in words if "e" in word.lower()
     ):

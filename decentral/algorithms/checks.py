@@ -39,7 +39,7 @@ def check_local_steps(method: Any) -> None:
     """Raise ConfigError unless local_steps is from 1 to the last that the draws of a round can tell apart."""
     if method.local_steps != "auto" and not 1 <= method.local_steps < 1 << 24:
         raise ConfigError(
-            f"algorithm.local_steps = {method.local_steps}: give a whole number from 1 to {(1 << 24) - 1}"
+            f"algorithm.local_steps = {method.local_steps}: give an integer from 1 to {(1 << 24) - 1}"
         )
 
 
@@ -50,7 +50,7 @@ def check_momentum(method: Any) -> None:
 
 
 def check_clients(method: Any) -> None:
-    """Raise ConfigError unless clients is a probability, or a whole number."""
+    """Raise ConfigError unless clients is a probability, or an integer."""
     if method.clients < 0 or (method.clients > 1 and method.clients % 1) or method.clients != method.clients:
         raise ConfigError(
             f"algorithm.clients = {method.clients}: give how many agents take part in a round, a probability below 1, or 0 for all"

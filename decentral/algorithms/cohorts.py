@@ -24,4 +24,4 @@ def vector_price(method: Any, t_c: float, t_server: float) -> float:
 
 def check_cohort_rounds(method: Any) -> None:
     if method.cohort_rounds < 1:
-        raise ConfigError(f"algorithm.cohort_rounds = {method.cohort_rounds}: give a whole number, at least 1")
+        raise ConfigError(f"algorithm.cohort_rounds = {method.cohort_rounds}: give an integer, at least 1")

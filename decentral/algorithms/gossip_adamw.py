@@ -87,7 +87,7 @@ class GossipAdamW(Algorithm):
         check_positive(self, "step_size", "mixing_step")
         check_local_steps(self)
         if self.exchanges < 1:
-            raise ConfigError(f"algorithm.exchanges = {self.exchanges}: give a whole number, at least 1")
+            raise ConfigError(f"algorithm.exchanges = {self.exchanges}: give an integer, at least 1")
         check_adamw(self, "algorithm")
 
     def tuned(self, facts: Facts) -> GossipAdamW:

@@ -67,7 +67,7 @@ class KTA(Algorithm):
         check_positive(self, "step_size", "temperature")
         if not 0 <= self.distill_steps < 1 << 20:
             raise ConfigError(
-                f"algorithm.distill_steps = {self.distill_steps}: give a whole number from 0 to {(1 << 20) - 1}"
+                f"algorithm.distill_steps = {self.distill_steps}: give an integer from 0 to {(1 << 20) - 1}"
             )
         check_non_negative(self, "distill", "likeness", "accuracy")
 

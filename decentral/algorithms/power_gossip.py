@@ -80,7 +80,7 @@ class PowerGossip(Algorithm):
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
         if self.iterations < 1:
-            raise ConfigError(f"algorithm.iterations = {self.iterations}: give a whole number, at least 1")
+            raise ConfigError(f"algorithm.iterations = {self.iterations}: give an integer, at least 1")
 
     @property
     def departure(self) -> str:  # type: ignore[override]

@@ -69,7 +69,7 @@ class Scafflix(scaffnew.Scaffnew):
                 f"algorithm.common_part = {self.common_part}: give a number above 0 and at most 1, or one for each agent"
             )
         if not 0 <= self.alone < 1 << 24:
-            raise ConfigError(f"algorithm.alone = {self.alone}: give a whole number of steps from 0 to {(1 << 24) - 1}")
+            raise ConfigError(f"algorithm.alone = {self.alone}: give an integer of steps from 0 to {(1 << 24) - 1}")
         if self.parts.min() < 1:
             object.__setattr__(self, "floor", "each agent has a model of its own, and their average is not the optimum")
 

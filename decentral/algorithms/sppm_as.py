@@ -71,7 +71,7 @@ class SPPMAS(Algorithm):
         check_clients(self)
         check_cohort_rounds(self)
         if self.clients % 1 and self.cohorts != "nice":
-            raise ConfigError(f'algorithm.clients = {self.clients}: give a whole number, or cohorts = "nice"')
+            raise ConfigError(f'algorithm.clients = {self.clients}: give an integer, or cohorts = "nice"')
         if self.clients:
             object.__setattr__(self, "floor", "each cohort has an optimum of its own")
 

@@ -94,7 +94,7 @@ def study(options: Namespace) -> int:
 
     rank, size = launched_rank(), max(1, launched())
     if options.workers < 0:
-        raise ConfigError(f"--workers {options.workers}: give a whole number, at least 1")
+        raise ConfigError(f"--workers {options.workers}: give an integer, at least 1")
     count = options.workers or (1 if size > 1 else host.count())
     plan = grid.load(options.file, options.set)
     runs = grid.part(plan.runs, options.only)
@@ -178,7 +178,7 @@ def show(options: Namespace) -> None:
     elif options.method:
         raise ConfigError(f'--method requires a graph such as ring:16; for "{what}" use --set algorithm.name=...')
     elif options.ranks < 1:
-        raise ConfigError(f"--ranks {options.ranks}: give a whole number, at least 1")
+        raise ConfigError(f"--ranks {options.ranks}: give an integer, at least 1")
     else:
         print(preview(_load(what, options.set), options.ranks))
 

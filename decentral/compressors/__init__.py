@@ -45,7 +45,7 @@ def spelled_out(spec: Any) -> Any:
     if not number.isdecimal():
         if number and name in NAMES:
             raise ConfigError(
-                f'algorithm.compressor = "{name}:{number}": give a whole number after the colon, or a table with a name'
+                f'algorithm.compressor = "{name}:{number}": give an integer after the colon, or a table with a name'
             )
         return spec
     parameters = [f.name for f in dataclasses.fields(load(name))] or ["number"]  # which is refused

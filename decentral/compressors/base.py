@@ -330,7 +330,7 @@ def whole(name: str, value: int | None, low: int, high: int, word: str = "") -> 
         ConfigError: If `value` is below `low` or above `high`.
     """
     if value is not None and not low <= value <= high:
-        raise ConfigError(f"algorithm.compressor.{name} = {value}: give a whole number from {low} to {high}{word}")
+        raise ConfigError(f"algorithm.compressor.{name} = {value}: give an integer from {low} to {high}{word}")
 
 
 def one_of(field: str, value: str, allowed: tuple[str, ...]) -> None:

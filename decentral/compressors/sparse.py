@@ -44,7 +44,7 @@ class Sparse(Compressor):
             )
         if self.k is not None and self.k < 1:
             raise ConfigError(
-                f"algorithm.compressor.k = {self.k}: give a whole number from 1 to the entries of a message"
+                f"algorithm.compressor.k = {self.k}: give an integer from 1 to the entries of a message"
             )
         if self.fraction is not None and not 0 < self.fraction <= 1:
             raise ConfigError(f"algorithm.compressor.fraction = {self.fraction}: give a number above 0 and at most 1")

@@ -166,7 +166,7 @@ def truth(sites: Sequence[Summary]) -> tuple[Any, Any] | None:
 
 
 def is_regression(sites: Sequence[Summary], numbers: bool) -> bool:
-    """Whether the labels are targets of a regression. `numbers`: the problem takes whole numbers as such."""
+    """Whether the labels are targets of a regression. `numbers`: the problem takes integers as such."""
     words = [site["path"] for site in sites if site["label kind"] == "text"] * (truth(sites) != (0, 1))
     if words and (others := [site["path"] for site in sites if site["label kind"] != "text"]):
         raise DataError(

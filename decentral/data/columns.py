@@ -428,7 +428,7 @@ def _agent(columns: Columns, features: list[int], categorical: set[int], nodes: 
 
 
 def _owner(columns: Columns, column: int) -> Array:
-    """(rows,) the column "agent" as whole numbers, or else as text."""
+    """(rows,) the column "agent" as integers, or else as text."""
     if column in columns.numbers:
         return columns.numbers[column].astype(np.int64)
     text = columns.texts[column]

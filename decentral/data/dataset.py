@@ -171,7 +171,7 @@ def prepare(
     """The fields of a Dataset: classes chosen, test and public rows held out, then rows chosen, columns scaled, and a column of ones.
 
     `classes` keeps the rows of these labels, the first becomes class 0 (or -1); `test` holds out a share of the rows, or as many as
-    a whole number says, and draws them from the test set where the data has one; `public` takes as many of the others, and `rows`
+    an integer says, and draws them from the test set where the data has one; `public` takes as many of the others, and `rows`
     keeps that many of those that are left. All are drawn with `seed`, and rows keep their old order. Columns are scaled by what the
     rows that are left have.
     """
@@ -225,7 +225,7 @@ def _check_options(raw: Raw, classes: Sequence[Any] | None, scale: str, intercep
 def _subset(keep: Array, rows: int, seed: int) -> Array:
     """Draw as many of the rows `keep` as data.rows asks for, and return them in their order."""
     if isinstance(rows, bool) or not isinstance(rows, int) or not 1 <= rows <= len(keep):
-        raise DataError(f"data.rows = {rows!r}: give a whole number from 1 to {len(keep)}")
+        raise DataError(f"data.rows = {rows!r}: give an integer from 1 to {len(keep)}")
     return np.sort(keep[permutation(seed, len(keep), stream=1)[:rows]])
 
 

@@ -16,7 +16,7 @@ IDENTIFIER = re.compile(
 )
 """The name of a column of identifiers. It may be empty, as that of an index is."""
 ENOUGH_ROWS = 20
-"""Rows from which on whole numbers are unlikely to be sorted, or to fill a range, by chance."""
+"""Rows from which on integers are unlikely to be sorted, or to fill a range, by chance."""
 YEARS = range(1800, 2101)
 
 

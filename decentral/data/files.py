@@ -464,7 +464,7 @@ def checked(raw: Raw, path: Path | str) -> Raw:
         owner = np.char.decode(owner, "utf-8", "replace") if owner.dtype.kind == "S" else owner
     elif owner is not None:
         if owner.dtype.kind not in "iuf" or not ((owner >= 0) & (owner < 2**53) & (np.floor(owner) == owner)).all():
-            raise DataError(f"{path}: agent must hold the node of each row: its name, or a whole number from 0")
+            raise DataError(f"{path}: agent must hold the node of each row: its name, or an integer from 0")
         owner = owner.astype(np.int64)
     return replace(raw, X=X, labels=labels, regression=False, owner=owner)
 

@@ -156,9 +156,9 @@ def _numbers(lines: list[str]) -> tuple[Array, Array, Array, Array]:
 def _fault(line: str, error: ValueError) -> str:
     form = 'is not "label index:value index:value ..."'
     if str(error) == "index":
-        return "has an index that is not a whole number from 0"
+        return "has an index that is not an integer from 0"
     if "qid:" in line:
-        return f"{form}: qid must be a whole number, and follow the label"
+        return f"{form}: qid must be an integer, and follow the label"
     if ":" in line.split()[0]:
         return f"{form}: it has no label"
     if "," in line:

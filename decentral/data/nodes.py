@@ -40,7 +40,7 @@ class Nodes(Struct, frozen=True):
     def find(self, values: Sequence[Any]) -> Array:
         """The agent of each value; N or more for a node that is left out, and −1 for any other.
 
-        Case, spaces and the spelling of a whole number do not matter, unless two nodes differ only in them.
+        Case, spaces and the spelling of an integer do not matter, unless two nodes differ only in them.
         """
         exact = {name: i for i, name in enumerate((*self.names, *self.left_out))}
         loose: dict[str, int] = {}

@@ -48,7 +48,7 @@ def own(name: str, params: dict[str, Any]) -> Raw:
     if y.ndim > 1:
         if X.dtype.kind not in "iu" or y.dtype.kind not in "iu" or y.shape != X.shape:
             raise DataError(
-                f"{what}: targets {y.shape} of {y.dtype} for samples {X.shape} of {X.dtype}: text needs whole numbers for both"
+                f"{what}: targets {y.shape} of {y.dtype} for samples {X.shape} of {X.dtype}: text needs integers for both"
             )
         return Raw(X, y, held=held, unit=0.0, alphabet=tuple(map(str, range(int(max(X.max(), y.max())) + 1))))
     if y.dtype.kind == "f" and (y == np.rint(y)).all():

@@ -44,7 +44,7 @@ def dirichlet(dataset: Dataset, agents: int, seed: int, alpha: float = 0.3, min_
     _check_alpha(alpha)
     most = len(dataset.y) // agents
     if isinstance(min_samples, bool) or not isinstance(min_samples, int) or not 1 <= min_samples <= most:
-        raise DataError(f"split.min_samples = {min_samples!r}: give a whole number from 1 to {most}")
+        raise DataError(f"split.min_samples = {min_samples!r}: give an integer from 1 to {most}")
     _check_classes(dataset, "dirichlet")
     owner = np.empty(len(dataset.y), np.int64)
     order = permutation(seed, len(owner))
@@ -75,7 +75,7 @@ def balanced_dirichlet(dataset: Dataset, agents: int, seed: int, alpha: float = 
     """
     _check_alpha(alpha)
     if isinstance(pool, bool) or not isinstance(pool, int) or pool < 2:
-        raise DataError(f"split.pool = {pool!r}: give a whole number of agents, 2 or more")
+        raise DataError(f"split.pool = {pool!r}: give an integer of agents, 2 or more")
     _check_classes(dataset, "balanced-dirichlet")
     owner = np.empty(len(dataset.y), np.int64)
     order = permutation(seed, len(owner))

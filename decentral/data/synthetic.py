@@ -21,7 +21,7 @@ def synthetic(agents: int, seed: int, features: int = 5, samples: int = 100, shi
     """
     for name, value in {"agents": agents, "features": features, "samples": samples}.items():
         if isinstance(value, bool) or not isinstance(value, int) or value < 1:
-            raise DataError(f"data.{name} = {value!r}: give a whole number of at least 1")
+            raise DataError(f"data.{name} = {value!r}: give an integer of at least 1")
     if isinstance(shift, bool) or not isinstance(shift, (int, float)) or not 0 <= shift < np.inf:
         raise DataError(f"data.shift = {shift!r}: give a number of at least 0")
     ids = np.arange(agents, dtype=np.int64)

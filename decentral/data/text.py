@@ -22,7 +22,7 @@ def contexts(text: Array, role: Array, block: int = 64, test: float = HELD) -> R
     lengths = np.diff(ends, prepend=0)
     if isinstance(block, bool) or not isinstance(block, int) or not 1 <= block < lengths.max():
         raise DataError(
-            f"data.block = {block!r}: give the number of characters per row, a whole number from 1 to {lengths.max() - 1}"
+            f"data.block = {block!r}: give the number of characters per row, an integer from 1 to {lengths.max() - 1}"
         )
     if not 0 <= test < 1:
         raise DataError(f"data.test = {test!r}: give a share of the text of each role, such as 0.1")

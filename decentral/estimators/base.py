@@ -65,7 +65,7 @@ class Estimator(Protocol):
 
 def check_batch(batch: int) -> None:
     if batch < 1:
-        raise ConfigError(f"estimator.batch = {batch}: give a whole number of samples, 1 or more")
+        raise ConfigError(f"estimator.batch = {batch}: give an integer of samples, 1 or more")
 
 
 def sampled(

@@ -36,7 +36,7 @@ class Local:
     def __post_init__(self) -> None:
         check_batch(self.batch)
         if not 1 <= self.steps < 1 << 12:
-            raise ConfigError(f"estimator.steps = {self.steps}: give a whole number from 1 to {(1 << 12) - 1}")
+            raise ConfigError(f"estimator.steps = {self.steps}: give an integer from 1 to {(1 << 12) - 1}")
         if not 0 <= self.outer_momentum < 1:
             raise ConfigError(f"estimator.outer_momentum = {self.outer_momentum}: give a number from 0 to below 1")
         if not 0 < self.step_size < float("inf"):

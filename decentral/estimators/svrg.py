@@ -32,7 +32,7 @@ class SVRG:
     def __post_init__(self) -> None:
         check_batch(self.batch)
         if self.every < 1:
-            raise ConfigError(f"estimator.every = {self.every}: give a whole number of rounds, 1 or more")
+            raise ConfigError(f"estimator.every = {self.every}: give an integer of rounds, 1 or more")
 
     def init(self, problem: Problem, x: Agents) -> tuple[Memory, Evaluations]:
         if problem.small_coefficients:

@@ -22,7 +22,7 @@ COLUMNS = (
     "grad_norm_sq", "consensus", "gap", "loss",
 )  # fmt: skip
 COUNTS = ("round", "wire_bytes", "vectors")
-"""Columns of whole numbers."""
+"""Columns of integers."""
 DONE = ("finished", "target", "diverged")
 """Final statuses: running the same configuration again would give the same result."""
 

@@ -184,12 +184,12 @@ class Experiment(Top, frozen=True, dict=True):
             ("transport.threads", self.transport.threads, 0),
         ):
             if value < least:
-                raise ConfigError(f"{key} = {value}: give a whole number, at least {least}")
+                raise ConfigError(f"{key} = {value}: give an integer, at least {least}")
         self.network.check()
         _check_faults(self.faults)
         for key, seed in (("seed", self.seed), ("graph.seed", self.graph.seed)):
             if seed is not None and not 0 <= seed < 2**64:  # random keys hold 64 bits of the seed
-                raise ConfigError(f"{key} = {seed}: give a whole number from 0 to {2**64 - 1}")
+                raise ConfigError(f"{key} = {seed}: give an integer from 0 to {2**64 - 1}")
         for key, number in (
             ("transport.timeout", self.transport.timeout),
             ("time.t_g", self.time.t_g),
@@ -353,7 +353,7 @@ def _check_faults(faults: list[Fault]) -> None:
     if any(not fault.agents for fault in faults):
         raise ConfigError("an entry of [[faults]] has no agents: give at least one, e.g. agents = [6, 7]")
     if wrong := [fault.round for fault in faults if fault.round < 0]:
-        raise ConfigError(f"faults.round = {wrong[0]}: give a whole number, at least 0")
+        raise ConfigError(f"faults.round = {wrong[0]}: give an integer, at least 0")
 
 
 def _check_metrics(record: RecordTable, target: dict[str, float]) -> None:

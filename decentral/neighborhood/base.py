@@ -508,7 +508,7 @@ class Neighborhood(Layout):
         self, kind: str, compressor: Compressor, v: Array, k: int, stream: int, u: Array | None, t: int = 0
     ) -> Message:
         if not 0 <= stream < STREAMS:
-            raise ConfigError(f"stream = {stream}: give a whole number from 0 to {STREAMS - 1}")
+            raise ConfigError(f"stream = {stream}: give an integer from 0 to {STREAMS - 1}")
         ids = self._ids[kind]
         key = Key(self.seed, PURPOSE[kind] + 16 * stream, k, ids if len(v) == len(ids) else ids[self.awake], t)
         if self.device is not None:

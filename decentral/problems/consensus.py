@@ -21,7 +21,7 @@ class Numbers:
 
     def __post_init__(self) -> None:
         if self.d < 1:
-            raise ConfigError(f"problem.d = {self.d}: give a whole number, at least 1")
+            raise ConfigError(f"problem.d = {self.d}: give an integer, at least 1")
 
 
 class Consensus(Problem):

@@ -45,7 +45,7 @@ class QuadraticLoss:
             raise ConfigError("problem.heterogeneity also needs problem.distance, e.g. distance = 10")
         if not 2 <= self.samples < 1 << 24:
             raise ConfigError(
-                f"problem.samples = {self.samples}: give a whole number of at least 2. It is used only if the problem has noise"
+                f"problem.samples = {self.samples}: give an integer of at least 2. It is used only if the problem has noise"
             )
 
 

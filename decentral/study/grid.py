@@ -159,7 +159,7 @@ def _products(vary: Mapping[str, list[Any]], base: Experiment) -> Iterator[dict[
 
 def _check_samples(samples: int, combinations: Sequence[Mapping[str, Any]]) -> None:
     if samples < 0:
-        raise ConfigError(f"study.samples_per_round = {samples}: give a whole number, at least 1, or leave it out")
+        raise ConfigError(f"study.samples_per_round = {samples}: give an integer, at least 1, or leave it out")
     for varied in combinations if samples else ():
         estimator = varied.get("algorithm.estimator")
         if "algorithm.estimator.batch" in varied or isinstance(estimator, dict) and "batch" in estimator:

@@ -468,7 +468,7 @@ def _reciprocals(text: str) -> str:
     separator = ".." if ".." in text else ","
     steps = [value_of(part) for part in text.split(separator)]
     if not all(isinstance(count, int) and count > 0 for count in steps):
-        raise ConfigError(f'--vary "algorithm.local_steps={text}": give whole numbers, at least 1')
+        raise ConfigError(f'--vary "algorithm.local_steps={text}": give integers, at least 1')
     return separator.join(repr(1 / count) for count in steps)
 
 

@@ -85,7 +85,7 @@ def tune(
         ("samples_per_round", samples_per_round, 0),
     ):
         if given < least:
-            raise ConfigError(f"{name} = {given}: give a whole number, at least {least}")
+            raise ConfigError(f"{name} = {given}: give an integer, at least {least}")
     workers = workers or _default_workers(experiment, goal)
     alone = workers == 1 and not join and launched() <= 1
     names = list(dict.fromkeys(methods or [experiment.algorithm["name"]]))

@@ -273,7 +273,7 @@ def _checked_save(training: Training, others: tuple[Any, ...], done: Any) -> int
     try:
         return operator.index(done)
     except TypeError:
-        raise ConfigError(f"done = {done!r:.40}: give a whole number, such as that of the finished epochs") from None
+        raise ConfigError(f"done = {done!r:.40}: give an integer, such as that of the finished epochs") from None
 
 
 def resume(training: Training, folder: Path, others: tuple[Any, ...]) -> int:

@@ -228,7 +228,7 @@ class Peers:
             ConfigError: If `stop` is not an integer.
         """
         if not isinstance(stop, Integral):
-            raise ConfigError(f"peers.range({stop!r:.40}): give a whole number of steps")
+            raise ConfigError(f"peers.range({stop!r:.40}): give an integer of steps")
         training, job = self._training, self._training.job
         job.loops += 1
         loop = 2 * job.loops

@@ -66,7 +66,7 @@ def test_show_config_says_what_a_run_then_does(config: Path, command: Command) -
     assert command("show", config, "--ranks", 7).status == 2
     for ranks in (0, -2):
         refused = command("show", config, "--ranks", ranks)
-        assert refused.status == 2 and f"--ranks {ranks}: give a whole number, at least 1" in refused.err
+        assert refused.status == 2 and f"--ranks {ranks}: give an integer, at least 1" in refused.err
 
 
 def test_show_says_what_auto_chose_and_where(config: Path, command: Command) -> None:

@@ -61,7 +61,7 @@ def make_model(name: str, seed: int) -> torch.nn.Sequential:
     layers = torch.nn.Linear(3, 4), torch.nn.Tanh(), torch.nn.BatchNorm1d(4), torch.nn.Linear(4, 2)
     model = torch.nn.Sequential(*layers).double()
     with torch.no_grad():
-        for parameter in model.parameters():  # whole numbers are drawn alike on all processors
+        for parameter in model.parameters():  # integers are drawn alike on all processors
             parameter.copy_(torch.randint(1, 1000, parameter.shape).double() / 997 - 0.5)
     model[3].bias.requires_grad_(False)
     if name == "thawed":

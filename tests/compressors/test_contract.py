@@ -66,7 +66,7 @@ def test_message(compressor, vectors, key_of):
         ({"name": "quantize", "bit": 4}, 'did you mean "bits"'),
         ({"name": "quantize", "bits": 0}, "from 1 to 16"),
         ({"name": "quantize", "bits": 17}, "from 1 to 16"),
-        ({"name": "quantize", "bits": "8"}, 'bits = "8": give a whole number .did you mean 8'),
+        ({"name": "quantize", "bits": "8"}, 'bits = "8": give an integer .did you mean 8'),
         ({"name": "quantize", "bits": True}, "bits"),
         ({"name": "quantize", "norm": "1"}, "norm"),
         ({"name": "quantize", "block": 100}, "multiple of 32"),

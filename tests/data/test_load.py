@@ -102,7 +102,7 @@ def test_parameters_give_the_same_set_again() -> None:
         ({"name": "a9"}, r'unknown data "a9" .did you mean "a9a"..; known: '),
         ({"name": "iris", "scael": "unit"}, r'unknown parameter of data "iris" "scael".*did you mean "scale"'),
         ({"name": "iris", "scale": "units"}, r'unknown data.scale "units".*did you mean "unit"'),
-        ({"name": "iris", "rows": 151}, "data.rows = 151: give a whole number from 1 to 150"),
+        ({"name": "iris", "rows": 151}, "data.rows = 151: give an integer from 1 to 150"),
         ({"name": "iris", "rows": 2.5}, "data.rows = 2.5"),
         ({"name": "iris", "classes": [0, 7]}, 'unknown class "7"; known: 0, 1, 2'),
         ({"name": "iris", "classes": [1]}, "at least two"),

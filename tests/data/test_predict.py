@@ -63,7 +63,7 @@ def test_a_network_predicts(tmp_path: Path) -> None:
 
 
 def test_whole_numbers_and_own_pixels(tmp_path: Path) -> None:
-    """Many whole numbers count as classes, but a regression learns them. Pixels are given as they are in the images."""
+    """Many integers count as classes, but a regression learns them. Pixels are given as they are in the images."""
     rng = np.random.default_rng(4)
     X = rng.random((60, 2))
     np.savez(tmp_path / "prices.npz", X=X, y=np.round(1000 * X @ [3.0, 7.0]).astype(int) * 10)

@@ -55,7 +55,7 @@ def test_a_wide_file_is_sparse_and_its_test_file_agrees(tmp_path: Path) -> None:
     ("line", "cause"),
     [
         ("1 2 3:4:5", "is not"), ("1 2: 3:4", "is not"), ("2:3 4:5", "no label"), ("1 2:3:", "is not"), ("1 2:1 qid:3", "follow the label"),
-        ("1,2 3:4", "one label"), ("1 -2:3", "whole number"), ("1 inf:3", "whole number"), ("1 2:é", "is not"),
+        ("1,2 3:4", "one label"), ("1 -2:3", "integer"), ("1 inf:3", "integer"), ("1 2:é", "is not"),
         ("1 99999999999:1", "99,999,999,999 features.*limit is"),
     ],
 )  # fmt: skip

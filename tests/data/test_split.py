@@ -108,7 +108,7 @@ def test_the_owner_in_the_data_wins() -> None:
         ({"name": "iid", "alpha": 1.0}, 'unknown parameter of split "iid" "alpha"'),
         ({"name": "dirichlet", "alpha": 0}, "split.alpha = 0"),
         ({"name": "dirichlet", "alpha": float("nan")}, "split.alpha = nan"),
-        ({"name": "dirichlet", "min_samples": 251}, "whole number from 1 to 250"),
+        ({"name": "dirichlet", "min_samples": 251}, "integer from 1 to 250"),
         ({"name": "group"}, "has none"),
         ({"agents": 1001}, "1000 rows for 1001 agents"),
         ({"agents": 0}, "at least one"),

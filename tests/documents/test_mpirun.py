@@ -276,7 +276,7 @@ def test_short_forms(typed: str, started: str, machine: Path, capsys: pytest.Cap
     ("typed", "message"),
     [
         ("train.py -n 2", "give the number of ranks with -n, before the command"),
-        ("-n two train.py", '-n "two": give a whole number'),
+        ("-n two train.py", '-n "two": give an integer'),
         ("-n 0 train.py", "at least 1 rank"),
         ("-n 2", "give a configuration, a script or a command"),
         ("-n 2 trian.py", 'there is no file "trian.py" (did you mean "train.py"?)'),

@@ -491,7 +491,7 @@ def test_equal_compressors_share_what_is_made_for_them() -> None:
     found = hood.exchange(*messages)
     for i in (0, 15, 32):
         np.testing.assert_array_equal(found[i], one.to_neighbors(compressor(Q3), x, 0, i % 16).decode()[hood.known])
-    with pytest.raises(ConfigError, match="stream = 16: give a whole number from 0 to 15"):
+    with pytest.raises(ConfigError, match="stream = 16: give an integer from 0 to 15"):
         hood.to_neighbors(PLAIN, x[hood.agents], 0, 16)
     hood.close()
 

@@ -60,7 +60,7 @@ def test_compare_takes_the_price(tmp_path: Path, capsys: pytest.CaptureFixture[s
 
 
 def test_bad_values(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="cohort_rounds = 0: give a whole number, at least 1"):
+    with pytest.raises(ConfigError, match="cohort_rounds = 0: give an integer, at least 1"):
         run(tmp_path, {"name": "fedavg", "cohort_rounds": 0})
     with pytest.raises(ConfigError, match="time.t_server = -1.0: give a finite number, at least 0"):
         run(tmp_path, {"name": "fedavg"}, time={"t_server": -1.0})

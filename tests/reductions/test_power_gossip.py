@@ -113,5 +113,5 @@ def test_ranks_have_the_bits_and_bytes_of_one_process() -> None:
 
 
 def test_bad_keys_are_refused() -> None:
-    with pytest.raises(ConfigError, match="iterations = 0: give a whole number, at least 1"):
+    with pytest.raises(ConfigError, match="iterations = 0: give an integer, at least 1"):
         PowerGossip(iterations=0)

@@ -274,33 +274,33 @@ def test_generators_of_networkx_by_name() -> None:
 REFUSED = {
     "rng:16": 'unknown topology "rng" (did you mean "ring"?); known: ',
     "ring": 'topology "ring" needs a number of agents. Set graph.topology = "ring:16"',
-    "ring:0": "agents = 0; allowed: a whole number of at least 1 (nearest: 1)",
+    "ring:0": "agents = 0; allowed: an integer of at least 1 (nearest: 1)",
     "ring:-3": 'cannot read "-3" in topology "ring:-3"; allowed after the name',
     "ring:4:5": 'cannot read "4:5"',
-    "ring:16,seed=-1": "seed = -1; allowed: a whole number of at least 0",
+    "ring:16,seed=-1": "seed = -1; allowed: an integer of at least 0",
     "ring:16,colour=3": 'unknown parameter "colour" of topology "ring"; it takes none',
     "ring:4x4": 'unknown parameter "rows" of topology "ring"',
     "tree:10,airty=3": 'it takes arity (did you mean "arity"?)',
-    "tree:10,arity=0": "arity = 0; allowed: a whole number of at least 1 (nearest: 1)",
-    "tree:10,arity=two": "arity = 'two'; allowed: a whole number",
-    "tree:10,arity=true": "arity = True; allowed: a whole number",
-    "tree:10,arity=2.0": "arity = 2.0; allowed: a whole number",
+    "tree:10,arity=0": "arity = 0; allowed: an integer of at least 1 (nearest: 1)",
+    "tree:10,arity=two": "arity = 'two'; allowed: an integer",
+    "tree:10,arity=true": "arity = True; allowed: an integer",
+    "tree:10,arity=2.0": "arity = 2.0; allowed: an integer",
     "hypercube:12": 'topology "hypercube" has no graph of 12 agents; allowed: 2^k; 8 and 16 are nearest',
     "margulis:12": "allowed: k^2; 9 and 16 are nearest",
     "chordal-cycle:12": "allowed: a prime; 11 and 13 are nearest",
     "chordal-cycle:1": "allowed: a prime; 2 is nearest",
     "torus:13": "13 is prime; take 12 or 14 agents, or set rows = 1",
     "grid:12,rows=5": "5 x 2 is not 12 agents; allowed: 1 x 12, 2 x 6, 3 x 4",
-    "torus:12,rows=40": "rows = 40; allowed: a whole number from 1 to 12 (nearest: 12)",
-    "barbell:3": "agents = 3; allowed: a whole number of at least 4",
-    "barbell:10,clique=6": "clique = 6; allowed: a whole number from 2 to 5 (nearest: 5)",
-    "lollipop:10,clique=10": "clique = 10; allowed: a whole number from 2 to 9 (nearest: 9)",
+    "torus:12,rows=40": "rows = 40; allowed: an integer from 1 to 12 (nearest: 12)",
+    "barbell:3": "agents = 3; allowed: an integer of at least 4",
+    "barbell:10,clique=6": "clique = 6; allowed: an integer from 2 to 5 (nearest: 5)",
+    "lollipop:10,clique=10": "clique = 10; allowed: an integer from 2 to 9 (nearest: 9)",
     "regular:7,degree=3": "7 agents of degree 3 are impossible: the number of agents or the degree must be even; take 6 or 8",
-    "regular:4": "degree = 4; allowed: a whole number from 2 to 3 (nearest: 3)",
+    "regular:4": "degree = 4; allowed: an integer from 2 to 3 (nearest: 3)",
     "regular:2,degree=1": "degree = 1 is not possible with so few agents",
     "watts-strogatz:10,neighbors=3": "neighbors = 3; allowed: an even number; take 2 or 4",
     "watts-strogatz:10,p=2": "p = 2; allowed: a number from 0 to 1 (nearest: 1)",
-    "barabasi-albert:5,attach=5": "attach = 5; allowed: a whole number from 1 to 4 (nearest: 4)",
+    "barabasi-albert:5,attach=5": "attach = 5; allowed: an integer from 1 to 4 (nearest: 4)",
     "erdos-renyi:50,p=0.001": "none of 100 random graphs of 50 agents was connected; increase p",
     "erdos-renyi:50,p=often": "p = 'often'; allowed: a number from 0 to 1",
     "geometric:50,radius=0.01": "was connected; increase radius",
@@ -330,7 +330,7 @@ def test_what_cannot_be_built_is_refused_with_a_sentence(spec: str) -> None:
 def test_a_contradiction_in_the_number_of_agents_is_refused() -> None:
     with pytest.raises(GraphError, match="ring:16 specifies 16 agents, but agents = 8"):
         build("ring:16", 8)
-    with pytest.raises(GraphError, match=r"agents = 8\.0; allowed: a whole number"):
+    with pytest.raises(GraphError, match=r"agents = 8\.0; allowed: an integer"):
         build("ring", 8.0)  # type: ignore[arg-type]
     with pytest.raises(GraphError, match='"file:karate.edges" has 34 agents, not 20; set agents = 34'):
         build("file:karate.edges", 20)

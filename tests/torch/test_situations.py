@@ -343,7 +343,7 @@ def test_one_optimizer_of_two_joined_models_and_a_probe(capfd):
 
 
 def test_every_is_checked_when_it_is_set():
-    with joined(scalar())[1] as peers, pytest.raises(ConfigError, match="every = 0: give a whole number"):
+    with joined(scalar())[1] as peers, pytest.raises(ConfigError, match="every = 0: give an integer"):
         peers.every = 0
 
 

@@ -57,7 +57,7 @@ def main(arguments: list[str]) -> int:
     if options.size is not None and options.what != "kernels":
         raise ConfigError(f"--size {size} is for bench kernels: leave it out for bench {options.what}")
     if size < LEAST:
-        raise ConfigError(f"--size {size}: give a whole number, at least {LEAST}")
+        raise ConfigError(f"--size {size}: give an integer, at least {LEAST}")
     if options.what == "ddp":
         if options.seconds != SECONDS:
             raise ConfigError(
@@ -98,7 +98,7 @@ def rows(what: str, seconds: float, size: int) -> list[dict[str, Any]]:
 def ddp_rows(steps: int, small: bool) -> list[dict[str, Any]]:
     """The rows of `bench ddp`; [] on all ranks but the first. Raises ConfigError without PyTorch or a launcher."""
     if steps < 1:
-        raise ConfigError(f"--steps {steps}: give a whole number, at least 1")
+        raise ConfigError(f"--steps {steps}: give an integer, at least 1")
     if launched() < 2:
         raise ConfigError("bench ddp needs 2 ranks or more: run decentral launch -n 4 bench ddp")
     try:

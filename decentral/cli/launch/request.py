@@ -78,7 +78,7 @@ def parse(arguments: Sequence[str], ranks: int | None = None) -> Request:
 
 def _count(option: str, value: str) -> int:
     if not re.fullmatch(r"[0-9]+", value):
-        raise ConfigError(f'{option} "{value}": give a whole number. Usage: {USAGE}')
+        raise ConfigError(f'{option} "{value}": give an integer. Usage: {USAGE}')
     return int(value)
 
 

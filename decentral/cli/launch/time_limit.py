@@ -30,7 +30,7 @@ def margin(seconds_left: int) -> int:
     """How many seconds before the limit to stop ranks that start with so many left."""
     given = os.environ.get(MARGIN, "")
     if given and not given.isdecimal():
-        raise ConfigError(f'{MARGIN}="{given}": give a whole number of seconds, or 0 to run until the time limit')
+        raise ConfigError(f'{MARGIN}="{given}": give an integer of seconds, or 0 to run until the time limit')
     if given and 0 < seconds_left <= int(given):
         raise ConfigError(f"{MARGIN}={given}: give fewer seconds than the {seconds_left} that this job has left")
     return int(given) if given else _default_margin(seconds_left)

@@ -54,7 +54,7 @@ def test_kernels(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.parametrize("size", [-5, 0, 999])
 def test_kernels_of_too_few_entries(size: int) -> None:
-    with pytest.raises(ConfigError, match=f"--size {size}: give a whole number, at least 1000"):
+    with pytest.raises(ConfigError, match=f"--size {size}: give an integer, at least 1000"):
         bench.main(["kernels", "--size", str(size)])
 
 
