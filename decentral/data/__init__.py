@@ -106,7 +106,7 @@ def load(
 
 
 def load_with_first_reader(*, seed: int, fallback: str | None = None, **parameters: Any) -> Dataset:
-    """The data "file" as version 0.1.0 loaded it: see `first_reader`. No column is matched to the names of nodes."""
+    """Load the data "file" as version 0.1.0 did; see `first_reader`. No column is matched to node names."""
     return _load("file", seed, None, fallback, parameters, "", None, with_first_reader=True)
 
 
@@ -146,7 +146,7 @@ def _load(
             if fallback is None:
                 place = folder_of(name)
                 raise DataError(f'data "{name}": {error}; or copy {place} from a machine that has it') from error
-            note = f'data "{name}" is not here and {error}; using "{fallback}" instead'
+            note = f'data "{name}" is not in the cache and {error}; using "{fallback}" instead'
             log.info(note)
             dataset = load(fallback, seed=seed, agents=agents, needs_dense=needs_dense)
             return replace(dataset, notes=(note, *dataset.notes))
@@ -172,9 +172,13 @@ class _Source:
 
 def _source_parameters(name: str, parameters: dict[str, Any]) -> dict[str, Any]:
     """Reject unknown parameters, and return those that are specific to this source."""
-    text = name in RECIPES and RECIPES[name].text
-    own = ("block",) if text else ("params",) if ":" in name else OWN.get(name, ())
-    known = (*own, *(("rows", "test", "public") if text else (*COMMON, "sparse")))
+    own: tuple[str, ...]
+    if name in RECIPES and RECIPES[name].text:
+        own = ("block",)
+        known = (*own, "rows", "test", "public")
+    else:
+        own = ("params",) if ":" in name else OWN.get(name, ())
+        known = (*own, *COMMON, "sparse")
     for parameter in parameters:
         if parameter not in known:
             raise DataError(unknown(f'parameter of data "{name}"', parameter, known))
@@ -187,7 +191,7 @@ def _synthetic(agents: int | None, seed: int, given: dict[str, Any]) -> _Source:
     from decentral.data.synthetic import synthetic
 
     if agents is None:
-        raise DataError('data "synthetic" makes samples for each agent: say how many agents there are')
+        raise DataError('data "synthetic" generates samples for each agent: give the number of agents')
     description = "generated: Gaussian features around a mean of each agent's own"
     return _Source(synthetic(agents, seed, **given), description, {"agents": agents})
 
@@ -211,7 +215,10 @@ def _file(given: dict[str, Any], common: dict[str, Any], sparse: bool | None, no
 
 
 def _named(name: str, given: dict[str, Any], common: dict[str, Any]) -> _Source:
-    """Fetch a named set. Text takes a fractional `test` out of `common`, and other sets add their default scale to it."""
+    """Fetch a named set.
+
+    For text, a fractional `test` is removed from `common` and applied here. Other sets add their default scale to `common`.
+    """
     raw = obtain(name)
     recipe = RECIPES[name]
     if recipe.text:
@@ -258,30 +265,33 @@ def _dataset(
 
 
 def refuse_unknown(name: str) -> None:
-    """Raise DataError for a name that is no data set and no function."""
+    """Raise DataError if `name` is neither a data set nor a function."""
     if not isinstance(name, str):
         raise DataError(f"data.name = {name!r}: give the name of a data set, see {SEE}")
     if name in RECIPES or name in OWN or ":" in name:
         return
     if Path(name).is_file():
         raise DataError(f'data "{name}" is a file: give data = {{ name = "file", path = "{name}" }}')
-    meant = [known for known, recipe in RECIPES.items() if name.lower().rstrip("s") in recipe.source.lower()]
-    raise DataError(
-        _unknown("data", name, [*RECIPES, *OWN]) + "".join(f'. "{m}" is: {RECIPES[m].source}' for m in meant[:1])
-    )
+    message = _unknown("data", name, [*RECIPES, *OWN])
+    for known, recipe in RECIPES.items():
+        if name.lower().rstrip("s") in recipe.source.lower():
+            raise DataError(f'{message}. "{known}" is: {recipe.source}')
+    raise DataError(message)
 
 
 def _unknown(what: str, name: str, known: list[str]) -> str:
-    """The message for an unknown name. A publisher's name, such as rcv1.binary or rcv1_train, begins with ours."""
+    """Return the message for an unknown name. For a publisher's name, such as rcv1.binary, it suggests the prefix."""
     stem = re.split(r"[._]", str(name).lower())[0]
     guess = f' (did you mean "{stem}"?)' if stem in RECIPES else nearest(str(name), sorted(known))
     return f'unknown {what} "{name}"{guess}; known: {", ".join(sorted(known))}. See: {SEE}'
 
 
 def size(table: dict[str, Any], agents: int) -> tuple[int, int, int, bool]:
-    """(rows, features, classes) of [data], before anything is read or made, and whether every process has all rows for itself.
+    """Return the size of the data that the table [data] describes, without reading or generating them.
 
-    Zeros for a file, and for what is refused later. Processes share the rows that they take from the cache as they are.
+    Returns:
+        The numbers of rows, features and classes, and whether each process holds its own copy of all rows, rather than
+        mapping the cache. The numbers are 0 for a user's file or function, and may be 0 for invalid parameters.
     """
     name = table.get("name")
     if name == "synthetic":
@@ -299,13 +309,13 @@ def size(table: dict[str, Any], agents: int) -> tuple[int, int, int, bool]:
 
 
 def nonzeros(table: dict[str, Any]) -> int:
-    """The stored entries of the named sparse set of [data], before it is read; 0 for all other data."""
+    """Return the number of stored entries if [data] names a set that stays sparse, and otherwise 0."""
     recipe = RECIPES.get(str(table.get("name")))
     return 0 if recipe is None or table.get("sparse") is False else recipe.nonzeros
 
 
 def has_test(table: dict[str, Any]) -> tuple[bool, bool]:
-    """Whether the data of [data] have a test set, and whether that is known to have classes, before anything is read."""
+    """Return whether [data] has a test set, and whether it is known to have classes, without reading it."""
     recipe = RECIPES.get(str(table.get("name")))
     test = table.get("test", recipe is not None and (recipe.test or recipe.text))
     return bool(test), recipe is not None and recipe.classes > 0

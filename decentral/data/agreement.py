@@ -1,6 +1,6 @@
-"""What the sites of a run agree on: columns, categories, classes and scaling.
+"""Derive common columns, categories, classes and scaling for sites that each have their own data file.
 
-Each function takes the summaries of all sites in the order of their agents, so that all ranks get the same bits.
+The functions take the summaries of all sites in agent order, so that all ranks compute identical results.
 """
 
 from __future__ import annotations
@@ -22,31 +22,35 @@ from decentral.state import Array
 Summary = dict[str, Any]
 """JSON values and arrays that describe a site; "path" is its file."""
 DISTINCT = 0.9
-"""Different texts of a site per row, from which on a column counts as one of identifiers."""
+"""The ratio of distinct values to rows at which a text column is taken to hold identifiers."""
 
 
 def check_private(sites: Sequence[Summary]) -> None:
-    """Refuse columns that differ and columns of identifiers, before any site has sent the values of its text columns."""
+    """Reject mismatched columns and identifier columns before any site sends the values of its text columns."""
     for name in sites[0]["absent"]:
         if all(name in site["absent"] for site in sites):
             raise DataError(f'data.drop: no site has a column "{name}"{nearest(name, sites[0]["columns"])}')
     if all(site["named"] for site in sites):
         _check_names(sites, [site["columns"] for site in sites])
     for name in dict.fromkeys(name for site in sites for name in site["texts"]):
-        having = [
+        counts = [
             (n, site["rows"]) for site in sites for own, n in site["texts"].items() if folded(own) == folded(name)
         ]
-        texts, rows = np.sum(having, axis=0)
-        if texts >= DISTINCT * rows and rows > 20 and max(size for _, size in having) > 5:
+        texts, rows = np.sum(counts, axis=0)
+        if texts >= DISTINCT * rows and rows > 20 and max(size for _, size in counts) > 5:
             shown = json.dumps(name, ensure_ascii=False)
             raise DataError(
-                f"column {shown} has a different text in all or most rows of a site, as names and identifiers do: leave it out by "
+                f"column {shown} has a different value in all or most rows of a site, as names and identifiers do: leave it out by "
                 f"data.drop = [{shown}], or to one-hot encode it, set data.categorical = [{shown}]"
             )
 
 
 def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
-    """The columns of all sites, as in `Dataset.inputs`, in the order of the first. Raises one DataError for all."""
+    """Return the common columns in the form of `Dataset.inputs`, in the order of the first site.
+
+    Raises:
+        DataError: If the sites' columns are incompatible. One message covers the faulty columns.
+    """
     first = sites[0]
     for site in sites:
         if site["layout"] != first["layout"]:
@@ -72,13 +76,13 @@ def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
             text = min(words, key=lambda word: word.lower() in TRUTH)
             faults.append(
                 f"column {name} has numbers or True/False in {listed(kinds['numbers'], 3)}, and text such as "
-                f'"{text}" in {listed(kinds["text"], 3)}: write them alike, or if these are categories set {force}'
+                f'"{text}" in {listed(kinds["text"], 3)}: use the same type at all sites, or if these are categories set {force}'
             )
         elif "text" in kinds:
             values = _union(form["values"] for form in forms)
             if len(values) > min(MOST_VALUES, max(20, rows // 2)) and not column.get("forced"):
                 faults.append(
-                    f"column {name} has {len(values)} different texts in {rows} rows, as names and identifiers do: "
+                    f"column {name} has {len(values)} distinct values in {rows} rows, as names and identifiers do: "
                     f"leave it out by data.drop, or set {force}"
                 )
             _note_spellings(f"column {name}", [form["values"] for form in forms], sites, notes)
@@ -91,7 +95,7 @@ def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
 
 
 def _keys(names: Sequence[str]) -> list[str]:
-    """What identifies each column of a site: its name, whose case matters only if it sets two columns apart."""
+    """Return a key for each column name. Case is ignored unless two names differ only in it."""
     counts = Counter(map(folded, names))
     return [folded(name) if counts[folded(name)] == 1 else f" {name}" for name in names]
 
@@ -121,14 +125,14 @@ def _check_names(sites: Sequence[Summary], names: list[list[str]]) -> None:
 
 
 def positions(own: Sequence[dict[str, Any]], agreed: Sequence[dict[str, Any]]) -> list[int]:
-    """The position among a site's columns of each agreed one."""
+    """Return the index in `own` of each column of `agreed`."""
     names, wanted = (_keys([one["name"] for one in columns]) for columns in (own, agreed))
     place = {name: i for i, name in enumerate(names)}
     return [*range(len(names))] if names == wanted else [place[name] for name in wanted]
 
 
 def spelled(value: Any) -> Any:
-    """Text in one Unicode form: macOS stores accents as separate characters."""
+    """Normalize the Unicode form of a string, because macOS stores accents as separate characters."""
     return unicodedata.normalize("NFKC", value) if isinstance(value, str) else value
 
 
@@ -137,6 +141,7 @@ def _union(lists: Iterable[list[Any]]) -> list[Any]:
 
 
 def _note_spellings(what: str, lists: list[list[Any]], sites: Sequence[Summary], notes: list[str]) -> None:
+    """Warn if sites spell a value differently, or if one site shares none of its values with the others."""
     seen: dict[str, tuple[str, str]] = {}
     for site, values in zip(sites, lists, strict=True):
         for value in map(str, values):
@@ -156,7 +161,7 @@ def _note_spellings(what: str, lists: list[list[Any]], sites: Sequence[Summary],
 
 
 def truth(sites: Sequence[Summary]) -> tuple[Any, Any] | None:
-    """The labels for False and True, where sites write them differently: as words in several cases, or as numbers."""
+    """Return common labels for False and True if the sites write them differently, and otherwise None."""
     words = {word for site in sites for word in site["truth"]}
     if not words or any(site["label kind"] == "text" and not site["truth"] for site in sites):
         return None
@@ -166,12 +171,13 @@ def truth(sites: Sequence[Summary]) -> tuple[Any, Any] | None:
 
 
 def is_regression(sites: Sequence[Summary], numbers: bool) -> bool:
-    """Whether the labels are targets of a regression. `numbers`: the problem takes integers as such."""
-    words = [site["path"] for site in sites if site["label kind"] == "text"] * (truth(sites) != (0, 1))
-    if words and (others := [site["path"] for site in sites if site["label kind"] != "text"]):
+    """Return whether the labels are regression targets. With `numbers`, more than two integer labels count as such."""
+    textual = [site["path"] for site in sites if site["label kind"] == "text"]
+    numeric = [site["path"] for site in sites if site["label kind"] != "text"]
+    if textual and numeric and truth(sites) != (0, 1):
         raise DataError(
-            f"the labels are numbers in {listed(others, 3)} and text in {listed(words, 3)}: write them alike, or list the "
-            "label in data.categorical"
+            f"the labels are numbers in {listed(numeric, 3)} and text in {listed(textual, 3)}: "
+            "use the same type at all sites, or list the label in data.categorical"
         )
     return any(site["label kind"] in (("real", "many") if numbers else ("real",)) for site in sites)
 
@@ -187,7 +193,7 @@ def labels(sites: Sequence[Summary], notes: list[str]) -> list[Any]:
 
 
 def moments(X: Any, scale: str) -> Summary:
-    """What `scaling` needs of the training rows X of a site, which are sparse only for "maxabs"."""
+    """Return the statistics that `scaling` needs of a site's training rows. X may be sparse unless `scale` is "standard"."""
     if scale == "maxabs":
         largest = abs(X).max(axis=0)
         return {"largest": largest if isinstance(largest, np.ndarray) else largest.toarray().ravel()}
@@ -198,7 +204,7 @@ def moments(X: Any, scale: str) -> Summary:
 
 
 def scaling(sites: Sequence[Summary], scale: str) -> tuple[Array | None, Array | None]:
-    """`Dataset.shift` and `Dataset.size` of the rows of all sites."""
+    """Combine the `moments` of all sites into `Dataset.shift` and `Dataset.size`."""
     if scale == "maxabs":
         size = np.max([site["largest"] for site in sites], axis=0)
         return np.zeros(1), np.where(size > 0, size, 1.0)

@@ -1,4 +1,4 @@
-"""From the cells of tables to features and labels: numbers, True/False, one-hot encoded text, and missing values."""
+"""Convert the cells of tables to features and labels: numbers, Booleans, one-hot encoded text, and missing values."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from decentral.errors import DataError
 from decentral.state import Array
 
 MOST_VALUES = 1000
-"""Different values beyond which a text column is encoded only on request."""
+"""A text column with more distinct values than this is encoded only if data.categorical lists it."""
 CHUNK = 1 << 12
 """Cells that are held as strings at a time: few enough for the processor's cache."""
 MISSING = {"", "na", "n/a", "nan", "null", "?", "<na>", "#n/a", "#nv", "#div/0!", "#value!", "#ref!", "#num!", "#name?"}
@@ -28,24 +28,24 @@ TRUTH = {"false": 0.0, "true": 1.0}
 NUMERIC = re.compile(r"(?!\d+ ?[-–] ?\d+$|\d+(st|nd|rd|th)\b)([-+−–(<>=~'$€£¥\s]*[.,]?\d|[-+]?inf(inity)?$)", re.I)
 """The start of a cell that is meant as a number or a date. Ranges such as 20-29 and ordinals are categories."""
 THOUSANDS = {mark: re.compile(rf"[-+−]?[1-9]\d{{0,2}}[{mark}]\d{{3}}") for mark in ",."}
-"""A number whose mark may be a separator of thousands."""
+"""Numbers whose comma or point may be a thousands separator."""
 PADDED = re.compile(r"\n *(0\d+) *\n")
 """A line of digits that begins with a zero, as codes do."""
 KINDS = {
     "a date or a time": re.compile(
         r"\d{1,4}([-/.])\w{1,3}\1\d{1,4}\b|\d{4}[-/ ]?[QW]\d|\d{4}[-/]\d\d$|\d\d?:\d\d|\d\d? [A-Z][a-z]+ \d{4}"
     ),
-    "a band": re.compile(r"[<>≤≥]|[(\[].*[,;].*[)\]]$|[$€£]?[\d.,]+k? ?(\+|[-–] ?[$€£]?\d|(to|or|and) )"),
+    "a range": re.compile(r"[<>≤≥]|[(\[].*[,;].*[)\]]$|[$€£]?[\d.,]+k? ?(\+|[-–] ?[$€£]?\d|(to|or|and) )"),
     "a numbered category": re.compile(r"\d+ ?[-.:)=] ?[^\W\d]"),
 }
-"""How cells begin that look like numbers and are none."""
+"""Patterns for cells that start like numbers but are not, keyed by their description in error messages."""
 GAP = "(missing)"
 """The value that data.missing = "fill" gives to the empty cells of a text column."""
 
 
 @dataclass(frozen=True)
 class Roles:
-    """What the columns of a table are for, by their numbers.
+    """The roles of a table's columns, which are given by index.
 
     Attributes:
         label: The column of labels.
@@ -63,7 +63,7 @@ class Roles:
 
 
 class Text:
-    """A column as its different `values` and, for each row, the position of its value among them."""
+    """A text column, stored as its sorted distinct `values` and, in `codes`, each row's index into them."""
 
     def __init__(self, cells: list[str], codes: Array):
         spelled: dict[str, str] = {}  # macOS stores accents as separate characters
@@ -73,7 +73,7 @@ class Text:
         self.codes = np.array([place.get(cell, -1) for cell in cells], np.int64)[codes]
 
     def rows(self, marked: list[bool]) -> Array:
-        """The rows whose values are marked."""
+        """Return the indices of the rows whose value is marked. `marked` has one flag for each of `values`."""
         return np.flatnonzero(np.array(marked, bool)[self.codes])
 
     def cell(self, row: int) -> str:
@@ -81,10 +81,13 @@ class Text:
 
 
 class Columns:
-    """Chosen columns of a table, followed by the same columns of its test table.
+    """The selected columns of a table, with the rows of its test table appended.
 
-    parts : each table, and the numbers in it of the columns. Columns are known by their numbers in the first table
-    verbatim : columns that are kept as text even if they hold numbers
+    Each column is in `numbers` or `texts`, under its index in the first table.
+
+    Args:
+        parts: Each table, with the indices that the selected columns have in it.
+        verbatim: The columns that are kept as text even if they hold numbers.
     """
 
     def __init__(self, parts: list[tuple[Table, list[int]]], verbatim: set[int]):
@@ -94,9 +97,9 @@ class Columns:
         codes = {column: array("q") for column in chosen}
         points: dict[int, tuple[int, str]] = {}
         self.padded: dict[int, str] = {}
-        """Of numeric columns: a cell with a leading zero."""
+        """An example cell for each numeric column that has leading zeros."""
         self.means: dict[int, float] = {}
-        """Of numeric columns with empty cells: the number that these were given."""
+        """The fill value of each numeric column whose empty cells were filled."""
         lines, origin, count = [], [], 0
 
         def collect(cells: dict[int, tuple[str, ...]], columns: set[int]) -> None:
@@ -123,16 +126,15 @@ class Columns:
         self.lines, self.origin = np.concatenate(lines), np.concatenate(origin)
         self.numbers = {column: np.concatenate(numbers.pop(column)) for column in list(numbers)}
         self.points = {c: (self.where(row, c), cell) for c, (row, cell) in points.items() if c in self.numbers}
-        """Of numeric columns: the place and the text of an early cell with a point, if possible one that must be decimal."""
-        if (
-            others := {*chosen} - verbatim - self.numbers.keys()
-        ):  # a second pass, so that numbers are never kept as strings
+        """For numeric columns, the location and text of a cell with a point, preferably an unambiguous decimal point."""
+        others = {*chosen} - verbatim - self.numbers.keys()
+        if others:  # a second pass, so that numbers are never kept as strings
             for _, _, cells in self._chunks():
                 collect(cells, others)
         self.texts = {c: Text(list(seen[c]), np.array(codes[c])) for c in chosen if c not in self.numbers}
 
     def _chunks(self) -> Iterator[tuple[int, tuple[int, ...], dict[int, tuple[str, ...]]]]:
-        """Some rows at a time: the position of their table, their lines, and the cells of each column."""
+        """Yield chunks of rows as the index of their table, their line numbers, and the cells of each column."""
         for part, (table, chosen) in enumerate(self.parts):
             rows = table.rows()
             while chunk := list(islice(rows, max(64, CHUNK // len(table.first)))):
@@ -141,7 +143,7 @@ class Columns:
                 yield part, lines, {c: columns[own] for c, own in zip(self.parts[0][1], chosen, strict=True)}
 
     def keep(self, rows: Array) -> None:
-        """Leave out all other rows."""
+        """Keep only these rows."""
         self.lines, self.origin = self.lines[rows], self.origin[rows]
         self.numbers = {column: values[rows] for column, values in self.numbers.items()}
         self.texts = {column: Text(text.values, text.codes[rows]) for column, text in self.texts.items()}
@@ -163,10 +165,15 @@ def _floats(cells: tuple[str, ...]) -> Array | None:
 def samples(
     parts: list[tuple[Table, list[int]]], roles: Roles, missing: str, regression: bool, nodes: Nodes | None = None
 ) -> Raw:
-    """The samples of a table and its test table; see `Columns`. Raises one DataError that names all bad columns.
+    """Encode a table and its optional test table as samples.
 
-    missing : the value of data.missing
-    nodes : those that a column "agent" may name
+    Args:
+        parts: As in `Columns`.
+        missing: The value of data.missing.
+        nodes: The nodes that a column "agent" may name.
+
+    Raises:
+        DataError: If columns cannot be encoded. One message covers the faulty columns.
     """
     label, group, categorical = roles.label, roles.group, roles.categorical
     columns = Columns(parts, {label, *categorical, *roles.strings, *([] if group is None else [group])})
@@ -252,14 +259,12 @@ def _drop_incomplete(
     for c, rows in gaps.items():
         cell = columns.texts[c].cell(rows[0])
         what = f'"{cell}" is not a finite number, and marks a missing value' if cell else "it is empty"
-        what += f", as in all {count} rows" * (len(rows) == count)
-        faults.append(
-            (c, f"{columns.where(rows[0], c)}: {what}: write a {'number or value' if c in features else 'label'}")
-        )
-    drop = (
-        [f'Or leave out the {len(incomplete)} rows with empty cells by data.missing = "drop"'] if len(complete) else []
-    )
-    return faults, [*drop, *fill]
+        if len(rows) == count:
+            what += f", as in all {count} rows"
+        expected = "number or value" if c in features else "label"
+        faults.append((c, f"{columns.where(rows[0], c)}: {what}: write a {expected}"))
+    drop = f'Or leave out the {len(incomplete)} rows with empty cells by data.missing = "drop"'
+    return faults, [drop, *fill] if len(complete) else fill
 
 
 def _fill(columns: Columns, features: list[int], categorical: set[int]) -> None:
@@ -288,33 +293,37 @@ def _fill(columns: Columns, features: list[int], categorical: set[int]) -> None:
 
 
 def _refusal(table: Table, roles: Roles, faults: list[tuple[int, str]], texts: set[int], remedies: list[str]) -> str:
-    """Return one message for all faults. Its lists include what the keys have already, so that they can be pasted.
+    """Return one message for all faults. The suggested lists include the keys' current values, so they can be pasted.
 
     Args:
         texts: The faulty columns that data.categorical would make readable.
-        remedies: Further sentences.
+        remedies: Advice to append.
     """
 
     def names(columns: set[int]) -> str:
         return f"[{', '.join(map(table.name, sorted(columns)))}]"
 
     found = [fault for _, fault in sorted(faults)]
-    sentences = [f"{table.path}, {'; '.join(found[:12])}" + f"; and {len(found) - 12} more" * (len(found) > 12)]
+    if len(found) > 12:
+        found[12:] = [f"and {len(found) - 12} more"]
+    sentences = [f"{table.path}, {'; '.join(found)}"]
     if texts:
-        sentences.append(f"To make a feature of each value, set data.categorical = {names(roles.categorical | texts)}")
+        sentences.append(f"To one-hot encode the values, set data.categorical = {names(roles.categorical | texts)}")
     if bad := {c for c, _ in faults} - {roles.label}:
         sentences.append(f"Or leave out columns by data.drop = {names(roles.dropped | bad)}")
     return ". ".join([*sentences, *remedies])
 
 
 def _faults(columns: Columns, column: int, target: bool, is_string: bool) -> Iterator[str]:
-    """Why a column that is not all numbers cannot be encoded as text either. A `target` must be numbers.
+    """Yield the reason, if any, why a column can be read neither as numbers nor as categories.
 
-    is_string : the file says that the column is text
+    Args:
+        target: Whether the column holds regression targets, which must be numbers.
+        is_string: Whether the file declares the column as text.
     """
     text, name = columns.texts[column], columns.table.name(column)
     present = [value.lower() not in MISSING for value in text.values]
-    wrong = text.rows([there and not is_number(value) for there, value in zip(present, text.values, strict=True)])
+    wrong = text.rows([filled and not is_number(value) for filled, value in zip(present, text.values, strict=True)])
     if not len(wrong) and not is_string:
         return
     numeric = [NUMERIC.match(value) is not None for value in text.values]
@@ -326,19 +335,21 @@ def _faults(columns: Columns, column: int, target: bool, is_string: bool) -> Ite
         if target:
             what += ", and regression needs numbers"
         elif not kind:
-            what += ": write a number" + " without units or separators of thousands" * bool(NUMERIC.match(cell))
+            what += ": write a number"
+            if NUMERIC.match(cell):
+                what += " without units or thousands separators"
         if columns.lines[wrong[0]] == columns.table.line and not columns.table.header:
             what += ", or set data.header = true"
         yield f'{columns.where(wrong[0], column)}: "{cell}" {what}'
     elif sum(present) > min(MOST_VALUES, max(20, rows // 2)):
-        numbers = "; if they are numbers, give the column a numeric type" * (not len(wrong))
-        yield f"column {name}: it has {sum(present)} different texts in {rows} rows, as names and identifiers do{numbers}"
+        numbers = "" if len(wrong) else "; if they are numbers, give the column a numeric type"
+        yield f"column {name}: it has {sum(present)} distinct values in {rows} rows, as names and identifiers do{numbers}"
 
 
 def _ambiguous(columns: Columns, numeric: list[int]) -> Iterator[tuple[int, str]]:
-    """Columns with a number such as 1,644 or 1.644 whose mark may separate thousands, in view of the other numbers.
+    """Yield each column, with a message, in which a number such as 1,644 or 1.644 may have a thousands separator.
 
-    In a table with semicolons and no other evidence the mark is decimal, with a warning.
+    In a semicolon-separated table without other evidence, such a number is read as a decimal, with a warning.
     """
     marked: dict[str, dict[int, tuple[str, str]]] = {",": {}, ".": dict(columns.points)}
     for c in numeric:
@@ -348,25 +359,24 @@ def _ambiguous(columns: Columns, numeric: list[int]) -> Iterator[tuple[int, str]
             sure = [one and not THOUSANDS[mark].fullmatch(value) for one, value in zip(has, text.values, strict=True)]
             if len(rows := text.rows(sure if any(sure) else has)):
                 found[c] = columns.where(rows[0], c), text.cell(rows[0])
-    advice = "write all numbers with decimal commas, or all with decimal points, and no separators of thousands"
+    advice = "write all numbers with decimal commas, or all with decimal points, and no thousands separators"
     words = {",": "a comma", ".": "a point"}
     for mark, other in (",.", ".,"):
         doubtful = {c: found for c, found in marked[mark].items() if THOUSANDS[mark].fullmatch(found[1])}
         for c, (place, cell) in doubtful.items():
             if marked[other]:
-                there, example = next(iter(marked[other].values()))
-                yield c, f'"{cell}" in {place} has {words[mark]}, and "{example}" in {there} {words[other]}: {advice}'
+                other_place, example = next(iter(marked[other].values()))
+                conflict = f'"{cell}" in {place} has {words[mark]}, and "{example}" in {other_place} {words[other]}'
+                yield c, f"{conflict}: {advice}"
             elif mark == "," and columns.table.delimiter != ";" and len(doubtful) == len(marked[mark]):
                 yield c, f'{place}: the comma of "{cell}" may separate thousands: remove it, or write a decimal point'
             elif columns.table.delimiter == ";" and len(doubtful) == len(marked[mark]):
-                columns.table.note(
-                    f'{place}: "{cell}" is read as a decimal fraction; remove any separators of thousands'
-                )
+                columns.table.note(f'{place}: "{cell}" is read as a decimal fraction; remove any thousands separators')
                 break
 
 
 def _are_codes(labels: list[str]) -> bool:
-    """Digits of which some begin with a zero, as in postal codes, are names: 07 is not 7."""
+    """Return whether all labels are digits and some have a leading zero, as postal codes do. Then 07 differs from 7."""
     return all(label.isdecimal() for label in labels) and any(len(label) > 1 and label[0] == "0" for label in labels)
 
 
@@ -386,7 +396,7 @@ def _labels(columns: Columns, label: int, categorical: bool) -> Array:
 
 
 def gist(value: str) -> str:
-    """What is the same in "Male" and "male.", and in "1", "1.0" and "True"."""
+    """Return a normalized form in which "Male" equals "male.", and "1" equals "1.0" and "True"."""
     text = " ".join(value.casefold().rstrip(".").split())
     return f"{TRUTH[text]:g}" if text in TRUTH else re.sub(r"^(-?\d+)[.,]0+$", r"\1", text)
 
@@ -402,9 +412,9 @@ def _note_spellings(columns: Columns, column: int) -> None:
 
 
 def _agent(columns: Columns, features: list[int], categorical: set[int], nodes: Nodes | None) -> int | None:
-    """The column "agent", if it says which agent has each row.
+    """Return the index of the column "agent" if it assigns rows to agents, and otherwise None.
 
-    Text does. Numbers do if they count from 0, as in an .npz file, or if most of them are nodes.
+    It does if it holds text, the integers from 0 to some N − 1, or integers of which at least half name nodes.
     """
     table = columns.table
     if not table.header or "agent" not in table.first or (column := table.first.index("agent")) not in features:
@@ -413,14 +423,14 @@ def _agent(columns: Columns, features: list[int], categorical: set[int], nodes: 
         return None
     if column in columns.numbers:
         values = np.unique(columns.numbers[column]).tolist()
-        found, says = values, all(value.is_integer() for value in values)
+        found, assigns = values, all(value.is_integer() for value in values)
     else:
         values = [value for value in columns.texts[column].values if value.lower() not in MISSING]
-        found, says = [float(value) for value in values if value.isdecimal()], True
+        found, assigns = [float(value) for value in values if value.isdecimal()], True
     if not values or all(is_number(str(value)) for value in values):
         counted = len(values) > 1 and sorted(found) == [*range(len(values))]
-        says = says and bool(values) and (counted or nodes is not None and nodes.are_meant(values))
-    if says:
+        assigns = assigns and bool(values) and (counted or (nodes is not None and nodes.are_meant(values)))
+    if assigns:
         table.note('column "agent" says which agent has each row; rename it if it is a feature')
         return column
     table.note('column "agent" counts as a feature; to assign rows to agents, it must hold the names of the nodes')
@@ -428,7 +438,7 @@ def _agent(columns: Columns, features: list[int], categorical: set[int], nodes: 
 
 
 def _owner(columns: Columns, column: int) -> Array:
-    """(rows,) the column "agent" as integers, or else as text."""
+    """Return the column "agent" as integers if possible, and otherwise as text."""
     if column in columns.numbers:
         return columns.numbers[column].astype(np.int64)
     text = columns.texts[column]
@@ -463,9 +473,8 @@ def _features(
         if "values" in one:
             X[np.arange(count), at + columns.texts[c].codes] = 1.0
             _note_spellings(columns, c)
-            encoded += [f"{table.name(c)} ({len(one['values'])} values)"] * (
-                c not in categorical - table.frame.categories
-            )
+            if c not in categorical or c in table.frame.categories:  # the user did not ask for it
+                encoded.append(f"{table.name(c)} ({len(one['values'])} values)")
         elif "boolean" in one:
             X[:, at] = np.array([TRUTH[value.lower()] for value in columns.texts[c].values])[columns.texts[c].codes]
         else:
@@ -478,7 +487,7 @@ def _features(
                     f'column {name} is read as numbers, although "{columns.padded[c]}" looks like a code; '
                     "if it is one, list it in data.categorical"
                 )
-        at += len(one.get("values", "."))
-    if encoded:
+        at += len(one["values"]) if "values" in one else 1
+    if encoded:  # `Site.describe` matches this text
         table.note(f"text columns are one-hot encoded: {', '.join(encoded)}")
     return X, tuple(names), tuple(inputs) if any(len(one) > 1 for one in inputs) else ()

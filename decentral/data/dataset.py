@@ -1,4 +1,4 @@
-"""What a loaded data set is, and the options that all sets share: classes, rows, scale, intercept."""
+"""The `Dataset` class, and the options that all data sets share, such as classes, rows, scale and intercept."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from decentral.random import permutation
 from decentral.state import Array
 
 SCALES = ("none", "standard", "unit", "maxabs")
-"""none; columns to mean 0 and variance 1; rows to 2-norm 1; columns divided by their largest absolute value."""
+"""In this order: no scaling, columns with mean 0 and variance 1, rows with norm 1, columns with largest magnitude 1."""
 
 
 class Dataset(Struct, frozen=True, eq=False):
@@ -41,7 +41,7 @@ class Dataset(Struct, frozen=True, eq=False):
     source: str
     classes: tuple[Any, ...] = ()
     owner: Array | None = None
-    """(rows,) int64 agent of each row, where the data says it; the names of nodes, if these were not given to `load`."""
+    """The int64 agent of each row, if the data specify it. It may hold node names if `load` was called without `nodes`."""
     group: Array | None = None
     """(rows,) group of each row, for the split by group."""
     notes: tuple[str, ...] = ()
@@ -78,13 +78,13 @@ class Dataset(Struct, frozen=True, eq=False):
             has = f"{len(self.classes)} classes" if self.classes else "regression targets"
             hint = ""
             if self.classes and self.codings:  # data.classes would remove a class of some sites
-                hint = f', and {self.codings}; otherwise take problem.name = "softmax"'
+                hint = f', and {self.codings}; otherwise set problem.name = "softmax"'
             elif self.classes:  # the rarest may be a typing error
                 most = np.sort(np.argsort(-np.bincount(self.y.astype(np.int64)), kind="stable")[:2])
                 two = json.dumps([self.classes[i] for i in most], ensure_ascii=False)
-                hint = f': choose two, e.g. data.classes = {two}, or take problem.name = "softmax"'
+                hint = f': choose two, e.g. data.classes = {two}, or set problem.name = "softmax"'
             if not self.classes or len(self.classes) > 20:
-                hint += '. To learn numbers, set problem.name = "least-squares"'
+                hint += '. For regression, set problem.name = "least-squares"'
             raise DataError(f'data "{self.name}" has {has} where two classes are needed{hint}')
         return self.y
 
@@ -95,7 +95,7 @@ class Dataset(Struct, frozen=True, eq=False):
             return self.y
         if isinstance(self.classes[0], str):
             raise DataError(
-                f'data "{self.name}" has {len(self.classes)} classes where numbers are needed: take problem.name = "softmax"'
+                f'data "{self.name}" has {len(self.classes)} classes where numbers are needed: set problem.name = "softmax"'
             )
         return np.array(self.classes, np.float64)[self.y]
 
@@ -109,16 +109,19 @@ class Dataset(Struct, frozen=True, eq=False):
     def _refuse_text(self) -> None:
         if self.text:
             raise DataError(
-                f'data "{self.name}" is text, which needs a model of text: problem = {{ name = "torch", model = "gpt" }}'
+                f'data "{self.name}" is text, which needs a language model: set problem = {{ name = "torch", model = "gpt" }}'
             )
 
 
 class Raw(Struct, eq=False):
-    """What a reader found: X (rows, features) dense or sparse, labels (rows,) as written, whose rows they are if it says so, and warnings.
+    """Samples as a reader returns them, before `prepare`. Other fields are as in `Dataset`.
 
-    held : so many of the last rows are a test set;  unit : as in `Dataset`;  alphabet : of text, whose labels are numbers in it
-    columns : names of the features;  inputs, codings : as in `Dataset`
-    indexed : X is LibSVM text of one site among several, and its columns are the indices as written
+    Attributes:
+        X: The dense or sparse samples, shape (rows, features).
+        labels: The labels as written in the source.
+        held: The number of trailing rows that form the test set.
+        alphabet: For text, the characters that X and `labels` index.
+        indexed: Whether X is one site's LibSVM text, whose column numbers are the indices as written.
     """
 
     X: Array
@@ -137,9 +140,12 @@ class Raw(Struct, eq=False):
 
 
 def stored(raw: Raw, wanted: bool | None, needs_dense: str, name: str) -> Raw:
-    """`raw` with X sparse or dense, as data.sparse asks (`wanted`), or else as it is. Raises DataError.
+    """Return `raw` with X converted to sparse or dense storage as required. Raises DataError.
 
-    needs_dense : what cannot work with sparse samples, or "". Sparse ones are then made dense, with a warning
+    Args:
+        wanted: The value of data.sparse. None keeps the current storage.
+        needs_dense: The name of something that needs dense samples, or "". Sparse ones are converted with a warning.
+        name: How messages refer to the data.
     """
     if wanted and (needs_dense or raw.alphabet):
         raise DataError(f"data.sparse = true, but {needs_dense or 'text'} needs dense samples: leave one of them out")
@@ -168,12 +174,18 @@ def prepare(
     public: float | None = None,
     seed: int = 0,
 ) -> dict[str, Any]:
-    """The fields of a Dataset: classes chosen, test and public rows held out, then rows chosen, columns scaled, and a column of ones.
+    """Select, hold out and scale the rows of `raw`, and return the resulting fields of a `Dataset`.
 
-    `classes` keeps the rows of these labels, the first becomes class 0 (or -1); `test` holds out a share of the rows, or as many as
-    an integer says, and draws them from the test set where the data has one; `public` takes as many of the others, and `rows`
-    keeps that many of those that are left. All are drawn with `seed`, and rows keep their old order. Columns are scaled by what the
-    rows that are left have.
+    The options apply in the order below. Rows keep their relative order.
+
+    Args:
+        classes: The labels to keep. The first becomes class 0, or −1 if there are two.
+        test: The fraction or number of rows to hold out. They are drawn from the data's own test set if there is one.
+        public: The fraction or number of the remaining rows that all agents share.
+        rows: How many of the remaining rows to keep for training.
+        scale: One of `SCALES`. Its statistics come from the training rows.
+        intercept: Whether to append a column of ones.
+        seed: The seed with which rows are drawn.
     """
     _check_options(raw, classes, scale, intercept)
     if raw.alphabet:
@@ -181,13 +193,15 @@ def prepare(
     else:
         names, y = ((), raw.labels.astype(np.float64)) if raw.regression else _encode(raw.labels, classes)
         keep = np.flatnonzero(y >= 0) if names else np.arange(len(y))
-    if raw.owner is not None and raw.owner.dtype.kind == "i":  # −1 stands for a node that is no agent
+    if raw.owner is not None and raw.owner.dtype.kind == "i":  # −1 marks the rows of a node that is not an agent
         keep = keep[raw.owner[keep] >= 0]
     keep, held = _held_out(keep, len(y) - raw.held, test, seed)
     keep, shared = _held_out(keep, len(y), public, seed, "public")
     if rows is not None:
         keep = _subset(keep, rows, seed)
-    count, last, keep = len(keep), len(keep) + len(shared), np.concatenate((keep, shared, held))
+    count = len(keep)
+    last = count + len(shared)
+    keep = np.concatenate((keep, shared, held))
     if len(keep) < len(y) or len(shared) or len(held) > raw.held:
         raw = replace(raw, X=raw.X[keep])
         y = y[keep]
@@ -256,7 +270,13 @@ def _features(raw: Raw, scale: str, intercept: bool, count: int) -> _Features:
 
 
 def _held_out(keep: Array, first: int, test: float | None, seed: int, key: str = "test") -> tuple[Array, Array]:
-    """The rows `keep` without those that data.`key` asks for, and those. The data's own test set begins at row `first`."""
+    """Split the row indices `keep` into the remaining rows and the held-out rows.
+
+    Args:
+        first: The index at which the data's own test set starts.
+        test: The fraction or number of rows to hold out, or None for that test set.
+        key: The key of [data] that error messages name.
+    """
     own = int(np.searchsorted(keep, first))
     keep, held = keep[:own], keep[own:]
     if test is None:
@@ -264,15 +284,11 @@ def _held_out(keep: Array, first: int, test: float | None, seed: int, key: str =
     pool = held if len(held) else keep
     most = len(pool) if len(held) else len(pool) - 1
     count = round(test * len(pool)) if isinstance(test, float) else test
-    if (
-        isinstance(test, bool)
-        or not isinstance(test, int | float)
-        or test < 0
-        or isinstance(test, float)
-        and test >= 1
-        or count > most
-    ):
-        raise DataError(f"data.{key} = {test!r}: give a share of the rows, such as 0.1, or their number, up to {most}")
+    is_number = isinstance(test, int | float) and not isinstance(test, bool)
+    if not is_number or test < 0 or (isinstance(test, float) and test >= 1) or count > most:
+        raise DataError(
+            f"data.{key} = {test!r}: give a fraction of the rows, such as 0.1, or their number, up to {most}"
+        )
     drawn = np.zeros(len(pool), bool)
     drawn[permutation(seed, len(pool), stream=3)[:count]] = True
     return (keep if len(held) else pool[~drawn]), pool[drawn]
@@ -281,7 +297,7 @@ def _held_out(keep: Array, first: int, test: float | None, seed: int, key: str =
 def _encode(labels: Array, wanted: Sequence[Any] | None) -> tuple[tuple[Any, ...], Array]:
     """Class names and (rows,) int64 classes, -1 for the rows of a class that is not wanted."""
     order = np.argsort(labels, kind="stable")
-    first = np.ones(len(labels), bool)  # of its class, in this order
+    first = np.ones(len(labels), bool)  # marks the first row of each class in sorted order
     first[1:] = labels[order[1:]] != labels[order[:-1]]
     names = labels[order[first]].tolist()
     inverse = np.empty(len(labels), np.int64)
@@ -302,7 +318,7 @@ def _encode(labels: Array, wanted: Sequence[Any] | None) -> tuple[tuple[Any, ...
 
 
 def _scaled(X: Array, scale: str, count: int) -> tuple[Array, Array | None, Array | None]:
-    """X with its columns scaled as the first `count` rows need it, and `Dataset.shift` and `Dataset.size`."""
+    """Scale X with the statistics of its first `count` rows. Return it with `Dataset.shift` and `Dataset.size`."""
     if scale == "none":
         return np.ascontiguousarray(X), None, None
     if scale == "unit":

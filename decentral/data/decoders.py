@@ -1,4 +1,4 @@
-"""From an archive, or from scikit-learn, to arrays: X in the smallest exact type, and labels."""
+"""Decode the named data sets from package archives or scikit-learn into X, in the smallest exact dtype, and labels."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ def check(name: str, X: Any, labels: Array) -> None:
         if found != expected:
             raise DataError(f"{name} is refused: it has {found}, expected {expected}")
     elif (found := digest(X, labels)) != recipe.digest:
-        others = [f"that is {other}" for other in RECIPES if RECIPES[other].digest == found]
-        cause = others[0] if others else "another version, or an edited copy"
+        others = [other for other in RECIPES if RECIPES[other].digest == found]
+        cause = f"that is {others[0]}" if others else "another version, or an edited copy"
         raise DataError(f"{name} is refused: it decodes to SHA-256 {found}, expected {recipe.digest} ({cause})")
 
 
@@ -153,7 +153,7 @@ def fashion_mnist(archive: Path) -> tuple[Array, Array]:
 
 
 def cifar_10(archive: Path) -> tuple[Array, Array]:
-    """X (60000, 3072) pixels 0 to 255, train then test, red before green before blue; labels are kinds of things."""
+    """X (60000, 3072) pixels 0 to 255, train then test, with the color channel first; labels are object classes."""
     try:
         from PIL import Image
     except ImportError as error:
@@ -170,9 +170,9 @@ def cifar_10(archive: Path) -> tuple[Array, Array]:
 
 
 def shakespeare(archive: Path) -> tuple[Array, Array]:
-    """X (4420513, 1) characters, one byte each, and the number of the role (1426) that says each; stage directions are left out.
+    """Return the characters, shape (4420513, 1), and the index of the role (of 1426) that speaks each.
 
-    Plays are in alphabetical order within comedies, histories and tragedies, roles as they first speak, with all their speeches.
+    Plays are sorted by path, and roles by their first speech. A role's speeches are contiguous. Stage directions are omitted.
     """
     roles: dict[tuple[str, str], list[str]] = {}
     with zipfile.ZipFile(archive) as folder:

@@ -1,4 +1,4 @@
-"""The bytes and the text of a user's file, whatever its compression and its encoding."""
+"""Read a user's file as bytes or text, detecting its compression and encoding."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MARKS = {
     codecs.BOM_UTF16_BE: "utf-16",
 }
 WINDOWS = {0xDC00 + byte: bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(128, 256)}
-"""Windows-1252 for the bytes that are not UTF-8, which "surrogateescape" has kept."""
+"""Maps the bytes that "surrogateescape" preserves, because they are not UTF-8, to their Windows-1252 characters."""
 LONGEST_LINE = 1 << 27
 ESCAPED = re.compile("[\udc80-\udcff]")
 

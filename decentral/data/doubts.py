@@ -1,4 +1,4 @@
-"""Signs that a table means something else than it is read as. Each function returns the evidence, and decides nothing."""
+"""Heuristics that detect a probable misreading of a table. They report evidence, and the caller decides what to do."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from decentral.state import Array
 IDENTIFIER = re.compile(
     r"(?i:(.*[\W_])?(id|uid|nr)|index|idx|row|rowid|row_?num(ber)?|key|no\.?|#)|.*[a-z](Id|ID)|Unnamed: 0.*|"
 )
-"""The name of a column of identifiers. It may be empty, as that of an index is."""
+"""Typical names of identifier columns, including the empty name of an index."""
 ENOUGH_ROWS = 20
-"""Rows from which on integers are unlikely to be sorted, or to fill a range, by chance."""
+"""With at least this many rows, integers are unlikely to be sorted or to fill a range by chance."""
 YEARS = range(1800, 2101)
 
 
@@ -49,7 +49,7 @@ def are_names(first: Sequence[float], columns: Sequence[Sequence[float]]) -> boo
 
 
 def _is_unusual(number: float, column: Sequence[float]) -> bool:
-    """Return whether a number lies far outside a column, or is whole above fractions."""
+    """Return whether a number lies far outside a column's range, or is an integer while most of the column is not."""
     if len(column) < 4:
         return False
     low, high = min(column), max(column)
@@ -76,4 +76,4 @@ def codings(labels: Mapping[str, Sequence[Any]]) -> str:
     if not (two_classes or shifted):
         return ""
     found = [f"{listed(own, 5)} in {listed(names, 3)}" for own, names in sites.items()]
-    return f"the sites have different labels: {'; '.join(found)}. If these mean the same classes, write them alike"
+    return f"the sites have different labels: {'; '.join(found)}. If these mean the same classes, use the same labels at all sites"

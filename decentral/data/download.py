@@ -1,4 +1,4 @@
-"""Archives of a package index, fetched by its client and read without installing, importing or running anything in them."""
+"""Download archives from a package index with its client, without installing, importing or running their content."""
 
 from __future__ import annotations
 
@@ -23,12 +23,17 @@ def prepare_metadata_for_build_wheel(folder, config_settings=None):
         file.write("Metadata-Version: 2.1\\nName: {package}\\nVersion: {version}\\n")
     return info
 """
-"""To download a source archive, pip asks setuptools for its metadata, which runs the archive's setup.py. This stands in
-for setuptools and answers from what we know, so that no code of the archive runs, and its build needs are not needed."""
+"""To download a source archive, pip asks setuptools for its metadata, which runs the archive's setup.py. This stub
+replaces setuptools and reports the known name and version, so that no code of the archive runs and no build dependency is needed."""
 
 
 def download(archive: Archive, workplace: Path) -> Path:
-    """The verified archive, in a subfolder of `workplace`. Raises UnreachableError, or DataError for other bytes."""
+    """Download an archive into a subfolder of `workplace`, and return its path.
+
+    Raises:
+        UnreachableError: If the download fails.
+        DataError: If the checksum does not match.
+    """
     wanted = f"{archive.package}=={archive.version}"
     log.info(f"downloading {wanted} ({archive.megabytes} MB) from the package index")
     command = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--ignore-requires-python"]
@@ -73,8 +78,8 @@ def download(archive: Archive, workplace: Path) -> Path:
 
 
 def verify(path: Path, sha256: str) -> None:
-    """Raises DataError where the file's bytes are not the pinned ones."""
-    import hashlib  # not by ranks that only read: 4 ms each
+    """Raise DataError unless the file has this SHA-256."""
+    import hashlib  # imported late, to save 4 ms on ranks that only read the cache
 
     with path.open("rb") as file:
         found = hashlib.file_digest(file, "sha256").hexdigest()

@@ -40,7 +40,7 @@ FOREIGN = {
     rb"(?is)(%[^\n]*\n|\s)*@relation": "an ARFF file",
     rb"version https://git-lfs": "a Git LFS pointer, whose content `git lfs pull` fetches",
 }
-"""How files of other formats begin."""
+"""The signatures of unsupported formats, with their descriptions for error messages."""
 SECOND_READER = "0.2.0"
 """The value of data.reader with which an index is a feature and the types of a Parquet file are ignored."""
 
@@ -71,7 +71,7 @@ def read_file(
         path: The file, or a folder that has a folder of images for each class.
         label: The column of labels. The default is the column "label".
         group: The column that holds the group of each row.
-        regression: Whether whole-number labels are regression targets. By default they are classes.
+        regression: Whether integer labels are regression targets. By default they are classes.
         drop: The columns to leave out.
         missing: What happens to rows with empty cells: "refuse", "drop" or "fill".
         size: The width and height, in pixels, to which images are resized.
@@ -109,7 +109,7 @@ def read_file(
         raise
     except UnicodeDecodeError as error:
         encoding = error.encoding.upper()
-        raise DataError(f"{files.current} begins as {encoding} text and is damaged: save it as UTF-8") from None
+        raise DataError(f"{files.current} starts as {encoding} text but is damaged: save it as UTF-8") from None
     except Exception as error:  # a damaged archive raises whatever its decompressor raises
         reason = str(error).splitlines()[0] if str(error) else error
         raise DataError(f"{files.current} cannot be read: {reason!r}") from error
@@ -254,7 +254,7 @@ def _with_targets(raw: Raw, regression: bool, path: Path) -> Raw:
 def _check_keys(missing: Any, regression: Any, header: Any, sheet: Any, reader: Any) -> None:
     if missing not in ("refuse", "drop", "fill"):
         raise DataError(
-            f'data.missing = {missing!r}: give "drop", and rows with empty cells are left out, "fill" to keep them, or "refuse"'
+            f'data.missing = {missing!r}: give "drop" to leave out rows with empty cells, "fill" to keep them, or "refuse"'
         )
     for key, value in (("regression", regression), ("header", False if header is None else header)):
         if not isinstance(value, bool):
@@ -271,9 +271,8 @@ def _with_doubtful_labels(raw: Raw, paths: list[Path]) -> Raw:
     """Add the warnings about classes that only the test file has, and about sites that write the classes differently."""
     notes = [*raw.notes]
     if raw.held and len(new := np.setdiff1d(raw.labels[-raw.held :], raw.labels[: -raw.held])):
-        notes.append(
-            f"{paths[1]} has labels that {paths[0]} lacks: {', '.join(map(str, new[:5]))}{', …' * (len(new) > 5)}"
-        )
+        more = ", …" if len(new) > 5 else ""
+        notes.append(f"{paths[1]} has labels that {paths[0]} lacks: {', '.join(map(str, new[:5]))}{more}")
     if codings := _codings(raw):
         notes.append(f"{paths[0]}: {codings}")
     return replace(raw, notes=tuple(notes), codings=codings)
@@ -308,7 +307,10 @@ def _existing(path: Any, key: str) -> Path:
 
 
 def _kind(path: Path, labeled: bool) -> str:
-    """The format: "images", ".npz", "LibSVM text", "table", or one of frames.ENGINES. `labeled`: data.label is given."""
+    """Return the format: "images", ".npz", "LibSVM text", "table", or a key of `frames.ENGINES`.
+
+    `labeled` is whether data.label is set.
+    """
     if path.is_dir():
         return "images"
     suffixes = {suffix.lower() for suffix in path.suffixes}
@@ -354,7 +356,7 @@ def _table(path: Path, frame: frames.Frame | None, names: list[str], header: boo
 def _present(table: Table, drop: list[str | int]) -> list[str | int]:
     """Return `drop` without the names that a site's table lacks, each of which gets a warning."""
     absent = [one for one in drop if isinstance(one, str) and one not in table.first]
-    for name in absent:
+    for name in absent:  # `Site.read` matches this text
         table.note(f'there is no column "{name}"{nearest(name, table.first)} for data.drop to leave out')
     return [one for one in drop if one not in absent]
 
@@ -373,7 +375,7 @@ def _roles(
 
 
 def _with_declared(table: Table, roles: Roles) -> Roles:
-    """Add what the file says about the columns that no key names: its index is no feature, and its types hold."""
+    """Apply the file's metadata to the columns that no key names: drop its index, and respect its column types."""
     free = {c for c, name in enumerate(table.first) if name != "agent"}
     free -= {roles.label, roles.group, *roles.dropped, *roles.categorical}
     index = table.index() & free
@@ -431,11 +433,15 @@ def _libsvm(paths: list[Path], notes: list[str], sparse: bool | None, site: bool
 
 
 def checked(raw: Raw, path: Path | str) -> Raw:
-    """`raw` with X float64 and whole-number labels as int64, or a DataError that begins with `path` and says which row is wrong."""
+    """Validate `raw`, and return it with X as float64 and integer-valued labels as int64.
+
+    Raises:
+        DataError: If a shape, type or value is invalid. The message starts with `path`.
+    """
     X, labels = raw.X, raw.labels
     if X.ndim != 2 or 0 in X.shape or X.dtype.kind not in "iufb":
         raise DataError(
-            f"{path}: X has shape {X.shape} and type {X.dtype}; it must be (rows, features) numbers, not empty"
+            f"{path}: X has shape {X.shape} and type {X.dtype}; it must be a non-empty numeric array of shape (rows, features)"
         )
     rows = X.shape[0]
     for name, array in {"y": labels, "agent": raw.owner, "group": raw.group}.items():

@@ -1,8 +1,8 @@
-"""A data file as version 0.1.0 read it, for the runs that it began.
+"""Read a data file as version 0.1.0 did, to resume runs that it started.
 
-A digest covers the bytes of a file and not how they are read, so such a run continues only with the same rows and features.
-In this reading a column "agent" is a feature, "NA" may be a class, and a first line with a number is a sample unless the
-configuration names a column. The file is not validated again: version 0.1.0 has accepted the same bytes.
+A digest covers the bytes of a file but not how they are read, and a run can resume only with the same rows and features.
+Here a column "agent" is a feature, "NA" may be a class, and a first line with a number is a sample unless the
+configuration names a column. The file is not validated again, because version 0.1.0 accepted the same bytes.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ def _texts(lines: list[str], delimiter: str, column: int) -> Array:
 
 
 def _are_numbers(labels: list[str]) -> bool:
-    """Digits of which some begin with a zero, as in postal codes, are names: 07 is not 7."""
+    """Return whether the labels are numbers. Digits with leading zeros, such as postal codes, are not: 07 differs from 7."""
     all_digits = all(label.isdecimal() for label in labels)
     if all_digits and any(len(label) > 1 and label[0] == "0" for label in labels):
         return False

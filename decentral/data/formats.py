@@ -1,4 +1,4 @@
-"""From the unpacked files of a publisher to the arrays that `decoders` makes of the same set."""
+"""Decode a publisher's unpacked files into the same arrays that `decoders` produces for the data set."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MUSHROOM = (
 
 
 def libsvm(paths: Sequence[Path], recipe: Recipe) -> tuple[Any, Array]:
-    """Lines ``label index:value ...``. X is a CSR array if the set is sparse, and else bytes."""
+    """Read LibSVM text. X is a CSR array if the set is sparse, and otherwise uint8."""
     found = read_libsvm([(paths[0].name, lines(paths[0], []))], [], recipe.features)
     labels = _exactly(found.labels, np.int8)
     if recipe.nonzeros:
@@ -91,7 +91,7 @@ def _idx(path: Path, dimensions: int) -> Array:
 
 
 def _exactly(values: Array, kind: type[np.integer]) -> Array:
-    """The values in a smaller type. A cast that changed one would hide it from the digest."""
+    """Cast the values to a smaller dtype. Raise DataError if one changes, since the digest would not detect that."""
     with np.errstate(invalid="ignore"):
         small = values.astype(kind)
     if (changed := small != values).any():

@@ -1,4 +1,4 @@
-"""Parquet files and spreadsheets, which pandas reads, as CSV text."""
+"""Read Parquet files and spreadsheets with pandas, and convert them to CSV text."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ WORKBOOKS = ("xlsx", "xls", "ods")
 
 @dataclass(frozen=True)
 class Frame:
-    """A table as CSV text, and what its file says beyond the cells. Columns are given by their numbers.
+    """A table as CSV text, with the metadata of its file. Columns are given by index.
 
     Attributes:
         text: The cells.
         index: The columns that hold the index of a pandas frame.
         categories: The columns of a categorical type.
         strings: The columns of a text type.
-        choice: A sentence that names the sheets, if the first of several was read by default.
+        choice: A message that names the sheets, if the first of several was read by default.
     """
 
     text: str = ""
@@ -39,7 +39,7 @@ class Frame:
 
 
 def _memory(content: io.BytesIO, kind: str) -> float:
-    """A lower bound of the bytes that reading takes, from the file's own description."""
+    """Return a lower bound on the bytes needed to read the file, from its metadata."""
     if kind == "Parquet":
         with suppress(ImportError):  # pandas can use fastparquet too
             described = import_module("pyarrow.parquet").read_metadata(content)
@@ -56,7 +56,7 @@ def read(path: Path, kind: str, sheet: str | None) -> Frame:
     try:
         import pandas
 
-        limits.require(_memory(content, kind), f"reading {path}", "Give a part of its rows")
+        limits.require(_memory(content, kind), f"reading {path}", "Use a file with fewer rows")
         if kind == "Parquet":
             frame = pandas.read_parquet(content)
         else:
@@ -70,7 +70,7 @@ def read(path: Path, kind: str, sheet: str | None) -> Frame:
 
 
 def _categorical(content: io.BytesIO) -> set[str]:
-    """Return the names of the columns that pandas wrote as categorical. It reads those of numbers back as plain numbers."""
+    """Return the names of the columns that pandas saved as categorical. It does not restore that type for numeric ones."""
     try:
         described = import_module("pyarrow.parquet").read_schema(content).pandas_metadata or {}
     except ImportError:  # pandas can use fastparquet too
@@ -79,7 +79,7 @@ def _categorical(content: io.BytesIO) -> set[str]:
 
 
 def _typed(frame: Any, categorical: set[str]) -> Frame:
-    """Return a pandas frame with its types; `categorical` names columns that have lost theirs. An index without a name is left out."""
+    """Convert a pandas frame, dropping an unnamed index. The columns in `categorical` count as such whatever their dtype."""
     from pandas.api.types import infer_dtype
 
     levels = frame.index.nlevels if any(frame.index.names) else 0

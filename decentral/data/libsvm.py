@@ -55,10 +55,15 @@ class Entries(NamedTuple):
 def read(
     texts: Sequence[tuple[str, Iterable[str]]], notes: list[str], features: int = 0, from_zero: bool = False
 ) -> Entries:
-    """The rows of several texts, each a name and its lines, with at least so many `features`. Raises DataError.
+    """Parse several texts into one matrix. Raises DataError.
 
-    Indices count from 1, or from 0 if any text has a 0 or with `from_zero`.
-    Of a repeated index the last value counts, and ``qid:`` is ignored, both with a warning in `notes`.
+    If a line repeats an index, the last value counts. ``qid:`` is ignored. Both cause a warning.
+
+    Args:
+        texts: The name and the lines of each text.
+        notes: The list to which warnings are appended.
+        features: The minimum number of features.
+        from_zero: Whether indices start at 0. Otherwise they start at 1, unless some text has the index 0.
     """
     values, columns, lengths, labels, rows = array("d"), array("i"), array("q"), array("d"), []
     width, checked = 0, 1 << 20
@@ -67,7 +72,7 @@ def read(
         for numbers, lines in _chunks(text):
             if any("qid:" in line for line in lines):
                 lines = [QUERY.sub(r"\1", line) for line in lines]
-                if (note := f"{name} has qid, the queries of ranking data: they are ignored") not in notes:
+                if (note := f"{name} has qid fields, the query IDs of ranking data: they are ignored") not in notes:
                     notes.append(note)
             label, row, index, value = _parse(name, numbers, lines)
             if (largest := index.max(initial=0)) > max(width, 1 << 20):
@@ -87,7 +92,7 @@ def read(
                 kept.frombytes(new.astype(kept.typecode).tobytes())
             lengths.frombytes(np.bincount(row, minlength=len(lines)).astype(np.int64).tobytes())
             if (held := sparse.ENTRY * len(values) + 16 * len(labels)) > checked:
-                limits.require(held, f"{name}, up to line {numbers[-1]:,},", "Give a part of its rows")
+                limits.require(held, f"{name}, up to line {numbers[-1]:,},", "Use a file with fewer rows")
                 checked = held + held // 8
         if len(labels) == first:
             raise DataError(f"{name} is empty")
@@ -117,7 +122,7 @@ def _chunks(text: Iterable[str]) -> Iterator[tuple[list[int], list[str]]]:
 
 
 def _parse(name: str, numbers: list[int], lines: list[str]) -> tuple[Array, Array, Array, Array]:
-    """The label of each line; and the line, index and value of each entry. Raises DataError for the first bad line."""
+    """Return the label of each line, and the row, index and value of each entry. Raise DataError for the first bad line."""
     try:
         return _numbers(lines)
     except ValueError:
@@ -136,9 +141,8 @@ def _numbers(lines: list[str]) -> tuple[Array, Array, Array, Array]:
     colon = characters == ord(":")
     gap = colon | (characters <= ord(" "))
     word_ends = np.flatnonzero(gap[1:] & ~gap[:-1])
-    words, colons = (
-        np.searchsorted(word_ends, np.flatnonzero(marks)) for marks in (characters == ord("\n"), colon)
-    )  # how many words precede each line end, and each colon
+    words = np.searchsorted(word_ends, np.flatnonzero(characters == ord("\n")))  # the words before each line end
+    colons = np.searchsorted(word_ends, np.flatnonzero(colon))  # the words before each colon
     is_label = np.zeros(len(word_ends) + 1, bool)
     is_label[0] = is_label[words] = True
     paired = np.flatnonzero(~is_label)
@@ -156,7 +160,7 @@ def _numbers(lines: list[str]) -> tuple[Array, Array, Array, Array]:
 def _fault(line: str, error: ValueError) -> str:
     form = 'is not "label index:value index:value ..."'
     if str(error) == "index":
-        return "has an index that is not an integer from 0"
+        return "has an index that is not a non-negative integer"
     if "qid:" in line:
         return f"{form}: qid must be an integer, and follow the label"
     if ":" in line.split()[0]:

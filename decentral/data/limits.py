@@ -14,7 +14,7 @@ from decentral.errors import DataError
 from decentral.logs import byte_text
 
 LARGEST = 16 * 2**30
-"""Bytes beyond which a file's content or an array of samples is refused on any machine."""
+"""The largest allowed size in bytes of a file's content or an array of samples, on any machine."""
 SAMPLE = 1 << 20
 """Bytes at the beginning of a text from which the rest is estimated."""
 PROBE = 1 << 26
@@ -28,9 +28,9 @@ def available_memory() -> int:
     with suppress(OSError, StopIteration):  # not Linux
         free = next(line for line in Path("/proc/meminfo").read_text().splitlines() if line.startswith("MemAvailable"))
         sizes += [int(free.split()[1]) << 10]
-    for first, group in host.groups("memory"):
+    for is_v1, group in host.groups("memory"):
         with suppress(OSError, ValueError):  # no group, or "max"
-            sizes += [int((group / ("memory.limit_in_bytes" if first else "memory.max")).read_text())]
+            sizes += [int((group / ("memory.limit_in_bytes" if is_v1 else "memory.max")).read_text())]
     return min((size for size in sizes if size > 0), default=1 << 62)  # RLIM_INFINITY is -1
 
 
@@ -42,9 +42,8 @@ def require(count: float, what: str, advice: str = "") -> None:
         limit = f"this machine has {byte_text(available)} available"
     else:
         return
-    raise DataError(
-        f"{what} does not fit: it would take about {byte_text(count)}, and {limit}{advice and f'. {advice}'}"
-    )
+    message = f"{what} does not fit: it would take about {byte_text(count)}, and {limit}"
+    raise DataError(f"{message}. {advice}" if advice else message)
 
 
 def require_text(path: Path, per_cell: float) -> None:
@@ -57,7 +56,7 @@ def require_text(path: Path, per_cell: float) -> None:
     if length > SAMPLE:
         start = start[: SAMPLE // 8]
         cells = len(CELL.findall(start.replace(b"\0", b""))) * length / len(start)
-        require(per_cell * cells, f"{path}, with about {byte_text(length)} of text,", "Give a part of its rows")
+        require(per_cell * cells, f"{path}, with about {byte_text(length)} of text,", "Use a file with fewer rows")
 
 
 class _Trickle(io.FileIO):
@@ -68,9 +67,9 @@ class _Trickle(io.FileIO):
 
 
 def _beginning(path: Path) -> tuple[bytes, float]:
-    """The first `SAMPLE` bytes of a file's content, and the length of all of it, extrapolated if it is compressed.
+    """Return the first `SAMPLE` bytes of a file's content and its total length, which is extrapolated if it is compressed.
 
-    Repeated rows shrink far more than the rest, so the extrapolation rests on `SAMPLE` stored bytes or `PROBE` of content.
+    Repeated rows compress far better than others, so the extrapolation reads up to `SAMPLE` compressed or `PROBE` plain bytes.
     """
     import bz2
     import gzip

@@ -15,14 +15,18 @@ from decentral.state import Array
 
 
 def encode(rows: Any, inputs: Sequence[dict[str, Any]]) -> Array:
-    """(n, features) of rows (n, inputs); see `Dataset.inputs`. Raises one ConfigError that names all bad columns."""
+    """Encode rows of shape (n, len(inputs)) as features; see `Dataset.inputs`.
+
+    Raises:
+        ConfigError: If the shape is wrong or cells are invalid. One message names all bad columns.
+    """
     cells = np.asarray(rows, object)
     if cells.ndim != 2 or cells.shape[1] != len(inputs):
-        one = ": for one row give [row]" * (cells.shape == (len(inputs),))
-        raise ConfigError(f"rows of shape {cells.shape} were given, and the data had (rows, {len(inputs)}){one}")
+        hint = ": for one row give [row]" if cells.shape == (len(inputs),) else ""
+        raise ConfigError(f"rows of shape {cells.shape} were given, and the data had (rows, {len(inputs)}){hint}")
     parts, faults = [], []
-    for number, (column, how) in enumerate(zip(cells.T, inputs, strict=True)):
-        values = how.get("values", ())
+    for number, (column, encoding) in enumerate(zip(cells.T, inputs, strict=True)):
+        values = encoding.get("values", ())
         place = {_spelled(value): i for i, value in enumerate(values)}
         for i, value in enumerate(values):  # pandas reads the categories 07 and true as 7 and True
             with suppress(ValueError):
@@ -34,19 +38,20 @@ def encode(rows: Any, inputs: Sequence[dict[str, Any]]) -> Array:
             try:
                 if is_missing and GAP in place:
                     part[row, place[GAP]] = 1.0
-                elif is_missing and "mean" in how:
-                    part[row] = how["mean"]
+                elif is_missing and "mean" in encoding:
+                    part[row] = encoding["mean"]
                 elif values:
                     part[row, place[text if text in place else str(float(cell))]] = 1.0
                 else:
                     part[row] = TRUTH[text.lower()] if text.lower() in TRUTH else float(cell)
-                    if "boolean" in how and part[row, 0] not in (0, 1):
+                    if "boolean" in encoding and part[row, 0] not in (0, 1):
                         raise ValueError
             except (KeyError, TypeError, ValueError):
-                allowed = "True or False" if "boolean" in how else "a number"
+                allowed = "True or False" if "boolean" in encoding else "a number"
                 if values:
-                    allowed = f"one of {', '.join(values[:20])}{', …' * (len(values) > 20)}{nearest(text, values)}"
-                name = f'"{how["name"]}"' if how["name"] else number
+                    more = ", …" if len(values) > 20 else ""
+                    allowed = f"one of {', '.join(values[:20])}{more}{nearest(text, values)}"
+                name = f'"{encoding["name"]}"' if encoding["name"] else number
                 faults.append(f'row {row}, column {name}: "{text}" is not {allowed}')
                 break
         parts.append(part)

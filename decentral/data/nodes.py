@@ -20,12 +20,13 @@ BY_NAME = "by node name"
 
 
 class Nodes(Struct, frozen=True):
-    """The nodes of a graph, and what the configuration asks of them.
+    """The nodes of a graph, to which the rows of a file can be assigned.
 
-    names : of each agent; its number if the graph has no names
-    left_out : nodes of the graph file that are not agents
-    generated : whether the graph is that of a family, whose numbers no user has chosen
-    split : the value of data.split, or None
+    Attributes:
+        names: The name of each agent, or its number if the graph has no names.
+        left_out: The nodes of the graph file that are not agents.
+        generated: Whether the graph comes from a family, so that the user did not choose its node numbers.
+        split: The value of data.split, or None.
     """
 
     names: tuple[str, ...]
@@ -38,9 +39,9 @@ class Nodes(Struct, frozen=True):
         return all(name == str(i) for i, name in enumerate(self.names))
 
     def find(self, values: Sequence[Any]) -> Array:
-        """The agent of each value; N or more for a node that is left out, and −1 for any other.
+        """Return each value's index in `names` followed by `left_out`, or −1 if it names no node.
 
-        Case, spaces and the spelling of an integer do not matter, unless two nodes differ only in them.
+        Case, spacing and the format of an integer are ignored, unless two nodes differ only in them.
         """
         exact = {name: i for i, name in enumerate((*self.names, *self.left_out))}
         loose: dict[str, int] = {}
@@ -54,17 +55,25 @@ class Nodes(Struct, frozen=True):
 
 
 def plain(value: Any) -> str:
-    """A name without differences of case, spaces and Unicode form; 07 and 7.0 are 7."""
+    """Normalize the case, spacing and Unicode form of a name. 07 and 7.0 become 7."""
     text = " ".join(unicodedata.normalize("NFKC", str(value)).casefold().split())
     return str(int(whole[1])) if (whole := re.fullmatch(r"([-+]?\d{1,30})([.,]0*)?", text)) else text
 
 
 def listed(names: Sequence[Any], most: int = 8) -> str:
-    return ", ".join(map(str, names[:most])) + f", and {len(names) - most} more" * (len(names) > most)
+    shown = ", ".join(map(str, names[:most]))
+    return f"{shown}, and {len(names) - most} more" if len(names) > most else shown
 
 
 class Match:
-    """The different `values` of a column and their `agents`, as in `Nodes.find`."""
+    """The result of matching a column to the nodes.
+
+    Attributes:
+        values: The distinct values of the column.
+        agents: The result of `Nodes.find` for each of them.
+        strange: The values that name no node.
+        empty: The agents that have no rows.
+    """
 
     def __init__(self, column: Array, nodes: Nodes):
         values, inverse = np.unique(column, return_inverse=True)
@@ -76,7 +85,7 @@ class Match:
         self.complete = not self.strange and not self.empty
 
     def from_one(self, what: str, notes: list[str]) -> Array | None:
-        """(rows,) agents, if the values are 1 to N and the nodes are a family's 0 to N − 1."""
+        """Return the agent of each row if the values are 1 to N and the graph is generated, and otherwise None."""
         numbers, count = [*map(plain, self.values)], len(self.nodes.names)
         if not self.nodes.generated or sorted(numbers) != sorted(str(i + 1) for i in range(count)):
             return None
@@ -84,14 +93,18 @@ class Match:
         return np.array([*map(int, numbers)], np.int64)[self.inverse] - 1
 
     def mismatch(self) -> str:
-        """The values that are no nodes, each with the nearest node, and the nodes that have no rows."""
+        """Describe the values that name no node, with suggestions, and the nodes that have no rows."""
         near = self.empty or self.nodes.names
         guessed = [f'"{v}"' + ("" if v.isdecimal() else nearest(v, near)) for v in self.strange[:5]]
-        parts = [f"no node is called {listed([*guessed, *self.strange[5:]], 5)}"] * bool(self.strange)
-        return "; ".join(parts + [f"these nodes have no rows: {listed(self.empty)}"] * bool(self.empty))
+        parts = []
+        if self.strange:
+            parts.append(f"no node is called {listed([*guessed, *self.strange[5:]], 5)}")
+        if self.empty:
+            parts.append(f"these nodes have no rows: {listed(self.empty)}")
+        return "; ".join(parts)
 
     def owner(self, what: str, notes: list[str]) -> Array:
-        """(rows,) agents of a complete match, −1 for the rows of nodes that are left out."""
+        """Return the agent of each row of a complete match, or −1 for the rows of nodes that are not agents."""
         names = (*self.nodes.names, *self.nodes.left_out)
         pairs = [(str(value), names[agent]) for value, agent in zip(self.values, self.agents, strict=True)]
         if loose := [f'"{value}" as "{name}"' for value, name in pairs if value != name and value != f"{name}.0"]:
@@ -100,15 +113,19 @@ class Match:
         if outside.any():
             who = listed([names[agent] for agent in self.agents[outside]])
             notes.append(
-                f"{outside[self.inverse].sum()} rows are left out, of nodes outside the largest component: {who}"
+                f"{outside[self.inverse].sum()} rows are left out because their nodes are outside the largest component: {who}"
             )
         return np.where(outside, -1, self.agents)[self.inverse]
 
 
 def assigned(raw: Raw, nodes: Nodes, key: Any) -> tuple[Raw, bool]:
-    """`raw` with the agent of each row where it names nodes, and whether names have decided that. Raises DataError.
+    """Assign the rows to agents if their owners or groups name nodes. Raises DataError.
 
-    key : the value of data.group, or None
+    Args:
+        key: The value of data.group, or None.
+
+    Returns:
+        The updated samples, and the value of `Dataset.by_name`.
     """
     count, notes = len(raw.labels) - raw.held, [*raw.notes]
     owner: Array | None = None
@@ -123,7 +140,7 @@ def assigned(raw: Raw, nodes: Nodes, key: Any) -> tuple[Raw, bool]:
 
 
 def by_agent(column: Array, nodes: Nodes, notes: list[str]) -> tuple[Array, bool]:
-    """The owners that "agent" gives, and whether they are more than its numbers as they are. Raises DataError."""
+    """Return the agent of each row from the column "agent", and whether it differs from the column. Raises DataError."""
     match, count = Match(column, nodes), len(nodes.names)
     if match.complete:
         owner = match.owner('"agent"', notes)
@@ -143,17 +160,21 @@ def by_agent(column: Array, nodes: Nodes, notes: list[str]) -> tuple[Array, bool
 
 
 def by_group(column: Array, nodes: Nodes, key: Any, notes: list[str]) -> Array | None:
-    """The owners if the groups are names of nodes, and None if they are to be split. Raises DataError for a near miss.
+    """Return the agent of each row if the groups name nodes, or None if data.split is to assign the rows.
 
-    key : the value of data.group, or None for the array "group"
+    Args:
+        key: The value of data.group, or None for the array "group" of an .npz file.
+
+    Raises:
+        DataError: If the groups seem to name nodes but do not match them completely.
     """
     if nodes.split not in (None, "group") or (key is None and nodes.split is None and nodes.numbered):
         return None
     match, what = Match(column, nodes), '"group"' if key is None else f"data.group = {key!r}"
-    dealt = f"the {len(match.values)} groups are assigned to the {len(nodes.names)} agents at random"
-    if nodes.generated and nodes.split == "group":  # the numbers of a family are no names
+    at_random = f"the {len(match.values)} groups are assigned to the {len(nodes.names)} agents at random"
+    if nodes.generated and nodes.split == "group":  # generated node numbers do not count as names
         if match.complete:
-            notes.append(f"{what}: {dealt}; without data.split, group i goes to agent i")
+            notes.append(f"{what}: {at_random}; without data.split, group i goes to agent i")
         return None
     if match.complete:
         return match.owner(what, notes)
@@ -166,6 +187,6 @@ def by_group(column: Array, nodes: Nodes, key: Any, notes: list[str]) -> Array |
             'data.split = "iid"'
         )
     if not nodes.generated:
-        how = dealt if nodes.split == "group" else "the rows are split at random"
+        how = at_random if nodes.split == "group" else "the rows are split at random"
         notes.append(f"{what} does not name the nodes of the graph, so {how}: {match.mismatch()}")
     return None

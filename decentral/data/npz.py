@@ -20,7 +20,7 @@ SPARSE = ("data", "indices", "indptr", "row", "col", "coords")
 
 
 def read(path: Path) -> Raw:
-    """The arrays of the file, unchecked. Raises DataError, also before reading any if they do not fit into memory."""
+    """Read the arrays without validating them. Raise DataError if one is missing or they would not fit in memory."""
     if not zipfile.is_zipfile(path):
         raise DataError(
             f"{path} cannot be read: it is damaged, or it is not an .npz file. numpy.savez(path, X=X, y=y) writes one"
@@ -40,7 +40,7 @@ def read(path: Path) -> Raw:
 
 
 def arrays_of(X: Any) -> dict[str, Array]:
-    """The arrays by which a file holds dense or sparse samples."""
+    """Return the arrays that store dense or sparse samples in an .npz file."""
     if not sparse.is_sparse(X):
         return {"X": X}
     shape = np.array(X.shape, np.int64)
@@ -48,18 +48,19 @@ def arrays_of(X: Any) -> dict[str, Array]:
 
 
 def _bytes(archive: zipfile.ZipFile, name: str, path: Path) -> float:
-    """The memory of an array by its header; samples become float64."""
+    """Return the memory that an array needs, from its header. Samples count as float64."""
     if f"{name}.npy" not in archive.namelist():
         return 0.0
     with archive.open(f"{name}.npy") as member:
-        first = np.lib.format.read_magic(member) == (1, 0)
-        shape, _, dtype = (np.lib.format.read_array_header_1_0 if first else np.lib.format.read_array_header_2_0)(
-            member
-        )
+        if np.lib.format.read_magic(member) == (1, 0):
+            shape, _, dtype = np.lib.format.read_array_header_1_0(member)
+        else:
+            shape, _, dtype = np.lib.format.read_array_header_2_0(member)
     if name == "X" and dtype.hasobject and not shape:
         how = "scipy.sparse.save_npz(path, X), and add the labels with numpy.savez(new_path, y=y, **numpy.load(path))"
         raise DataError(f"{path} cannot be read: X is a pickled object. Save a sparse matrix with {how}")
-    return float(math.prod(shape)) * max(dtype.itemsize, 8 * (name in ("X", "data")))
+    itemsize = max(dtype.itemsize, 8) if name in ("X", "data") else dtype.itemsize
+    return float(math.prod(shape)) * itemsize
 
 
 def _matrix(path: Path) -> Any:
@@ -73,7 +74,7 @@ def _matrix(path: Path) -> Any:
 
 
 def _columns(arrays: Any, shape: tuple[int, ...]) -> tuple[str, ...]:
-    """The names of the columns of X, where "columns" are such."""
+    """Return the feature names if the array "columns" holds one string for each column of X."""
     with suppress(ValueError):  # an array of objects
         if "columns" in arrays and arrays["columns"].dtype.kind == "U" and arrays["columns"].shape == shape[1:]:
             return tuple(arrays["columns"].tolist())

@@ -1,12 +1,12 @@
-"""Data of somebody's own function, and a folder of images.
+"""Load data from a user-defined function or a folder of images.
 
     data = { name = "my_data.py:people", params = { year = 2020 } }
 
-The function returns a map-style `torch.utils.data.Dataset` of (sample, target), a pair of them to train on and to test, or arrays
+The function returns a map-style `torch.utils.data.Dataset` of (sample, target), a pair of them for training and testing, or arrays
 (X, y), where X may be a SciPy sparse matrix.
-Targets are classes, numbers, or for text the numbers of the characters that follow each of the sample.
+Targets are classes or numbers. For text, they are the code of the next character at each position.
 
-A function of Hugging Face's `datasets` will do, where DECENTRAL_TRUST has that package:
+A function of Hugging Face's `datasets` also works if DECENTRAL_TRUST lists that package:
 
     data = { name = "datasets:load_dataset", params = { path = "ylecun/mnist" } }
 """
@@ -26,7 +26,7 @@ from decentral.state import Array
 
 
 def own(name: str, params: dict[str, Any]) -> Raw:
-    """What the function of "file.py:function" or "package.module:function" returns. Raises ConfigError, DataError."""
+    """Call "file.py:function" or "package.module:function" and convert its result. Raises ConfigError or DataError."""
     what = f'data.name = "{name}"'
     try:
         found = own_function(name, what)(**params)
@@ -48,7 +48,8 @@ def own(name: str, params: dict[str, Any]) -> Raw:
     if y.ndim > 1:
         if X.dtype.kind not in "iu" or y.dtype.kind not in "iu" or y.shape != X.shape:
             raise DataError(
-                f"{what}: targets {y.shape} of {y.dtype} for samples {X.shape} of {X.dtype}: text needs integers for both"
+                f"{what}: it returned targets {y.shape} of {y.dtype} for samples {X.shape} of {X.dtype}. "
+                "Targets with several dimensions are read as text, which needs integers of the same shape for both"
             )
         return Raw(X, y, held=held, unit=0.0, alphabet=tuple(map(str, range(int(max(X.max(), y.max())) + 1))))
     if y.dtype.kind == "f" and (y == np.rint(y)).all():
@@ -57,9 +58,10 @@ def own(name: str, params: dict[str, Any]) -> Raw:
 
 
 def splits(data: Any) -> tuple[tuple[Array, Array], ...]:
-    """(X, y) of a `datasets.Dataset`, or of the splits "train" and "test" of a `DatasetDict`.
+    """Return (X, y) for a `datasets.Dataset`, or for each of the splits "train" and "test" of a `DatasetDict`.
 
-    The column "label" is y. The others are X, side by side: numbers, lists of as many, and images of one size, one colour after the other.
+    The column "label" is y. The others are flattened and concatenated into X. They may hold numbers, lists of equal
+    length, or images of equal size, which are stored with the color channel first.
     """
     parts = [data[name] for name in ("train", "test") if name in data] if isinstance(data, dict) else [data]
     if not parts or "label" not in parts[0].column_names:
@@ -86,7 +88,7 @@ def splits(data: Any) -> tuple[tuple[Array, Array], ...]:
 
 
 def arrays(data: Any) -> tuple[Array, Array]:
-    """X (rows, features) and y (rows, ...) of a Dataset, or of (X, y). Dense floats are float32, other numbers stay as they are."""
+    """Convert a Dataset or a pair (X, y) to X of shape (rows, features) and y. Dense floats become float32."""
     if isinstance(data, tuple):
         data = (sparse.of_frame(data[0]), *data[1:])
     if isinstance(data, tuple) and sparse.is_sparse(data[0]):
@@ -125,7 +127,7 @@ def arrays(data: Any) -> tuple[Array, Array]:
 
 
 def pictures(folder: Path, size: int = 32) -> Raw:
-    """Images in a folder for each class, as `size` x `size` pixels of three colours, one colour after the other. Raises DataError."""
+    """Read a subfolder of images for each class, resized to shape (3, size, size) and flattened. Raises DataError."""
     try:
         from PIL import Image
     except ImportError as error:

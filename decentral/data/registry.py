@@ -1,4 +1,4 @@
-"""The named data sets: where each comes from, what it is, and the digest of what it must decode to."""
+"""The named data sets, with their sources, shapes and checksums."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ from msgspec import Struct
 
 
 class Archive(Struct, frozen=True):
-    """One file of a package index, pinned by the SHA-256 of its bytes.
+    """A file on a package index.
 
-    client : what fetches it, pip, npm or apt-get. apt-get has checked who signed its files, which distributions build anew: they
-        have no SHA-256 here, and `file` may be a pattern
+    Attributes:
+        file: The file name, or a glob pattern.
+        sha256: The checksum. It is empty for apt-get, which verifies signatures itself and whose files are rebuilt.
+        client: The program that downloads it: pip, npm or apt-get.
     """
 
     package: str
@@ -23,9 +25,13 @@ class Archive(Struct, frozen=True):
 class Publisher(Struct, frozen=True):
     """The files of a data set as its publisher serves them.
 
-    url : of their folder;  format : a key of `formats.READERS`;  megabytes : of all files together
-    members : the files within `files` that are read, if these are archives;  bundles : other downloads that contain the files
-    other_urls : further folders of the publisher, which are tried if `url` cannot be reached
+    Attributes:
+        url: The URL of their folder.
+        format: A key of `formats.READERS`.
+        megabytes: Their total size.
+        members: The files to read inside `files`, if these are archives.
+        bundles: Other downloads that contain the files.
+        other_urls: Folders to try if `url` cannot be reached.
     """
 
     name: str
@@ -44,19 +50,24 @@ class Publisher(Struct, frozen=True):
 
     @property
     def largest(self) -> int:
-        """The bytes beyond which a file is refused, packed or unpacked."""
+        """The largest allowed size of a file in bytes, packed or unpacked."""
         return int(15e6 * self.megabytes) + 1_000_000
 
 
 class Recipe(Struct, frozen=True):
-    """A data set of fixed content.
+    """A named data set with fixed content.
 
-    classes : 0 for regression;  digest : SHA-256 of the decoded arrays;  unit : divides the decoded X;  scale : the default
-    bytes : X stays uint8 in the cache and in memory;  test : so many of the last rows are a test set
-    text : a row is a character, of `classes` different ones, and its label the role that says it
-    kept : CRC-32 of X and labels as they lie in the cache, which every run compares: 0.1 s for the largest set
-    nonzeros : the stored entries of a set that is kept as a sparse matrix; 0 for a dense one. Such a set has
-        neither `digest` nor `kept`: its shape, entries and labels are checked, and its CRC-32 is stored beside it
+    Attributes:
+        classes: The number of classes, or 0 for regression.
+        digest: The SHA-256 of the decoded arrays.
+        scale: The default of data.scale.
+        unit: The number by which the decoded X is divided.
+        kept: The CRC-32 of X and the labels as cached. It is checked on every read.
+        bytes: Whether X stays uint8 in the cache and in memory.
+        test: The number of trailing rows that form the test set.
+        text: Whether each row is a character, labeled with the role that speaks it. `classes` is then the alphabet's size.
+        nonzeros: The number of stored entries of a sparse set, or 0 for a dense one. A sparse set has no `digest` or
+            `kept`: its shape, entry count and labels are checked, and its CRC-32 is stored in the cache.
     """
 
     rows: int

@@ -1,4 +1,4 @@
-"""Which file belongs to which node, where data.path is a pattern such as "clients/{agent}.csv"."""
+"""Map nodes to their files when data.path is a pattern such as "clients/{agent}.csv"."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def is_pattern(path: Any) -> bool:
 
 
 def spellings(pattern: str, node: str) -> list[str]:
-    """What stands for each field of a pattern. Raises DataError."""
+    """Return the text that replaces each field of the pattern for this node. Raises DataError."""
     return [_filled(field, node) for field in FIELD.finditer(pattern)]
 
 
@@ -51,7 +51,7 @@ def _composed(text: str | Path) -> str:
 
 
 def names_of(names: Sequence[str] | None, agents: Array) -> list[str]:
-    """The names of these agents, if each can have a file of its own. Raises DataError."""
+    """Return the names of these agents. Raise DataError unless each gives a valid and distinct file name."""
     found = [names[i] if names else str(i) for i in agents.tolist()]
     if wrong := [name for name in found if name in ("", ".", "..")]:
         raise DataError(f'the node "{wrong[0]}" cannot stand for {AGENT} in the name of a file: rename it in the graph')
@@ -62,12 +62,12 @@ def names_of(names: Sequence[str] | None, agents: Array) -> list[str]:
 
 
 def unclaimed(table: Mapping[str, Any], nodes: Iterable[str]) -> list[str]:
-    """The files on this host that fit data.path and belong to none of these nodes. No file of a node is touched."""
+    """Return the files on this host that match data.path but belong to none of these nodes, whose files are not accessed."""
     nodes, path, test = [*nodes], table["path"], table.get("test")
     parts = Path(path).expanduser().parts
     at = next(i for i, part in enumerate(parts) if is_pattern(part))
     before, *_, after = FIELD.split(_composed(parts[at]))
-    name = r"\d+" if all(map(str.isdecimal, nodes)) else r"[^.~].*"  # not hidden, and no lock file of Excel
+    name = r"\d+" if all(map(str.isdecimal, nodes)) else r"[^.~].*"  # skips hidden files and Excel's lock files
     fits = re.compile(f"{re.escape(before)}({name}){re.escape(after)}", re.IGNORECASE)
     taken = {_composed(_path(one, node)) for one in (path, test) if isinstance(one, str) for node in nodes}
     try:

@@ -1,6 +1,7 @@
-"""One file per agent, data.path = "clients/{agent}.csv": read the own files, and encode them as all sites agree.
+"""Load one file per agent, as in data.path = "clients/{agent}.csv", with an encoding that is common to all sites.
 
-No sample is given to `gather`. docs/own-data.md lists what is, and must change with this module.
+Each rank reads only the files of its agents and shares only summaries. docs/own-data.md lists what is shared: keep it
+in step with this module.
 """
 
 from __future__ import annotations
@@ -28,20 +29,21 @@ READ = ("label", "group", "drop", "missing", "regression", "size", "categorical"
 """The keys of [data] that go to the reader of each file."""
 KEYS = (*READ, "name", "path", "test", "classes", "scale", "intercept", "sparse", "split", "adopt", "fallback")
 REFUSED = {
-    "public": "would give rows of one site to all",
+    "public": "would share rows of one site with all sites",
     "adopt": "would move the rows of a lost site to the others",
     "rows": "draws from the rows of all sites",
 }
 Gather = Callable[[Callable[[], dict[int, Summary]]], list[Summary]]
-"""From a function that describes the own agents to the descriptions of all, in order; see `Ranks.gather`."""
+"""Calls a function that summarizes the local agents, and returns the summaries of all agents; see `Ranks.gather`."""
 
 
 class Shares(NamedTuple):
-    """What a rank knows beside its rows.
+    """What a rank knows about the partition of the data, besides its own rows.
 
-    agents : as `split.summary` describes each site
-    test_rows : of all sites
-    test_owner : the agent of each own test row
+    Attributes:
+        agents: A description of each site, in the form of `split.summary`.
+        test_rows: The total number of test rows at all sites.
+        test_owner: The agent of each local test row.
     """
 
     agents: list[dict[str, Any]]
@@ -76,7 +78,7 @@ def check(table: Mapping[str, Any]) -> None:
     test = table.get("test", 0)
     if not isinstance(test, str) and test != 0 and not (isinstance(test, float) and 0 < test < 1):
         raise DataError(
-            f"data.test = {test!r}: with one file per agent give a share of each site's rows, such as 0.1, or files, such as "
+            f"data.test = {test!r}: with one file per agent give a fraction of each site's rows, such as 0.1, or files, such as "
             f'"clients/{AGENT}-test.csv"'
         )
 
@@ -90,11 +92,14 @@ def load(
     numbers: bool = False,
     needs_dense: str = "",
 ) -> tuple[Dataset, Shares]:
-    """The rows of the agents `own`, with their owners. COLLECTIVE through `gather`; raises DataError on all ranks.
+    """Load the rows of the local agents. The call is collective, and raises DataError on all ranks.
 
-    names : of all agents, in order
-    numbers : the problem takes labels as numbers, so that their values need not be listed
-    needs_dense : as in `data.load`
+    Args:
+        table: The table [data].
+        names: The name of every agent, in agent order.
+        own: The local agents.
+        numbers: Whether the problem treats labels as numbers, so that the sites need not share their values.
+        needs_dense: As in `data.load`.
     """
     scale = table.get("scale", "none")
     sites = {agent: Site(table, names, agent) for agent in own}
@@ -129,7 +134,7 @@ def load(
     agents = [{"agent": i, "samples": p["rows"], "classes": p["classes"]} for i, p in zip(names, parts, strict=True)]
     test_rows = sum(part["test"] for part in parts)
     if table.get("test") and not test_rows:
-        raise DataError(f"data.test = {table['test']!r} holds out no row at any site: give a larger share")
+        raise DataError(f"data.test = {table['test']!r} holds out no row at any site: give a larger fraction")
     as_stored = scale == "none" and not table.get("intercept")
 
     def stack(held: bool) -> _Rows:
@@ -220,13 +225,14 @@ def _is_sparse(files: list[Summary], width: int, wanted: bool | None, needs_dens
         raise DataError(f"the sites' matrices differ in their number of features: {listed(widths)}")
     if wanted is not None:
         return wanted
-    if (found := layout == MATRIX or layout == INDEXED and few) and needs_dense:
+    suits_sparse = layout == MATRIX or (layout == INDEXED and few)
+    if suits_sparse and needs_dense:
         notes.append(f"the files are sparse, but {needs_dense} needs dense samples, which take {byte_text(8 * cells)}")
-    return found and not needs_dense
+    return suits_sparse and not needs_dense
 
 
 def _finished(X: Any, scale: str, shift: Array | None, size: Array | None, intercept: bool) -> Any:
-    """Rows with the agreed scaling and the column of ones."""
+    """Apply the common scaling, and append a column of ones if `intercept`."""
     if sparse.is_sparse(X):
         X = sparse.scaled(X, scale, 0)[0] if size is None else sparse.divided(X, size[X.indices])
         return sparse.with_ones(X) if intercept else X
@@ -234,12 +240,12 @@ def _finished(X: Any, scale: str, shift: Array | None, size: Array | None, inter
     return np.concatenate([X, np.ones((len(X), 1))], axis=1) if intercept else X
 
 
-def _listed(value: Any) -> list[Any]:
+def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]
 
 
 class Site:
-    """The files of one agent. The methods are called in their order, and return what the other ranks learn."""
+    """The files of one agent. `load` calls the methods in the order below, and shares their summaries with all ranks."""
 
     raw: Raw
 
@@ -270,7 +276,7 @@ class Site:
             if others := values[nodes.find(values.tolist()) >= 0].tolist():
                 note = f"{self.path} has rows whose data.group is {listed(others, 3)}; they stay with agent {name}"
                 self.raw = raw = replace(raw, notes=(*raw.notes, note))
-        dropped = _listed(table.get("drop", []))
+        dropped = _as_list(table.get("drop", []))
         texts = {c["name"]: len(c["values"]) for c in raw.inputs if "values" in c and not self._forced(c)}
         absent = [one for one in dropped if any(f'there is no column "{one}"' in note for note in raw.notes)]
         return {
@@ -282,21 +288,24 @@ class Site:
         }
 
     def _forced(self, column: dict[str, Any]) -> bool:
-        """Whether data.categorical may list a column."""
+        """Return whether data.categorical names this column, or gives any column by number."""
         return any(
             not isinstance(one, str) or folded(one) == folded(column["name"])
-            for one in _listed(self.table.get("categorical", []))
+            for one in _as_list(self.table.get("categorical", []))
         )
 
     def describe(self) -> Summary:
         raw, X = self.raw, cast(Any, self.raw.X)
-        is_sparse, kind = sparse.is_sparse(raw.X), "text" if raw.labels.dtype.kind == "U" else "whole"
+        is_sparse = sparse.is_sparse(X)
         layout = INDEXED if raw.indexed else MATRIX if is_sparse else NAMED if raw.columns else UNNAMED
-        self.inputs = [*raw.inputs] or [
-            {"name": name} for name in raw.columns or [""] * (0 if is_sparse else raw.X.shape[1])
-        ]
-        if raw.regression or kind == "whole" and len(np.unique(raw.labels)) > 2:
-            kind = "real" if raw.regression else "many"
+        unnamed = [] if is_sparse else [""] * X.shape[1]
+        self.inputs = [*raw.inputs] or [{"name": name} for name in raw.columns or unnamed]
+        if raw.regression:
+            kind = "real"
+        elif raw.labels.dtype.kind == "U":
+            kind = "text"
+        else:
+            kind = "many" if len(np.unique(raw.labels)) > 2 else "whole"
         words = np.unique(raw.labels).tolist() if kind == "text" else []
         return {
             "truth": words if all(word.lower() in TRUTH for word in words) else [],
@@ -320,11 +329,12 @@ class Site:
         }
 
     def align(self, inputs: list[dict[str, Any]], first: int, width: int, is_sparse: bool, needs_dense: str) -> None:
-        """Give X the agreed columns. `first` and `width` are the first index and the features of sparse files."""
+        """Rearrange X into the common columns. `first` and `width` are the result of `_index_range`."""
         X: Any = self.raw.X
         if sparse.is_sparse(X):
             X = type(X)((X.data, X.indices - first, X.indptr), shape=(X.shape[0], width))
         else:
+            # The default "." is a placeholder value, so that a column that is not one-hot encoded takes one feature.
             starts = np.cumsum([0, *(len(c.get("values", ".")) for c in self.inputs)])
             target, at = np.empty(X.shape[1], np.int64), 0
             for column, own in zip(inputs, agreement.positions(self.inputs, inputs), strict=True):
@@ -342,14 +352,15 @@ class Site:
     def choose(self, classes: tuple[Any, ...], seed: int) -> Summary:
         """Encode the labels, and divide the rows of these classes into training and test rows."""
         raw, test = self.raw, self.table.get("test")
-        self.y, keep = raw.labels if classes else raw.labels.astype(np.float64), np.arange(len(raw.labels))
         if classes:
-            place, (values, inverse) = (
-                {spelled(c): i for i, c in enumerate(classes)},
-                np.unique(self.y, return_inverse=True),
-            )
+            place = {spelled(c): i for i, c in enumerate(classes)}
+            values, inverse = np.unique(raw.labels, return_inverse=True)
             index = np.array([place.get(spelled(value), -1) for value in values.tolist()], np.int64)[inverse]
-            self.y, keep = 2.0 * index - 1.0 if len(classes) == 2 else index, np.flatnonzero(index >= 0)
+            self.y: Array = 2.0 * index - 1.0 if len(classes) == 2 else index
+            keep = np.flatnonzero(index >= 0)
+        else:
+            self.y = raw.labels.astype(np.float64)
+            keep = np.arange(len(raw.labels))
         self.train, self.held = _held_out(keep, len(self.y) - raw.held, None, seed)
         if not len(self.train):
             raise DataError(f"{self.path} has no row of data.classes = {[*classes]}: every agent needs a row")

@@ -26,7 +26,7 @@ Source = str | tuple[Path, ...]
 
 
 def choose(given: str | Path | Sequence[str | Path] | None = None) -> Source:
-    """The source that `given` names, or else the environment. Raises DataError."""
+    """Parse a source. The default is the environment variable DECENTRAL_DATA_SOURCE. Raises DataError."""
     what = "the source"
     if given is None:
         what, given = VARIABLE, os.environ.get(VARIABLE, "").strip() or "auto"
@@ -101,7 +101,7 @@ def _from_anywhere(name: str, workplace: Path) -> tuple[Any, Array]:
     (log.info if unreachable else log.warning)(f"{first}; trying the package index")
     try:
         return _from_index(name, workplace)
-    except DataError as error:  # wrong content is no reason for data.fallback
+    except DataError as error:  # only UnreachableError triggers data.fallback, not wrong content
         kind = UnreachableError if unreachable and isinstance(error, UnreachableError) else DataError
         raise kind(f"{first}; {error}") from error
 
@@ -149,7 +149,7 @@ def _from_server(name: str, mirror: str | None, workplace: Path) -> tuple[Any, A
 
 
 def _from_disk(name: str, paths: Sequence[Path], workplace: Path) -> tuple[Any, Array]:
-    """From the first group of files that is the set: those that are named, then those that are found in the folders."""
+    """Read the first group of files that verifies as the set. Named files are tried before those found in folders."""
     publisher, archive = RECIPES[name].publisher, RECIPES[name].archive
     named = [path for path in paths if not path.is_dir()]
     found = [file for path in paths if path.is_dir() for file in unpacking.files_below(path)]
@@ -157,7 +157,9 @@ def _from_disk(name: str, paths: Sequence[Path], workplace: Path) -> tuple[Any, 
     named = [path for path in named if path not in archives]
     refusals = []
     if publisher:
-        for group in [named] * bool(named) + unpacking.candidates(found + named * (len(named) > 1), publisher):
+        groups = [named] if named else []
+        groups += unpacking.candidates(found + named if len(named) > 1 else found, publisher)
+        for group in groups:
             place = group[0] if len(group) == 1 else os.path.commonpath([path.absolute() for path in group])
             label = str(place) if len(group) == 1 else f"the set of files in {place}"
             try:

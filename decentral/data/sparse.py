@@ -1,7 +1,7 @@
 """Samples as a sparse matrix.
 
 Sparse samples are a `scipy.sparse.csr_array` of float64 with sorted indices and no duplicates; see `canonical`. SciPy is imported
-only when there are some.
+only for sparse data.
 """
 
 from __future__ import annotations
@@ -20,8 +20,10 @@ Sparse = Any
 """A `scipy.sparse.csr_array`."""
 ENTRY = 12
 """Bytes of a stored entry: its value and its column."""
-SMALL, FULL = 1 << 25, 0.25
-"""Samples suit a dense array if rows × features is at most the first, or if at least this share of them is stored."""
+SMALL = 1 << 25
+"""Samples with at most this many cells (rows × features) suit a dense array."""
+FULL = 0.25
+"""Samples in which at least this fraction of the cells is stored suit a dense array."""
 
 
 def is_sparse(X: object) -> bool:
@@ -30,14 +32,14 @@ def is_sparse(X: object) -> bool:
 
 
 def suits_dense(cells: int, entries: int) -> bool:
-    """Whether samples with so many cells, and so many stored entries, are better held as an array."""
+    """Return whether a matrix with these numbers of cells and stored entries is better kept dense."""
     return cells <= SMALL or entries >= FULL * cells
 
 
 def of_frame(X: Any) -> Any:
-    """A large pandas frame that stores few entries as sparse samples; anything else as it is.
+    """Convert a large and mostly sparse pandas frame to sparse samples. Return anything else unchanged.
 
-    Dense columns may be among the sparse ones. A fill value other than 0, such as NaN, is a value like any other.
+    Columns that are dense, or whose fill value is not 0, are stored in full.
     """
     if not (hasattr(X, "to_csv") and X.ndim == 2 and X.size > SMALL):
         return X
@@ -77,7 +79,7 @@ def canonical(X: Any) -> Sparse:
 
 
 def checked(X: Any, name: object) -> Sparse:
-    """`canonical`, or a DataError that begins with `name` and says which entry is wrong."""
+    """Return `canonical(X)`. Raise DataError, starting with `name`, if X is too wide or has a non-finite entry."""
     require_width(X.shape[1], name)
     X = canonical(X)
     if not np.isfinite(X.data).all():
@@ -90,7 +92,7 @@ def checked(X: Any, name: object) -> Sparse:
 
 
 def require_width(features: float, name: object) -> None:
-    """Refuse so many features that not even a few models fit into memory."""
+    """Raise DataError if even four model vectors with this many features do not fit in memory."""
     what = f"{name}: with {features:,.0f} features, the smallest run"
     limits.require(4 * 8.0 * features, what, "Number the features consecutively")
 
@@ -135,12 +137,12 @@ def with_ones(X: Sparse) -> Sparse:
 
 
 def divided(X: Sparse, divisors: Array) -> Sparse:
-    """X with each stored entry divided by its own number."""
+    """Divide the stored entries of X elementwise by `divisors`."""
     return type(X)((X.data / divisors, X.indices, X.indptr), shape=X.shape)
 
 
 def scaled(X: Sparse, scale: str, count: int) -> tuple[Sparse, Array | None, Array | None]:
-    """X scaled as its first `count` rows need it, and `Dataset.shift` and `Dataset.size`."""
+    """Scale X with the statistics of its first `count` rows. Return it with `Dataset.shift` and `Dataset.size`."""
     if scale == "none":
         return X, None, None
     if scale == "unit":
@@ -157,7 +159,7 @@ def scaled(X: Sparse, scale: str, count: int) -> tuple[Sparse, Array | None, Arr
 
 
 def flattened(parts: dict[str, Any]) -> dict[str, Any]:
-    """`parts` with each sparse matrix as plain arrays, for other ranks. Its values keep its name."""
+    """Replace each sparse matrix in `parts` by plain arrays that can be sent to other ranks. Its values keep its key."""
     found = dict(parts)
     for name, X in parts.items():
         if is_sparse(X):

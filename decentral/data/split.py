@@ -1,4 +1,4 @@
-"""Which agent owns which row: a deterministic function of the seed, and its summary."""
+"""Partition the rows of a data set among agents. Each split is a deterministic function of the seed."""
 
 from __future__ import annotations
 
@@ -20,26 +20,26 @@ DRAWS, AT_ONCE = 100_000, 100
 
 
 def _blocks(rows: int, agents: int) -> Array:
-    """(rows,) non-decreasing owners; sizes differ by at most one, the first agents have the larger ones."""
+    """Return the owners of consecutive blocks of rows. Sizes differ by at most one, and the larger blocks come first."""
     return np.repeat(np.arange(agents), [len(part) for part in np.array_split(np.arange(rows), agents)])
 
 
 def iid(dataset: Dataset, agents: int, seed: int) -> Array:
-    """Rows dealt at random; sizes differ by at most one."""
+    """Assign the rows at random. The agents' sizes differ by at most one."""
     return _assigned(permutation(seed, len(dataset.y)), _blocks(len(dataset.y), agents))
 
 
 def by_label(dataset: Dataset, agents: int, seed: int) -> Array:
-    """Rows sorted by label, text by role, and cut into blocks of equal size up to one. Does not depend on the seed."""
+    """Sort the rows by label, or text by role, and cut them into nearly equal blocks. The seed is not used."""
     key = dataset.group if dataset.text and dataset.group is not None else dataset.y
     return _assigned(np.argsort(key, kind="stable"), _blocks(len(dataset.y), agents))
 
 
 def dirichlet(dataset: Dataset, agents: int, seed: int, alpha: float = 0.3, min_samples: int = 1) -> Array:
-    """Of each class, agents get shares drawn from Dirichlet(alpha, ..., alpha); small alpha is heterogeneous.
+    """Divide each class in proportions drawn from Dirichlet(alpha, ..., alpha). A small alpha gives heterogeneous data.
 
-    An agent with fewer than `min_samples` rows then takes what it lacks from the agent that has most. Hsu, Qi, Brown,
-    Measuring the effects of non-identical data distribution, 2019, arXiv 1909.06335 (shares by class as in FedML).
+    An agent with fewer than `min_samples` rows then takes rows from the agent that has the most. See Hsu, Qi, Brown,
+    Measuring the effects of non-identical data distribution, 2019, arXiv 1909.06335 (proportions by class as in FedML).
     """
     _check_alpha(alpha)
     most = len(dataset.y) // agents
@@ -75,7 +75,7 @@ def balanced_dirichlet(dataset: Dataset, agents: int, seed: int, alpha: float = 
     """
     _check_alpha(alpha)
     if isinstance(pool, bool) or not isinstance(pool, int) or pool < 2:
-        raise DataError(f"split.pool = {pool!r}: give an integer of agents, 2 or more")
+        raise DataError(f"split.pool = {pool!r}: give the number of agents in a pool, an integer of at least 2")
     _check_classes(dataset, "balanced-dirichlet")
     owner = np.empty(len(dataset.y), np.int64)
     order = permutation(seed, len(owner))
@@ -96,7 +96,7 @@ def _balanced_counts(draw: np.random.Generator, classes: Array, agents: int, alp
     for _ in range(DRAWS // AT_ONCE):
         counts, sizes = [], np.zeros((AT_ONCE, agents), np.int64)
         for rows in classes:
-            # Logarithms of Gamma(alpha) variates: for a small alpha the variates of all open agents can underflow.
+            # Logarithms of Gamma(alpha) variates: for a small alpha the variates of all eligible agents can underflow.
             logs = np.log(draw.gamma(alpha + 1, size=sizes.shape)) - draw.exponential(size=sizes.shape) / alpha
             logs[sizes >= mean] = -np.inf
             shares = np.cumsum(np.exp(logs - logs.max(axis=1, keepdims=True)), axis=1)
@@ -117,12 +117,12 @@ def _check_alpha(alpha: Any) -> None:
 
 def _check_classes(dataset: Dataset, name: str) -> None:
     if dataset.text or not dataset.classes:
-        what = ("no classes", "group") if dataset.text else ("regression targets", "iid")
-        raise DataError(f'split "{name}" partitions by class, and this data has {what[0]}: use "{what[1]}" or "sorted"')
+        has, instead = ("no classes", "group") if dataset.text else ("regression targets", "iid")
+        raise DataError(f'split "{name}" partitions by class, and this data has {has}: use "{instead}" or "sorted"')
 
 
 def by_group(dataset: Dataset, agents: int, seed: int) -> Array:
-    """Whole groups shuffled and dealt to the agents in turn. Raises DataError with fewer groups than agents."""
+    """Shuffle the groups and assign them round-robin. Raises DataError if there are fewer groups than agents."""
     if dataset.group is None:
         raise DataError(
             f'split "group" needs a group for each row, and data "{dataset.name}" has none: set data.group to the column of groups'
@@ -150,9 +150,16 @@ PARAMETERS = {"dirichlet": ("alpha", "min_samples"), "balanced-dirichlet": ("alp
 
 
 def split(dataset: Dataset, agents: int, seed: int, name: str = "iid", **parameters: Any) -> Array:
-    """(rows,) int64 owner of each row; every agent owns at least one. The data's own `owner` wins where it has one.
+    """Return the int64 agent of each row. Every agent gets at least one row.
 
-    Names: iid, sorted, dirichlet (alpha, min_samples), balanced-dirichlet (alpha, pool), group. Raises DataError.
+    If `dataset.owner` is set, it is used instead of the split.
+
+    Args:
+        name: A key of `SPLITS`.
+        **parameters: The parameters of that split, as listed in `PARAMETERS`.
+
+    Raises:
+        DataError: If the name or a parameter is invalid, or an agent would have no rows.
     """
     if name not in SPLITS:
         raise DataError(unknown("split", name, SPLITS))
@@ -177,7 +184,7 @@ def split(dataset: Dataset, agents: int, seed: int, name: str = "iid", **paramet
 
 
 def summary(dataset: Dataset, owner: Array) -> list[dict[str, Any]]:
-    """Of each agent: agent, samples, and the samples of each class by its name (classes is empty for regression)."""
+    """Return a record for each agent with its "agent" number, its number of "samples", and their counts by "classes"."""
     agents = int(owner.max()) + 1
     names = [] if dataset.text else [str(label) for label in dataset.classes]
     if not names:
@@ -192,23 +199,27 @@ def summary(dataset: Dataset, owner: Array) -> list[dict[str, Any]]:
 def partition(
     dataset: Dataset, owner: Array, own_agents: Sequence[int] | Array, every: int = 1, dtype: str = "float64"
 ) -> tuple[Array, Array, Array]:
-    """X (S, features) and y (S,) of the own agents, agent after agent in the order given, and ptr (n + 1,).
+    """Copy the rows of `own_agents`, grouped by agent in the given order. Each agent's rows keep their order.
 
-    The rows of an agent keep their order; it gets every k-th. The arrays are copies, so nothing else of X need stay in memory.
+    Args:
+        every: The stride with which each agent's rows are taken.
+
+    Returns:
+        X, y and the offsets `ptr`. The i-th of `own_agents` has the rows ``ptr[i]:ptr[i + 1]``.
     """
     own = np.asarray(own_agents, dtype=np.int64)
-    place = np.full(max(owner.max(initial=0), own.max(initial=0)) + 1, -1)  # of each agent among the own ones
+    place = np.full(max(owner.max(initial=0), own.max(initial=0)) + 1, -1)  # each agent's index in `own`
     place[own] = np.arange(len(own))
-    theirs = np.flatnonzero(place[owner] >= 0)
-    at = place[owner[theirs]]
-    order, sizes = theirs[np.argsort(at, kind="stable")], np.bincount(at, minlength=len(own))
+    local_rows = np.flatnonzero(place[owner] >= 0)
+    at = place[owner[local_rows]]
+    order, sizes = local_rows[np.argsort(at, kind="stable")], np.bincount(at, minlength=len(own))
     parts = [order[end - size : end : every] for end, size in zip(np.cumsum(sizes), sizes, strict=True)]
     rows = np.concatenate([*parts, np.empty(0, np.int64)])
     return numbers(dataset.X[rows], dataset.unit, dtype), dataset.y[rows], np.cumsum([0, *map(len, parts)])
 
 
 def numbers(X: Array, unit: float, dtype: str) -> Array:
-    """Rows of a data set in the type of a run; characters as int64."""
+    """Convert rows to `dtype` and divide them by `unit`. Text, whose `unit` is 0, becomes int64."""
     if not unit:
         return X.astype(np.int64)
     return X.astype(dtype, copy=False) if unit == 1 else np.divide(X, unit, dtype=dtype)

@@ -25,7 +25,7 @@ log = logs.Logger(__name__)
 
 CSR = ("data", "indices", "indptr")
 ABANDONED = 86400
-"""Seconds after which an unfinished download is taken for that of a killed process, and removed."""
+"""Seconds after which an unfinished download counts as abandoned and is removed."""
 
 
 def root() -> Path:
@@ -37,12 +37,12 @@ def root() -> Path:
 
 
 def folder_of(name: str) -> Path:
-    """Where the set `name` is or will be; its checksum, or its number of entries, makes another content another folder."""
+    """Return the cache folder of a set. Its name includes the checksum or entry count, so versions do not collide."""
     return root() / f"{name}-{RECIPES[name].kept or RECIPES[name].nonzeros:08x}"
 
 
 def read(name: str) -> Raw | None:
-    """The set from the cache, X memory-mapped; None where it is absent, or any number is another."""
+    """Return the cached set with X memory-mapped, or None if it is missing or damaged."""
     folder, recipe = folder_of(name), RECIPES[name]
     try:
         files = [folder / f"{part}.npy" for part in (CSR if recipe.nonzeros else ["X"])]
@@ -77,14 +77,14 @@ def obtain(name: str, say: logs.Say | None = None, source: str | Path | Sequence
     folder, recipe = folder_of(name), RECIPES[name]
     chosen = "auto" if recipe.bundled and source is None else sources.choose(source)
     if recipe.bundled and chosen not in sources.WORDS:
-        raise DataError(f"{name} comes with scikit-learn, and is taken from no other source")
+        raise DataError(f"{name} comes with scikit-learn and cannot be fetched from another source")
     with logs.listening(logs.to_callback(say)):
         if raw is not None:
             log.info(f"{name} is in the cache already, so its source is not read")
             return raw
         try:
             folder.parent.mkdir(parents=True, exist_ok=True)
-            with _turn(name), _workplace(name) as workplace:
+            with _download_lock(name), _workplace(name) as workplace:
                 if read(name) is None:
                     X, labels = sources.arrays(name, chosen, workplace)
                     _keep(name, workplace, X if recipe.bytes or recipe.nonzeros else X / recipe.unit, labels)
@@ -92,7 +92,7 @@ def obtain(name: str, say: logs.Say | None = None, source: str | Path | Sequence
         except OSError as error:
             reason = error.strerror or str(error)
             raise DataError(
-                f"cannot write the data cache {folder}: {reason}. Set DECENTRAL_DATA to a folder"
+                f"cannot write the data cache {folder}: {reason}. Set DECENTRAL_DATA to a writable folder"
             ) from error
     raw = read(name)
     if raw is None:
@@ -101,8 +101,8 @@ def obtain(name: str, say: logs.Say | None = None, source: str | Path | Sequence
 
 
 @contextmanager
-def _turn(name: str) -> Iterator[None]:
-    """Let one process download at a time. Without locks in the file system all do, which `_keep` allows."""
+def _download_lock(name: str) -> Iterator[None]:
+    """Let one process download at a time. If the file system has no locks, all download, which `_keep` tolerates."""
     with ExitStack() as stack:
         if not RECIPES[name].bundled:
             with suppress(ImportError, OSError):
@@ -120,7 +120,7 @@ def _turn(name: str) -> Iterator[None]:
 
 @contextmanager
 def _workplace(name: str) -> Iterator[Path]:
-    """A temporary folder in the cache."""
+    """Remove abandoned downloads of this set, and yield a temporary folder in the cache."""
     import shutil
     import tempfile
 
@@ -140,7 +140,7 @@ def _checksum(arrays: Iterable[Array]) -> int:
 
 
 def _keep(name: str, workplace: Path, X: Any, labels: Array) -> None:
-    """Put the arrays into the cache in one step: whoever reads sees all or nothing, and of two writers the first wins."""
+    """Move the arrays into the cache atomically. If two processes write, the first one wins."""
     new, folder = workplace / "new", folder_of(name)
     new.mkdir()
     if RECIPES[name].nonzeros:

@@ -13,11 +13,12 @@ AT_ONCE = 1 << 17
 
 
 def synthetic(agents: int, seed: int, features: int = 5, samples: int = 100, shift: float = 1.0) -> Raw:
-    """Gaussian features around a mean of each agent's own, labels from one logistic model w.
+    """Generate Gaussian features with a different mean for each agent, and labels from one logistic model w.
 
         s_i ~ N(0, shift² I),  a_ih ~ N(s_i, I),  w ~ N(0, I),  P(b_ih = 1) = 1 / (1 + exp(-a_ih · w))
 
-    X (agents · samples, features), labels -1 and +1, owner. An agent's samples depend on (seed, agent) alone.
+    Here s_i is the mean of agent i, and a_ih and b_ih = ±1 are the features and the label of its sample h.
+    An agent's samples do not depend on the number of agents.
     """
     for name, value in {"agents": agents, "features": features, "samples": samples}.items():
         if isinstance(value, bool) or not isinstance(value, int) or value < 1:
@@ -27,10 +28,11 @@ def synthetic(agents: int, seed: int, features: int = 5, samples: int = 100, shi
     ids = np.arange(agents, dtype=np.int64)
     means = shift * Key(seed, Purpose.SYNTHETIC, 0, ids, 0).normal(features)
     w = Key(seed, Purpose.SYNTHETIC, 0, ids[:1], 2).normal(features)[0]
-    X, some = np.empty((agents, samples, features)), max(1, AT_ONCE // (samples * features))
-    for a in range(0, agents, some):
-        noise = Key(seed, Purpose.SYNTHETIC, 0, ids[a : a + some], 1).normal(samples * features)
-        np.add(noise.reshape(-1, samples, features), means[a : a + some, None, :], out=X[a : a + some])
+    X = np.empty((agents, samples, features))
+    chunk = max(1, AT_ONCE // (samples * features))
+    for a in range(0, agents, chunk):
+        noise = Key(seed, Purpose.SYNTHETIC, 0, ids[a : a + chunk], 1).normal(samples * features)
+        np.add(noise.reshape(-1, samples, features), means[a : a + chunk, None, :], out=X[a : a + chunk])
     chance = Key(seed, Purpose.SYNTHETIC, 0, ids, 3).uniform(samples).ravel()
     margin = np.einsum("rf,f->r", X.reshape(-1, features), w)
     return Raw(

@@ -1,4 +1,4 @@
-"""The layout of a table as people save it: its delimiter, title rows, header, comments and rows of cells."""
+"""Infer the layout of a delimited text file: its delimiter, title rows, header and comments."""
 
 from __future__ import annotations
 
@@ -46,13 +46,14 @@ def folded(name: str) -> str:
 
 
 class Table:
-    """Delimited text in which every row has as many cells as the first. Raises DataError.
+    """Delimited text in which every row has as many cells as the first. Its methods raise DataError.
 
-    lines : returns the lines of the text, each time from the start
-    names : columns that are asked for by name, the label first. They identify the header
-    header : whether the first row names the columns; None to infer it
-    notes : receives the warnings
-    frame : what the file says beyond its cells, if it is no text
+    Args:
+        lines: A function that returns the lines of the text, from the start on each call.
+        names: The columns that the configuration gives by name, the label first. They help to find the header.
+        header: Whether the first row names the columns, or None to infer it.
+        notes: The list to which warnings are appended.
+        frame: The metadata of a Parquet file or spreadsheet.
     """
 
     def __init__(
@@ -75,7 +76,7 @@ class Table:
         if titles := [cells for _, cells in sample[:start] if not re.match("#|sep=", cells[0].lstrip())]:
             self.note(f'the table begins in line {self.line}; the text above it is ignored: "{titles[0][0][:40]}"')
         below = [[cell.strip() for cell in cells] for _, cells in sample[start + 1 :] if len(cells) == len(self.first)]
-        self.header = bool(names) or self._has_header(below) if header is None else header
+        self.header = (bool(names) or self._has_header(below)) if header is None else header
         if self.header and self.first[0] not in names:  # numpy.savetxt writes the header as a comment
             self.first[0] = self.first[0].removeprefix("# ")
             if self.first[0][1:] in names and self.first[0].startswith("#"):
@@ -94,7 +95,7 @@ class Table:
                 self.first[alike[0]] = name
 
     def _delimiter(self, names: list[str]) -> str:
-        """The one that sets a name apart, and that gives most lines the same number of cells."""
+        """Infer the delimiter. Prefer one that yields a cell in `names`, then one that gives most lines the same width."""
         sample = [*islice((line for line in self.lines() if line.strip()), SAMPLE)]
         if sample and (declared := re.match(r'"?sep=(.)', sample[0])):
             return declared[1]
@@ -170,21 +171,18 @@ class Table:
         columns = [*zip(*(cells for cells in below if cells != first), strict=True)] or [()] * len(first)
         recurs = [cell in column for cell, column in zip(first, columns, strict=True)]
         sample = f'line {self.line}, "{shown}", is read as a sample; if it names the columns, set data.header = true'
+        header = f'line {self.line}, "{shown}", is read as the header; if it is a sample, set data.header = false'
         if not any(map(is_number, first)):
             if 2 * sum(recurs) > len(first):
                 self.note(sample)
                 return False
             if not any(is_number(cell) for column in columns for cell in column):
-                self.note(
-                    f'line {self.line}, "{shown}", is read as the header; if it is a sample, set data.header = false'
-                )
+                self.note(header)
             return True
         counted = first[1:] if not first[0] else first  # pandas leaves its index without a name
         if len(first) > 1 and counted == [str(i) for i in range(len(counted))]:
             if not first[0] or not all(cell.lstrip("-").isdecimal() for column in columns for cell in column):
-                self.note(
-                    f'line {self.line}, "{shown}", is read as the header; if it is a sample, set data.header = false'
-                )
+                self.note(header)
                 return True
             self.note(sample)
         elif first == [str(i + 1) for i in range(max(3, len(first)))] or _looks_like_names(first, columns):
@@ -192,7 +190,7 @@ class Table:
         return False
 
     def index(self) -> set[int]:
-        """Return the columns that hold the index of a data frame: by the file's own account, or as first ones without a name."""
+        """Return the columns that hold a data frame's index: those that the file declares, and unnamed leading ones."""
         if not self.header:
             return set()
         named = [c for c, name in enumerate(self.first) if not UNNAMED.fullmatch(name)]
@@ -218,13 +216,13 @@ class Table:
                 if len(cells) != width or start.startswith("# "):
                     if not commented:
                         self.note(
-                            f'line {number} begins with "#" and is left out as a comment, like others of its kind'
+                            f'line {number} begins with "#" and is left out as a comment, as are later lines like it'
                         )
                     commented = True
                     continue
             if len(cells) != width:
                 if any(map(str.strip, cells[width:])) or any(self.first[len(cells) :]):
-                    quote = ". Quote cells that contain the delimiter" * (len(cells) > width)
+                    quote = ". Quote cells that contain the delimiter" if len(cells) > width else ""
                     raise DataError(
                         f"{self.path}, line {number}: it has {len(cells)} cells, the first line has {width}: "
                         f"give one for each column{quote}"
@@ -241,12 +239,13 @@ class Table:
             self.note(f'the last row, line {last[0]}, begins with "{word}": remove it unless it is a sample')
 
     def number(self, column: Any, key: str) -> int:
-        """The number of a column from its name or number; `key` of [data] gives it."""
+        """Return the index of a column that is given by name or number. Error messages name data.`key`."""
         if isinstance(column, str):
             if column not in self.first or not self.header:
-                names = ". The first line must have the names of the columns" * any(map(is_number, self.first))
-                known = self.first if self.header else []
-                raise DataError(f"{self.path}: {unknown('column', column, known)}{names}")
+                message = unknown("column", column, self.first if self.header else [])
+                if any(map(is_number, self.first)):
+                    message += ". The first line must have the names of the columns"
+                raise DataError(f"{self.path}: {message}")
             if self.first.count(column) > 1:
                 raise DataError(
                     f'{self.path}: {self.first.count(column)} columns are named "{column}": give the number of one'
@@ -267,7 +266,7 @@ class Table:
             named = [name for name in self.first if name]
             has = f"its columns are {', '.join(named[:20])}{nearest('label', named)}"
         raise DataError(
-            f'{self.path}: no column is called "label"; {has}. Say which one: data.label is a name or a number (-1 is the last)'
+            f'{self.path}: no column is called "label"; {has}. Set data.label to a column name or number (-1 is the last)'
         )
 
     def name(self, column: int) -> str:

@@ -1,4 +1,4 @@
-"""Text by role, as rows for a model that predicts the next character."""
+"""Cut text into samples for next-character prediction, grouped by the role that speaks it."""
 
 from __future__ import annotations
 
@@ -9,14 +9,19 @@ from decentral.errors import DataError
 from decentral.state import Array
 
 HELD = 0.1
-"""Of the text of each role, its end, which is the test set."""
+"""The default fraction at the end of each role's text that is held out for testing."""
 
 
 def contexts(text: Array, role: Array, block: int = 64, test: float = HELD) -> Raw:
-    """Rows of `block` characters, and the characters that follow them, from text (chars,) uint8 and the role of each character.
+    """Cut the text into non-overlapping rows, whose labels are the next character at each position.
 
-    A row has the text of one role, which is its group. Rows do not overlap; what is left at the end of a role is not used. The last
-    share `test` of the rows of each role is the test set, and lies behind all others.
+    A row has the text of one role, which is its group. The remainder at the end of a role is dropped.
+
+    Args:
+        text: The characters, as a uint8 vector.
+        role: The role of each character.
+        block: The number of characters in a row.
+        test: The fraction of each role's rows, taken from its end, that form the test set. They are placed last.
     """
     ends = np.append(np.flatnonzero(np.diff(role)) + 1, len(role))
     lengths = np.diff(ends, prepend=0)
@@ -25,9 +30,9 @@ def contexts(text: Array, role: Array, block: int = 64, test: float = HELD) -> R
             f"data.block = {block!r}: give the number of characters per row, an integer from 1 to {lengths.max() - 1}"
         )
     if not 0 <= test < 1:
-        raise DataError(f"data.test = {test!r}: give a share of the text of each role, such as 0.1")
+        raise DataError(f"data.test = {test!r}: give a fraction of the text of each role, such as 0.1")
     counts = (lengths - 1) // block
-    number = np.arange(counts.sum()) - np.repeat(np.cumsum(counts) - counts, counts)  # of a row in its role
+    number = np.arange(counts.sum()) - np.repeat(np.cumsum(counts) - counts, counts)  # each row's index within its role
     group = np.repeat(np.arange(len(counts)), counts)
     last = number >= counts[group] - np.rint(test * counts[group])
     order = np.argsort(last, kind="stable")
@@ -41,4 +46,4 @@ def contexts(text: Array, role: Array, block: int = 64, test: float = HELD) -> R
 
 
 CODE = "cp1252"
-"""One byte a character, the dash included."""
+"""A single-byte encoding that includes the em dash."""

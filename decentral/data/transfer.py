@@ -22,38 +22,38 @@ from decentral.errors import DataError, UnreachableError
 log = logs.Logger(__name__)
 
 SILENCE = 15.0
-"""Seconds for which a server may send nothing. Its first answer may take twice as long, since a name has several addresses."""
+"""The socket timeout in seconds. The first response may take twice as long, since a host can have several addresses."""
 PROGRESS = 5.0
-"""Seconds between two messages on a download."""
+"""Seconds between progress messages."""
 RETRIES = 3
-"""How often in a row a download is resumed without getting further."""
+"""The number of consecutive retries without progress before a download fails."""
 PAUSE = 2.0
 """Seconds before a download is resumed."""
 
 
 class MissingFileError(UnreachableError):
-    """The server answers, but does not give this file."""
+    """The server responds, but does not serve this file."""
 
 
 @dataclass(frozen=True)
 class Version:
-    """What tells one content of a URL from another: a strong ETag or else the time of the last change, and the size."""
+    """Identifies the content of a URL by its size and a strong ETag or, failing that, its Last-Modified time."""
 
     validator: str
     size: int
 
 
 def transfer(url: str, target: Path, largest: int, unfinished: Path) -> None:
-    """Write the file at `url` to `target`. A download that breaks off is resumed if the server tells the file's version.
+    """Write the file at `url` to `target`. An interrupted download is resumed if the server reports a `Version`.
 
     Args:
         url: The address of the file.
         target: A file that does not exist yet.
-        largest: The bytes beyond which the file is refused.
+        largest: The largest allowed size in bytes.
         unfinished: A folder on the file system of `target`, in which a failed download is left for a later call.
 
     Raises:
-        UnreachableError: The file does not arrive whole.
+        UnreachableError: The download fails or is incomplete.
         DataError: It is too large.
         OSError: `target` cannot be written.
     """
@@ -71,7 +71,7 @@ def is_web_page(start: bytes) -> bool:
 
 
 class Download:
-    """The attempts to get one file. `target` holds the beginning of `version`, which is None if it cannot be resumed."""
+    """The attempts to download one file. `version` identifies the partial `target`, or is None if it cannot be resumed."""
 
     def __init__(self, url: str, target: Path, largest: int, unfinished: Path):
         self.url, self.target, self.largest, self.unfinished = url, target, largest, unfinished
@@ -82,7 +82,7 @@ class Download:
         return self.target.stat().st_size if self.target.exists() else 0
 
     @property
-    def _aside(self) -> Path:
+    def _partial_path(self) -> Path:
         return self.unfinished / hashlib.sha256(f"{self.url} {self.version}".encode()).hexdigest()
 
     def run(self) -> None:
@@ -103,20 +103,20 @@ class Download:
         if self.version is not None and self.received:
             with suppress(OSError):
                 self.unfinished.mkdir(exist_ok=True)
-                self.target.replace(self._aside)
+                self.target.replace(self._partial_path)
 
     def _attempt(self) -> None:
         response = self._ask_for_rest() or self._ask_for_all()
-        if not self.received and self._take_back():
+        if not self.received and self._restore_partial():
             response.close()
             response = self._ask_for_rest() or self._ask_for_all()
         with response, self.target.open("ab") as file:
             file.writelines(self._blocks(response))
 
-    def _take_back(self) -> bool:
-        """Make what an earlier call has put aside of this version the target. Returns whether there is any."""
+    def _restore_partial(self) -> bool:
+        """Move an earlier partial download of this version to `target`, and return whether there was one."""
         try:
-            self._aside.replace(self.target)
+            self._partial_path.replace(self.target)
         except OSError:
             return False
         return True
@@ -164,7 +164,9 @@ class Download:
                 log.info(f"{url.rpartition('/')[2]}: {received / 1e6:.1f}{total} MB")
             yield block
         if max(size, received) > self.largest:
-            raise DataError(f"{url} is refused: it has more than {self.largest / 1e6:.0f} MB, too many for this set")
+            raise DataError(
+                f"{url} is refused: it has more than {self.largest / 1e6:.0f} MB, too large for this data set"
+            )
         if received < size:
             raise UnreachableError(f"{url} broke off after {received} of {size} bytes")
 

@@ -1,4 +1,4 @@
-"""Find the files of a named set among those that were downloaded, and unpack them under names of our own."""
+"""Find the files of a named set among downloaded files, and unpack them under fixed names."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def files_below(folder: Path, depth: int = DEPTH) -> Iterator[Path]:
 
 
 def candidates(files: Iterable[Path], publisher: Publisher) -> list[list[Path]]:
-    """The groups of files that may be the set, by their names. MNIST and Fashion-MNIST have the same, so there can be several."""
+    """Group the files whose names match the set. There may be several groups: MNIST and Fashion-MNIST share their names."""
     groups: dict[tuple[object, ...], list[Path]] = {}
     parts, bundles = set(map(stem, publisher.parts)), set(map(stem, publisher.files + publisher.bundles))
     for path in files:
@@ -53,9 +53,10 @@ def candidates(files: Iterable[Path], publisher: Publisher) -> list[list[Path]]:
 
 
 def unpack(files: Sequence[Path], publisher: Publisher, folder: Path) -> list[Path]:
-    """The parts of the set, decompressed into `folder`. `files` are the parts, or tar or zip archives that contain them.
+    """Decompress the parts of the set into `folder`, and return their paths.
 
-    The only file of a set of one part may have any name. Raises DataError, and OSError only for `folder`.
+    `files` are the parts themselves, or tar or zip archives that contain them. If the set has a single part, its file may
+    have any name. Raises DataError, or OSError if `folder` cannot be written.
     """
     targets = {stem(part): folder / part for part in publisher.parts}
     found = set()
@@ -115,7 +116,7 @@ def _blocks(name: str, content: IO[bytes], largest: int) -> Iterator[bytes]:
         while block := content.read(1 << 20):
             size, blank = size + len(block), blank and block.isspace()
             if size > largest:
-                raise DataError(f"{name} has more than {largest / 1e6:.0f} MB, too many for this set")
+                raise DataError(f"{name} has more than {largest / 1e6:.0f} MB, too large for this data set")
             yield block
     except (OSError, *DAMAGE) as error:
         raise _unreadable(name, error) from error

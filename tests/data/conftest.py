@@ -20,7 +20,7 @@ def cache(tmp_path_factory: pytest.TempPathFactory) -> object:
 
 @pytest.fixture
 def offline(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
-    """A folder that is all that pip can see of the world; the cache is empty."""
+    """Return the only folder in which pip can find packages. The data cache is empty."""
     for name in [name for name in os.environ if name.startswith("PIP_")]:
         monkeypatch.delenv(name)
     links = tmp_path / "links"

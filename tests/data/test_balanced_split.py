@@ -60,7 +60,7 @@ def test_one_row_per_agent(digits: Dataset) -> None:
     ("name", "parameters", "message"),
     [
         ("digits", {"alpha": 0}, "split.alpha = 0: give a number from 0.001"),
-        ("digits", {"pool": 1}, "split.pool = 1: give an integer of agents, 2 or more"),
+        ("digits", {"pool": 1}, "split.pool = 1: give the number of agents in a pool"),
         ("digits", {"pool": 2.5}, "split.pool = 2.5"),
         ("diabetes", {}, '"balanced-dirichlet" partitions by class, and this data has regression targets'),
         ("breast-cancer", {"alpha": 0.001}, "divided 2 classes so that each of 10 agents .* give a larger split.alpha"),

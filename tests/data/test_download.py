@@ -1,4 +1,4 @@
-"""Archives: what is refused, what is said offline, and (marked `download`) the real ones."""
+"""Package archives: verification, offline errors, and (marked `download`) the real data sets."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ def test_archive_is_downloaded_verified_decoded_and_kept(offline: Path, monkeypa
         RECIPES, "tiny", Recipe(3, 2, 2, decoders.digest(X, labels), "made here", archive, unit=2.0, kept=kept)
     )
     monkeypatch.setitem(decoders.DECODERS, "tiny", decode)
-    said: list[str] = []
-    dataset = load("tiny", say=said.append)
+    logged: list[str] = []
+    dataset = load("tiny", say=logged.append)
     assert np.array_equal(dataset.X, X / 2) and dataset.y.tolist() == [1, -1, 1]
-    assert "downloading tiny==1.0" in said[0] and len(said) == 2
+    assert "downloading tiny==1.0" in logged[0] and len(logged) == 2
     (offline / archive.file).unlink()
-    assert np.array_equal(load("tiny", say=said.append).X, X / 2) and len(said) == 2  # from the cache, in silence
+    assert np.array_equal(load("tiny", say=logged.append).X, X / 2) and len(logged) == 2  # from the cache, in silence
 
 
 def test_corrupted_archive_is_refused(offline: Path) -> None:
@@ -97,16 +97,16 @@ def test_offline_is_one_line(offline: Path) -> None:
     assert "\n" not in str(caught.value)
 
 
-def test_fallback_is_said_once_and_kept_in_the_notes(offline: Path) -> None:
+def test_fallback_is_reported_once_and_kept_in_the_notes(offline: Path) -> None:
     pytest.importorskip("sklearn", reason="the fallback comes with scikit-learn")
-    said: list[str] = []
-    dataset = load("a9a", rows=5000, fallback="breast-cancer", say=said.append)
+    logged: list[str] = []
+    dataset = load("a9a", rows=5000, fallback="breast-cancer", say=logged.append)
     assert dataset.name == "breast-cancer" and dataset.X.shape == (569, 30)
-    assert len(dataset.notes) == 1 and "\n" not in dataset.notes[0] and said.count(dataset.notes[0]) == 1
+    assert len(dataset.notes) == 1 and "\n" not in dataset.notes[0] and logged.count(dataset.notes[0]) == 1
     assert 'using "breast-cancer" instead' in dataset.notes[0]
 
 
-def test_missing_pip_is_said(offline: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_pip_is_reported(offline: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / "python").write_text(f'#!/bin/sh\necho "{sys.executable}: No module named pip" >&2\nexit 1\n')
     (tmp_path / "python").chmod(0o755)
     monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
@@ -170,7 +170,7 @@ IMAGES = {  # the published order: first 16 digits of the SHA-256 of X and y to 
         "2b7cd2f244873176",
         "f9b1e2130bab680d",
         "cec8a24a1e92aa2e",
-    ),  # a pixel after the other
+    ),  # with the color channel last
 }
 
 

@@ -44,13 +44,13 @@ def test_labels_decide_classification_or_regression(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arrays", "sentence"),
+    ("arrays", "message"),
     [
         ({"X": np.eye(3)}, "has X; it must hold X and y"),
         ({"X": np.eye(3), "y": np.arange(4)}, r"y has shape \(4,\); X has 3 rows"),
         ({"X": np.eye(3), "y": np.ones((3, 1))}, r"y has shape \(3, 1\)"),
         ({"X": np.ones(3), "y": np.arange(3)}, r"X has shape \(3,\)"),
-        ({"X": np.ones((0, 3)), "y": np.ones(0)}, "not empty"),
+        ({"X": np.ones((0, 3)), "y": np.ones(0)}, "non-empty"),
         ({"X": np.ones((2, 2), complex), "y": np.arange(2)}, "complex128"),
         ({"X": np.array([[1, 2], [3, np.nan]]), "y": np.arange(2)}, r"X\[1, 1\] is nan"),
         ({"X": np.array([[1, -np.inf], [3, 1]]), "y": np.arange(2)}, r"X\[0, 1\] is -inf"),
@@ -65,9 +65,9 @@ def test_labels_decide_classification_or_regression(tmp_path: Path) -> None:
         ({"X": np.eye(2), "y": np.arange(2), "agent": np.arange(3)}, r"agent has shape \(3,\)"),
     ],
 )
-def test_bad_npz(arrays: dict, sentence: str, tmp_path: Path) -> None:
+def test_bad_npz(arrays: dict, message: str, tmp_path: Path) -> None:
     np.savez(tmp_path / "mine.npz", **arrays)
-    with pytest.raises(DataError, match=sentence) as caught:
+    with pytest.raises(DataError, match=message) as caught:
         load("file", path=tmp_path / "mine.npz")
     assert "\n" not in str(caught.value)
 
@@ -87,11 +87,11 @@ def test_unreadable_files(tmp_path: Path) -> None:
     (tmp_path / "binary.csv").write_bytes(b"label,a\n1,2\nn\0,3\n")
     unreadable = {
         "mine.npz": "cannot be read",
-        "other.txt": "begins as UTF-16.* and is damaged",
+        "other.txt": "starts as UTF-16.* but is damaged",
         "binary.csv": "line 3: .* not UTF-8",
     }
-    for name, sentence in unreadable.items():
-        with pytest.raises(DataError, match=sentence):
+    for name, message in unreadable.items():
+        with pytest.raises(DataError, match=message):
             load("file", path=tmp_path / name)
     for name in ("empty.csv", "empty.svm"):
         with pytest.raises(DataError, match='no column is called "label"|is empty'):
@@ -128,14 +128,14 @@ def test_csv_with_semicolons_or_tabs(tmp_path: Path) -> None:
 
 
 def test_rows_with_empty_cells_may_be_left_out(tmp_path: Path) -> None:
-    """But for those of a column that is left out itself."""
-    said: list[str] = []
+    """Empty cells in a dropped column do not count."""
+    logged: list[str] = []
     (tmp_path / "mine.csv").write_text("a;b;c;label\n1,5;2;;yes\n;3;1;no\n-3;NA;1;no\n7;8;1;no\n")
-    dataset = load("file", path=tmp_path / "mine.csv", drop=["c"], missing="drop", say=said.append)
+    dataset = load("file", path=tmp_path / "mine.csv", drop=["c"], missing="drop", say=logged.append)
     assert (
         dataset.X.tolist() == [[1.5, 2], [7, 8]]
         and dataset.y.tolist() == [1, -1]
-        and "2 of 4 rows have empty cells" in said[0]
+        and "2 of 4 rows have empty cells" in logged[0]
     )
     with pytest.raises(
         DataError, match='line 3, .* it is empty: .*the 2 rows with empty cells by data.missing = "drop"'
@@ -144,22 +144,22 @@ def test_rows_with_empty_cells_may_be_left_out(tmp_path: Path) -> None:
 
 
 def test_row_numbers_are_no_feature(tmp_path: Path) -> None:
-    """As R's `read.csv` names them, or as a table has them."""
-    said: list[str] = []
+    """The column is named "X", as by R's `read.csv`, or "id"."""
+    logged: list[str] = []
     for name, drop, first, words in (("X", 0, 0, '["X"]'), ("id", "id", 1, '["id"]')):
         (tmp_path / "mine.csv").write_text(
             f"{name},a,label\n" + "".join(f"{first + i},{i % 3},{i % 2}\n" for i in range(5))
         )
-        dataset = load("file", path=tmp_path / "mine.csv", say=said.append)
-        assert f"holds the row numbers {first}, {first + 1}, {first + 2}, …" in said[-1] and dataset.X.shape == (5, 2)
-        assert f"data.drop = {words}" in said[-1] and dataset.notes
-        left = load("file", path=tmp_path / "mine.csv", drop=[drop], say=said.append)
+        dataset = load("file", path=tmp_path / "mine.csv", say=logged.append)
+        assert f"holds the row numbers {first}, {first + 1}, {first + 2}, …" in logged[-1] and dataset.X.shape == (5, 2)
+        assert f"data.drop = {words}" in logged[-1] and dataset.notes
+        left = load("file", path=tmp_path / "mine.csv", drop=[drop], say=logged.append)
         assert left.X.shape == (5, 1) and not left.notes
-    assert len(said) == 2
+    assert len(logged) == 2
 
 
 @pytest.mark.parametrize(
-    ("text", "options", "sentence"),
+    ("text", "options", "message"),
     [
         (CSV, {"label": "lable", "group": "site"}, 'unknown column "lable".*did you mean "label"'),
         (CSV, {"group": 9}, "there is no column 9; it has 4"),
@@ -191,9 +191,9 @@ def test_row_numbers_are_no_feature(tmp_path: Path) -> None:
         ("a,label\n1,0\n2,1\n", {"drop": ["b"]}, 'unknown column "b"'),
     ],
 )
-def test_bad_csv(text: str, options: dict, sentence: str, tmp_path: Path) -> None:
+def test_bad_csv(text: str, options: dict, message: str, tmp_path: Path) -> None:
     (tmp_path / "mine.csv").write_text(text)
-    with pytest.raises(DataError, match=sentence) as caught:
+    with pytest.raises(DataError, match=message) as caught:
         load("file", path=tmp_path / "mine.csv", **options)
     assert "\n" not in str(caught.value)
 
@@ -220,7 +220,7 @@ def test_libsvm_agrees_with_scikit_learn(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "sentence"),
+    ("text", "message"),
     [
         ("1 2:3 4\n", 'line 1: "1 2:3 4" is not'),
         ("2:3 4:5\n", "is not"),
@@ -231,14 +231,14 @@ def test_libsvm_agrees_with_scikit_learn(tmp_path: Path) -> None:
         ("1 1:nan\n0 1:1\n", "must be finite"),
     ],
 )
-def test_bad_libsvm(text: str, sentence: str, tmp_path: Path) -> None:
+def test_bad_libsvm(text: str, message: str, tmp_path: Path) -> None:
     (tmp_path / "mine.svm").write_text(text)
-    with pytest.raises(DataError, match=sentence):
+    with pytest.raises(DataError, match=message):
         load("file", path=tmp_path / "mine.svm")
 
 
 def test_numbers_with_leading_zeros(tmp_path: Path) -> None:
-    """Codes are names, numbers are not, and neither where a regression is asked for."""
+    """Labels with leading zeros are class names if all are integers and regression is not requested."""
     for labels, regression, kind in (
         ("07 08 12", False, "U"),
         ("007 008.5 120", False, "f"),

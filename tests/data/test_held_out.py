@@ -38,12 +38,14 @@ def test_the_seed_draws_a_share_or_a_number_of_rows() -> None:
         and abs(scaled.test[0].mean(axis=0)).max() > 1e-3
     )
     for wrong in (1.0, -1, 150, True, "some"):
-        with pytest.raises(DataError, match="data.test = .*: give a share of the rows, such as 0.1, or their number"):
+        with pytest.raises(
+            DataError, match="data.test = .*: give a fraction of the rows, such as 0.1, or their number"
+        ):
             load("iris", test=wrong)
 
 
 def test_the_test_set_of_the_data_stays() -> None:
-    """Of 10 rows the last 4; `rows` chooses among the others, `test` among these."""
+    """The last 4 of 10 rows are the test set. `test` draws from these, and `rows` from the others."""
     raw = Raw(np.arange(10, dtype=np.uint8)[:, None], np.arange(10) % 2, held=4, unit=2.0)
     for options, train, test in (
         ({}, 6, 4),
@@ -59,7 +61,7 @@ def test_the_test_set_of_the_data_stays() -> None:
     assert prepare(raw, scale="maxabs")["test"][0].max() == 9 / 5
 
 
-def test_public_rows_are_nobodys_own() -> None:
+def test_public_rows_belong_to_no_agent() -> None:
     whole, found = load("iris", scale="none"), load("iris", scale="none", test=0.2, public=20, rows=90, seed=1)
     assert found.test is not None and found.public is not None and whole.public is None
     parts = [list(map(bytes, X)) for X in (found.X, found.public[0], found.test[0])]
@@ -67,12 +69,12 @@ def test_public_rows_are_nobodys_own() -> None:
     labels = {(row.tobytes(), int(label)) for row, label in zip(whole.X, whole.y, strict=True)}
     assert {(row.tobytes(), int(label)) for row, label in zip(*found.public, strict=True)} <= labels
     with pytest.raises(
-        DataError, match="data.public = 150: give a share of the rows, such as 0.1, or their number, up to 149"
+        DataError, match="data.public = 150: give a fraction of the rows, such as 0.1, or their number, up to 149"
     ):
         load("iris", public=150)
 
 
-def test_personal_models_are_measured_on_their_own_samples_and_errors_are_told(tmp_path: Path) -> None:
+def test_personal_models_are_measured_on_their_own_samples_and_errors_are_reported(tmp_path: Path) -> None:
     data, how = (
         {"name": "digits", "split": "sorted"},
         {"rounds": 20, "every": 20, "out": str(tmp_path), "problem": "softmax"},
@@ -141,7 +143,7 @@ def test_metrics_are_those_of_the_models(tmp_path: Path, problem: dict[str, Any]
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"),
+    ("options", "message"),
     [
         (["data.name=iris"], "needs a test set, and the data have none: data.test = 0.1"),
         (
@@ -152,14 +154,10 @@ def test_metrics_are_those_of_the_models(tmp_path: Path, problem: dict[str, Any]
     ],
 )
 def test_what_cannot_be_tested_says_so(
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    capfd: pytest.CaptureFixture[str],
-    options: list[str],
-    sentence: str,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], options: list[str], message: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
     text = 'graph.topology = "ring:3"\nproblem.name = "softmax"\nalgorithm.name = "lead"\nrecord.metrics = ["test_error"]\n'
     Path("a.toml").write_text(text)
     assert main(["run", "a.toml", *(part for o in options for part in ("--set", o))]) == 2
-    assert sentence in capfd.readouterr().err.splitlines()[-1]
+    assert message in capfd.readouterr().err.splitlines()[-1]

@@ -97,7 +97,7 @@ def test_parameters_give_the_same_set_again() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "sentence"),
+    ("arguments", "message"),
     [
         ({"name": "a9"}, r'unknown data "a9" .did you mean "a9a"..; known: '),
         ({"name": "iris", "scael": "unit"}, r'unknown parameter of data "iris" "scael".*did you mean "scale"'),
@@ -109,15 +109,15 @@ def test_parameters_give_the_same_set_again() -> None:
         ({"name": "iris", "classes": [1, 1]}, "at least two different"),
         ({"name": "iris", "intercept": 1}, "data.intercept = 1"),
         ({"name": "diabetes", "classes": [1, 2]}, "regression targets"),
-        ({"name": "synthetic"}, "say how many agents"),
+        ({"name": "synthetic"}, "give the number of agents"),
         ({"name": "synthetic", "agents": 2, "samples": 0}, "data.samples = 0"),
         ({"name": "synthetic", "agents": 2, "shift": -1.0}, "data.shift = -1.0"),
         ({"name": "file"}, "needs data.path"),
         ({"name": "a9a", "fallback": "breast-cancr"}, 'did you mean "breast-cancer"'),
     ],
 )
-def test_bad_requests_are_one_sentence(arguments: dict, sentence: str) -> None:
-    with pytest.raises(DataError, match=sentence) as caught:
+def test_bad_requests_give_one_line(arguments: dict, message: str) -> None:
+    with pytest.raises(DataError, match=message) as caught:
         load(**arguments)
     assert "\n" not in str(caught.value)
 
@@ -170,7 +170,7 @@ def test_second_load_needs_no_scikit_learn_and_shares_memory(monkeypatch: pytest
     assert type(base).__name__ == "mmap"
 
 
-def test_absent_scikit_learn_is_said(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_absent_scikit_learn_is_reported(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("DECENTRAL_DATA", str(tmp_path))
     monkeypatch.setitem(sys.modules, "sklearn", None)
     with pytest.raises(DataError, match="scikit-learn, which is not installed"):
@@ -186,7 +186,7 @@ def test_damaged_cache_is_made_again(damage: str, monkeypatch: pytest.MonkeyPatc
         path.write_bytes(path.read_bytes()[:-8])
     elif damage == "gone":
         path.unlink()
-    elif damage in ("number", "label"):  # with the time stamp of before
+    elif damage in ("number", "label"):  # keeping the modification time
         changed, stamp = path if damage == "number" else path.with_name("labels.npy"), path.stat().st_mtime_ns
         changed.write_bytes(changed.read_bytes()[:-1] + b"\1")
         os.utime(changed, ns=(stamp, stamp))
@@ -215,7 +215,7 @@ def test_digest_sees_every_byte() -> None:
     assert len({digest(X, y), digest(other, y), digest(X, y[::-1])}) == 2 + (not np.array_equal(y, y[::-1]))
 
 
-def test_unwritable_cache_is_said(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_unwritable_cache_is_reported(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     monkeypatch.setenv("DECENTRAL_DATA", str(tmp_path / "file"))
     with pytest.raises(DataError, match="cannot write the data cache .*Set DECENTRAL_DATA"):

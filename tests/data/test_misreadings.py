@@ -172,7 +172,7 @@ def test_the_types_of_a_parquet_file_hold(parquet):
     assert parquet(frame, reader="0.2.0").X.tolist() == [[507, 1234, 20, 3], [112, 75001, 10, 4]]
     assert parquet(frame.set_index("label")).y.tolist() == [-1, 1]
     assert parquet(frame.set_index(pandas.Index([1, 0], name="agent"))).owner.tolist() == [1, 0]
-    with pytest.raises(DataError, match="30 different texts in 30 rows.*give the column a numeric type"):
+    with pytest.raises(DataError, match="30 distinct values in 30 rows.*give the column a numeric type"):
         parquet(FRAME.assign(noise=SHUFFLED.astype(str)))
 
 
@@ -202,7 +202,7 @@ def test_a_key_chooses_the_sheet(monkeypatch):
     ("cell", "kind"),
     [
         *((cell, "a date or a time") for cell in ("2024-01-05", "5.1.2024", "1/5/24 10:30", "05-Jan-2024", "10:30")),
-        *((cell, "a band") for cell in ("<30", ">=50", "65+", "(10, 20]", "1.5-2.5", "10 to 19", "$10k-$20k")),
+        *((cell, "a range") for cell in ("<30", ">=50", "65+", "(10, 20]", "1.5-2.5", "10 to 19", "$10k-$20k")),
         ("1. Basic", "a numbered category"),
         ("5 kg", "not a finite number"),
     ],

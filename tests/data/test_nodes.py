@@ -34,21 +34,21 @@ def configured(values: list[Any], column: str = "site", edges: str = STAR, graph
 
 def holdings(e: Any) -> tuple[dict[str, int], str]:
     """The rows of each node, and all messages."""
-    said: list[str] = []
-    setup = decentral.setup(e, say=said.append, optimum=False)
+    logged: list[str] = []
+    setup = decentral.setup(e, say=logged.append, optimum=False)
     names = setup.graph.names or map(str, range(setup.graph.n_agents))
-    return dict(zip(names, setup.problem.sizes.tolist(), strict=True)), "\n".join(said)
+    return dict(zip(names, setup.problem.sizes.tolist(), strict=True)), "\n".join(logged)
 
 
 @pytest.mark.parametrize(("column", "keys"), [("site", {}), ("site", {"split": "group"}), ("agent", {})])
 def test_each_node_gets_its_rows(column: str, keys: dict[str, str]) -> None:
-    sizes, said = holdings(configured(SITES, column, **keys))
-    assert sizes == {"Brest": 2, "Lyon": 4, "Nice": 3, "Paris": 7} and "no effect" not in said
+    sizes, logged = holdings(configured(SITES, column, **keys))
+    assert sizes == {"Brest": 2, "Lyon": 4, "Nice": 3, "Paris": 7} and "no effect" not in logged
 
 
 def test_case_and_spaces_do_not_matter_and_are_reported() -> None:
-    sizes, said = holdings(configured([" PARIS ", *SITES[1:]]))
-    assert sizes["Paris"] == 7 and '"PARIS" as "Paris"' in said
+    sizes, logged = holdings(configured([" PARIS ", *SITES[1:]]))
+    assert sizes["Paris"] == 7 and '"PARIS" as "Paris"' in logged
 
 
 @pytest.mark.parametrize("column", ["site", "agent"])
@@ -63,19 +63,19 @@ def test_a_misspelt_name_is_refused(column: str) -> None:
 
 
 def test_numbers_go_to_named_nodes_only_with_a_warning() -> None:
-    sizes, said = holdings(configured([0, 1, 2, 3, 3], "agent"))
-    assert sizes["Paris"] == 2 and "0 is Brest, 1 is Lyon" in said
+    sizes, logged = holdings(configured([0, 1, 2, 3, 3], "agent"))
+    assert sizes["Paris"] == 2 and "0 is Brest, 1 is Lyon" in logged
     with pytest.raises(DataError, match='no node is called "5"; these nodes have no rows: 0'):
         holdings(configured([1, 2, 3, 5], "agent", graph="ring:4"))
 
 
 @pytest.mark.parametrize("column", ["site", "agent"])
 def test_sites_may_count_from_one_on_a_family(column: str) -> None:
-    sizes, said = holdings(configured([*range(1, 11), 2, 10, 10], column, graph="ring:10"))
-    assert [*sizes.values()] == [1, 2, *[1] * 7, 3] and "1 is node 0, and 10 is node 9" in said
+    sizes, logged = holdings(configured([*range(1, 11), 2, 10, 10], column, graph="ring:10"))
+    assert [*sizes.values()] == [1, 2, *[1] * 7, 3] and "1 is node 0, and 10 is node 9" in logged
 
 
-def test_other_groups_are_dealt_and_other_agents_are_features() -> None:
+def test_other_groups_are_assigned_at_random_and_other_agents_are_features() -> None:
     assert "the 6 groups are assigned to the 4 agents" in holdings(configured([*"uvwxyz"], split="group"))[1]
     assert "without data.split, group i" in holdings(configured([0, 1, 2, 3], graph="ring:4", split="group"))[1]
     assert "counts as a feature" in holdings(configured([9, 240, 14, 1], "agent", graph="ring:4"))[1]
@@ -83,8 +83,8 @@ def test_other_groups_are_dealt_and_other_agents_are_features() -> None:
 
 def test_rows_outside_the_largest_component_are_left_out() -> None:
     e = configured([*SITES, "Bastia"], edges=STAR + "Bastia,Ajaccio\n", graph="g.csv,component=largest")
-    sizes, said = holdings(e)
-    assert e.graph.params == {"component": "largest"} and sum(sizes.values()) == 16 and "component: Bastia" in said
+    sizes, logged = holdings(e)
+    assert e.graph.params == {"component": "largest"} and sum(sizes.values()) == 16 and "component: Bastia" in logged
 
 
 def test_arrays_name_the_nodes_of_a_networkx_graph() -> None:
@@ -98,8 +98,8 @@ def test_arrays_name_the_nodes_of_a_networkx_graph() -> None:
 def test_a_frame_with_text_columns_and_arrays() -> None:
     frame = pandas.DataFrame({"ward": [*"abab"], "age": [0.5, 0.1, 0.2, 0.3]})
     e = decentral.configure(graph=[("u", "v")], data=(frame, [0, 1, 1, 0], [*"uvvv"]), algorithm=METHOD)
-    sizes, said = holdings(e)
-    assert sizes == {"u": 1, "v": 3} and '"ward" (2 values)' in said
+    sizes, logged = holdings(e)
+    assert sizes == {"u": 1, "v": 3} and '"ward" (2 values)' in logged
 
 
 def test_a_checkpoint_of_another_partition_is_refused() -> None:

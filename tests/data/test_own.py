@@ -1,4 +1,4 @@
-"""Data of a function of somebody's own, and a folder of images."""
+"""Data from a user-defined function or a folder of images."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_what_a_function_may_return(module: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "params", "sentence"),
+    ("name", "params", "message"),
     [
         ("nothing", {}, "returned int: return a Dataset with __len__"),
         ("broken", {}, "failed: OSError: no such disk"),
@@ -78,8 +78,8 @@ def test_what_a_function_may_return(module: str) -> None:
         ("imags", {}, 'has no function "imags" .did you mean "images"'),
     ],
 )
-def test_bad_functions(module: str, name: str, params: dict, sentence: str) -> None:
-    with pytest.raises((DataError, ConfigError), match=sentence) as caught:
+def test_bad_functions(module: str, name: str, params: dict, message: str) -> None:
+    with pytest.raises((DataError, ConfigError), match=message) as caught:
         load(f"{module}:{name}", params=params)
     assert "\n" not in str(caught.value)
 
@@ -160,6 +160,6 @@ def test_data_sets_of_hugging_face(monkeypatch: pytest.MonkeyPatch) -> None:
     found = load("datasets:load_from_disk", params={"dataset_path": "rows"})
     assert found.X.tolist() == [[1, 0.5, 1], [2, 2, 3]] and found.y.tolist() == [0.5, 2]
     bad = {"named": 'column "name" is not numeric', "bare": 'must be a column "label"', "none": "not found"}
-    for folder, sentence in bad.items():
-        with pytest.raises(DataError, match=sentence):
+    for folder, message in bad.items():
+        with pytest.raises(DataError, match=message):
             load("datasets:load_from_disk", params={"dataset_path": folder})

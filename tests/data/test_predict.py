@@ -1,4 +1,4 @@
-"""What a trained model says of rows that are written as the data were."""
+"""Predictions of a trained model for rows in the format of its training data."""
 
 from __future__ import annotations
 
@@ -128,18 +128,18 @@ def test_labels_with_leading_zeros_are_names(tmp_path: Path) -> None:
     }
 
 
-def test_sentences(tmp_path: Path) -> None:
+def test_error_messages(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="has no final model"):
         decentral.predict(tmp_path, [[1.0]])
     data = {"name": "synthetic", "features": 3}
     outcome = trained(tmp_path, data, {"name": "logistic"}, "loss")
     with pytest.raises(ConfigError, match=r"rows of shape \(2, 4\) were given, .* was trained on \(rows, 3\)"):
         decentral.predict(outcome, np.ones((2, 4)))
-    for row, sentence in (
+    for row, message in (
         (["old", 1, 2], "must be numbers"),
         ([None, 1, 2], "row 0 has an entry that is not a finite number"),
     ):
-        with pytest.raises(ConfigError, match=sentence):
+        with pytest.raises(ConfigError, match=message):
             decentral.predict(outcome, [row])
     assert len(decentral.predict(outcome, np.ones((0, 3)))) == 0
     (outcome.folder / "final.npz").write_bytes(b"PK")

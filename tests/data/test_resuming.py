@@ -20,7 +20,7 @@ DATE = "Mon, 01 Jan 2024 00:00:00 GMT"
 
 @dataclass
 class Flaky:
-    """A file of which each answer has so many bytes as the next of `lengths` says, and then all."""
+    """Serve a file, truncating each response to the next of `lengths`. Once these are used up, responses are complete."""
 
     lengths: list[int]
     content: bytes = TEXT

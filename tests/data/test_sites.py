@@ -93,10 +93,10 @@ def test_lost_agents_leave_the_scaling_as_it_was_and_a_run_resumes() -> None:
         ("age,label\n1,5\n", {"classes": [0, 1]}, "1.csv has no row of data.classes"),
         (None, {}, 'there is no file "1.csv"'),
         ("age,label\n1,0\n", {"drop": ["ages"]}, 'no site has a column "ages" (did you mean "age"?)'),
-        ("", {"public": 0.1}, "data.public would give rows"),
+        ("", {"public": 0.1}, "data.public would share rows"),
         ("", {"adopt": True}, "data.adopt would move"),
         ("", {"rows": 2}, "data.rows draws"),
-        ("", {"test": 2}, "give a share of each site's rows"),
+        ("", {"test": 2}, "give a fraction of each site's rows"),
     ],
 )
 def test_refusals(text: str | None, keys: dict[str, Any], message: str) -> None:
@@ -111,17 +111,17 @@ def test_refusals(text: str | None, keys: dict[str, Any], message: str) -> None:
 def test_identifiers_are_refused_although_each_site_has_few() -> None:
     for i in range(3):
         Path(f"{i}.csv").write_text("name,label\n" + "".join(f"{name},{i % 2}\n" for name in "abcdefgh"))
-    with pytest.raises(DecentralError, match='column "name" has a different text in all or most rows'):
+    with pytest.raises(DecentralError, match='column "name" has a different value in all or most rows'):
         decentral.run(configured("{agent}.csv"))
 
 
 def test_spellings_dropped_columns_and_a_split_are_reported() -> None:
     for i, text in enumerate(["sex,id,label\nmale,7,0\n", "sex,label\nMale,1\n", "sex,label\nmale,1\n"]):
         Path(f"{i}.csv").write_text(text)
-    said: list[str] = []
-    decentral.setup(configured("{agent}.csv", drop=["id"], split="sorted"), say=said.append)
+    logged: list[str] = []
+    decentral.setup(configured("{agent}.csv", drop=["id"], split="sorted"), say=logged.append)
     for part in ('"male" in 0.csv and "Male" in 1.csv', '1.csv: there is no column "id"', '"sorted" has no effect'):
-        assert part in "\n".join(said)
+        assert part in "\n".join(logged)
 
 
 def read(files: dict[str, str], path: str = "{agent}.csv", graph: str = "ring:3", **keys: Any) -> tuple[Any, str]:
@@ -129,9 +129,9 @@ def read(files: dict[str, str], path: str = "{agent}.csv", graph: str = "ring:3"
     for name, text in files.items():
         Path(name).parent.mkdir(exist_ok=True)
         Path(name).write_text(text, encoding="utf-8")
-    said: list[str] = []
-    setup: Any = decentral.setup(configured(path, {"graph": graph}, **keys), say=said.append, optimum=False)
-    return setup.data.dataset, "\n".join(said)
+    logged: list[str] = []
+    setup: Any = decentral.setup(configured(path, {"graph": graph}, **keys), say=logged.append, optimum=False)
+    return setup.data.dataset, "\n".join(logged)
 
 
 def numbered(*texts: str) -> dict[str, str]:
@@ -147,30 +147,30 @@ def row(x: int) -> str:
 )
 def test_a_file_without_a_node_is_reported(path: str, form: str) -> None:
     """The files of each case differ, or the process would reuse the data of the previous one."""
-    dataset, said = read({form.format(i): row(i) + "\n" * len(path) for i in range(4)}, path)
-    assert dataset.X.ravel().tolist() == [0, 1, 2] and f"no agent has their name: {form.format(3)}" in said
+    dataset, logged = read({form.format(i): row(i) + "\n" * len(path) for i in range(4)}, path)
+    assert dataset.X.ravel().tolist() == [0, 1, 2] and f"no agent has their name: {form.format(3)}" in logged
 
 
 def test_files_may_count_from_one() -> None:
     files = {f"c{i}.csv": f"x,agent,label\n{i},{i},{i % 2}\n" for i in (1, 2, 3)}
     with pytest.raises(DecentralError, match=r"no node: c3.csv. If they count from 1, write \{agent\+1\}"):
         read(files, "c{agent}.csv")
-    dataset, said = read(files, "c{agent+1}.csv")
-    assert dataset.X.ravel().tolist() == [1, 2, 3] and "not read" not in said
+    dataset, logged = read(files, "c{agent+1}.csv")
+    assert dataset.X.ravel().tolist() == [1, 2, 3] and "not read" not in logged
 
 
 def test_names_with_accents_and_slashes_find_their_files() -> None:
     files = {"A_B.csv": row(0), unicodedata.normalize("NFD", "Zü.csv"): row(1), "Zü-t.csv": row(3), "A_B-t.csv": row(2)}
-    dataset, said = read(files | {"g.csv": "A/B,Zü\nZü,A/B\n"}, graph="g.csv", test="{agent}-t.csv")
-    assert dataset.X.ravel().tolist() == [0, 1] and "not read" not in said
+    dataset, logged = read(files | {"g.csv": "A/B,Zü\nZü,A/B\n"}, graph="g.csv", test="{agent}-t.csv")
+    assert dataset.X.ravel().tolist() == [0, 1] and "not read" not in logged
     with pytest.raises(DecentralError, match='share the file of "A_B"'):
         read({"g.csv": "A/B,Zü\nZü,A_B\n"}, graph="g.csv")
 
 
 def test_the_case_and_unicode_form_of_a_column_do_not_matter() -> None:
     texts = "é,b,label\n1,2,0\n", "B,Label,É\n4,1,3\n", unicodedata.normalize("NFD", "é,b,label\n5,6,0\n")
-    dataset, said = read(numbered(*texts))
-    assert dataset.X.tolist() == [[1, 2], [3, 4], [5, 6]] and '1.csv: column "B" is read as "b"' in said
+    dataset, logged = read(numbered(*texts))
+    assert dataset.X.tolist() == [[1, 2], [3, 4], [5, 6]] and '1.csv: column "B" is read as "b"' in logged
 
 
 @pytest.mark.parametrize(("last", "classes"), [("1.0", (0, 1)), ("true", ("False", "True"))])

@@ -203,7 +203,7 @@ FAULTS: dict[str, tuple[Any, bool]] = {
     "broke off after 5 of 99": (lambda handler: handler.reply(TEXT[:5], {"Content-Length": 99}), True),
     "cannot be reached": (lambda handler: None, True),
     "too many redirects": (lambda handler: handler.reply(b"", {"Location": "/tiny.bz2"}, 302), True),
-    "too many for this set": (lambda handler: handler.reply(b"1" * 2_000_000, {}), False),
+    "too large for this data set": (lambda handler: handler.reply(b"1" * 2_000_000, {}), False),
     "has more than 1 MB": (gzip.compress(b"1" * 2_000_000), False),
     "incomplete or damaged": (bz2.compress(TEXT)[:-9], False),
     "is empty": (b"", False),
@@ -219,9 +219,9 @@ def test_fault_is_named_and_the_index_helps_out(cause: str, site: Site, index: l
         fetch("tiny", source="publisher")
     assert isinstance(caught.value, UnreachableError) == unreachable and "\n" not in str(caught.value)
     assert not index and not list(store.root().iterdir())
-    said: list[str] = []
-    assert_obtained(BITS, SIGNS, say=said.append)
-    assert [line.startswith("warning: ") for line in said if cause in line] == [not unreachable]
+    logged: list[str] = []
+    assert_obtained(BITS, SIGNS, say=logged.append)
+    assert [line.startswith("warning: ") for line in logged if cause in line] == [not unreachable]
 
 
 def test_without_any_source_one_message_says_what_to_do(site: Site, index: Any, monkeypatch: Any) -> None:
@@ -247,9 +247,9 @@ def test_silent_server_is_given_up(site: Site, monkeypatch: pytest.MonkeyPatch) 
 def test_redirect_and_progress(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.files = {"/tiny.bz2": lambda handler: handler.reply(b"", {"Location": "/moved"}, 301), "/moved": TEXT}
     monkeypatch.setattr(transfer, "PROGRESS", 0)
-    said: list[str] = []
-    assert_obtained(BITS, SIGNS, say=said.append)
-    assert "tiny.bz2: 0.0 of 0.0 MB" in said
+    logged: list[str] = []
+    assert_obtained(BITS, SIGNS, say=logged.append)
+    assert "tiny.bz2: 0.0 of 0.0 MB" in logged
 
 
 def test_proxy_of_the_environment(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

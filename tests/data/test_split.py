@@ -101,7 +101,7 @@ def test_the_owner_in_the_data_wins() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "sentence"),
+    ("arguments", "message"),
     [
         ({"name": "idd"}, 'unknown split "idd".*did you mean "iid"'),
         ({"name": "dirichlet", "alhpa": 1.0}, 'unknown parameter of split "dirichlet" "alhpa".*did you mean "alpha"'),
@@ -114,8 +114,8 @@ def test_the_owner_in_the_data_wins() -> None:
         ({"agents": 0}, "at least one"),
     ],
 )
-def test_bad_requests(arguments: dict, sentence: str) -> None:
-    with pytest.raises(DataError, match=sentence):
+def test_bad_requests(arguments: dict, message: str) -> None:
+    with pytest.raises(DataError, match=message):
         split(made(), **{"agents": 4, "seed": 0, **arguments})
 
 

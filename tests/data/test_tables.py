@@ -94,7 +94,7 @@ def test_missing_labels_are_no_classes(tmp_path: Path) -> None:
         ('a,label\n"1,234",0\n987,1\n', "may separate thousands"),
         ("a;b;label\n1.234;0,5;0\n987;1;1\n", '"1.234" in line 2, column "a" has a point'),
         ('a,label\n"x,0\ny,1\n"z,0\n', "line 2: a quote"),
-        ("id,label\n" + "".join(f"p{i},{i % 2}\n" for i in range(30)), "30 different texts in 30 rows"),
+        ("id,label\n" + "".join(f"p{i},{i % 2}\n" for i in range(30)), "30 distinct values in 30 rows"),
         ("a,label\n,0\n,1\n", "as in all 2 rows"),
         ('[{"a": 1, "label": 0}]', "is JSON"),
         (gzip.compress(PLAIN.encode())[:-9], "cannot be read"),
@@ -189,10 +189,10 @@ def test_new_rows_are_encoded_alike(tmp_path: Path) -> None:
 def test_keys_without_effect_are_named(keys: dict[str, Any], key: str | None, tmp_path: Path) -> None:
     (tmp_path / "mine.csv").write_text("a,site,label\n5,x,0\n3,y,1\n")
     table = {"name": "file", "path": str(tmp_path / "mine.csv"), **keys}
-    said: list[str] = []
-    data = Data.load(experiment.parse({"algorithm": "nids", "data": table}), 2, said.append)
-    assert said == [f"warning: {note}" for note in data.dataset.notes]
-    assert [key in one and "no effect" in one for one in said] == [True] * bool(key)
+    logged: list[str] = []
+    data = Data.load(experiment.parse({"algorithm": "nids", "data": table}), 2, logged.append)
+    assert logged == [f"warning: {note}" for note in data.dataset.notes]
+    assert [key in one and "no effect" in one for one in logged] == [True] * bool(key)
 
 
 def test_an_agent_column_replaces_the_split(tmp_path: Path) -> None:

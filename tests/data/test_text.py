@@ -46,13 +46,13 @@ def test_roles_go_to_agents_whole_or_in_their_order() -> None:
     with pytest.raises(DataError, match='"dirichlet" partitions by class, and this data has no classes: use "group"'):
         split(dataset, 2, 1, "dirichlet")
     for needs in (dataset.signs, dataset.indices):
-        with pytest.raises(DataError, match='is text, which needs a model of text: .* model = "gpt"'):
+        with pytest.raises(DataError, match='is text, which needs a language model: .* model = "gpt"'):
             needs()
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"), [({"block": 0}, "data.block = 0: .* from 1 to 104"), ({"test": 1.0}, "data.test = 1.0")]
+    ("options", "message"), [({"block": 0}, "data.block = 0: .* from 1 to 104"), ({"test": 1.0}, "data.test = 1.0")]
 )
-def test_bad_rows(options: dict, sentence: str) -> None:
-    with pytest.raises(DataError, match=sentence):
+def test_bad_rows(options: dict, message: str) -> None:
+    with pytest.raises(DataError, match=message):
         made(**options)
