@@ -81,13 +81,17 @@ def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any)
             wrong number of agents, is directed, is not simple or is not connected.
     """
     refuse_unknown(name)
-    name, size, short = parse(name)
+    name, spec_agents, spec_params = parse(name)
     agents, seed = params.pop("agents", agents), params.pop("seed", seed)
     if name.startswith("file:"):
-        name, short = file_params(name)
-    if agents is not None and size not in (None, agents):
-        raise GraphError(f"{name}:{size} specifies {size} agents, but agents = {agents}; leave one of them out")
-    agents, params = agents if size is None else size, short | params
+        name, spec_params = file_params(name)
+    if agents is not None and spec_agents not in (None, agents):
+        raise GraphError(
+            f"{name}:{spec_agents} specifies {spec_agents} agents, but agents = {agents}; leave one of them out"
+        )
+    if spec_agents is not None:
+        agents = spec_agents
+    params = spec_params | params
     seed = params.pop("seed", seed)
     if agents is None and {"rows", "cols"} <= params.keys():
         agents = fixed.whole(name, "rows", params["rows"], 1) * fixed.whole(name, "cols", params["cols"], 1)
@@ -106,7 +110,8 @@ def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any)
     else:
         graph, label = _call(_function(name), name, agents, seed, params)
     if isinstance(graph, Graph):
-        built, built.name = graph, label
+        built = graph
+        built.name = label
     else:
         built = Graph.from_networkx(graph, label)
     if agents is not None and built.n_agents != agents:
@@ -127,8 +132,9 @@ def refuse_unknown(spec: str) -> None:
 
 def size(name: str, agents: int | None = None, params: dict[str, Any] | None = None) -> tuple[int, float] | None:
     """Estimate the numbers of agents and arcs of a family without building it. Return None if they cannot be known in advance."""
-    name, said, short = parse(name)
-    n, given = agents or said, short | (params or {})
+    name, spec_agents, spec_params = parse(name)
+    n = agents or spec_agents
+    given = spec_params | (params or {})
     if name not in FAMILIES | CHANGING or not n:
         return None
     with suppress(ArithmeticError, TypeError, ValueError):  # `build` says what is wrong with the parameters
@@ -204,9 +210,9 @@ def _value(text: str) -> Any:
 
 
 def _function(name: str) -> Callable[..., Any]:
-    """The function of "package.module:function", "package.module.function" or "path/to/file.py:function".
+    """Return the function that "package.module:function", "package.module.function" or "file.py:function" names.
 
-    For the name of a graph, it is a function without parameters that returns this graph.
+    If the name refers to a graph, return a function without parameters that returns it.
     """
     module, _, attribute = name.rpartition(":" if ":" in name else ".")
     try:
@@ -235,13 +241,13 @@ def _function(name: str) -> Callable[..., Any]:
 def _call(
     function: Callable[..., Any], name: str, agents: int | None, seed: int, params: dict[str, Any]
 ) -> tuple[Any, str]:
-    """(what the function made, its specification); `agents` and `seed` go where the function takes them."""
+    """Call a graph function, with `agents` and `seed` if it takes them. Return its result and the full specification."""
     # networkx wraps its functions and adds parameters for its backends
     accepted = inspect.signature(getattr(function, "orig_func", function)).parameters
-    anything = any(p.kind is p.VAR_KEYWORD for p in accepted.values())
+    takes_any_keyword = any(p.kind is p.VAR_KEYWORD for p in accepted.values())
     own = [key for key in accepted if key not in ("agents", "seed", "create_using")]
     for key in params:
-        if key not in accepted and not anything:
+        if key not in accepted and not takes_any_keyword:
             takes = f"it takes {', '.join(own) or 'none'}{nearest(key, own)}"
             raise GraphError(f'unknown parameter "{key}" of topology "{name}"; {takes}')
     values = dict(params)
@@ -255,11 +261,12 @@ def _call(
         if parameter.default is parameter.empty and not variadic and key not in values:
             raise GraphError(f'topology "{name}" needs its parameter "{key}"; set {key} = … in graph.params')
     shown = [f"{key}={value}" for key, value in values.items() if key != size]
-    first = [] if agents is None else [str(agents)]
+    if agents is not None:
+        shown.insert(0, str(agents))
     try:
         graph = function(**values)
     except GraphError:
         raise
-    except Exception as error:  # of whatever kind someone else's function raises
+    except Exception as error:  # a user-defined function may raise anything
         raise GraphError(f'topology "{name}" failed: {type(error).__name__}: {error}') from error
-    return graph, ":".join([name, *([",".join(first + shown)] if first + shown else [])])
+    return graph, f"{name}:{','.join(shown)}" if shown else name

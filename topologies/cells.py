@@ -46,8 +46,7 @@ def _lines(text: str, what: str) -> Iterator[tuple[int, str]]:
             continue
         while True:
             masked = QUOTED.sub(lambda found: "q" * len(found[0]), line) if '"' in line else line
-            comment = re.match(r"[\d\s,;.+-]+(?=[#%{])", masked)
-            end = comment.end() if comment else found.start() if (found := COMMENT.search(masked)) else len(line)
+            end = _comment_start(masked)
             if '"' not in line or not re.search(r'(?<![^\s,;|])"', masked[:end]):
                 break
             if (more := next(lines, None)) is None or len(line) > 10_000:
@@ -60,8 +59,16 @@ def _lines(text: str, what: str) -> Iterator[tuple[int, str]]:
             yield number, line
 
 
+def _comment_start(line: str) -> int:
+    """Return the position at which a comment starts, or the length of the line. After numbers, any #, % or { starts one."""
+    if numbers := re.match(r"[\d\s,;.+-]+(?=[#%{])", line):
+        return numbers.end()
+    comment = COMMENT.search(line)
+    return comment.start() if comment else len(line)
+
+
 def _separator(lines: list[str]) -> str:
-    """The first of tab, semicolon, comma and bar that at least half of the lines have; else a blank."""
+    """Return the first of tab, semicolon, comma and bar that occurs in at least half of the lines, or else a space."""
     lines = [inner for line in lines if re.search(r"[\s,;|]", inner := line.strip().rstrip(",;"))]
     if lines and all(re.fullmatch(r"[^\s,;]+\s+[^\s,;]+\s+\d+,\d+", line) for line in lines[1:] or lines):
         return " "  # the commas are those of decimal weights

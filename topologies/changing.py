@@ -87,9 +87,9 @@ def given(rounds: Sequence[Sequence[Sequence[float]]]) -> Graph:
         weights = [
             float(edge[2]) if len(edge) > 2 else own for edge, own in zip(edges, metropolis.tolist(), strict=True)
         ]
-        held = np.bincount(np.append(i, j), weights * 2, minlength=agents)
-        if not (held.max() <= 1 + 1e-9 and min(weights, default=0) >= 0):
-            agent, total = held.argmax(), held.max()
+        totals = np.bincount(np.append(i, j), weights * 2, minlength=agents)
+        if not (totals.max() <= 1 + 1e-9 and min(weights, default=0) >= 0):
+            agent, total = totals.argmax(), totals.max()
             raise GraphError(
                 f"round {k}: the weights of agent {agent} sum to {total:.9g}; each weight must be at least 0, and their sum at most 1"
             )
@@ -112,7 +112,7 @@ def _base(agents: int, base: int) -> Graph:
     """The Base-(k+1) graph, base = k + 1.
 
     Takezawa et al. Beyond exponential graph: communication-efficient topologies for decentralized learning via finite-time convergence.
-    NeurIPS 2023, algorithms 1 to 3. There, agents that have nobody to meet in a round may meet each other; here they rest.
+    NeurIPS 2023, algorithms 1 to 3. In the paper, agents without a partner in a round may pair up. Here they stay idle.
     """
     whole, size = _any_number(range(agents), base), agents
     for factor in range(2, base + 1):
@@ -120,12 +120,15 @@ def _base(agents: int, base: int) -> Graph:
             size //= factor
     within = [_any_number(range(i, i + size), base) for i in range(0, agents, size)]
     between = [_groups(range(i, agents, size), base) for i in range(size)]
-    split = _at_once(within) + _at_once(between)
+    split = _in_parallel(within) + _in_parallel(between)
     return repeated(agents, whole if len(whole) < len(split) else split)
 
 
 def _groups(agents: Sequence[int], base: int) -> Rounds:
-    """In each round groups of up to `base` agents take their mean, until all agree. Their number has no prime factor above `base`."""
+    """Return rounds in which groups of up to `base` agents average, until all agents agree.
+
+    The number of agents must have no prime factor above `base`.
+    """
     rounds: Rounds = []
     stride, left = 1, len(agents)
     for factor in range(base, 1, -1):
@@ -138,10 +141,11 @@ def _groups(agents: Sequence[int], base: int) -> Rounds:
 
 
 def _any_number(agents: Sequence[int], base: int) -> Rounds:
-    """The same for any number N = Σ_l a_l base^p_l, a_l < base: a part of a_l base^p_l agents for each digit, the largest first.
+    """Return rounds after which any number of agents agree.
 
-    Each part agrees. Then, part by part, all agents of the later parts meet one agent in each of its a_l blocks, with weights that
-    bring them to the mean of all. So does the mean of each block, which agrees in the rounds that follow.
+    Each nonzero digit a, at position p, of that number in base `base` defines a part with a blocks of base^p agents.
+    First each part averages internally. Then, from the largest part on, each agent of the later parts exchanges with one
+    agent in each block of this part. The weights make each block's mean the global mean, and the block then averages again.
     """
     rest, power, parts = len(agents), 1, []
     while power * base <= rest:
@@ -151,17 +155,17 @@ def _any_number(agents: Sequence[int], base: int) -> Rounds:
             parts.append((agents[len(agents) - rest :][: rest // power * power], power))
             rest %= power
         power //= base
-    agree = _at_once([_groups(part, base) for part, _ in parts])
+    agree = _in_parallel([_groups(part, base) for part, _ in parts])
     after: list[Rounds] = []
     for turn, (part, size) in enumerate(parts[:-1]):
         later = agents[agents.index(part[-1]) + 1 :]
         blocks = [part[i : i + size] for i in range(0, len(part), size)]
         weight = len(part) / (len(part) + len(later)) / len(blocks)
         meet = [(i, j, weight) for block in blocks for i, j in zip(block, later, strict=False)]
-        after.append([[]] * turn + [meet] + _at_once([_groups(block, base) for block in blocks]))
-    return agree + _at_once(after)
+        after.append([[]] * turn + [meet] + _in_parallel([_groups(block, base) for block in blocks]))
+    return agree + _in_parallel(after)
 
 
-def _at_once(parts: Iterable[Rounds]) -> Rounds:
-    """The rounds of several parts side by side."""
+def _in_parallel(parts: Iterable[Rounds]) -> Rounds:
+    """Merge the schedules of disjoint parts, so that their k-th rounds take place together."""
     return [list(chain(*rounds)) for rounds in zip_longest(*parts, fillvalue=[])]

@@ -1,4 +1,4 @@
-"""The roles of the columns of an edge table: which two are the ends, and whether another says that a row is no edge."""
+"""Identify the columns of an edge table: the two endpoints, and an optional mask that marks rows as non-edges."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ CLEAR_ENDS = (
 )  # fmt: skip
 """Names of the two columns of an edge list, without words such as "node" and "id"."""
 ENDS = (*CLEAR_ENDS, ("1", "2"), ("a", "b"), ("u", "v"), ("i", "j"), ("start", "end"))
-"""With the names that other columns may have, too."""
+"""`CLEAR_ENDS`, and less specific names that other columns may also have."""
 QUANTITY = re.compile(
     r"(?i)(^|[\W_])(w|weights?|value|cost|length|dist|distance|km|miles|capacity|bandwidth|latency|delay|count|time|timestamp|year)($|[\W_])"
 )
@@ -28,7 +28,7 @@ PRESENCE = re.compile(r"(?i)(is|has)?[\W_]?(connected|connection|linked|link|adj
 TRUTH = {"false": 0.0, "no": 0.0, "f": 0.0, "n": 0.0, "true": 1.0, "yes": 1.0, "t": 1.0, "y": 1.0}
 MISSING = ("", "na", "n/a", "nan", "none", "null")
 COMPARED = 8
-"""The number of leading columns among which other ends are sought."""
+"""The number of leading columns that are checked as alternative endpoints."""
 
 
 def named_ends(header: list[str], names: Sequence[tuple[str, str]] = ENDS) -> tuple[int, int] | None:
@@ -54,7 +54,7 @@ def position(key: str, column: str | int, header: list[str] | None, width: int, 
 
 
 def label(column: int, header: list[str] | None) -> str:
-    """Return a column as a parameter gives it: its name in quotes, or its number."""
+    """Return a column as a user would write it in a parameter: its name in quotes, or its number from 1."""
     return f'"{header[column]}"' if header and column < len(header) and header[column] else str(column + 1)
 
 
@@ -90,7 +90,7 @@ def refuse_other_ends(columns: list[list[str]], ends: tuple[int, int], header: l
 
 
 def _are_twins(header: list[str], ends: tuple[int, int]) -> bool:
-    """Whether these two columns, and no others, have one name but for a mark, as "site1" and "site2" have."""
+    """Return whether these two columns, and no others, share a name up to an affix, as "site1" and "site2" do."""
     stems = [re.sub(r"\d+$|[\W_][a-z]$|^(from|to|source|target)|(from|to)$", "", name.lower()) for name in header]
     return max(ends) < len(stems) and stems[ends[0]] == stems[ends[1]] and stems.count(stems[ends[0]]) == 2
 
@@ -133,17 +133,17 @@ def _fits_better(other: tuple[list[str], list[str]], chosen: tuple[list[str], li
         return one_pair or _overlap(*other) > shared and 4 * _loops(*other) <= len(other[0])
     if _kind(chosen[0]) == _kind(chosen[1]) == "names":
         return False
-    # Whole weights often look like nodes, so they count only against ends that are no proper graph.
+    # Integer weights often look like nodes, so they win only if the chosen columns form an implausible graph.
     if _overlap(*other) <= shared or not _is_simple(*other) or not _is_connected(*other):
         return False
     is_star = _is_simple(*chosen) and 1 in (len(set(chosen[0])), len(set(chosen[1])))
-    counts = chosen[0] == sorted(set(chosen[0]), key=natural)
-    return shared == 0 and counts and not is_star or not _is_simple(*chosen) or not _is_connected(*chosen)
+    is_index = chosen[0] == sorted(set(chosen[0]), key=natural)
+    return (shared == 0 and is_index and not is_star) or not _is_simple(*chosen) or not _is_connected(*chosen)
 
 
 @dataclass(frozen=True)
 class _Coverage:
-    """Which pairs of nodes the rows of a table list. A table of all pairs needs a column that tells the edges.
+    """Which pairs of nodes the rows of a table list. A table of all pairs needs a mask column.
 
     Attributes:
         between: For each row, whether it has two different nodes.
@@ -171,7 +171,7 @@ def drop_absent(links: Links, attributes: Mapping[str, list[str]], mask: str | N
     Args:
         links: One link for each row.
         attributes: The further columns, each under its `label`.
-        mask: The label of the column that marks them, or None to tell it from the table.
+        mask: The label of the column that marks them, or None to infer it.
         what: How error messages refer to the file.
 
     Raises:
@@ -196,9 +196,9 @@ def drop_absent(links: Links, attributes: Mapping[str, list[str]], mask: str | N
 
 
 def _find_mask(links: Links, attributes: Mapping[str, list[str]], coverage: _Coverage, what: str) -> str | None:
-    """Return the label of the first column that clearly tells which rows are edges, if there is one.
+    """Return the label of the first column that is clearly a mask, or None.
 
-    A column that only may do so raises GraphError or sets the warning of `links`, depending on how likely that is.
+    A column that might be one raises GraphError or sets `links.warning`, depending on how likely that is.
     """
     alone = len(attributes) == 1
     is_matrix = coverage.all_arcs and alone and not coverage.between.all()  # one row for each entry, diagonal included
@@ -212,14 +212,15 @@ def _find_mask(links: Links, attributes: Mapping[str, list[str]], coverage: _Cov
         if not absent[coverage.between].any() or absent.all() or len(values) == len(set(values)) > 2:
             continue  # also a column that numbers the rows from 0
         binary = np.isin(values[~absent], 1).all()
-        if is_matrix or binary and PRESENCE.fullmatch(name.strip('"')):
+        if is_matrix or (binary and PRESENCE.fullmatch(name.strip('"'))):
             return name
         advice = (
             f"{what}: column {name} is 0 or false in {absent.sum()} of {len(absent)} rows. Set graph.params.mask = {name} "
             "if these rows are not edges, or to false if every row is an edge"
         )
         unspecific = name.isdecimal() or name.lower() in ('"weight"', '"value"')
-        if (coverage.all_arcs or coverage.all_edges) and (alone or binary) or alone and binary and unspecific:
+        all_pairs = coverage.all_arcs or coverage.all_edges
+        if (all_pairs and (alone or binary)) or (alone and binary and unspecific):
             raise GraphError(advice)
         if binary or unspecific:
             links.warning = links.warning or advice

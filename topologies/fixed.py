@@ -162,13 +162,13 @@ def graph_of(agents: int, edges: Iterable[tuple[int, int]], positions: list[tupl
 
 def whole(family: str, name: str, value: Any, least: int, most: int | None = None) -> int:
     """Return `value` if it is an integer in the given range. Otherwise raise GraphError with the nearest allowed value."""
-    right = isinstance(value, int) and not isinstance(value, bool)
-    if right and least <= value and (most is None or value <= most):
+    is_integer = isinstance(value, int) and not isinstance(value, bool)
+    if is_integer and least <= value and (most is None or value <= most):
         return int(value)
     if most is not None and most < least:
         raise GraphError(f'topology "{family}": {name} = {value} is not possible with so few agents; use more agents')
     range_ = f"from {least} to {most}" if most is not None else f"of at least {least}"
-    guess = f" (nearest: {least if value < least else most})" if right else ""
+    guess = f" (nearest: {least if value < least else most})" if is_integer else ""
     raise GraphError(f'topology "{family}": {name} = {value!r}; allowed: an integer {range_}{guess}')
 
 
@@ -195,7 +195,7 @@ def _rectangle(family: str, agents: int, rows: int | None, cols: int | None) -> 
             line = "ring" if family == "torus" else "path"
             near = [n for n in (agents - 1, agents + 1) if n > 3]
             raise GraphError(
-                f'topology "{family}" of {agents} agents would be one row, as {agents} is prime; take '
+                f'topology "{family}" of {agents} agents would be one row, as {agents} is prime; use '
                 f'{" or ".join(map(str, near)) or 4} agents, or set rows = 1, or use topology "{line}"'
             )
     rows = rows if rows is not None else agents // (cols or 1)

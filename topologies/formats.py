@@ -20,7 +20,7 @@ from .columns import drop_absent
 from .links import Links, Options, of_matrix, refuse_if_edges
 
 ISOLATED = 1_000_000
-"""A file that declares more nodes without edges than this is refused before memory is taken for them."""
+"""A file that declares more isolated nodes than this is rejected before memory is allocated for them."""
 ENDS = (("source", "target"), ("from", "to"), ("src", "dst"), ("u", "v"))
 PAJEK_SECTIONS = ("network", "edges", "arcs", "edgeslist", "arcslist", "matrix")
 
@@ -28,9 +28,9 @@ PAJEK_SECTIONS = ("network", "edges", "arcs", "edgeslist", "arcslist", "matrix")
 def _declared(
     format: str, nodes: Mapping[Any, Mapping[str, Any]], edges: Any, by_id: bool = False, **more: Any
 ) -> Links:
-    """From nodes with attributes, and pairs of their ids. A label is the name of a node whose id is only a number.
+    """Build links from nodes with attributes and from pairs of node ids. If all ids are numbers, labels become the names.
 
-    by_id : number the agents by their ids and not by their names
+    With `by_id`, the agents are numbered in the order of their ids rather than their names.
     """
     index = {node: i for i, node in enumerate(nodes)}
     if stray := [end for edge in edges for end in edge if end not in index]:
@@ -59,7 +59,7 @@ def _of_networkx(format: str, graph: Any, by_id: bool = False) -> Links:
 def gml(text: str) -> Links:
     import networkx as nx
 
-    # networkx takes only ASCII, and parallel links only where the file announces them; the Topology Zoo does not.
+    # NetworkX accepts only ASCII, and parallel links only after "multigraph 1", which Topology Zoo files lack.
     text = re.sub(r"(?m)^\s*multigraph\s+\d", "", text).encode("ascii", "xmlcharrefreplace").decode()
     text = re.sub(r"(?m)^([^\"#\n]*\bgraph\s*\[)", r"\1 multigraph 1 ", text, count=1)
     return _of_networkx("GML", nx.parse_gml(text, label=None))
@@ -186,7 +186,7 @@ def arrays(content: bytes, file: Path, options: Options) -> Links:
                     f"it has the arrays {', '.join(archive.files)}; save one, or use scipy.sparse.save_npz"
                 )
             found = archive[archive.files[0]]
-    matrix = options.format == "matrix" or found.shape == (2, 2) and np.isin(found, (0, 1)).all()
+    matrix = options.format == "matrix" or (found.shape == (2, 2) and np.isin(found, (0, 1)).all())
     if found.ndim == 2 and 2 in found.shape and found.dtype.kind in "iuU" and found.size and not matrix:
         memory.require(memory.PER_END * found.size, f'graph file "{file}"')
         return Links.between("array of edges", (found if found.shape[1] == 2 else found.T).astype(str).tolist())
@@ -194,7 +194,7 @@ def arrays(content: bytes, file: Path, options: Options) -> Links:
 
 
 def from_json(text: str, file: Path, options: Options) -> Links | Graph:
-    """Any of the JSON layouts of docs/graphs.md. The edges of each round give a `Graph` that changes."""
+    """Read any JSON layout of docs/graphs.md. Lists of edges by round give a time-varying `Graph`."""
     data = json.loads(
         text, parse_float=lambda word: int(x) if (x := float(word)).is_integer() and abs(x) < 2**53 else x
     )
@@ -224,8 +224,8 @@ def from_json(text: str, file: Path, options: Options) -> Links | Graph:
 
 def _mapping(data: dict[str, Any], file: Path, options: Options) -> Links:
     """Read an object that holds the columns of an edge table or of a matrix, or the neighbors of each node."""
-    if strange := [key for key, others in data.items() if not isinstance(others, list | dict)]:
-        raise ValueError(f'"{strange[0]}" has no list of neighbors; give neighbor lists, or "nodes" and "links"')
+    if invalid := [key for key, others in data.items() if not isinstance(others, list | dict)]:
+        raise ValueError(f'"{invalid[0]}" has no list of neighbors; give neighbor lists, or "nodes" and "links"')
     if links := _nested_matrix(data, file, options):
         return links
     ends = next((pair for pair in ENDS if {*pair} <= {*data}), None)
@@ -284,7 +284,7 @@ def _masked(links: Links, records: list[Any], file: Path, options: Options) -> L
 
 
 def _wrapper(data: dict[str, Any]) -> str | None:
-    """The key below which the graph stands, as in Cytoscape's files and the JSON Graph Format."""
+    """Return the key under which the graph is nested, as in Cytoscape files and the JSON Graph Format, or None."""
     if not {"nodes", "links", "edges"} & {*data}:
         for key in ("elements", "graph"):
             if isinstance(data.get(key), dict) and {"links", "edges"} & {*data[key]}:

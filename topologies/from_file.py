@@ -21,7 +21,7 @@ from .links import Links, Options, assemble, neighbors, of_matrix
 __all__ = ["FILES", "READERS", "adjacency_matrix", "find", "is_graph_file", "neighbors", "read", "read_matrix"]
 
 FILES = Path(__file__).with_name("files")
-"""Small graphs that come with the package; a name that is no file elsewhere is looked up here."""
+"""Small graphs that come with the package; a path that does not exist is looked up here."""
 READERS = {
     **dict.fromkeys((".edges", ".edgelist", ".txt", ".csv", ".tsv", ".adjlist", ".el", ".edge", ".ncol"), "a table"),
     ".npy": "NumPy arrays", ".npz": "NumPy arrays", ".graphml": "GraphML", ".json": "JSON", ".gml": "GML", ".gexf": "GEXF",
@@ -43,7 +43,7 @@ MAGIC = {b"\x1f\x8b": "gzip", b"BZh91AY": "bz2", b"\xfd7zXZ": "lzma"}
 UNSUPPORTED = (".dot", ".gv", ".graph", ".g6", ".mat", ".xlsx", ".xls", ".xml", ".pkl", ".gpickle", ".tgz", ".dat")
 """Extensions that get a message about graph files, and not one about configurations or modules."""
 LARGEST = 1 << 30
-"""Bytes to which a compressed file may expand."""
+"""The largest allowed size in bytes of a decompressed file."""
 CHOICES: dict[str, tuple[Any, ...]] = {
     "component": ("largest",), "symmetrize": (True, False), "order": ("natural", "text"),
     "format": ("edges", "neighbors", "matrix"), "header": (True, False), "index": (True, False),
@@ -57,7 +57,7 @@ TOML = re.compile(rb"""(?m)^\s*(\[+[A-Za-z_.]+\]|[\w.-]+\s*=\s*[\w"'{\[+-])""")
 
 
 def is_graph_file(path: str) -> bool:
-    """Whether a path ends like a graph file. An ending that could also be the name of a function needs the file."""
+    """Return whether a path names a graph file. If its extension is not conclusive, the file itself is checked."""
     suffix = Path(path).suffix.lower()
     if suffix in (".net", ".el", ".edge", ".ncol", *UNSUPPORTED):
         return "/" in path and ":" not in path or Path(path).expanduser().is_file()
@@ -65,7 +65,7 @@ def is_graph_file(path: str) -> bool:
         return True
     if suffix in ("", ".toml", ".py"):
         return False
-    with suppress(OSError):  # any other file that is no configuration
+    with suppress(OSError):  # any other file counts unless it looks like TOML
         if os.path.isfile(file := os.path.expanduser(path)):
             with open(file, "rb") as stream:
                 start = stream.read(1 << 16)
@@ -129,11 +129,12 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
         binary = READERS.get(suffix) == "NumPy arrays" or content.startswith(b"\x93NUMPY")
         text = "" if binary else _decoded(content, notes)
         signed = (format for format, signature in SIGNATURES.items() if re.search(signature, text[:4000]))
-        by_suffix = READERS.get(suffix, "a table" if options.format or name != file.name and not suffix else "")
+        assume_table = options.format or (name != file.name and not suffix)
+        by_suffix = READERS.get(suffix, "a table" if assume_table else "")
         format = "NumPy arrays" if binary else next(signed, by_suffix)
         if not format or format == "DOT":
             found = "is in the DOT language" if format else f'has the extension "{suffix}"'
-            advice = '. If it is a table, set graph.params.format = "edges", "neighbors" or "matrix"' * (not format)
+            advice = "" if format else '. If it is a table, set graph.params.format = "edges", "neighbors" or "matrix"'
             raise GraphError(
                 f"{what} {found}; known: {', '.join(READERS)}, each also as {', '.join(COMPRESSED)}{advice}"
             )
@@ -148,7 +149,7 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
         links = _links(format, content, text, file, options)
     except (GraphError, MemoryError):
         raise
-    except Exception as error:  # the libraries raise all sorts
+    except Exception as error:  # the parsing libraries raise many types
         kind = "" if type(error) is ValueError else f"{type(error).__name__}: "
         cause = " ".join(str(error).split()).partition(". If you trust")[0]
         raise GraphError(f'cannot read "{path}" as {format}: {kind}{cause}') from None
@@ -160,10 +161,11 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
 def _options(path: str, params: dict[str, Any]) -> Options:
     for key, value in params.items():
         if key in COLUMNS:
-            if not (
-                type(value) is str and value or type(value) is int and value > 0 or key == "mask" and value is False
-            ):
-                allowed = ["the name of a column", "its number from 1", *["false"] * (key == "mask")]
+            is_column = (type(value) is str and value) or (type(value) is int and value > 0)
+            if not is_column and not (key == "mask" and value is False):
+                allowed = ["the name of a column", "its number from 1"]
+                if key == "mask":
+                    allowed.append("false")
                 raise GraphError(f'graph file "{path}": {key} = {value!r}; allowed: {", ".join(allowed)}')
             continue
         if key not in CHOICES:
@@ -198,7 +200,7 @@ def find(path: str) -> Path:
 
 
 def _unpacked(file: Path, what: str) -> tuple[bytes, str, list[str]]:
-    """The content of a file, its name without the extension of a compression, and a note on that."""
+    """Return a file's decompressed content, its name without the compression suffix, and notes for `Graph.reading`."""
     from . import memory
 
     with file.open("rb") as plain:
@@ -241,7 +243,7 @@ def _decoded(content: bytes, notes: list[str]) -> str:
         return content.decode("utf-8-sig")
     except UnicodeDecodeError:
         notes.append("not UTF-8, decoded as Windows-1252")
-        # Five bytes have no character there, and names that differ must stay different.
+        # Windows-1252 leaves five bytes undefined. Escaping them keeps different names distinct.
         return content.decode("cp1252", "backslashreplace")
 
 

@@ -44,7 +44,7 @@ class Links:
         directed: Whether each link needs a reverse link.
         twice: Whether the format lists each edge in both directions.
         ordered: Whether the nodes are numbered in the order in which they are listed.
-        notes: What else the reader decided.
+        notes: The reader's other decisions. They go into `Graph.reading`, which is compared when a run resumes.
         warning: What the user should check.
         positions: The coordinates of the nodes, if the file has them.
         matrix: The entries, dense or sparse, if the file is a matrix.
@@ -66,7 +66,7 @@ class Links:
 
     @classmethod
     def between(cls, format: str, edges: Iterable[Sequence[str]], nodes: Iterable[str] = (), **more: Any) -> Links:
-        """From pairs of names. Where all names are integers, 1 and 1.0 are the same node."""
+        """Build links from pairs of names. If all names are integers, 1 and 1.0 are the same node."""
         ends = [end for edge in edges for end in edge]
         spelled = list(dict.fromkeys([*nodes, *ends]))
         values: list[Any] = whole_numbers(spelled) or spelled
@@ -99,7 +99,7 @@ def listing(names: Sequence[str], most: int = 5) -> str:
 
 
 def counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def components(n: int, pairs: Any) -> Any:
@@ -111,7 +111,7 @@ def components(n: int, pairs: Any) -> Any:
 
 
 def assemble(links: Links, options: Options, what: str) -> Graph:
-    """The simple graph of the links, with `names` and `reading`. Raises GraphError, in which `what` stands for the file."""
+    """Return the simple graph of the links, with `names` and `reading` set. `what` names the file in a GraphError."""
     n, notes = len(links.nodes), [links.format, *links.notes]
     if not n:
         raise GraphError(f"{what} has 0 agents: it lists no node and no edge")
@@ -135,7 +135,7 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
         "edge{} given in both directions merged": 0 if links.twice else (arcs.size - alone.size) // 2,
         "one-way link{} made undirected": alone.size if links.directed or links.twice else 0,
     }
-    notes += [f"{count} {text.format('s' * (count != 1))}" for text, count in merged.items() if count]
+    notes += [f"{count} {text.format('' if count == 1 else 's')}" for text, count in merged.items() if count]
     tail, head = np.divmod(np.union1d(arcs, opposite), n)
     kept = np.ones(n, bool)
     if (Graph(n, tail, head, connected=False).distances(0) < 0).any():
@@ -149,10 +149,12 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
                 f'"largest", or in `decentral show` with ",component=largest" after the path. Read as: {"; ".join(notes)}'
             )
         notes.append(f"cut to the largest component, {kept.sum()} of {n} nodes, without {others}")
-    number, inside, left = np.cumsum(kept) - 1, kept[tail], np.flatnonzero(kept).tolist()
-    places = links.positions and [links.positions[order[i]] for i in left]
-    graph = Graph(len(left), number[tail[inside]], number[head[inside]], positions=places)
-    graph.set_names([names[i] for i in left])
+    number = np.cumsum(kept) - 1
+    inside = kept[tail]
+    agents = np.flatnonzero(kept).tolist()
+    places = links.positions and [links.positions[order[i]] for i in agents]
+    graph = Graph(len(agents), number[tail[inside]], number[head[inside]], positions=places)
+    graph.set_names([names[i] for i in agents])
     graph.left_out = tuple(names[i] for i in np.flatnonzero(~kept))
     if order != _order(links, "text" if options.order == "natural" else "natural"):
         graph.order = options.order
@@ -185,12 +187,15 @@ def of_matrix(a: Any, file: Path | str, options: Options, names: list[str] | Non
     links.matrix, links.labeled = a, names is not None
     if np.diag(a).any() and mixes:
         links.warning = f'{file} looks like a mixing matrix, and only its edges are used: graph.weights = "{file}" takes its weights, too'
-    links.notes += ["diagonal ignored"] * bool(np.diag(a).any()) + ["weights ignored"] * bool((a[joined] != 1).any())
+    if np.diag(a).any():
+        links.notes.append("diagonal ignored")
+    if (a[joined] != 1).any():
+        links.notes.append("weights ignored")
     return links
 
 
 def refuse_if_edges(a: Any, file: Path) -> None:
-    """Raise GraphError for a symmetric matrix of two or three rows that is a list of edges just as well."""
+    """Raise GraphError if a matrix of two or three rows could equally be an edge list."""
     ends = a[:, :2]
     if len(a) > 3 or not np.diag(a).any() or (ends < 0).any() or (ends % 1).any():
         return
@@ -219,12 +224,11 @@ def neighbors(a: Any, file: Path | str, one_way: bool = False) -> tuple[Any, boo
     if a.ndim != 2 or a.shape[0] != a.shape[1] or a.dtype.kind not in "biuf":
         raise GraphError(f"{what} holds {a.dtype} of shape {a.shape}; an adjacency matrix has shape (N, N) and numbers")
     mixes = np.allclose(a.sum(axis=1), 1, atol=1e-6)
-    beside = a[~np.eye(len(a), dtype=bool)]
-    signs = (
-        beside.all() and beside.min(initial=0) < 0 < beside.max(initial=0) and not mixes
-    )  # 1 for an edge, and -1 for none
-    if (strange := np.argwhere(~np.isfinite(a) | signs & np.less(a, 0))).size:
-        i, j = strange[0]
+    off_diagonal = a[~np.eye(len(a), dtype=bool)]
+    # A matrix with both signs and no zeros probably uses negative entries for missing edges.
+    signed = off_diagonal.all() and off_diagonal.min(initial=0) < 0 < off_diagonal.max(initial=0) and not mixes
+    if (invalid := np.argwhere(~np.isfinite(a) | (signed & np.less(a, 0)))).size:
+        i, j = invalid[0]
         raise GraphError(
             f"{what} is a matrix with a[{i}, {j}] = {a[i, j]}: give 0 where there is no edge, and 1 where there is one"
         )
@@ -232,8 +236,8 @@ def neighbors(a: Any, file: Path | str, one_way: bool = False) -> tuple[Any, boo
     np.fill_diagonal(joined, False)
     if (alone := np.argwhere(joined & ~joined.T)).size and not one_way:
         i, j = alone[0]
+        hint = f", or {SYMMETRIZE}" if isinstance(file, Path) else ""
         raise GraphError(
-            f"{what} is a matrix with a[{i}, {j}] = {a[i, j]:g} but a[{j}, {i}] = 0; edges go both ways: give both"
-            + f", or {SYMMETRIZE}" * isinstance(file, Path)
+            f"{what} is a matrix with a[{i}, {j}] = {a[i, j]:g} but a[{j}, {i}] = 0; edges go both ways: give both{hint}"
         )
     return joined, mixes

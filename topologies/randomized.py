@@ -27,7 +27,7 @@ def regular(agents: int, degree: int = 4, seed: int = 0) -> nx.Graph:
         degrees = [d for d in (degree - 1, degree + 1) if 2 <= d < agents]
         raise GraphError(
             f'topology "regular": {agents} agents of degree {degree} are impossible: the number of agents or the degree must be even; '
-            f"take {agents - 1} or {agents + 1} agents, or degree {' or '.join(map(str, degrees))}"
+            f"use {agents - 1} or {agents + 1} agents, or degree {' or '.join(map(str, degrees))}"
         )
     return _connected("regular", lambda rng: nx.random_regular_graph(degree, agents, rng), seed, "degree")
 
@@ -51,7 +51,7 @@ def watts_strogatz(agents: int, neighbors: int = 4, p: float = 0.1, seed: int = 
     if neighbors % 2:
         raise GraphError(
             f'topology "watts-strogatz": neighbors = {neighbors}; allowed: an even number; '
-            f"take {neighbors - 1}" + (f" or {neighbors + 1}" if neighbors + 1 < agents else "")
+            f"use {neighbors - 1}" + (f" or {neighbors + 1}" if neighbors + 1 < agents else "")
         )
     p = _real("watts-strogatz", "p", p, 1.0)
     return _connected(
@@ -80,8 +80,9 @@ def geometric(agents: int, radius: float | None = None, seed: int = 0) -> nx.Gra
     return _connected("geometric", lambda rng: nx.random_geometric_graph(agents, radius, seed=rng), seed, "radius")
 
 
-def _connected(family: str, draw: Callable[[random.Random], nx.Graph], seed: int, raises: str) -> nx.Graph:
-    import random  # 5 ms, which eight ranks that start on a ring need not spend
+def _connected(family: str, draw: Callable[[random.Random], nx.Graph], seed: int, parameter: str) -> nx.Graph:
+    """Draw graphs until one is connected. If none is, the error suggests increasing `parameter`."""
+    import random  # imported late, to save 5 ms for deterministic families
 
     import networkx as nx
 
@@ -91,14 +92,14 @@ def _connected(family: str, draw: Callable[[random.Random], nx.Graph], seed: int
         if nx.is_connected(graph):
             return graph
     raise GraphError(
-        f'topology "{family}": none of {TRIES} random graphs of {len(graph)} agents was connected; increase {raises}'
+        f'topology "{family}": none of {TRIES} random graphs of {len(graph)} agents was connected; increase {parameter}'
     )
 
 
 def _real(family: str, name: str, value: Any, most: float) -> float:
-    """The value, if it is a number in [0, most]; else GraphError with the nearest one."""
-    right = isinstance(value, int | float) and not isinstance(value, bool)
-    if right and 0 <= value <= most:
+    """Return `value` if it is a number from 0 to `most`. Otherwise raise GraphError with the nearest allowed value."""
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    if is_number and 0 <= value <= most:
         return float(value)
-    guess = f" (nearest: {0 if value < 0 else most:.4g})" if right and value == value else ""
+    guess = f" (nearest: {0 if value < 0 else most:.4g})" if is_number and value == value else ""
     raise GraphError(f'topology "{family}": {name} = {value!r}; allowed: a number from 0 to {most:.4g}{guess}')

@@ -1,4 +1,4 @@
-"""Tell what a table of cells is: an adjacency matrix, neighbor lists or an edge list. An ambiguous table is refused."""
+"""Read a table as an adjacency matrix, neighbor lists or an edge list. An ambiguous table is rejected."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ def table(text: str, file: Path, options: Options) -> Links:
     """Return the links of a text file in one of the three layouts. A title and a count above the table are skipped."""
     what = f'graph file "{file}"'
     rows = rows_of(text, what)
-    if options.format == "neighbors" or options.format is None and rows and all(_colon(row) for row in rows):
-        return _neighbor_lists(rows, _heads_lists(rows, options))
+    if options.format == "neighbors" or (options.format is None and rows and all(map(_has_colon, rows))):
+        return _neighbor_lists(rows, _has_list_header(rows, options))
     notes = []
     while len(rows) > 1 and len(filled := _filled(rows[0])) == 1 and not numeric(filled):
         notes.append(f'line {rows.pop(0).line} skipped as a title ("{filled[0]:.40}")')
@@ -46,7 +46,7 @@ def _starts_with_count(rows: list[Row]) -> bool:
     top = _filled(rows[0])
     if len(top) != 1 or not top[0].isdecimal():
         return False
-    is_node = _adjlist(rows) and any(top[0] in row.cells[1:] for row in rows[1:])
+    is_node = _are_neighbor_lists(rows) and any(top[0] in row.cells[1:] for row in rows[1:])
     return not is_node
 
 
@@ -57,8 +57,8 @@ def _read_layout(rows: list[Row], file: Path, what: str, options: Options) -> Li
     if options.format == "matrix":
         raise GraphError(f"{what} is not an adjacency matrix, which has N rows of N numbers and optional names")
     if options.format is None:
-        header = _heads_lists(rows, options) and max(len(row.cells) for row in rows) > 2
-        if _adjlist(rows[1:] if header else rows):
+        header = _has_list_header(rows, options) and max(len(row.cells) for row in rows) > 2
+        if _are_neighbor_lists(rows[1:] if header else rows):
             return _neighbor_lists(rows, header)
     return _edge_list(rows, what, options)
 
@@ -67,12 +67,12 @@ def _filled(row: Row) -> list[str]:
     return [cell for cell in row.cells if cell]
 
 
-def _colon(row: Row) -> bool:
+def _has_colon(row: Row) -> bool:
     return bool(re.search(r":( |$)", row.cells[0]))
 
 
 def _check_count(links: Links, count: int, where: str) -> None:
-    """A count is that of the nodes or of the edges."""
+    """Raise GraphError unless `count` is the number of nodes or of edges."""
     edges = len(np.unique(np.sort(links.pairs), axis=0))
     if count not in (len(links.nodes), len(links.pairs), edges):
         raise GraphError(
@@ -116,7 +116,7 @@ def _matrix_with_names_on_both_sides(rows: list[list[str]], file: Path, options:
     forced = options.format == "matrix"
     if set(above) == set(beside) and (forced or n > 2 or not top[0]):
         return of_matrix(a[:, [above.index(name) for name in beside]], file, options, beside)
-    if forced and n > 1 or n > 2 and not named_ends(top) and _plausible(a):
+    if (forced and n > 1) or (n > 2 and not named_ends(top) and _is_plausible_matrix(a)):
         return of_matrix(a, file, options, beside if numeric(above) else above)
     return None
 
@@ -129,7 +129,7 @@ def _matrix_without_names(rows: list[list[str]], file: Path, options: Options) -
     if options.format == "matrix":
         return of_matrix(a, file, options)
     n = len(rows)
-    if n < 3 or n == 3 and not _plausible(a):
+    if n < 3 or n == 3 and not _is_plausible_matrix(a):
         return None
     weighted = (a != a.T).any() and np.count_nonzero(np.diag(a)) > n / 2 and not np.isin(a, (0, 1)).all()
     if weighted and whole_numbers([cell for row in rows for cell in row[:2]]):
@@ -149,7 +149,7 @@ def _matrix_with_names_on_one_side(rows: list[list[str]], file: Path, options: O
         a = _square(body)
         if a is None or not len(set(names) - {""}) == len(names) == len(a) > 1:
             continue
-        if options.format == "matrix" or len(a) > 2 and _plausible(a) and not named_ends(names, CLEAR_ENDS):
+        if options.format == "matrix" or len(a) > 2 and _is_plausible_matrix(a) and not named_ends(names, CLEAR_ENDS):
             return of_matrix(a, file, options, names)
     return None
 
@@ -167,7 +167,7 @@ def _square(rows: list[list[str]]) -> NDArray[np.float64] | None:
     return _values(rows) if rows and all(len(row) == len(rows) for row in rows) else None
 
 
-def _plausible(a: NDArray[np.float64]) -> bool:
+def _is_plausible_matrix(a: NDArray[np.float64]) -> bool:
     """Whether a square of numbers is a matrix rather than a few edges with attributes."""
     a = np.nan_to_num(a)
     pattern = len(a) > 3 and ((a != 0) == (a.T != 0)).all() and not a.all()
@@ -177,7 +177,7 @@ def _plausible(a: NDArray[np.float64]) -> bool:
 # --- neighbor lists ---
 
 
-def _adjlist(rows: list[Row]) -> bool:
+def _are_neighbor_lists(rows: list[Row]) -> bool:
     """Whether each node has one row, with all its neighbors or, as networkx writes it, with those not yet listed."""
     lists = {cells[0]: cells[1:] for cells in map(_filled, rows)}
     arcs = [(node, other) for node, others in lists.items() for other in others]
@@ -189,7 +189,7 @@ def _adjlist(rows: list[Row]) -> bool:
     return all((other, node) in known for node, other in arcs) or not all(lists.values())
 
 
-def _heads_lists(rows: list[Row], options: Options) -> bool:
+def _has_list_header(rows: list[Row], options: Options) -> bool:
     """Whether the first row would be a header above neighbor lists, such as "node,n1,n2"."""
     if len(rows) < 2 or options.header is False:
         return False
@@ -198,13 +198,13 @@ def _heads_lists(rows: list[Row], options: Options) -> bool:
         return False
     if options.header:
         return True
-    if numeric(top[:1]) and rows[0].cells[0] or _colon(rows[0]):
+    if numeric(top[:1]) and rows[0].cells[0] or _has_colon(rows[0]):
         return False
     if not rows[0].cells[0]:  # as pandas writes it above the index
         return len(top) > 1 and all(row.cells[0] for row in rows[1:])
     below = {cell for row in rows[1:] for cell in _filled(row)}
-    says_so = re.fullmatch(r"(?i)node|vertex|agent|id|name", top[0]) or "neighbo" in "".join(top).lower()
-    return top[0] not in below and len(top) > 1 and bool(says_so or numeric([*below]) and not below & {*top})
+    has_keyword = re.fullmatch(r"(?i)node|vertex|agent|id|name", top[0]) or "neighbo" in "".join(top).lower()
+    return top[0] not in below and len(top) > 1 and bool(has_keyword or numeric([*below]) and not below & {*top})
 
 
 def _neighbor_lists(rows: list[Row], header: bool) -> Links:
@@ -255,7 +255,7 @@ def _differs_in_kind(top: list[str], texts: list[int], body: list[list[str]]) ->
     return top == [*map(str, range(len(top)))] and not any(numeric(cells[:1]) for cells in body)
 
 
-def _declared(rows: list[Row], what: str, options: Options) -> list[str] | None:
+def _declared_nodes(rows: list[Row], what: str, options: Options) -> list[str] | None:
     """Read a first row "N E" or "N N E", which gives the numbers of nodes and edges.
 
     Returns:
@@ -269,7 +269,8 @@ def _declared(rows: list[Row], what: str, options: Options) -> list[str] | None:
     names = [*{cell for row in rows[1:] for cell in row.cells[:2]}]
     ids = whole_numbers(names) or []
     first = min([1, *ids])
-    isolated = len(names) < n <= 2 * len(names) and ids and first >= 0 and max(ids) < first + n and edges > max(ids) + 1
+    ids_in_range = ids and first >= 0 and max(ids) < first + n
+    isolated = len(names) < n <= 2 * len(names) and ids_in_range and edges > max(ids) + 1
     if len(names) != n and not isolated:
         return None
     if len(top) == 2 and n != edges and ids and edges <= max(ids) + 1 and options.header is None:
@@ -332,7 +333,7 @@ def _edge_list(rows: list[Row], what: str, options: Options) -> Links:
     """Read a table that has one edge in each row."""
     notes = []
     header = None
-    nodes = _declared(rows, what, options) if options.header is not False else None
+    nodes = _declared_nodes(rows, what, options) if options.header is not False else None
     if nodes is not None:
         notes.append(f"line {rows[0].line} counts the nodes and edges")
         rows = rows[1:]

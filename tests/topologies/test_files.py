@@ -1,4 +1,4 @@
-"""Graph files as people have them: the right graph with its names, or a message that names the cause."""
+"""Real-world graph files give the right graph and node names, or an error that names the cause."""
 
 from __future__ import annotations
 
@@ -203,7 +203,7 @@ def test_a_configuration_does_not_drop_parameters_after_a_path(tmp_path: Path) -
     assert list(outcome.names) == sorted(outcome.names) and outcome.record["graph"]["order"] == "text"
 
 
-def begun_earlier(folder: Path, monkeypatch: pytest.MonkeyPatch, instead: Graph) -> None:
+def checkpoint_of_older_version(folder: Path, monkeypatch: pytest.MonkeyPatch, instead: Graph) -> None:
     """Leave a checkpoint of a version that read star.csv as another graph, and recorded no names."""
     with monkeypatch.context() as patch:
         patch.setattr("topologies.from_file.read", lambda path: Graph(instead.n_agents, instead.tail, instead.head))
@@ -213,7 +213,7 @@ def begun_earlier(folder: Path, monkeypatch: pytest.MonkeyPatch, instead: Graph)
 
 def test_a_checkpoint_keeps_its_numbering(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = saved(tmp_path, "star.csv", STAR)
-    begun_earlier(tmp_path, monkeypatch, build(path, order="text"))
+    checkpoint_of_older_version(tmp_path, monkeypatch, build(path, order="text"))
     for rounds in (9, 12):
         continued = decentral.run(configured(tmp_path, rounds=rounds, record={"checkpoint": 3}), resume=True)
     whole = decentral.run(configured(tmp_path, rounds=12, graph={"topology": path, "params": {"order": "text"}}))
@@ -221,7 +221,7 @@ def test_a_checkpoint_keeps_its_numbering(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 def test_a_checkpoint_of_a_misread_graph_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    begun_earlier(tmp_path, monkeypatch, build("path:12"))
+    checkpoint_of_older_version(tmp_path, monkeypatch, build("path:12"))
     with pytest.raises(ConfigError, match="is now read as another graph"):
         decentral.run(configured(tmp_path, rounds=9, record={"checkpoint": 3}), resume=True)
 

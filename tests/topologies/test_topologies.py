@@ -1,4 +1,4 @@
-"""Graph families: what they promise, the same again by seed, files, functions, and every refusal."""
+"""Graph families, files and functions: their properties, reproducibility and error messages."""
 
 from __future__ import annotations
 
@@ -256,8 +256,8 @@ def test_functions_by_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     assert build("my_graphs:wheel:7").edges.tolist() == wheel
     assert build("my_graphs.wheel:7,hub=false").n_arcs == 14
     assert build("my_graphs:drawn", 10, seed=1).edges.tolist() != build("my_graphs:drawn", 10, seed=2).edges.tolist()
-    for name, sentence in (("broken", "failed: KeyError: 5"), ("listed", "this is a list"), ("whel", '"wheel"?')):
-        with pytest.raises(GraphError, match=sentence.replace("?", r"\?")):
+    for name, message in (("broken", "failed: KeyError: 5"), ("listed", "this is a list"), ("whel", '"wheel"?')):
+        with pytest.raises(GraphError, match=message.replace("?", r"\?")):
             build(f"my_graphs:{name}", 5)
 
 
@@ -289,16 +289,16 @@ REFUSED = {
     "margulis:12": "allowed: k^2; 9 and 16 are nearest",
     "chordal-cycle:12": "allowed: a prime; 11 and 13 are nearest",
     "chordal-cycle:1": "allowed: a prime; 2 is nearest",
-    "torus:13": "13 is prime; take 12 or 14 agents, or set rows = 1",
+    "torus:13": "13 is prime; use 12 or 14 agents, or set rows = 1",
     "grid:12,rows=5": "5 x 2 is not 12 agents; allowed: 1 x 12, 2 x 6, 3 x 4",
     "torus:12,rows=40": "rows = 40; allowed: an integer from 1 to 12 (nearest: 12)",
     "barbell:3": "agents = 3; allowed: an integer of at least 4",
     "barbell:10,clique=6": "clique = 6; allowed: an integer from 2 to 5 (nearest: 5)",
     "lollipop:10,clique=10": "clique = 10; allowed: an integer from 2 to 9 (nearest: 9)",
-    "regular:7,degree=3": "7 agents of degree 3 are impossible: the number of agents or the degree must be even; take 6 or 8",
+    "regular:7,degree=3": "7 agents of degree 3 are impossible: the number of agents or the degree must be even; use 6 or 8",
     "regular:4": "degree = 4; allowed: an integer from 2 to 3 (nearest: 3)",
     "regular:2,degree=1": "degree = 1 is not possible with so few agents",
-    "watts-strogatz:10,neighbors=3": "neighbors = 3; allowed: an even number; take 2 or 4",
+    "watts-strogatz:10,neighbors=3": "neighbors = 3; allowed: an even number; use 2 or 4",
     "watts-strogatz:10,p=2": "p = 2; allowed: a number from 0 to 1 (nearest: 1)",
     "barabasi-albert:5,attach=5": "attach = 5; allowed: an integer from 1 to 4 (nearest: 4)",
     "erdos-renyi:50,p=0.001": "none of 100 random graphs of 50 agents was connected; increase p",
@@ -320,7 +320,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("spec", REFUSED)
-def test_what_cannot_be_built_is_refused_with_a_sentence(spec: str) -> None:
+def test_what_cannot_be_built_is_refused_with_a_message(spec: str) -> None:
     with pytest.raises(GraphError) as caught:
         build(spec)
     assert REFUSED[spec] in str(caught.value)
@@ -353,11 +353,11 @@ FILES = {
 
 @pytest.mark.parametrize("name", FILES)
 def test_files_that_hold_no_graph_are_refused(name: str, tmp_path: Path) -> None:
-    text, sentence = FILES[name]
+    text, message = FILES[name]
     (tmp_path / name).write_text(text)
     with pytest.raises(GraphError) as caught:
         build(f"file:{tmp_path / name}")
-    assert sentence in str(caught.value)
+    assert message in str(caught.value)
 
 
 def test_a_file_takes_only_its_own_parameters() -> None:
