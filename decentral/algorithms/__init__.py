@@ -65,7 +65,7 @@ NAMES = tuple(_REGISTRY.known)
 
 
 def load(name: str) -> Any:
-    """The class of a method: a registered name, "package.module:Class", or "path/to/file.py:Class". Raises ConfigError."""
+    """Return the class of a method, given a registered name, "package.module:Class" or "file.py:Class". Raises ConfigError."""
     return with_defaults(_REGISTRY.load(name))
 
 

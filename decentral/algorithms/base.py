@@ -37,7 +37,7 @@ else:
 PLAIN = Identity()
 """Uncompressed messages."""
 LOCAL_STEPS = (1, 2, 5, 10, 20, 50)
-"""Those that "auto" chooses from."""
+"""The values of ``local_steps`` that "auto" chooses from."""
 MOMENTA = (0.0, 0.4, 0.6, 0.8, 0.9, 0.95)
 """The values of ``momentum`` that "auto" chooses from."""
 UNRELAXED = {"mixing_step": 1.0, "relaxation": 0.5}
@@ -77,10 +77,7 @@ class Algorithm(Protocol):
     origin: ClassVar[str] = ""
     """For a built-in method "paper" (as published), "reading" (our reading of a paper that we could not see whole) or "ours"."""
     departure: ClassVar[str] = ""
-    """Where these hyperparameters depart from the published method, such as "5 local steps"; usually a property.
-
-    A method with a key of this name, as FedComLoc, has the property ``departure`` instead.
-    """
+    """Where these hyperparameters depart from the published method, such as "5 local steps"; usually a property."""
     vectors: ClassVar[float] = 1
     """Average number of vectors exchanged with each neighbor per round. Used for cost estimates; runs count bytes."""
     floor: ClassVar[str | None] = None
@@ -112,9 +109,10 @@ class Algorithm(Protocol):
             A copy of the method in which every "auto" is a number.
         """
         method: Any = self
-        others = contraction(method.compressor, facts.d) if hasattr(method, "compressor") else 0.5
-        asked = [f.name for f in fields(method) if is_auto(method, f.name)]
-        return replace(method, **{name: 0.3 * facts.step if name == "step_size" else others for name in asked})  # type: ignore[no-any-return]
+        other_steps = contraction(method.compressor, facts.d) if hasattr(method, "compressor") else 0.5
+        names = [f.name for f in fields(method) if is_auto(method, f.name)]
+        values = {name: 0.3 * facts.step if name == "step_size" else other_steps for name in names}
+        return replace(method, **values)  # type: ignore[no-any-return]
 
     def check(self, facts: Facts) -> list[str]:
         """Check the hyperparameters against the convergence theory of the method.
@@ -212,10 +210,11 @@ def local_steps_of(method: Any) -> int:
 
 
 def freedoms(method: Any) -> set[str]:
-    """Which of "local steps", "momentum" and "over-relaxation" a method uses. A comparison is uneven if these differ.
+    """Return which of "local steps", "momentum", "over-relaxation" and "a longer dual step" a method uses.
 
-    They are recognized by the names of fields, and a field that is still "auto" does not count. Over-relaxation is a
-    ``mixing_step`` above 1 or a ``relaxation`` above 1/2, unless the method has the attribute ``relaxed = False``.
+    A comparison is uneven if its methods differ in these. They are recognized by the names of fields, and a field that
+    is still "auto" does not count. Over-relaxation is a ``mixing_step`` above 1 or a ``relaxation`` above 1/2, unless
+    the method has the attribute ``relaxed = False``.
     """
 
     def number(name: str, default: float) -> float:
@@ -233,16 +232,16 @@ def freedoms(method: Any) -> set[str]:
 
 
 def departures(method: Any, *names: str) -> str:
-    """The `departure` of a method whose paper has these fields at their plain values, such as "5 local steps, momentum 0.7".
+    """Describe the named fields that differ from the usual published values, as in "5 local steps, momentum 0.7".
 
-    Plain are one local step, no momentum, relaxation 1/2, dual_step 1 and mixing_step ≤ 1. "auto" counts as plain.
+    Those values are one local step, no momentum, relaxation 1/2, dual_step 1 and mixing_step ≤ 1. A field that is "auto" is skipped.
     """
     texts = {
-        "local_steps": lambda value: f"{value} local steps" * (value > 1),
-        "momentum": lambda value: f"momentum {value:g}" * (value > 0),
-        "relaxation": lambda value: f"relaxation {value:.3g}" * (value != 0.5),
-        "dual_step": lambda value: f"dual step {value:.3g}" * (value != 1),
-        "mixing_step": lambda value: "over-relaxed" * (value > 1),
+        "local_steps": lambda value: f"{value} local steps" if value > 1 else "",
+        "momentum": lambda value: f"momentum {value:g}" if value > 0 else "",
+        "relaxation": lambda value: f"relaxation {value:.3g}" if value != 0.5 else "",
+        "dual_step": lambda value: f"dual step {value:.3g}" if value != 1 else "",
+        "mixing_step": lambda value: "over-relaxed" if value > 1 else "",
     }
     parts = [texts[name](getattr(method, name)) for name in names if not is_auto(method, name)]
     return ", ".join(filter(None, parts))
@@ -269,10 +268,12 @@ def open_choices(method: Any) -> dict[str, Any]:
 
 
 def begin(method: Any, s: Any, k: int, hood: Neighborhood, oracle: Oracle, who: Array | None = None) -> Any:
-    """Begin round k of a federated method with its clients, as `random.some_of` draws them: the others compute and send nothing.
+    """Begin round k of a federated method. Agents that are not among its clients compute and send nothing.
 
-    who (N,) : a mask of the clients, for a method that draws them itself
-    Returns which own rows take part: oracle and mean take these alone, so that a round costs nothing for the others.
+    The clients are drawn at random according to ``method.clients``, unless `who`, a boolean mask of shape (N,), gives them.
+
+    Returns:
+        An index of the local rows that take part. Pass only these rows to the oracle and to `hood.mean`.
     """
     agents = hood.graph.n_agents
     if who is None and 0 < method.clients < agents:
@@ -283,12 +284,15 @@ def begin(method: Any, s: Any, k: int, hood: Neighborhood, oracle: Oracle, who: 
 
 
 def scale_at(method: Any, k: int, dtype: Any) -> float:
-    """s₀ wᵏ, the scale of absolute quantizers in round k; it stays a normal number, so that no quotient is NaN."""
+    """Return scale · scale_decayᵏ, the scale of an absolute quantizer in round k. It is kept from underflowing to zero."""
     return max(float(method.scale * method.scale_decay**k), float(np.finfo(dtype).tiny))
 
 
 def contraction(compressor: Codec, d: int) -> float:
-    """δ of a compressor; for an unbiased one 1 − ω where ω < 1, else that of its contracted form, 1/(1 + ω)."""
+    """Return the contraction constant δ of a compressor for vectors of d entries.
+
+    If the compressor declares only a variance ω, this is 1 − ω for ω < 1/2, and 1/(1 + ω) otherwise. If it declares neither, it is 1/d.
+    """
     delta, omega = compressor.delta(d), compressor.omega(d)
     if delta is not None:
         return float(delta)

@@ -10,14 +10,14 @@ Our variant has τ local steps, heavy-ball momentum β and a dual step κ, as th
     d_i ← d_i + κ (1 − β) t/τ ;  v_i ← y − t − x_i ;  x_i ← y − t                         (5)
 
 Symbols    x (n, d) iterate;  dual (n, d) d_i, in units of step times gradient, Σ_i d_i = 0;  h (n + g, d) reference of y;
-           v (n, d) the last round's displacement, with momentum alone
+           v (n, d) the last round's displacement, kept only with momentum
 Parameters step_size > 0: η.  decay ≥ 0: η_k = η/(1 + decay·k), the paper's θ/(μ(k + k₀)) with decay = 1/k₀.
            mixing_step: γ, O(1/(1 + ω)).  reference_step: α.  warm_start: first x ← x − η g(x).  compressor: C, unbiased.
            local_steps ≥ 1: τ.  momentum in [0, 1): β.  dual_step > 0: κ, with κβ < 1.
 Per round  τ gradients, one compressed vector to all neighbors.
 Converges  constant step: linearly and exactly with full or variance-reduced gradients; decaying: the centralized SGD rate.
 Reduces    constant step: LEAD, d_CEDAS = η d_LEAD;  α = 1: COLD (tests/reductions).
-Differs    nothing in the recursion; one replica a neighbor, difference form.
+Differs    nothing in the recursion; one replica per neighbor and the difference form, as in `lead`.
 
 References
     Huang, Pu. CEDAS: a compressed decentralized stochastic gradient method with improved convergence. IEEE TAC. arXiv 2301.05872.

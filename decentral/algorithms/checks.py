@@ -27,7 +27,7 @@ def check_positive(method: Any, *names: str) -> None:
         if value != value:
             raise ConfigError(
                 f"algorithm.{name} = nan of {method.name}: give a positive finite number, e.g. {name} = 0.1. "
-                '"auto" finds none where the smoothness of the loss is not known'
+                '"auto" cannot choose a value if the smoothness constant of the loss is unknown'
             )
         if value != "auto" and not 0 < value < float("inf"):
             kinds = [vars(base).get("__annotations__", {}).get(name) for base in type(method).__mro__]
@@ -36,11 +36,9 @@ def check_positive(method: Any, *names: str) -> None:
 
 
 def check_local_steps(method: Any) -> None:
-    """Raise ConfigError unless local_steps is from 1 to the last that the draws of a round can tell apart."""
+    """Raise ConfigError unless local_steps is at least 1 and below 2²⁴, the number of steps that random keys can distinguish."""
     if method.local_steps != "auto" and not 1 <= method.local_steps < 1 << 24:
-        raise ConfigError(
-            f"algorithm.local_steps = {method.local_steps}: give an integer from 1 to {(1 << 24) - 1}"
-        )
+        raise ConfigError(f"algorithm.local_steps = {method.local_steps}: give an integer from 1 to {(1 << 24) - 1}")
 
 
 def check_momentum(method: Any) -> None:
@@ -53,7 +51,8 @@ def check_clients(method: Any) -> None:
     """Raise ConfigError unless clients is a probability, or an integer."""
     if method.clients < 0 or (method.clients > 1 and method.clients % 1) or method.clients != method.clients:
         raise ConfigError(
-            f"algorithm.clients = {method.clients}: give how many agents take part in a round, a probability below 1, or 0 for all"
+            f"algorithm.clients = {method.clients}: give the number of agents that take part in a round, "
+            "a probability below 1, or 0 for all"
         )
 
 
@@ -65,7 +64,7 @@ def check_non_negative(method: Any, *names: str) -> None:
 
 
 def check_decay(method: Any) -> None:
-    """Raise ConfigError unless decay, of step sizes γ/(1 + decay k), is at least 0 and finite."""
+    """Raise ConfigError unless decay is at least 0 and finite."""
     check_non_negative(method, "decay")
 
 
@@ -77,49 +76,52 @@ def check_scale(method: Any) -> None:
 
 
 def warn_unbiased(method: Any, d: int) -> list[str]:
-    """The warning for a method whose theory asks for an unbiased compressor and was given another."""
+    """Return a warning if the method's compressor is biased on vectors of d entries, or is an absolute quantizer."""
     c = method.compressor
     if not c.relative:
         return warn_absolute(method)
     if c.omega(d) is None:
         instead = "ef21" if getattr(method, "common", False) else "beer"
-        what = f'it may stall or diverge. algorithm.name = "{instead}" is proved for biased ones'
-        return [f"{method.label} is proved for unbiased compressors; {c.name} is biased: {what}"]
+        return [
+            f"{method.label} assumes an unbiased compressor, but {c.name} is biased, so the run may stall or diverge: "
+            f'use an unbiased compressor, or algorithm.name = "{instead}", which supports biased ones'
+        ]
     return []
 
 
 def warn_contractive(method: Any, d: int) -> list[str]:
-    """The warning for a method that wants ‖C(v) − v‖ < ‖v‖ and was given a compressor with ω ≥ 1."""
+    """Return a warning if the method's compressor is not contractive on vectors of d entries."""
     c = method.compressor
     if not c.relative:
         return warn_absolute(method)
     omega, delta = c.omega(d), c.delta(d)
     if delta is None and (omega is None or omega >= 1):
-        what = f"omega = {omega:.3g} >= 1" if omega is not None else "no contraction constant"
+        reason = "no contraction constant" if omega is None else f"a relative variance of omega = {omega:.3g} >= 1"
         return [
-            f"{method.label} needs a contractive compressor, E‖C(v) − v‖² ≤ (1 − δ)‖v‖²; {c.name} has {what} "
-            "and its reference may diverge: use its contracted form or more bits"
+            f"{method.label} needs a contractive compressor, whose error is smaller than its input, but {c.name} has {reason}, "
+            "so the run may diverge: compress less, or set contracted = true if the compressor has that key"
         ]
     return []
 
 
 def warn_absolute(method: Any) -> list[str]:
-    """The warning for a method that does not scale its messages and was given an absolute quantizer."""
+    """Return a warning if the method's compressor is an absolute quantizer, whose error does not shrink with its input."""
     c = method.compressor
     if c.relative:
         return []
+    instead = '"top-k", or the algorithm "ef"' if c.varying else '"quantize", or the algorithm "dyna-cold" or "dpdc3"'
     return [
-        f"{method.label} does not scale its messages: the error of {c.name} stays that of its step, however small they "
-        f"get, and the method stops there: use {'top-k, or the method ef' if c.varying else 'quantize, or dyna-cold or dpdc3'}"
+        f"{method.label} does not scale its messages, and the error of the compressor {c.name} does not shrink with them, "
+        f"so the run stalls at an error floor: use the compressor {instead}"
     ]
 
 
 def warn_relative(method: Any, d: int) -> list[str]:
-    """The warning for a method that scales its messages for an absolute quantizer and was given another compressor."""
+    """Return a warning if a method that rescales its messages for an absolute quantizer has another lossy compressor."""
     c = method.compressor
     if not c.relative or c.omega(d) == 0:
         return []
     return [
-        f"{method.label} scales its messages for an absolute quantizer; the scales of {c.name} follow its messages, so "
-        "that scale and scale_decay change nothing: use absolute"
+        f"{method.label} scales its messages for a quantizer with a fixed grid, but {c.name} adapts to the size of each "
+        'message, so algorithm.scale and algorithm.scale_decay have no effect: use the compressor "absolute"'
     ]

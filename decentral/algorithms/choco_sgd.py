@@ -5,13 +5,13 @@
     x̂_j ← x̂_j + q_j                          for j = i and all neighbors             (3)
     x_i ← x_i + γ Σ_j w_ij (x̂_j − x̂_i)                                               (4)
 
-Symbols    x (n, d) iterate;  xh (n + g, d) what all agents know of each other
+Symbols    x (n, d) iterate;  xh (n + g, d) the estimates x̂, of which an agent and its neighbors hold equal copies
 Parameters step_size > 0: η.  mixing_step in (0, 1]: γ.  decay ≥ 0: η_k = η/(1 + decay·k).
            compressor: C, contractive with δ > 0 (or unbiased with ω < 1).
 Per round  one gradient, one compressed vector to all neighbors.
 Converges  to an O(η²) neighborhood with constant steps; exactly, O(1/T), with decaying ones.
 Reduces    identity and γ = 1: ATC diffusion (tests/reductions).
-Differs    nothing; public code also has (4) before (2), with the old x̂.
+Differs    nothing. Some public code applies (4) before (2), with the old x̂.
 
 References
     Koloskova, Stich, Jaggi. Decentralized stochastic optimization and gossip algorithms with compressed communication.
@@ -47,7 +47,7 @@ class ChocoSGD(Algorithm):
     name: ClassVar[str] = "choco-sgd"
     label: ClassVar[str] = "CHOCO-SGD"
     origin: ClassVar[str] = "paper"
-    floor: ClassVar[str | None] = "constant steps leave a bias on heterogeneous data, O(η²/gap)"
+    floor: ClassVar[str | None] = "a constant step size leaves a bias on heterogeneous data"
     cite: ClassVar[tuple[str, ...]] = ("choco-sgd",)
 
     def __post_init__(self) -> None:

@@ -12,7 +12,7 @@ from decentral.errors import ConfigError
 
 
 def cohort_rounds_of(method: Any) -> int:
-    """K, the rounds for which a cohort stays: 1 for a federated method without that key, and 0 for a method without a server."""
+    """Return K, the number of rounds per cohort. It is 1 for a federated method without that key, and 0 without a server."""
     return getattr(method, "cohort_rounds", 1) if method.common else 0
 
 

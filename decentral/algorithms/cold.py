@@ -6,7 +6,7 @@
 
 Dyna-COLD, which only the arXiv version of the paper has,
 replaces C(v) by s_k Q(v/s_k), s_k = s₀ ω₀ᵏ, with an absolute quantizer Q and ω₀ just above the linear rate.
-Where s_k shrinks faster than the innovation, Q clips and the method stalls; a run counts the clipped entries and says so.
+Where s_k shrinks faster than the innovation, Q clips and the method stalls; a run reports the number of clipped entries.
 
 Symbols    x (n, d) iterate;  dual (n, d) d_i, Σ_i d_i = 0;  yh (n + g, d) estimates ŷ, own and neighbors'
 Parameters step_size > 0: η.  mixing_step in (0, 1]: γ.  compressor: C, contractive (unbiased with ω > 1 diverges).
@@ -14,7 +14,7 @@ Parameters step_size > 0: η.  mixing_step in (0, 1]: γ.  compressor: C, contra
 Per round  one gradient, one compressed vector to all neighbors.
 Converges  linearly to the optimum with full or variance-reduced gradients.
 Reduces    CEDAS with constant step and α = 1, bitwise;  identity, γ = 1: NIDS (tests/reductions).
-Differs    reconstructed from the abstract and the reductions; difference form; s_k stays a normal number.
+Differs    reconstructed from the abstract and the reductions; difference form; s_k is kept from underflowing.
 
 References
     Zhang, You, Xie. Innovation compression for communication-efficient distributed optimization with linear convergence.

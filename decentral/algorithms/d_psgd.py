@@ -45,7 +45,7 @@ class DPSGD(Algorithm):
     name: ClassVar[str] = "d-psgd"
     label: ClassVar[str] = "D-PSGD"
     origin: ClassVar[str] = "paper"
-    floor: ClassVar[str | None] = "constant steps leave an O(η) bias on heterogeneous data"
+    floor: ClassVar[str | None] = "a constant step size leaves a proportional bias on heterogeneous data"
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("d-psgd",)
 
@@ -67,7 +67,8 @@ class DPSGD(Algorithm):
         limit = (1 + facts.lambda_min_at(self.mixing_step)) / facts.L
         if self.step_size > limit:
             return [
-                f"{self.label}: step_size {self.step_size:.3g} exceeds (1 + λ_min(W))/L = {limit:.3g}; it may diverge"
+                f"{self.label}: step_size {self.step_size:.3g} exceeds the stability limit {limit:.3g} for this loss and "
+                "mixing matrix, so the run may diverge: reduce step_size or mixing_step"
             ]
         return []
 

@@ -45,7 +45,9 @@ class DeepSqueeze(Algorithm):
     name: ClassVar[str] = "deepsqueeze"
     label: ClassVar[str] = "DeepSqueeze"
     origin: ClassVar[str] = "paper"
-    floor: ClassVar[str | None] = "constant steps leave a bias, and the compression error is mixed in"
+    floor: ClassVar[str | None] = (
+        "a constant step size leaves a bias, and gossip adds the compression error to the models"
+    )
     cite: ClassVar[tuple[str, ...]] = ("deepsqueeze",)
 
     def __post_init__(self) -> None:

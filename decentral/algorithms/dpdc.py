@@ -6,7 +6,7 @@ Algorithm 1   Lx̂ = Σ_j ((a_i + q_i) − (a_j + q_j)),  q_i = C(x_i − a_i)  
 Algorithm 2   a second payload q̂_i = C(σ e_i + x_i − a_i) takes the place of q_i in Lx̂ (not in (3)), and
               e_i ← σ e_i + x_i − a_i − q̂_i : error feedback for biased compressors
 Algorithm 3   x̂_j ← x̂_j + s_k Q((x_j − x̂_j)/s_k), s_k = s₀ wᵏ, Lx̂ = Lap x̂ : absolute quantizers.
-              Where s_k shrinks faster than x − x̂, Q clips and the method stalls; a run counts that and says so
+              Where s_k shrinks faster than x − x̂, Q clips and the method stalls; a run reports the number of clipped entries
 
 Symbols    x (n, d) iterate;  v (n, d) dual, Σ_i v_i = 0;  a (n + g, d) references;  e (n, d) compression error
 Parameters step_size: η.  penalty: α.  dual_step: β.  reference_step: ψ.  error_decay: σ (algorithm 2).
@@ -15,8 +15,8 @@ Per round  one gradient; one compressed vector to all neighbors (algorithm 2: tw
 Converges  linearly under the P-Ł condition, O(1/T) to a stationary point for smooth nonconvex F.
 Reduces    algorithm 2 with σ = 0 is algorithm 1 (tests/reductions).
 Differs    q is formed at the start of a round from the x of the last one, not at its end: the same iterates, no message
-           before round 0.  References a_j a neighbor and differences, in place of the running b = a − Lap a, which drifts.
-           s_k stays a normal number.
+           before round 0.  Each agent keeps its neighbors' a_j and sums differences, in place of the running b = a − Lap a,
+           which drifts in floating point.  s_k is kept from underflowing.
 
 References
     Yi, Zhang, Yang, Chai, Johansson. Communication compression for distributed nonconvex optimization. IEEE TAC 2023.
@@ -51,15 +51,18 @@ class State:
 
 
 def largest_dual_step(eta: float, penalty: float, facts: Facts) -> float:
-    """β = min(1.5 α, 0.8/(η √l_u)): fast duals, with room below the stability limit of the Jacobi form."""
+    """Return the default dual step β = min(1.5 α, 0.8/(η √l_u)), which leaves a margin below the stability limit."""
     return min(1.5 * penalty, 0.8 / (eta * facts.l_u**0.5))
 
 
 def check_product(method: DPDC, facts: Facts) -> list[str]:
-    """The sentence for steps beyond stability, η (α l_u + L) > 2."""
+    """Return a warning if the step sizes are beyond the stability limit η (α l_u + L) ≤ 2, with l_u and L as in `Facts`."""
     product = method.step_size * (method.penalty * facts.l_u + facts.L)
     if product > 2:
-        return [f"{method.label}: step_size (penalty l_u + L) = {product:.3g} exceeds 2; it may diverge"]
+        return [
+            f"{method.label}: step_size·(penalty·l_u + L) = {product:.3g} exceeds 2, where l_u is the largest eigenvalue of the "
+            "graph Laplacian and L the smoothness constant of the loss, so the run may diverge: reduce step_size or penalty"
+        ]
     return []
 
 
@@ -136,7 +139,7 @@ class DPDC2(DPDC):
         w = self.error_decay * s.e + v
         q, qh = hood.exchange(
             hood.to_neighbors(self.compressor, v, k),
-            hood.to_neighbors(self.compressor, w, k),  # the same draws: with σ = 0 both payloads are one
+            hood.to_neighbors(self.compressor, w, k),  # the same draws: with σ = 0 both payloads are equal
         )
         s.e = w - hood.own(qh)
         Lxh = hood.laplacian(s.a + qh)

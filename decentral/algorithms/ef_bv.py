@@ -1,4 +1,4 @@
-"""EF-BV: gradients are compressed as differences to a reference. EF21 and DIANA are its corners.
+"""EF-BV: gradients are compressed as differences from a reference. EF21 and DIANA are special cases.
 
     d_i = C(g_i(x) − h_i)                                               -> mean : d_i     (1)
     x ← x − η (h + ν mean(d_i))                                                           (2)
@@ -7,7 +7,7 @@
 Symbols    x (n, d) common model;  h_i (n, d) `own`, → ∇f_i(x*);  h `common`, the mean of all h_i
 Parameters step_size > 0: η.  reference_step in (0, 1]: λ.  message_weight in (0, 1]: ν.  "auto": from η and ω of C, see `tuned`.
            compressor: C, contractive or unbiased. EF21: λ = ν = 1, contractive. DIANA: ν = 1, λ = 1/(1 + ω), unbiased.
-Per round  one gradient, one compressed vector to the mean and a whole one back.
+Per round  one gradient, one compressed vector to the mean and an uncompressed one back.
 Converges  linearly to the optimum with full or variance-reduced gradients.
 Reduces    identity: gradient descent (tests/reductions).
 Differs    h_i starts at 0 and not at ∇f_i(x⁰), which would be sent. There is no regularizer beside the loss. All agents take part.
@@ -44,12 +44,12 @@ class State:
 
 
 def best(eta: float, omega: float) -> float:
-    """min(1, (1 − η)/((1 − η)² + ω)): λ of a compressor with relative bias η and variance ω, and ν with the variance of a mean."""
+    """Return the step that minimizes `left`, at most 1, for a compressor with relative bias η and relative variance ω."""
     return min(1.0, (1 - eta) / ((1 - eta) ** 2 + omega))
 
 
 def left(step: float, eta: float, omega: float) -> float:
-    """r = (1 − λ + λη)² + λ²ω: the part of the squared distance to a gradient that is left after a step λ towards it."""
+    """Return r = (1 − λ + λη)² + λ²ω, the factor by which a step λ shrinks the squared error of a reference."""
     return (1 - step + step * eta) ** 2 + step**2 * omega
 
 
@@ -72,16 +72,19 @@ class EFBV(Algorithm):
     def tuned(self, facts: Facts) -> EFBV:
         """λ and ν for the η and ω of the compressor, and the largest step of the theorem, 1/(L + L √(r_av/r)/s)."""
         omega = self.compressor.omega(facts.d)
-        if (apart := self.compressor.spread(facts.d)) is None:  # then all of a contractive one's error counts as bias
-            apart = (sqrt(1 - contraction(self.compressor, facts.d)), 0.0) if omega is None else (0.0, omega)
-        eta, omega = apart
-        lam, nu = (
-            auto(self.reference_step, best(eta, omega)),
-            auto(self.message_weight, best(eta, omega / facts.agents)),
-        )
+        if (bias_and_variance := self.compressor.spread(facts.d)) is not None:
+            eta, omega = bias_and_variance
+        elif omega is None:  # the whole error of a contractive compressor counts as bias
+            eta, omega = sqrt(1 - contraction(self.compressor, facts.d)), 0.0
+        else:
+            eta = 0.0
+        lam = auto(self.reference_step, best(eta, omega))
+        nu = auto(self.message_weight, best(eta, omega / facts.agents))
         r, r_av = min(left(lam, eta, omega), 0.999), left(nu, eta, omega / facts.agents)
-        slower = 1 + sqrt(r_av) / (sqrt((1 + r) / 2) - sqrt(r))  # √(r_av/r)/s with s = √((1 + r)/(2r)) − 1
-        return replace(self, step_size=auto(self.step_size, facts.step / slower), reference_step=lam, message_weight=nu)
+        slowdown = 1 + sqrt(r_av) / (sqrt((1 + r) / 2) - sqrt(r))  # √(r_av/r)/s with s = √((1 + r)/(2r)) − 1
+        return replace(
+            self, step_size=auto(self.step_size, facts.step / slowdown), reference_step=lam, message_weight=nu
+        )
 
     def check(self, facts: Facts) -> list[str]:
         return warn_absolute(self)

@@ -63,10 +63,14 @@ class ExactDiffusion(Algorithm):
     def check(self, facts: Facts) -> list[str]:
         limit = 4 / (3 * self.share * facts.beta_w)
         if self.mixing_step >= limit:
-            return [f"{self.label}: mixing_step {self.mixing_step:.3g} is not below {limit:.3g}; it may diverge"]
+            return [
+                f"{self.label}: mixing_step {self.mixing_step:.3g} is not below the stability limit {limit:.3g} for this "
+                "mixing matrix, so the run may diverge: reduce mixing_step"
+            ]
         if self.step_size >= 2 / facts.L:
             return [
-                f"{self.label}: step_size {self.step_size:.3g} is not below 2/L = {2 / facts.L:.3g}; it may diverge"
+                f"{self.label}: step_size {self.step_size:.3g} is not below 2/L = {2 / facts.L:.3g}, where L is the "
+                "smoothness constant of the loss, so the run may diverge: reduce step_size"
             ]
         return []
 
@@ -94,7 +98,7 @@ class NIDS(ExactDiffusion):
 
 @dataclass(frozen=True)
 class D2(ExactDiffusion):
-    """The same with W in the place of (I + W)/2, which mixes faster and needs more of W."""
+    """Exact diffusion with W in place of (I + W)/2. It mixes faster, but needs λ_min(W) > −1/3."""
 
     share: ClassVar[float] = 1.0
     name: ClassVar[str] = "d2"
@@ -105,6 +109,7 @@ class D2(ExactDiffusion):
     def check(self, facts: Facts) -> list[str]:
         if self.mixing_step == 1 and facts.lambda_min <= -1 / 3:
             return [
-                f'D² needs λ_min(W) above −1/3, and it is {facts.lambda_min:.3g}; it may diverge: set graph.weights = "lazy"'
+                f"D² needs the smallest eigenvalue of the mixing matrix to be above −1/3, but it is {facts.lambda_min:.3g}, "
+                'so the run may diverge: set graph.weights = "lazy"'
             ]
         return super().check(facts)

@@ -68,7 +68,8 @@ class EXTRA(Algorithm):
         limit = (5 + 3 * facts.lambda_min_at(self.mixing_step)) / (4 * facts.L)
         if self.step_size >= limit:
             return [
-                f"{self.label}: step_size {self.step_size:.3g} is not below (5 + 3 λ_min(W))/(4L) = {limit:.3g}; it may diverge"
+                f"{self.label}: step_size {self.step_size:.3g} is not below the stability limit {limit:.3g} for this loss "
+                "and mixing matrix, so the run may diverge: reduce step_size or mixing_step"
             ]
         return []
 

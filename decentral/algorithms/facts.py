@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 
-@dataclass(eq=False, repr=False)  # it is made when every rank starts
+@dataclass(eq=False, repr=False)  # generating these methods would slow the start of every rank
 class Facts:
     """The constants of the problem and the graph, from which a method computes its "auto" step sizes.
 

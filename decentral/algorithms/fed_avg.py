@@ -4,10 +4,10 @@
     x = Σ_i w_i C(y_i) / Σ_i w_i                                        -> mean : C(y_i)  (2)
 
 Symbols    x (n, d) common model, the same row for all agents;  y (n, d) local models
-Parameters local_steps ≥ 1: τ.  step_size > 0: η.  penalty ≥ 0: μ, 0 in FedAvg.  clients: who takes part in a round.
+Parameters local_steps ≥ 1: τ.  step_size > 0: η.  penalty ≥ 0: μ, 0 in FedAvg.  clients: the agents per round.
            weights: w_i = 1 ("equal"), as in the F of all other methods, or the samples of the agent ("samples").
            compressor: C.  sends "change": C(y_i − x) in place of C(y_i), and x moves by the mean.
-           cohort_rounds ≥ 1: the same clients take part in so many consecutive rounds, which a hub can average (see `cohorts`).
+           cohort_rounds ≥ 1: the same clients take part in this many consecutive rounds, which a hub can average (see `cohorts`).
 Per round  τ gradients, one vector to the mean and one back.
 Converges  to a neighborhood of the optimum, O(η τ) where data differ.
 Reduces    τ = 1, all agents: gradient descent (tests/reductions).
@@ -55,7 +55,9 @@ class FedAvg(Algorithm):
     label: ClassVar[str] = "FedAvg"
     origin: ClassVar[str] = "paper"
     common: ClassVar[bool] = True
-    floor: ClassVar[str | None] = "local steps leave an O(ητ) bias on heterogeneous data"
+    floor: ClassVar[str | None] = (
+        "local steps leave a bias on heterogeneous data, proportional to step_size·local_steps"
+    )
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("fedavg",)
 

@@ -6,11 +6,11 @@
     x = mean(ŷ_i)                                           "global": x = C(mean(ŷ_i))    (4)
     h_i ← h_i + (p/η) (x − ŷ_i)                             for those who take part       (5)
 
-Symbols    x (n, d) common model;  h (n, d), Σ_i h_i = 0 but in "global" without `whole_mean`
-Parameters as in Scaffnew.  compressor: C.  variant: "com" saves on the way up, "global" on the way down, "local" in the gradients.
-           every_step: "com" compresses after each local step, as the paper's box has it, and not only what is sent, as its text.
+Symbols    x (n, d) common model;  h (n, d) control variates, Σ_i h_i = 0 except in "global" without `whole_mean`
+Parameters as in Scaffnew.  compressor: C.  variant: "com" compresses the uplink, "global" the downlink, "local" the local model.
+           every_step: "com" compresses after each local step, as in the paper's pseudocode. Its text compresses only the message.
            gossip: as in Scaffnew, with C(y_i) to the neighbors in place of y_i; not for "global".
-           whole_mean: "global" sends the mean itself as well, and (5) has it in place of x. It saves no bytes, and models are as short.
+           whole_mean: "global" also sends the uncompressed mean, which replaces x in (5). x is still compressed, but no bytes are saved.
 Per round  1/p gradients on average, one vector to the mean and one back.
 Converges  to a neighborhood of the optimum: C acts on models. No theorem is known.
 Reduces    identity: Scaffnew, bit for bit (tests/reductions).
@@ -44,7 +44,9 @@ class FedComLoc(Scaffnew):
     name: ClassVar[str] = "fedcomloc"
     label: ClassVar[str] = "FedComLoc"
     origin: ClassVar[str] = "paper"
-    floor: ClassVar[str | None] = "models are compressed, and the optimum is not"
+    floor: ClassVar[str | None] = (
+        "the models themselves are compressed, so the compression error does not vanish at the optimum"
+    )
     sparse: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("fedcomloc",)
 
@@ -63,7 +65,10 @@ class FedComLoc(Scaffnew):
 
     def check(self, facts: Facts) -> list[str]:
         if self.variant == "global" and not self.whole_mean and self.compressor.omega(facts.d) != 0:
-            return [f"{self.label}: in the global variant the sum of the h_i drifts, unless whole_mean = true"]
+            return [
+                f'{self.label}: with variant = "global", the sum of the control variates drifts away from zero, which biases '
+                "the model: set whole_mean = true"
+            ]
         return []
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:

@@ -1,4 +1,4 @@
-"""FedP3: FedAvg for networks, in which a client sends some layers alone, and gets the others pruned.
+"""FedP3: FedAvg for neural networks, in which a client sends only some layers, and receives the others pruned.
 
     x_i ← x_i − η Q_i (g_i(Q_i x_i) + σ ξ_i)                            τ times                 (1)
     W_l = mean of x_i,l over those who own layer l                      -> mean : x_i,l         (2)
@@ -9,17 +9,17 @@ weights and biases. ξ_i ~ N(0, I) is drawn anew in each step.
 
 Symbols    x (n, d) the models of the agents;  l: a layer, such as a convolution with its bias
 Parameters local_steps ≥ 1: τ.  step_size > 0: η.  keep in (0, 1]: the share of weights that P keeps.
-           owned: so many layers, one after the other, are an agent's own, and the last layer is everybody's. 0: all are.
+           owned: the number of consecutive layers that an agent owns, or 0 for all. Every agent owns the last layer.
            own_head: the last layer is not sent, and each agent keeps its own.
-           width in (0, 1]: Q_i keeps a share of the units drawn from [width, 1], anew in each step; fixed_width: `width` of them.
-           noise ≥ 0: σ.  clip ≥ 0: C, the norm to which longer g_i are shortened; 0: none is.
-Per round  τ gradients; the layers that an agent owns to the mean and back, and the others back alone.
+           width in (0, 1]: Q_i keeps a share of the units drawn from [width, 1], in each step; fixed_width: the share is `width`.
+           noise ≥ 0: σ.  clip ≥ 0: C, the norm to which g_i is clipped, or 0 for no clipping.
+Per round  τ gradients; the layers that an agent owns to the mean and back, and the others only back.
 Converges  to a neighborhood of the optimum.
-Private    with `clip` and `noise`, towards who reads the messages and does not know the seed of the run, from which ξ is drawn. Other
-           samples of agent i move its g_i by at most 2C. So K rounds are (ε, δ)-locally differentially private with
+Private    with `clip` and `noise`, against an observer of the messages who does not know the run's seed, from which ξ is drawn.
+           Changing the samples of agent i moves g_i by at most 2C. So K rounds are (ε, δ)-locally differentially private with
            ε = ρ + 2 √(ρ log 1/δ), ρ = 2 τ K (C/σ)² (Bun and Steinke).
-Reduces    all layers are owned, as in a network of at most `owned` + 1: FedAvg, bit for bit (tests/reductions). So it is for losses
-           other than networks, which have one layer.
+Reduces    all layers are owned, as in a network of at most `owned` + 1 layers: FedAvg, bit for bit (tests/reductions).
+           A loss that is not a neural network has one layer.
 Differs    the authors' code has `own_head`; by default the last layer is common as well. σ is given, and not computed from ε and δ.
 
 References
@@ -76,7 +76,9 @@ class FedP3(Algorithm):
         check_local_steps(self)
         check_positive(self, "step_size")
         if self.owned < 0:
-            raise ConfigError(f"algorithm.owned = {self.owned}: give how many layers an agent owns, or 0 for all")
+            raise ConfigError(
+                f"algorithm.owned = {self.owned}: give the number of layers that an agent sends, or 0 for all"
+            )
         for name in ("keep", "width"):
             if not 0 < getattr(self, name) <= 1:
                 raise ConfigError(f"algorithm.{name} = {getattr(self, name)}: give a number above 0 and at most 1")
@@ -86,10 +88,12 @@ class FedP3(Algorithm):
         return replace(self, step_size=auto(self.step_size, facts.step / self.local_steps))
 
     def check(self, facts: Facts) -> list[str]:
-        return ["algorithm.noise keeps nothing private without algorithm.clip"] if self.noise and not self.clip else []
+        if self.noise and not self.clip:
+            return ["algorithm.noise gives no differential privacy without gradient clipping: set algorithm.clip"]
+        return []
 
     def owners(self, layer: int, layers: int, agents: int) -> Array | None:
-        """(N,) mask of those who own a layer; None: all. Each layer has an owner, also where there are few agents."""
+        """Return the mask (N,) of the agents that own a layer, or None if all do. Every layer has at least one owner."""
         others = layers - 1
         owned = max(self.owned, -(-others // agents))
         if layer == others or not 0 < self.owned or owned >= others:
@@ -99,7 +103,7 @@ class FedP3(Algorithm):
         return mine
 
     def units(self, k: int, t: int, hood: Neighborhood, oracle: Oracle) -> Any:
-        """(n, d): Q_i of local step t, ones and zeros; the number 1 where all units train."""
+        """Return Q_i of local step t as ones and zeros of shape (n, d), or the number 1 if all units are trained."""
         if self.width == 1:
             return 1
         share = Key(hood.seed, Purpose.UNITS, k, hood.agents, t).uniform(1) * (not self.fixed_width)
@@ -112,7 +116,7 @@ class FedP3(Algorithm):
         return hood.give(kept)
 
     def private(self, g: Agents, k: int, t: int, hood: Neighborhood) -> Agents:
-        """g of local step t, not longer than `clip`, with noise."""
+        """Clip the gradients of local step t and add noise to them, in place."""
         if self.clip:
             g /= np.maximum(1, np.linalg.norm(g, axis=1, keepdims=True) / self.clip)
         if self.noise:
@@ -136,10 +140,8 @@ class FedP3(Algorithm):
             s.x -= self.step_size * Q * self.private(oracle(s.memory, Q * s.x, k, t), k, t, hood)  # (1)
         layers, vectors = layers_of(oracle), hood.vectors
         for number, tensors in enumerate(layers[: len(layers) - self.own_head]):
-            who, layer = (
-                self.owners(number, len(layers), hood.graph.n_agents),
-                slice(tensors[0][0].start, tensors[-1][0].stop),
-            )
+            who = self.owners(number, len(layers), hood.graph.n_agents)
+            layer = slice(tensors[0][0].start, tensors[-1][0].stop)
             hood.take_part(who)
             W = hood.mean(hood.to_neighbors(PLAIN, s.x[:, layer], k))  # (2)
             s.x[:, layer] = W
@@ -151,10 +153,10 @@ class FedP3(Algorithm):
                 whole = W[:, at.start - layer.start : at.stop - layer.start]
                 P = TopK(fraction=self.keep) if len(shape) > 1 and self.keep < 1 else PLAIN
                 s.x[:, at] -= others * (whole - hood.tell(P, whole, k))
-        hood.vectors = vectors + 1  # layers are parts of one
+        hood.vectors = vectors + 1  # all layers together count as one vector
         return s
 
 
 def layers_of(oracle: Oracle) -> list[list[tuple[slice, tuple[int, ...]]]]:
-    """Those of a network, see `TorchModule.layers`; any other loss has one."""
+    """Return the slices and shapes of each layer's tensors. A problem that is not a neural network has one layer."""
     return getattr(oracle.problem, "layers", [[(slice(0, oracle.problem.d), (oracle.problem.d,))]])

@@ -1,4 +1,4 @@
-"""Gossip AdamW: each agent makes steps of AdamW, and its moments travel with its parameters.
+"""Gossip AdamW: each agent runs AdamW, and gossips its moments together with its parameters.
 
     m_i ← β₁ m_i + (1 − β₁) g_i(x_i) ;  s_i ← √(β₂ s_i² + (1 − β₂) g_i²)                   (1)
     x_i ← (1 − η λ) x_i − η m̂_i/(ŝ_i + ε)                       K times (1), (2)          (2)
@@ -7,20 +7,20 @@
     a_i ← a_i + γ Σ_j w_ij (â_j − â_i)                                                    (5)
     s_i ← max(s_i, half of s_i before (5)) ;  |m̂_i| ≤ 1.5 ŝ_i        E times (3) to (6)   (6)
 
-(3) to (5) are CHOCO-SGD's step, on three variables. An agent that scales its steps by its own second moment alone goes where its own
-data lead. With moments in common all scale alike. (6) keeps an error of compression in s from becoming a large step. Without compression
-AdamW stays within it: |m̂| ≤ √((1 − β₁)/(1 − β₂)) ŝ, which is 1.42 ŝ for the defaults.
+(3) to (5) are CHOCO-SGD's step, on three variables. With second moments of their own, the agents would scale their steps differently,
+which biases the model on heterogeneous data. (6) keeps a compression error in s from causing a large step. Without compression, AdamW
+satisfies it: |m̂| ≤ √((1 − β₁)/(1 − β₂)) ŝ, which is 1.42 ŝ for the defaults.
 
-Symbols    x (n, d) iterate;  m, s (n, d) first moment, root of the second;  m̂, ŝ without their bias towards 0, see `optimizers`;
-           xh, mh, sh (n + g, d) what all agents know of each other's
+Symbols    x (n, d) iterate;  m, s (n, d) first moment, root of the second;  m̂, ŝ corrected for their bias, see `optimizers`;
+           xh, mh, sh (n + g, d) the estimates â of (3) to (5)
 Parameters step_size > 0: η.  local_steps ≥ 1: K.  mixing_step in (0, 1]: γ.  beta1, beta2, epsilon, weight_decay: β₁, β₂, ε, λ.
            exchanges ≥ 1: E.
-           warm_up, cosine: rounds over which η rises, and over which it falls to a tenth; 0: it does not.
+           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
            compressor: C, contractive; one bit is enough (low-bit).
-Per round  K gradients; E messages of three compressed vectors to all neighbors. In round 0 x goes as it is: its reference is 0 till then.
+Per round  K gradients; E messages of three compressed vectors to all neighbors. The first x is sent uncompressed.
 Converges  unknown. Measured on networks (results/sorted-data, results/frontier).
 Reduces    one agent: AdamW, as PyTorch has it (tests/reductions).
-Differs    nothing to differ from.
+Differs    the method is ours, so there is no paper to differ from.
 
 References
     None is known for the method. Its relatives synchronize the moments over all workers, where it gossips them: Local Adam with
@@ -43,8 +43,8 @@ from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, aut
 from decentral.algorithms.checks import check_local_steps, check_positive, warn_absolute
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
-from decentral.estimators import LOCAL, Memory, Oracle
-from decentral.estimators.optimizers import adamw, check_adamw, scheduled
+from decentral.estimators import Memory, Oracle
+from decentral.estimators.optimizers import ADAMW_FLOOR, adamw, check_adamw, check_gradients, scheduled
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Known
 
@@ -77,9 +77,7 @@ class GossipAdamW(Algorithm):
     label: ClassVar[str] = "Gossip AdamW"
     origin: ClassVar[str] = "ours"
     vectors: ClassVar[int] = 3
-    floor: ClassVar[str | None] = (
-        "steps of AdamW are as long near the optimum as elsewhere, and its weight decay is none of the loss"
-    )
+    floor: ClassVar[str | None] = ADAMW_FLOOR
     cite: ClassVar[tuple[str, ...]] = ("adamw", "choco-sgd")
     usual_step: ClassVar[float] = 0.001
 
@@ -94,10 +92,7 @@ class GossipAdamW(Algorithm):
         return replace(self, step_size=auto(self.step_size, 0.01 / facts.L))
 
     def check(self, facts: Facts) -> list[str]:
-        if facts.estimator in LOCAL:
-            raise ConfigError(
-                f'{self.label} makes steps of AdamW itself, and estimator "{facts.estimator}" makes steps, too: use "sgd"'
-            )
+        check_gradients(self.label, facts.estimator)
         return warn_absolute(self)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
@@ -110,16 +105,15 @@ class GossipAdamW(Algorithm):
         for t in range(self.local_steps):
             n += 1
             adamw(self, scheduled(self, k), n, s.x, s.m, s.s, oracle(s.memory, s.x, k, t))  # (1), (2)
-        most = 1.5 * (1 - self.beta1**n) / sqrt(1 - self.beta2**n)
+        max_ratio = 1.5 * (1 - self.beta1**n) / sqrt(1 - self.beta2**n)
         for e in range(self.exchanges):
-            own, known = (s.x, s.m, s.s), (s.xh, s.mh, s.sh)
-            C = self.compressor
-            q = [
-                hood.to_neighbors(C if k + e + i else PLAIN, a, k, i, minus=known[i], t=e) for i, a in enumerate(own)
-            ]  # (3)
+            known, q = (s.xh, s.mh, s.sh), []
+            for i, a in enumerate((s.x, s.m, s.s)):
+                C = PLAIN if k == e == i == 0 else self.compressor  # the reference of the first x is still 0
+                q.append(hood.to_neighbors(C, a, k, i, minus=known[i], t=e))  # (3)
             x, m, v = hood.exchange(*q, onto=known, then=hood.disagreement)  # (4)
             s.x -= self.mixing_step * x
             s.m -= self.mixing_step * m
             np.maximum(s.s - self.mixing_step * v, 0.5 * s.s, out=s.s)  # (5), (6)
-            np.maximum(np.minimum(s.m, most * s.s), -most * s.s, out=s.m)
+            np.maximum(np.minimum(s.m, max_ratio * s.s), -max_ratio * s.s, out=s.m)
         return s

@@ -12,8 +12,8 @@ from decentral.algorithms.base import AUTO, Algorithm, Number, auto
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
-from decentral.estimators import LOCAL, Memory, Oracle
-from decentral.estimators.optimizers import check_adamw, scheduled
+from decentral.estimators import Memory, Oracle
+from decentral.estimators.optimizers import ADAMW_FLOOR, check_adamw, check_gradients, scheduled
 from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents
@@ -45,9 +45,7 @@ class InnerDual(Algorithm):
     cosine: int = 0
     dual_step: float = 0.5
     delay: bool = False
-    floor: ClassVar[str | None] = (
-        "steps of AdamW do not shrink near the optimum, and weight decay is not part of the loss"
-    )
+    floor: ClassVar[str | None] = ADAMW_FLOOR
     usual_step: ClassVar[float] = 0.001
 
     def __post_init__(self) -> None:
@@ -58,10 +56,7 @@ class InnerDual(Algorithm):
             raise ConfigError(f'algorithm.optimizer = "{self.optimizer}": give "adamw" or "sgd"')
 
     def check(self, facts: Facts) -> list[str]:
-        if facts.estimator in LOCAL:
-            raise ConfigError(
-                f'{self.label} has its own optimizer, and so has estimator "{facts.estimator}": use estimator "sgd"'
-            )
+        check_gradients(self.label, facts.estimator)
         return []
 
     def round(self, s: OptimizerState, k: int, hood: Neighborhood, oracle: Oracle) -> OptimizerState:
@@ -121,6 +116,6 @@ def zeros_by_block(x: Agents) -> Agents:
 def _block_means(a: Agents) -> Agents:
     """Return the mean of each block of a row, (n, blocks). The last block may be shorter."""
     n, d = a.shape
-    whole = d // BLOCK
-    means = a[:, : whole * BLOCK].reshape(n, whole, BLOCK).mean(axis=2)
-    return np.concatenate((means, a[:, whole * BLOCK :].mean(axis=1)[:, None]), axis=1) if d % BLOCK else means  # type: ignore[no-any-return]
+    full_blocks = d // BLOCK
+    means = a[:, : full_blocks * BLOCK].reshape(n, full_blocks, BLOCK).mean(axis=2)
+    return np.concatenate((means, a[:, full_blocks * BLOCK :].mean(axis=1)[:, None]), axis=1) if d % BLOCK else means  # type: ignore[no-any-return]

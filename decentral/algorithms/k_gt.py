@@ -72,7 +72,7 @@ class KGT(Algorithm):
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         K, eta = self.local_steps, self.step_size
         oracle.begin(s.memory, s.x, k)
-        total = np.zeros_like(s.x)  # (x − φ)/η, which a difference of iterates would lose digits of
+        total = np.zeros_like(s.x)  # (x − φ)/η, accumulated because subtracting iterates would lose digits
         for step in range(K):
             total += oracle(s.memory, s.x - eta * total, k, step) + s.c  # (1)
         s.x -= self.outer_step * eta * total

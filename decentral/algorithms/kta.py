@@ -1,4 +1,4 @@
-"""KTA: agents train alone, tell their neighbors what they predict on public samples, and learn from those who predict like them.
+"""KTA: agents train separately, exchange predictions on public samples, and distill from neighbors with similar predictions.
 
     x_i ← x_i − η g_i(x_i)                                              τ times           (1)
     Z_i = outputs of x_i on the public samples                          -> N_i : C(Z_i)   (2)
@@ -6,15 +6,15 @@
     Q_i = Σ_j a_ij P_j / Σ_j a_ij                                                         (4)
     x_i ← x_i − η λ ∇ T² KL(Q_i ‖ softmax(Z_i/T))                       σ times           (5)
 
-Symbols    x (n, d) the models of the agents, which never travel;  Z, P, Q (n, samples · classes);  r_j the share of the public samples
-           that j classifies rightly;  w: the mixing matrix;  j in (3) and (4) is a neighbor or i itself
+Symbols    x (n, d) the models of the agents, which are never sent;  Z, P, Q (n, samples · classes);  r_j the share of the public samples
+           that j classifies correctly;  w: the mixing matrix;  j in (3) and (4) is a neighbor or i itself
 Parameters local_steps ≥ 1: τ.  distill_steps ≥ 0: σ.  step_size > 0: η.  distill ≥ 0: λ.  temperature > 0: T.
            likeness ≥ 0: β.  accuracy ≥ 0: γ.  compressor: C.
-Per round  τ gradients on own samples and σ on public ones; a compressed vector of an entry for each public sample and class.
+Per round  τ gradients on own samples and σ on public ones; a compressed vector with an entry for each public sample and class.
 Converges  not to one model: each agent keeps its own.
 Reduces    λ = 0: training alone.  β = γ = 0 on a complete graph: the mean teacher of FedMD (tests/reductions).
-Differs    written from the abstract, which has no formula: (3) is ours. The neighbors of an agent are its market, and there is no server.
-           On a complete graph all are.
+Differs    written from the abstract, which has no formula: (3) is ours. There is no server: the paper's "market" of an agent
+           consists of its neighbors.
 
 References
     Du. Prediction-space knowledge markets for communication-efficient federated learning on multimedia tasks. 2025. arXiv 2512.00841.
@@ -57,7 +57,7 @@ class KTA(Algorithm):
     name: ClassVar[str] = "kta"
     label: ClassVar[str] = "KTA"
     origin: ClassVar[str] = "reading"
-    floor: ClassVar[str | None] = "each agent has a model of its own"
+    floor: ClassVar[str | None] = "each agent trains a separate model, and the models are never averaged"
     changing: ClassVar[bool] = True
     public: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("kta",)
@@ -86,19 +86,21 @@ class KTA(Algorithm):
         Z = oracle.problem.outputs(s.x, samples)
         shape = Z.shape
         Z = hood.exchange(hood.to_neighbors(self.compressor, Z.reshape(len(Z), -1), k)).reshape(-1, *shape[1:])  # (2)
-        right = (Z.argmax(axis=-1) == classes).reshape(len(Z), -1).mean(axis=1).astype(Z.dtype)
-        right = np.maximum(right, 1 / len(samples))  # who knows nothing yet counts as well as others
-        Q = self.teachers(softmax(Z, self.temperature).reshape(len(Z), -1), right, hood).reshape(shape)
+        accuracies = (Z.argmax(axis=-1) == classes).reshape(len(Z), -1).mean(axis=1).astype(Z.dtype)
+        accuracies = np.maximum(
+            accuracies, 1 / len(samples)
+        )  # an agent without a correct prediction keeps a positive weight
+        Q = self.teachers(softmax(Z, self.temperature).reshape(len(Z), -1), accuracies, hood).reshape(shape)
         for t in range(self.distill_steps):
             g = oracle.distill(s.memory, s.x, Q, self.temperature, k, self.local_steps + t)
             s.x -= self.step_size * self.distill * g  # (5)
         return s
 
     def teachers(self, P: Known, right: Array, hood: Neighborhood) -> Agents:
-        """(n, samples · classes): Q, from the predictions of all whom an agent knows and the shares r (n + g,)."""
+        """Return Q of (4), given the predictions P and the accuracies `right` of the local agents and their neighbors."""
         unit = P / np.sqrt((P * P).sum(axis=1, keepdims=True))
         trust = right**self.accuracy
         a = hood.weights * (hood.spread(unit) * hood.heads(unit)).sum(axis=1) ** self.likeness * trust[hood.head]  # (3)
         own = np.maximum(1 - hood.total(hood.weights[:, None])[:, 0], 0) * trust[: hood.n]
-        whole = own + hood.total(a[:, None])[:, 0]
-        return hood.own(P) - hood.disagreement(P, a / whole[hood.tail])  # (4), as w_ii = 1 − Σ w_ij
+        total = own + hood.total(a[:, None])[:, 0]
+        return hood.own(P) - hood.disagreement(P, a / total[hood.tail])  # (4), as w_ii = 1 − Σ w_ij

@@ -13,7 +13,7 @@ Our variant has τ local steps, heavy-ball momentum β and a dual step κ, as LE
     v_i ← y − t − x_i ;  x_i ← y − t                                                      (8)
 
 Symbols    x (n, d) iterate;  dual (n, d) d_i, in gradient units, Σ_i d_i = 0;  h (n + g, d) reference of y, own and neighbors';
-           v (n, d) the last round's displacement, with momentum alone
+           v (n, d) the last round's displacement, kept only with momentum
 Parameters step_size in (0, 2/(μ + L)]: η.  mixing_step: γ < 2/((3ω + 1) λ_max(I − W)).  reference_step in (0, 1]: α.
            warm_start: first x ← x − η g(x), as the paper does.  compressor: C, unbiased.
            local_steps ≥ 1: τ.  momentum in [0, 1): β.  dual_step > 0: κ, with κβ < 1.
@@ -21,7 +21,7 @@ Per round  τ gradients, one compressed vector to all neighbors.
 Converges  linearly to the optimum with full or variance-reduced gradients; to a neighborhood with SGD.
 Reduces    identity, no warm start: NIDS; d_i in other units: CEDAS with constant step;
            identity, β = 0: LED (tests/reductions).
-Differs    one replica a neighbor and the difference form in (4), where the paper keeps the running sum Σ_j w_ij h_j:
+Differs    one replica per neighbor and the difference form in (4), where the paper keeps the running sum Σ_j w_ij h_j:
            that sum drifts in floating point and with it Σ d_i = 0.
            `departure` names every γ > 1 as over-relaxed, although the bound on γ exceeds 1 on most graphs if ω is small.
 
@@ -123,8 +123,8 @@ class LEAD(Algorithm):
         limit = 2 / ((3 * omega + 1) * facts.beta_w)
         if self.mixing_step >= limit:
             warnings.append(
-                f"{self.label}: mixing_step {self.mixing_step:.3g} is not below 2/((3ω + 1) λ_max(I − W)) = {limit:.3g} "
-                f"for ω = {omega:.3g}; it may diverge"
+                f"{self.label}: mixing_step {self.mixing_step:.3g} is not below {limit:.3g}, the paper's limit for this mixing "
+                f"matrix and a compressor with relative variance ω = {omega:.3g}, so the run may diverge: reduce mixing_step"
             )
         return warnings
 

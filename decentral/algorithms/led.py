@@ -10,7 +10,7 @@ Per round  τ gradients, one vector to all neighbors.
 Converges  linearly to the optimum with full or variance-reduced gradients, no client drift for any τ.
 Reduces    τ = β = γ = 1: exact diffusion;  uncompressed LEAD with local steps and κ = βτ (tests/reductions).
 Differs    the equations are those of a re-implementation, since the paper's algorithm box was not at hand. They mix with W;
-           here its place has I − (γ/2)(I − W), which is (I + W)/2 at γ = 1, as in exact diffusion. γ = 2 gives W itself,
+           here W is replaced by I − (γ/2)(I − W), which is (I + W)/2 at γ = 1, as in exact diffusion. γ = 2 gives W itself,
            which needs λ_min(W) > −1/3.  y_0 = 0.
 
 References
@@ -73,8 +73,8 @@ class LED(Algorithm):
         limit = 8 / ((2 + self.local_steps * self.dual_step) * facts.beta_w)  # of (2) and (3) on a flat loss
         if self.mixing_step >= limit:
             return [
-                f"{self.label}: mixing_step {self.mixing_step:.3g} is not below "
-                f"8/((2 + local_steps·dual_step) λ_max(I − W)) = {limit:.3g}; it may diverge"
+                f"{self.label}: mixing_step {self.mixing_step:.3g} is not below the stability limit {limit:.3g}, "
+                "so the run may diverge: reduce mixing_step, dual_step or local_steps"
             ]
         return []
 

@@ -50,7 +50,10 @@ def local_training(method: Any, s: Any, c: Agents, k: int, oracle: Oracle) -> No
 
 
 def tune(method: Any, facts: Facts, c: float) -> dict[str, Any]:
-    """γ, β of the c rule: β = 2c/(τ ρ l_u), γ τ L ≤ 1 (τ = 1: half of the exact bound (4 − 3c)/(2L))."""
+    """Return step_size γ and dual_step β for a given c = τ β ρ l_u/2, where they are "auto".
+
+    γ is 1/(τ L), or 0.9 times the stability limit (4 − 3c)/(2L) if τ = 1. Stochastic gradients may reduce it further.
+    """
     tau, rho = method.local_steps, method.penalty
     gamma = 0.9 * (4 - 3 * c) / (2 * facts.L) if tau == 1 else 1 / (tau * facts.L)
     if facts.stochastic:
@@ -62,14 +65,16 @@ def tune(method: Any, facts: Facts, c: float) -> dict[str, Any]:
 
 
 def check_c(method: Any, facts: Facts) -> list[str]:
-    """Warn of c = τβρl_u/2 at or above 4/3, where the edge iteration itself is unstable, and from 1 on."""
+    """Return a warning if c = τ β ρ l_u/2 is at least 1, the bound of the paper. From 4/3 on, the edge variables are unstable."""
     c = method.local_steps * method.dual_step * method.penalty * facts.l_u / 2
+    product = (
+        f"{method.label}: local_steps·dual_step·penalty·l_u/2 = {c:.3g}, where l_u is the largest eigenvalue of the "
+        "graph Laplacian"
+    )
     if c >= 4 / 3:
-        return [f"{method.label}: local_steps·dual_step·penalty·l_u/2 = {c:.3g} is at least 4/3: it may diverge"]
+        return [f"{product}. The stability limit is 4/3, so the run may diverge: reduce dual_step"]
     if c >= 1:
-        return [
-            f"{method.label}: local_steps·dual_step·penalty·l_u/2 = {c:.3g} exceeds the 1 of the paper's lemma (stable to 4/3)"
-        ]
+        return [f"{product}. The paper proves convergence only below 1, but the stability limit is 4/3"]
     return []
 
 

@@ -7,11 +7,11 @@
     s ← s + η_s q^z ;  u ← u + η_x q^x            own, and replicas of the neighbors'     (5)
     z_ij = (ẑ_ij − ẑ_ji)/2 + ρ x̂_j                                                       (6)
 
-Forms, which differ in what is sent and how z is renewed. All are exact; they differ under strong compression.
+Forms, which differ in what is sent and how z is updated. All are exact; they differ under strong compression.
     A   as above, the paper as we read it                                ω < 1 + √5 at best
     B   as A, with x̂_i in place of x_i in (1): the mean is free of compression noise
     C   own z exact, relaxed: z_ij ← (1 − α) z_ij − α ẑ_ji + 2αρ x̂_j      any ω with α² < 1/(ω(1 + ω))
-    D   one payload an arc, C(z_ij − 2ρ x_i − s_ij) : z_ij ← (1 − α) z_ij − α m̂_ji ; half the bytes.
+    D   one payload per arc, C(z_ij − 2ρ x_i − s_ij) : z_ij ← (1 − α) z_ij − α m̂_ji ; half the bytes.
         Where a message is lost, z, s and its replica stay: the form for unreliable networks and time-varying graphs.
     E   q^x alone is sent; both ends run z_ij ← (1 − α) z_ij − α z_ji + 2αρ x̂_j for both directions ; half the bytes.
         Our variant, and the default. "auto" often over-relaxes it to α = 1. Two sums stand for all z of an agent:
@@ -20,7 +20,7 @@ Forms, which differ in what is sent and how z is renewed. All are exact; they di
             c_i = ρ d_i x_i − p_i + λ_i                                                   (9)
 
 Symbols    x (n, d) iterate;  z (m, d) z_ij;  u (n + g, d) references of x, own and neighbors';  s (m, d) reference of z_ij;
-           r (m, d) replica of the neighbor's s_ji;  xh (n, d) x̂_i, form B alone;  dual, p (n, d) λ and p, form E alone
+           r (m, d) replica of the neighbor's s_ji;  xh (n, d) x̂_i, form B only;  dual, p (n, d) λ and p, form E only
 Parameters local_steps ≥ 1: τ.  step_size > 0: γ.  dual_step > 0: β.  penalty > 0: ρ.  reference_step in (0, 1]: η_x = η_s,
            1/(1 + ω) on "auto".  form.  relaxation in (0, 1]: α of forms C, D, E.  compressor: C, unbiased.
 Per round  τ gradient estimates; two compressed vectors on each arc (D, E: one).
@@ -116,7 +116,8 @@ class LTADMMCC(Algorithm):
     @property
     def departure(self) -> str:  # type: ignore[override]
         form = "" if self.form in ("A", "auto") else f"form {self.form}"
-        return ", ".join(filter(None, (form, departures(self, "relaxation") * self.relaxed)))
+        relaxation = departures(self, "relaxation") if self.relaxed else ""
+        return ", ".join(filter(None, (form, relaxation)))
 
     def tuned(self, facts: Facts) -> LTADMMCC:
         omega = self.compressor.omega(facts.d) or 0.0
@@ -134,19 +135,20 @@ class LTADMMCC(Algorithm):
         omega = self.compressor.omega(facts.d) or 0.0
         if self.form in "AB" and omega > 2:
             warnings.append(
-                f"{self.label} form {self.form} re-injects the compression noise of z and cannot converge for "
-                f'ω ≥ 1 + √5; {self.compressor.name} has ω = {omega:.3g}: use form = "E" or "C", or more bits'
+                f"{self.label} form {self.form} feeds the compression noise back into its edge variables, and cannot converge "
+                f"if the compressor has a relative variance ω ≥ 1 + √5; {self.compressor.name} has ω = {omega:.3g}: "
+                'use form = "E" or "C", or compress less'
             )
         if self.form in "CD" and omega and self.relaxation**2 >= 1 / (omega * (1 + omega)):
             warnings.append(
-                f"{self.label} form {self.form} needs relaxation² < 1/(ω(1 + ω)) = {1 / (omega * (1 + omega)):.3g}; "
-                f"it is {self.relaxation**2:.3g}"
+                f"{self.label} form {self.form} needs relaxation² < 1/(ω(1 + ω)) = {1 / (omega * (1 + omega)):.3g}, "
+                f"where ω is the relative variance of the compressor, but relaxation² is {self.relaxation**2:.3g}: "
+                "reduce relaxation, or compress less"
             )
         return warnings
 
     @property
     def state(self) -> type:  # type: ignore[override]
-        """What `init` makes."""
         return Sums if self.form == "E" else State
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State | Sums:
@@ -170,11 +172,11 @@ class LTADMMCC(Algorithm):
             c = self.penalty * hood.degree * (s.x if s.xh is None else s.xh)  # (1)
             c -= hood.total(s.z)
         local_training(self, s, c, k, oracle)  # (2)
-        renew: Any = {"D": self._d, "E": self._e}.get(self.form, self._abc)
-        renew(s, k, hood)
+        update: Any = {"D": self._update_d, "E": self._update_e}.get(self.form, self._update_abc)
+        update(s, k, hood)
         return s  # type: ignore[no-any-return]
 
-    def _abc(self, s: State, k: int, hood: Neighborhood) -> None:
+    def _update_abc(self, s: State, k: int, hood: Neighborhood) -> None:
         C, eta, rho, alpha = self.compressor, self.reference_step, self.penalty, self.relaxation
         assert s.u is not None and s.s is not None and s.r is not None
         qz = hood.along_arcs(C, s.z, k, minus=s.s, step=eta)
@@ -187,7 +189,7 @@ class LTADMMCC(Algorithm):
         if s.xh is not None:
             s.xh = hood.own(xh).copy()
 
-    def _d(self, s: State, k: int, hood: Neighborhood) -> None:
+    def _update_d(self, s: State, k: int, hood: Neighborhood) -> None:
         alpha, eta = self.relaxation, self.reference_step
         assert s.s is not None and s.r is not None
         m_out = s.z - hood.spread(2 * self.penalty * s.x)
@@ -196,11 +198,11 @@ class LTADMMCC(Algorithm):
             m_in = hood.exchange(message, onto=s.r, step=eta)
             blend(1 - alpha, s.z, -alpha, m_in, out=s.z)
 
-    def _e(self, s: Sums, k: int, hood: Neighborhood) -> None:
+    def _update_e(self, s: Sums, k: int, hood: Neighborhood) -> None:
         alpha, rho = self.relaxation, self.penalty
         message = hood.to_neighbors(self.compressor, s.x, k, minus=s.u)  # (3)
         xh = hood.exchange(message, onto=s.u, step=self.reference_step)  # (4), (5)
-        apart = hood.laplacian(xh)
-        blend(1.0, s.dual, alpha * rho, apart, out=s.dual)  # (7)
+        laplacian = hood.laplacian(xh)
+        blend(1.0, s.dual, alpha * rho, laplacian, out=s.dual)  # (7)
         # (8): Σ_j (x̂_i + x̂_j) = 2 d_i x̂_i − Σ_j (x̂_i − x̂_j)
-        blend(1 - 2 * alpha, s.p, -alpha * rho, apart, 2 * alpha * rho * hood.degree, hood.own(xh), out=s.p)
+        blend(1 - 2 * alpha, s.p, -alpha * rho, laplacian, 2 * alpha * rho * hood.degree, hood.own(xh), out=s.p)

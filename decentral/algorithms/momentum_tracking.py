@@ -7,7 +7,7 @@
 
 Symbols    x (n, d) iterate;  u (n, d) momentum;  c (n, d) correction, Σ_i c_i = 0;  g_i gradient at x_i, plus decay·x_i
 Parameters step_size > 0: η.  momentum in [0, 1): β.  weight_decay ≥ 0: decay.
-           warm_up, cosine: rounds over which η rises, and over which it falls to a tenth; 0: it does not.
+           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
            warm_start: apply (1). Without it u and c start at 0, and only neighbors ever communicate.
 Per round  one gradient, two vectors to all neighbors. The bytes of (1) are counted as those of a federated mean.
 Converges  to the optimum with constant steps, full gradients and no weight decay, also where data differ.

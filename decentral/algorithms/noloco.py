@@ -13,7 +13,7 @@ Parameters those of the inner optimizer, see `own_optimizer`.  local_steps ≥ 1
 Per round  H gradients, one vector to each neighbor.
 Converges  to a point that is biased where data differ, with AdamW also for small η. Measured on networks (results/frontier).
 Reduces    the complete graph and μ = 0: DiLoCo with μ = 0. Mixing leaves the mean of the agents alone (tests/reductions).
-Differs    it follows the authors' code (gensyn-ai/noloco), which sends x_i and y_i − x_i apart; (3) needs only their sum, so we send
+Differs    it follows the authors' code (gensyn-ai/noloco), which sends x_i and y_i − x_i separately; (3) needs only their sum, so we send
            half the bytes. The code has Adam, which is weight_decay = 0 and beta2 = 0.999. Any other graph than "matchings" is our
            extension. The inner step size changes between rounds only. There are no pipeline stages, and so no routing between them.
 
@@ -73,7 +73,7 @@ class NoLoCo(OwnOptimizer):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         y = self.train(s, k, oracle)  # (1)
-        apart = hood.exchange(hood.to_neighbors(PLAIN, y, k), then=hood.disagreement)  # (2), as y − ȳ
-        s.delta = self.outer_momentum * s.delta + self.outer_step * (y - s.x - apart)  # (3)
+        disagreement = hood.exchange(hood.to_neighbors(PLAIN, y, k), then=hood.disagreement)  # (2), as y − ȳ
+        s.delta = self.outer_momentum * s.delta + self.outer_step * (y - s.x - disagreement)  # (3)
         s.x += s.delta
         return s

@@ -5,7 +5,7 @@
 
 Parameters step_size > 0: η.  optimizer: "adamw", or "sgd" with momentum beta1, which may be 0.
            beta1, beta2, epsilon, weight_decay: β₁, β₂, ε, λ.
-           warm_up, cosine: rounds over which η rises, and over which it falls to a tenth; 0: it does not.
+           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from decentral.algorithms.base import AUTO, Algorithm, Number, auto, local_steps
 from decentral.algorithms.checks import check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
-from decentral.estimators import LOCAL, Oracle
-from decentral.estimators.optimizers import adamw, check_adamw, scheduled
+from decentral.estimators import Oracle
+from decentral.estimators.optimizers import ADAMW_FLOOR, adamw, check_adamw, check_gradients, scheduled
 from decentral.state import Agents
 
 LOCAL_FLOOR = "local steps leave a bias on heterogeneous data, and with AdamW it does not shrink with the step size"
@@ -29,7 +29,7 @@ LOCAL_FLOOR = "local steps leave a bias on heterogeneous data, and with AdamW it
 
 @dataclass(frozen=True)
 class OwnOptimizer(Algorithm):
-    """Its state has x, the moments m and s (None with SGD), and memory."""
+    """A method whose state has the fields x, m, s and memory. m and s are the moments, and s is None with SGD."""
 
     step_size: Number = AUTO
     optimizer: Literal["adamw", "sgd"] = "adamw"
@@ -39,9 +39,7 @@ class OwnOptimizer(Algorithm):
     weight_decay: float = 0.01
     warm_up: int = 0
     cosine: int = 0
-    floor: ClassVar[str | None] = (
-        "steps of AdamW do not shrink near the optimum, and weight decay is not part of the loss"
-    )
+    floor: ClassVar[str | None] = ADAMW_FLOOR
     changing: ClassVar[bool] = True
     usual_step: ClassVar[float] = 0.001
 
@@ -56,10 +54,7 @@ class OwnOptimizer(Algorithm):
         return replace(self, step_size=auto(self.step_size, guess))
 
     def check(self, facts: Facts) -> list[str]:
-        if facts.estimator in LOCAL:
-            raise ConfigError(
-                f'{self.label} has its own optimizer, and so has estimator "{facts.estimator}": use estimator "sgd"'
-            )
+        check_gradients(self.label, facts.estimator)
         return []
 
     def moments(self, x: Agents) -> tuple[Agents, Agents | None]:
@@ -75,7 +70,7 @@ class OwnOptimizer(Algorithm):
             x -= scheduled(self, k) * s.m
 
     def train(self, s: Any, k: int, oracle: Oracle) -> Agents:
-        """Return where the local steps of round k lead from s.x. The moments carry over to the next round."""
+        """Return the models after the local steps of round k, which start at s.x. The moments carry over to the next round."""
         oracle.begin(s.memory, s.x, k)
         y: Agents = s.x.copy()
         steps = local_steps_of(self)

@@ -1,4 +1,4 @@
-"""Pairs: AdamW or SGD with a dual variable inside, and one partner a round, who gets only the low bits of the parameters.
+"""Pairs: AdamW or SGD with a dual variable inside, and one partner per round, which receives only the low bits of the parameters.
 
     m_i ← β₁ m_i + (1 − β₁) g_i                                  m̂, v̂: corrected for their bias           (1)
     H_i = m̂_i + (g_i − m̂_i)/√N + λ_i ;   v_i ← β₂ v_i + (1 − β₂) H_i²                                     (2)
@@ -33,7 +33,7 @@ Parameters step_size, local_steps, optimizer, beta1, beta2, epsilon, weight_deca
            dual_step > 0: κ. "auto" is 0.5, and 0.125 with delay.
            mixing_step in (0, 1): w. "auto" is 0.55, and 0.5 with delay.
            delay: apply (8) to (10) after the next gradient has been computed, so that an exchange can overlap that computation.
-Per round  K gradients; two messages to one partner, with 136 bytes a block together (4.25 bits an entry). A repair adds 256 bytes
+Per round  K gradients; two messages to one partner, with 136 bytes per block in all (4.25 bits per entry). A repair adds 256 bytes
            for its block, and a second repair 1024.
 Converges  unknown: there is no proof. Measured on networks (results/sorted-data, results/frontier).
 Reduces    one agent: AdamW or SGD, as PyTorch has them (tests/reductions).
@@ -113,7 +113,7 @@ class Pairs(InnerDual):
     origin: ClassVar[str] = "ours"
     changing: ClassVar[bool] = True
     matchings: ClassVar[bool] = True
-    """It uses matchings in turn. They depend on the agents' numbers, and an agent that skips rounds would miss some always."""
+    """It cycles through matchings. They depend on the agents' numbering, and an agent that skips rounds could miss one every time."""
     cite: ClassVar[tuple[str, ...]] = ("adamw", "moniqua", "swarm-sgd", "fspda", "matcha")
 
     def __post_init__(self) -> None:
@@ -165,7 +165,7 @@ class Pairs(InnerDual):
 
 
 class _Exchange:
-    """The messages of one round for the own agents, which fill `State.last`. Dictionaries are by own row."""
+    """The messages of one round for the local agents, which fill `State.last`. Dictionaries are keyed by local row."""
 
     def __init__(self, s: State, pairing: Pairing, k: int, hood: Neighborhood):
         self.s, self.pairing, self.k, self.hood = s, pairing, k, hood
@@ -204,7 +204,7 @@ class _Exchange:
             last.gain[i] = passes.to_float(np.minimum(gains[i], gain))
 
     def send_residues(self) -> dict[int, Array]:
-        """Exchange four bits an entry. Returns the numbers of the failed blocks of each agent that has some."""
+        """Exchange four bits per entry. Returns the numbers of the failed blocks of each agent that has some."""
         s, last = self.s, self.s.last
         for i in self.paired:
             passes.encode(s.x[i], last.unit[i], self.dither, last.codes[i], self.sums[i])
@@ -218,7 +218,7 @@ class _Exchange:
         return {i: self.hood.give(np.flatnonzero(marks[i])) for i in self.paired if marks[i].any()}
 
     def send_more_bits(self, failed: dict[int, Array]) -> dict[int, Array]:
-        """Repair blocks with eight more bits an entry. Returns the numbers of those that fail again."""
+        """Repair blocks with eight more bits per entry. Returns the numbers of those that fail again."""
         last = self.s.last
         high = {i: ((self._integers(i, chosen) >> 4) & 255).astype(np.uint8) for i, chosen in failed.items()}
         received = self._swap({i: [bits] for i, bits in high.items()})
@@ -267,9 +267,9 @@ def _cycle(mixing: MixingMatrix) -> int:
     return (TypicalPairing(mixing) if isinstance(mixing, Unreliable) else _pairing(mixing)).cycle
 
 
-def _zeros(beside: Array, dtype: Any, *shape: int) -> Array:
+def _zeros(like: Array, dtype: Any, *shape: int) -> Array:
     """Return zeros on the device of another array."""
-    return np.zeros_like(beside, dtype=dtype, order="C", shape=shape)
+    return np.zeros_like(like, dtype=dtype, order="C", shape=shape)
 
 
 def _unpacked(message: Array, like: list[Array]) -> list[Array]:

@@ -8,8 +8,8 @@ For each edge and weight matrix X, both ends know unit vectors p and q:
     x_i ← x_i − η g_i                           after E times (1) to (3)                  (4)
 
 The next iteration does the same with Xᵀ, and with p and q swapped. g_i is taken before (1). A tensor is a matrix with its first
-dimension as rows. Vectors, such as biases, are sent whole and mixed once a round. A loss that is no network has a single vector,
-so nothing of it is compressed.
+dimension as rows. Vectors, such as biases, are sent whole and mixed once per round. A loss that is not a neural network has a single
+vector, so nothing is compressed.
 
 Symbols    x (n, d) iterate;  p, q (m, Σ rows), (m, Σ columns) the unit vectors of all matrices, or None;  sign (m, 1) that of (3)
 Parameters step_size > 0: η; 1 with the estimators "momentum" and "adamw", which are the local optimizer.  mixing_step > 0: γ.
@@ -62,7 +62,7 @@ class Matrix:
     q: slice
 
     def of(self, x: Array) -> Array:
-        """(len(x), rows, columns)."""
+        """Return the matrix of each row of x, shape (len(x), rows, columns)."""
         return x[:, self.at].reshape(len(x), self.p.stop - self.p.start, self.q.stop - self.q.start)
 
 
@@ -94,8 +94,8 @@ class PowerGossip(Algorithm):
         sign = np.where(graph.tail < graph.head, 1, -1)[hood.arcs, None].astype(x.dtype)
         p = q = None
         if matrices:
-            p = _drawn([matrix.p for matrix in matrices], hood, 0)
-            q = _drawn([matrix.q for matrix in matrices], hood, 1)
+            p = _random_unit_vectors([matrix.p for matrix in matrices], hood, 0)
+            q = _random_unit_vectors([matrix.q for matrix in matrices], hood, 1)
         return State(x, p, q, hood.give(sign), oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
@@ -112,21 +112,21 @@ class PowerGossip(Algorithm):
     ) -> None:
         """(1) to (3) for all matrices, and the mixing of these vectors, with one message along each arc."""
         x, weight = hood.spread(s.x), self.mixing_step * hood.weights[:, None]
-        # of each matrix the unit vector that it is multiplied with, shaped to broadcast, and the one that (3) replaces
+        # For each matrix: the unit vector that multiplies it, shaped for broadcasting, and the one that (3) replaces.
         sides = [_sides(s, matrix, transposed) for matrix in matrices]
         parts = [
             (m.of(x) * unit).sum(axis=1 if transposed else 2) for m, (unit, _) in zip(matrices, sides, strict=True)
         ]
         a = np.concatenate([*parts, *(x[:, at] for at in vectors)], axis=1)  # (1)
-        apart, start = hood.exchange(hood.along_arcs(PLAIN, a, k)) - a, 0
+        difference, start = hood.exchange(hood.along_arcs(PLAIN, a, k)) - a, 0
         move = np.zeros_like(x)
         for matrix, (unit, other) in zip(matrices, sides, strict=True):
-            part = apart[:, start : (start := start + other.shape[1])]
+            part = difference[:, start : (start := start + other.shape[1])]
             outer = unit * ((weight * part)[:, None, :] if transposed else (weight * part)[:, :, None])
             move[:, matrix.at] = outer.reshape(hood.m, matrix.at.stop - matrix.at.start)
             other[...] = _normalized(s.sign * part, other)  # (3)
         for at in vectors:
-            move[:, at] = weight * apart[:, start : (start := start + at.stop - at.start)]
+            move[:, at] = weight * difference[:, start : (start := start + at.stop - at.start)]
         s.x += hood.total(move)  # (2)
 
 
@@ -148,7 +148,7 @@ def _sides(s: State, matrix: Matrix, transposed: bool) -> tuple[Array, Array]:
     return (p[:, :, None], q) if transposed else (q[:, None, :], p)
 
 
-def _drawn(places: list[slice], hood: Neighborhood, side: int) -> Arcs:
+def _random_unit_vectors(places: list[slice], hood: Neighborhood, side: int) -> Arcs:
     """A random unit vector in each of these places, the same on all arcs."""
     row = Key(hood.seed, Purpose.UNITS, 0, np.zeros(1, np.int64), side).normal(places[-1].stop)
     for at in places:

@@ -25,7 +25,7 @@ Symbols    x (n, d) iterate;  m, v (n, d) moments;  dual (n, d) λ;  b (n, d) b,
            xh (n + g, d) replicas x̂, which start at the agents' starting points;  gains (n + g, blocks) G;  N agents
 Parameters step_size > 0: η.  local_steps ≥ 1: K.  optimizer: "adamw", or "sgd" with momentum beta1, which may be 0.
            beta1, beta2, epsilon, weight_decay: β₁, β₂, ε, decay.  dual_step > 0: κ, by default 1/2, and 1/4 in `LTADMMCCInner`.
-           warm_up, cosine: rounds over which η rises, and over which it falls to a tenth; 0: it does not.
+           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
            mixing_momentum in [0, 1): μ. "auto" is ((√χ − 1)/(√χ + 1))², where χ is the ratio of the largest to the smallest nonzero
            eigenvalue of I − W.
            delay: apply (6) and (7) after the next gradient has been computed, so that an exchange can overlap that computation.
@@ -122,9 +122,8 @@ class _DualInOptimizer(InnerDual):
             s.xh[...] = 0
         _, gains = hood.exchange(q, hood.to_neighbors(PLAIN, G.astype(np.float32), k, 1), onto=(s.xh, None))  # type: ignore[arg-type]
         s.gains[...] = gains
-        hood.vectors -= (
-            1  # G travels with q and has 1/256 of its entries: its bytes count, but it is not a second vector
-        )
+        # G travels with q and has 1/256 of its entries: its bytes count, but it is not a second vector.
+        hood.vectors -= 1
 
 
 @dataclass(frozen=True)
@@ -148,10 +147,10 @@ class PrimalDual(_DualInOptimizer):
         return replace(self, step_size=self._step_size(facts), mixing_momentum=momentum)
 
     def _pull(self, s: State, k: int, hood: Neighborhood) -> None:
-        gain, apart = _edges(s, hood)
-        s.dual += hood.total(gain * apart)  # (6)
+        gain, difference = _edges(s, hood)
+        s.dual += hood.total(gain * difference)  # (6)
         s.b *= self.mixing_momentum
-        s.b += hood.total(apart)
+        s.b += hood.total(difference)
         s.x -= s.b  # (7)
 
 
@@ -169,20 +168,20 @@ class LTADMMCCInner(_DualInOptimizer):
         return s.dual + s.b
 
     def _pull(self, s: State, k: int, hood: Neighborhood) -> None:
-        gain, apart = _edges(s, hood)
-        s.b = hood.total(gain * apart)
+        gain, difference = _edges(s, hood)
+        s.b = hood.total(gain * difference)
         s.dual += s.b  # (8)
-        s.x -= hood.total((gain == 0) * apart)  # (9)
+        s.x -= hood.total((gain == 0) * difference)  # (9)
 
 
 def _edges(s: State, hood: Neighborhood) -> tuple[Arcs, Arcs]:
     """Return min(G_i, G_j) and w_ij (x̂_i − x̂_j) for each arc and entry, both (m, d)."""
     d = s.x.shape[1]
     gain = np.minimum(hood.spread(s.gains), hood.heads(s.gains))
-    apart = hood.spread(s.xh)
-    apart -= hood.heads(s.xh)
-    apart *= hood.weights[:, None]
+    difference = hood.spread(s.xh)
+    difference -= hood.heads(s.xh)
+    difference *= hood.weights[:, None]
     (m, blocks), width = gain.shape, min(BLOCK, d)
     gains = np.empty_like(gain, order="C", shape=(m, blocks, width))
     gains[...] = gain[:, :, None]  # np.repeat takes a kernel for each block in CuPy 13
-    return gains.reshape(m, blocks * width)[:, :d], apart
+    return gains.reshape(m, blocks * width)[:, :d], difference

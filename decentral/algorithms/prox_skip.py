@@ -1,4 +1,4 @@
-"""ProxSkip (Scaffnew) on a graph: communicate only when a shared coin says so.
+"""ProxSkip (Scaffnew) on a graph: agents communicate only in random rounds, which a shared coin selects.
 
     z = x_i − η g_i(x_i) − y_i ;   coin θ_k ~ Bernoulli(p), the same on all agents                           (1)
     θ = 1 :  x_i = z_i − (1/2χ) Σ_j w_ij (z_i − z_j) ;  y_i ← y_i + p (z_i − x_i)          -> N_i : z        (2)
@@ -10,7 +10,7 @@ Parameters step_size in (0, 2/L): η.  probability in (0, 1]: p; "auto": 1/√κ
 Per round  one gradient; one vector to all neighbors with probability p.
 Converges  linearly to the optimum; O(√κ log 1/ε) communications at p ~ 1/√κ, plus a factor of the graph.
 Reduces    p = 1, χ = 1: exact diffusion (tests/reductions).
-Differs    the sign of y, as in the decentralized papers; the coin is a keyed draw that costs no byte.
+Differs    the sign of y, as in the decentralized papers; all agents compute the coin from the seed, without communication.
 
 References
     Mishchenko, Malinovsky, Stich, Richtárik. ProxSkip. ICML 2022. arXiv 2202.09357.
@@ -86,9 +86,8 @@ class ProxSkip(Algorithm):
         oracle.begin(s.memory, s.x, k)
         z = s.x - self.step_size * oracle(s.memory, s.x, k) - s.y  # (1)
         if Key(hood.seed, Purpose.COIN + 16, k, EVERYBODY).uniform(1)[0, 0] < self.probability:
-            t = hood.exchange(hood.to_neighbors(PLAIN, z, k), then=hood.disagreement) / (
-                2 * self.chi / self.mixing_step
-            )
+            disagreement = hood.exchange(hood.to_neighbors(PLAIN, z, k), then=hood.disagreement)
+            t = disagreement / (2 * self.chi / self.mixing_step)
             s.y += self.probability * t
             z -= t  # (2)
         s.x = z

@@ -6,7 +6,7 @@
 
 Symbols    x (n, d) iterate;  m (n, d) momentum, which starts at 0;  g_i gradient at x_i, plus decay·x_i
 Parameters step_size > 0: η.  momentum, averaging in [0, 1): β, μ.  nesterov: the paper's QG-DSGDm-N.  weight_decay ≥ 0: decay.
-           warm_up, cosine: rounds over which η rises, and over which it falls to a tenth; 0: it does not.
+           warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
 Per round  one gradient, one vector to all neighbors.
 Converges  to a neighborhood of the optimum with constant steps. Its fixed points are those of ATC diffusion with the same η.
 Reduces    β = 0: ATC diffusion. One agent and μ = 0: SGD with momentum (tests/reductions).
@@ -53,7 +53,7 @@ class QuasiGlobalMomentum(Algorithm):
     name: ClassVar[str] = "qg-momentum"
     label: ClassVar[str] = "Quasi-global momentum"
     origin: ClassVar[str] = "paper"
-    floor: ClassVar[str | None] = "constant steps leave an O(η) bias on heterogeneous data"
+    floor: ClassVar[str | None] = "a constant step size leaves a proportional bias on heterogeneous data"
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("qg-momentum",)
     usual_step: ClassVar[float] = 0.05

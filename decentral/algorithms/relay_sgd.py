@@ -1,11 +1,11 @@
-"""RelaySGD: on a tree, sums travel from agent to agent, and each has the mean of all models, those from afar as they were.
+"""RelaySGD: agents relay sums along a tree, so that each averages all models, the distant ones with a delay.
 
     y_i = (x_i − η g_i(x_i), 1)                                                           (1)
     m_ij = y_i + Σ_{k≠j} m_ki                                           -> j : m_ij       (2)
     (s, n) = y_i + Σ_j m_ji ;  x_i ← s / n                                                (3)
 
-Symbols    x (n, d) iterate;  heard (m, d + 1) m_ji on the arc i→j: the sum of the models behind j, and how many they are
-Parameters step_size > 0: η, the smaller the longer the tree.
+Symbols    x (n, d) iterate;  heard (m, d + 1) m_ji on the arc i→j: the sum of the models behind j, and their number
+Parameters step_size > 0: η, which must shrink as the diameter of the tree grows.
 Per round  one gradient, one exchange of d + 1 numbers on each arc.
 Converges  to the optimum with constant steps and full gradients, also where data differ.
 Reduces    the graph of two agents: centralized gradient descent (tests/reductions).
@@ -56,8 +56,10 @@ class RelaySGD(Algorithm):
 
     def tuned(self, facts: Facts) -> RelaySGD:
         if facts.edges != facts.agents - 1:
-            has = f"this graph has {facts.edges} edges for {facts.agents} agents"
-            raise ConfigError(f"RelaySGD needs a tree, such as path, star or tree; {has}")
+            raise ConfigError(
+                "RelaySGD needs a tree, such as path, star or tree; "
+                f"this graph has {facts.edges} edges for {facts.agents} agents"
+            )
         return replace(self, step_size=auto(self.step_size, facts.step * min(0.5, sqrt(facts.l_l))))
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
@@ -74,7 +76,7 @@ class RelaySGD(Algorithm):
 
 
 def _with_count(x: Agents) -> Agents:
-    """(n, d + 1): a 1 at the end of each row."""
+    """Return x with a 1 appended to each row."""
     y = np.zeros_like(x, order="C", shape=(len(x), x.shape[1] + 1))
     y[:, :-1], y[:, -1] = x, 1
     return y

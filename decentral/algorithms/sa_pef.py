@@ -1,4 +1,4 @@
-"""SA-PEF: FedAvg with compressed changes and error feedback, whose local steps begin where the model would be without compression.
+"""SA-PEF: FedAvg with compressed updates and error feedback, whose local steps start from a model shifted by the unsent error.
 
     y_i = x + α e_i ;  y_i ← y_i − η g_i(y_i)               τ times                       (1)
     u_i = y_i − x + (1 − α) e_i                                                           (2)
@@ -6,13 +6,13 @@
     x ← x + η_g mean(q_i)                                                                 (4)
 
 Symbols    x (n, d) common model;  e (n, d) what each agent has not sent yet;  `total_error` Σ_k ‖e_i‖²
-           `energy` Σ_k of what the entries of q_i cost, where C has prices
+           `energy` the total cost of the entries sent so far, if C assigns costs to entries
 Parameters local_steps ≥ 1: τ.  step_size > 0: η.  common_step > 0: η_g.  step_ahead in [0, 1]: α; 0 is EF, 1 is SAEF.
-           clients: who takes part in a round; the others keep their e.  compressor: C, contractive, or with an error that is bounded.
-Per round  τ gradients, one compressed vector to the mean and a whole one back.
+           clients: the agents per round; the others keep their e.  compressor: C, contractive, or with an error that is bounded.
+Per round  τ gradients, one compressed vector to the mean and an uncompressed one back.
 Converges  to a neighborhood of the optimum where data differ.
 Reduces    identity: FedAvg (tests/reductions).
-Differs    the sign of e. The mean is over all who take part, and not, entry by entry, over those who sent it, as in public code.
+Differs    the sign of e. The mean is over all clients of the round. Public code averages each entry over the clients that sent it.
 
 References
     Redie, Arablouei, Werner. SA-PEF: step-ahead partial error feedback for efficient federated learning. TMLR 2026.

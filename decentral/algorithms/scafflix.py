@@ -1,4 +1,4 @@
-"""Scafflix: Scaffnew for agents that keep a part of a model of their own, with steps that suit each of them.
+"""Scafflix: Scaffnew with personalized models, which blend a common and a local model, and with a step size for each agent.
 
     z_i = x ;  z_i ← z_i − η_i g_i(z_i)                     `alone` times, in round 0     (1)
     x_i = α_i x + (1 − α_i) z_i                                                           (2)
@@ -6,17 +6,17 @@
     x = Σ_i w_i y_i / Σ_i w_i ,  w_i = α_i²/η_i                         -> mean : y_i     (4)
     h_i ← h_i + p (α_i/η_i) (x − y_i)                       for those who take part       (5)
 
-By gossip agents keep rows x of their own, and (4) is  x = y_i − (min_j w_j / 2 w_i) Σ_j w_ij (y_i − y_j)         -> N_i : y_i
+With gossip each agent has its own x, and (4) is  x = y_i − (min_j w_j / 2 w_i) Σ_j w_ij (y_i − y_j)         -> N_i : y_i
 
 Symbols    x_i (n, d) `x`, the models of the agents;  x `common`;  z `own`;  h (n, d), Σ_i α_i h_i = 0, h_i → ∇f_i(x_i)
 Parameters as in Scaffnew.  common_part in (0, 1]: α, one for all or a list with one for each agent.
            own_steps: η_i = η max_j L_j/L_i, where these are known; else η_i = η.
-Per round  as in Scaffnew; with `own_steps`, or a list of α, a number more.
+Per round  as in Scaffnew; with `own_steps`, or a list of α, one more number.
 Converges  linearly to the minimum over x of (1/N) Σ_i f_i(x_i) with full or variance-reduced gradients, wherever the z_i are; for α = 1
-           that is the optimum. It takes fewer rounds with a smaller α, and by gossip more where the w_i differ.
+           that is the optimum. It takes fewer rounds with a smaller α, and with gossip more if the w_i differ.
 Reduces    α = 1, equal steps: Scaffnew, bit for bit (tests/reductions).
-Differs    z_i is what `alone` steps give, and not the minimum of f_i. A round ends with a communication, as in Scaffnew.
-           The form by gossip is our own.
+Differs    z_i is the result of `alone` gradient steps, and not the minimum of f_i. A round ends with a communication, as in Scaffnew.
+           The gossip form is ours.
 
 References
     Yi, Condat, Richtárik. Explicit personalization and local training: double communication acceleration in federated learning.
@@ -48,7 +48,7 @@ class State(scaffnew.State):
     mixing: Agents
 
     def personal(self, y: Agents, rows: Any = slice(None)) -> Agents:
-        """(2), with y in place of x, for some rows."""
+        """Return the personalized models of (2) for the given rows, with y in place of x."""
         return y if self.own is None else self.part[rows] * y + (1 - self.part[rows]) * self.own[rows]
 
 
@@ -69,17 +69,17 @@ class Scafflix(scaffnew.Scaffnew):
                 f"algorithm.common_part = {self.common_part}: give a number above 0 and at most 1, or one for each agent"
             )
         if not 0 <= self.alone < 1 << 24:
-            raise ConfigError(f"algorithm.alone = {self.alone}: give an integer of steps from 0 to {(1 << 24) - 1}")
+            raise ConfigError(f"algorithm.alone = {self.alone}: give an integer from 0 to {(1 << 24) - 1}")
         if self.parts.min() < 1:
-            object.__setattr__(self, "floor", "each agent has a model of its own, and their average is not the optimum")
+            object.__setattr__(self, "floor", "the models are personalized, and their average is not the optimum")
 
     @property
     def departure(self) -> str:  # type: ignore[override]
-        return ", ".join(filter(None, ["gossip" * self.gossip, super().departure]))
+        return ", ".join(filter(None, ["gossip" if self.gossip else "", super().departure]))
 
     @property
     def parts(self) -> Any:
-        """(1,) or (N,): α."""
+        """α as an array of shape (1,) or (N,)."""
         return np.atleast_1d(self.common_part)
 
     def tuned(self, facts: Facts) -> Scafflix:
@@ -92,19 +92,21 @@ class Scafflix(scaffnew.Scaffnew):
     def check(self, facts: Facts) -> list[str]:
         if len(self.parts) > max(1, facts.agents):
             return [
-                f"algorithm.common_part has {len(self.parts)} numbers for {facts.agents} agents: each takes that of its own number"
+                f"algorithm.common_part has {len(self.parts)} numbers for {facts.agents} agents: agent i uses entry i, and "
+                "the other entries are ignored"
             ]
         return []
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         parts = self.parts if len(self.parts) == 1 else self.parts[hood.graph.ids[hood.agents]]
-        longer = np.ones(hood.n)
+        step_factor = np.ones(hood.n)
         if self.own_steps:
             L = oracle.problem.constants()[0]
-            most = hood.max(np.array([L.max()]))
-            longer = np.divide(most, L, out=longer, where=(L > 0) & (most > 0))
-        step, part = self.step_size * longer[:, None], np.broadcast_to(parts, hood.n)[:, None]
-        own, w = x.copy() if self.parts.min() < 1 else None, part**2 / step
+            largest = hood.max(np.array([L.max()]))
+            step_factor = np.divide(largest, L, out=step_factor, where=(L > 0) & (largest > 0))
+        step, part = self.step_size * step_factor[:, None], np.broadcast_to(parts, hood.n)[:, None]
+        own = x.copy() if self.parts.min() < 1 else None
+        w = part**2 / step
         mixing = -hood.max(np.array([-w.min()])) / (2 * w)
         rows = [hood.give(each.astype(hood.dtype)) for each in (step, part, mixing)]
         return State(x, np.zeros_like(x), oracle.init(x), x.copy(), own, *rows)

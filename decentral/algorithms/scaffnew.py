@@ -1,20 +1,20 @@
-"""Scaffnew, which is ProxSkip for a mean: local steps that reach the optimum, and need √κ communications and not κ.
+"""Scaffnew: ProxSkip with a server. Its local steps have no bias, and reduce the communications from O(κ) to O(√κ).
 
     K ~ Geometric(p), the same for all                                                    (1)
     y_i = x ;  y_i ← y_i − η (g_i(y_i) − h_i)               K times                       (2)
     x = mean(y_i)                                                       -> mean : y_i     (3)
     h_i ← h_i + (p/η) (x − y_i)                             for those who take part       (4)
 
-By gossip agents keep rows x_i of their own, and (3) is  x_i = y_i − ½ Σ_j w_ij (y_i − y_j)         -> N_i : y_i
+With gossip each agent has its own x_i, and (3) is  x_i = y_i − ½ Σ_j w_ij (y_i − y_j)         -> N_i : y_i
 
 Symbols    x (n, d) common model;  h (n, d), Σ_i h_i = 0, h_i → ∇f_i(x*)
-Parameters step_size in (0, 1/L]: η.  probability in (0, 1]: p; "auto": 1/√κ, at least 0.1.  clients: who takes part in a round.
-           fixed_steps: K = 1/p in every round.  gossip: agents talk to their neighbors, and all take part.
-Per round  1/p gradients on average, one vector to the mean and one back; by gossip one to all neighbors.
+Parameters step_size in (0, 1/L]: η.  probability in (0, 1]: p; "auto": 1/√κ, at least 0.1.  clients: the agents per round.
+           fixed_steps: K = 1/p in every round.  gossip: agents average with their neighbors, and all take part.
+Per round  1/p gradients on average, one vector to the mean and one back; with gossip one to all neighbors.
 Converges  linearly to the optimum with full or variance-reduced gradients; O(√κ log 1/ε) communications at p = 1/√κ.
-Reduces    p = 1: gradient descent. By gossip it is `proxskip`, a round of which is one step, and with p = 1 NIDS (tests/reductions).
-Differs    a round ends with a communication: the paper's steps up to the next coin that says so. The theorem is for K drawn, and
-           for all clients.
+Reduces    p = 1: gradient descent. With gossip: `proxskip`, whose round is one step, and NIDS if p = 1 (tests/reductions).
+Differs    a round consists of the paper's steps up to and including the next communication. The theorem assumes a random K,
+           and that all clients take part.
 
 References
     Mishchenko, Malinovsky, Stich, Richtárik. ProxSkip. ICML 2022. arXiv 2202.09357. Algorithm 2.
@@ -77,16 +77,16 @@ class Scaffnew(Algorithm):
 
     @property
     def departure(self) -> str:  # type: ignore[override]
-        """`gossip` is none: that is `proxskip`, which is published."""
+        """`gossip` is not a departure, because it gives the published `proxskip`."""
         return "fixed local steps" if self.fixed_steps else ""
 
     @property
     def local_steps(self) -> int:
-        """1/p."""
+        """The expected number of local steps per round, 1/p, rounded."""
         return round(1 / self.probability)
 
     def steps(self, k: int, hood: Neighborhood) -> int:
-        """K of round k: (1)."""
+        """Return K of (1), the number of local steps in round k."""
         if self.fixed_steps or self.probability == 1:
             return self.local_steps
         coin = Key(hood.seed, Purpose.COIN + 16, k, EVERYBODY).uniform(1)[0, 0]
@@ -109,5 +109,5 @@ class Scaffnew(Algorithm):
         return s
 
     def shared(self, q: Message, hood: Neighborhood, mixing: float | Agents = 0.5) -> Any:
-        """(3) of what is sent: (1, d); by gossip (n, d)."""
+        """Return the average (3) of the messages, shape (1, d), or (n, d) with gossip."""
         return q.decode() - mixing * hood.exchange(q, then=hood.disagreement) if self.gossip else hood.mean(q)

@@ -1,16 +1,16 @@
-"""Scaffold: FedAvg whose local steps are corrected by what the others' gradients are.
+"""Scaffold: FedAvg with control variates, which correct the client drift of local steps.
 
     y_i = x ;  y_i ← y_i − η (g_i(y_i) − c_i + c)           τ times                       (1)
     c_i⁺ = c_i − c + (x − y_i)/(τ η)                        (option II; I: g_i(x))        (2)
     x ← x + η_g mean(y_i − x) ;  c ← c + (|S|/N) mean(c_i⁺ − c_i)       -> mean : both    (3)
     c_i ← c_i⁺                                              for the agents of S           (4)
 
-Symbols    x (n, d) common model;  c_i (n, d) `own`, → ∇f_i(x*);  c `common`, the mean of all c_i;  S: who takes part
+Symbols    x (n, d) common model;  c_i (n, d) `own`, → ∇f_i(x*);  c `common`, the mean of all c_i;  S the round's clients
 Parameters local_steps ≥ 1: τ.  step_size > 0: η.  common_step > 0: η_g.  clients: how many are in S.  option: "I" or "II".
 Per round  τ gradients, two vectors to the mean and two back.
-Converges  linearly to the optimum with full or variance-reduced gradients, also where few take part.
+Converges  linearly to the optimum with full or variance-reduced gradients, also with partial participation.
 Reduces    τ = 1, η_g = 1, all agents: gradient descent (tests/reductions).
-Differs    option I takes the first gradient of the round for g_i(x), and no further one.
+Differs    option I reuses the first gradient of the round as g_i(x).
 
 References
     Karimireddy, Kale, Mohri, Reddi, Stich, Suresh. SCAFFOLD: stochastic controlled averaging for federated learning.

@@ -1,8 +1,8 @@
-"""SPPM-AS, or Cohort-Squeeze: a cohort of clients stays for some rounds, and comes near its own optimum, before the next one.
+"""SPPM-AS (Cohort-Squeeze): each cohort of clients stays for several rounds, in which it approximates a proximal step.
 
     every K rounds:  S drawn ;  c = x                                                     (1)
     g = Σ_{i∈S} w_i g_i(x) / Σ_{i∈S} w_i + μ (x − c)                    -> mean : g_i(x)  (2)
-    x ← x − η g             first round of S;  then, with what x and g have changed by,
+    x ← x − η g             first round of S;  then, with the changes Δx and Δg since the last round,
     x ← x − max(Δx·Δg/‖Δg‖², η) g                                                         (3)
 
 (2) is the gradient of f_S(x) + (μ/2)‖x − c‖², whose minimum is the proximal point of c for the step 1/μ.
@@ -10,8 +10,8 @@
 Symbols    x (n, d) common model;  c `center`;  Δx and Δg: from `before` and `slope`
 Parameters cohort_rounds ≥ 1: K.  step_size > 0: η.  penalty > 0: μ; with a smaller one a cohort goes further.
            clients: how many are in S.  cohorts: how S is drawn, so that f_S is F on average:
-           "nice"        any
-           "stratified"  one of each of so many groups of consecutive agents; for agents whose neighbors in number have data like theirs
+           "nice"        uniformly
+           "stratified"  one agent from each of `clients` groups of consecutive agents, for data in which consecutive agents are alike
            "block"       every b-th agent, b = N/clients: a fixed partition, and an agent of each group
 Per round  a gradient, a vector to the mean and one back. With a hub, T cohorts cost (c₁ K + c₂) T: see `cohorts`.
 Converges  to the optimum where all agents take part; else to a neighborhood, which is smaller for a larger μ, and for strata.
@@ -73,24 +73,28 @@ class SPPMAS(Algorithm):
         if self.clients % 1 and self.cohorts != "nice":
             raise ConfigError(f'algorithm.clients = {self.clients}: give an integer, or cohorts = "nice"')
         if self.clients:
-            object.__setattr__(self, "floor", "each cohort has an optimum of its own")
+            object.__setattr__(
+                self,
+                "floor",
+                "each cohort of clients minimizes its own loss, whose optimum differs from the global one",
+            )
 
     def tuned(self, facts: Facts) -> SPPMAS:
-        step = auto(self.step_size, facts.step / 1.01)  # of a curvature L + μ
+        step = auto(self.step_size, facts.step / 1.01)  # the penalty raises the curvature to L + μ
         return replace(self, step_size=step, penalty=auto(self.penalty, 0.01 / step))
 
     def cohort(self, agents: int, seed: int, number: int) -> tuple[Array | None, Array | None]:
-        """Masks who is in it (N,), and what each one weighs (N,). None: all, and all the same."""
+        """Return the mask (N,) of a cohort's members, or None for all, and their weights (N,), or None if they are equal."""
         if not 0 < self.clients < agents:
             return None, None
         if self.cohorts == "nice":
             return some_of(agents, self.clients, seed, number), None
-        everybody, clients = np.arange(agents), int(self.clients)
-        draws = Key(seed, Purpose.CLIENTS, number, everybody).uniform(1)[:, 0]
-        if self.cohorts == "block":  # that of an agent who is drawn: larger ones are drawn more often
+        ids, clients = np.arange(agents), int(self.clients)
+        draws = Key(seed, Purpose.CLIENTS, number, ids).uniform(1)[:, 0]
+        if self.cohorts == "block":  # the block of a random agent, so that larger blocks are drawn more often
             blocks = -(-agents // clients)
-            return everybody % blocks == np.argmin(draws) % blocks, None
-        stratum = everybody * clients // agents
+            return ids % blocks == np.argmin(draws) % blocks, None
+        stratum = ids * clients // agents
         who = np.zeros(agents, bool)
         who[np.lexsort((draws, stratum))[np.searchsorted(stratum, np.arange(clients))]] = True
         return who, np.bincount(stratum)[stratum] if agents % clients else None
@@ -110,8 +114,8 @@ class SPPMAS(Algorithm):
         step: Any = self.step_size
         if not first:
             dx, dg = s.x - s.before, g - s.slope
-            bent, squared = (dx * dg).sum(axis=1, keepdims=True), (dg * dg).sum(axis=1, keepdims=True)
-            step = np.maximum(bent / np.maximum(squared, float(np.finfo(dx.dtype).tiny)), step)
+            curvature, squared = (dx * dg).sum(axis=1, keepdims=True), (dg * dg).sum(axis=1, keepdims=True)
+            step = np.maximum(curvature / np.maximum(squared, float(np.finfo(dx.dtype).tiny)), step)
         s.before[...], s.slope[...] = s.x, g
         s.x -= step * g  # (3)
         return s

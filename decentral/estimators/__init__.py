@@ -22,20 +22,21 @@ _REGISTRY = Registry("estimator", "algorithm.estimator.name", {
 }, parts=("name", "init", "begin", "estimate", "cost"))  # fmt: skip
 NAMES = tuple(_REGISTRY.known)
 LOCAL = ("adamw", "momentum")
-"""Those that return what an optimizer has moved by."""
+"""The estimators that return the displacement of a local optimizer instead of a gradient."""
 __all__ = ["LOCAL", "NAMES", "Estimator", "Memory", "Oracle", "build", "load"]
 __getattr__ = _REGISTRY.attribute  # from decentral.estimators import SAGA
 
 
 def load(name: str) -> Any:
-    """The class of an estimator: a registered name, "package.module:Class", or "path/to/file.py:Class". Raises ConfigError."""
+    """Return the class of an estimator, given a registered name, "package.module:Class" or "file.py:Class". Raises ConfigError."""
     return _REGISTRY.load(name)
 
 
 def build(table: dict[str, Any]) -> Any:
-    """An estimator from its table in a configuration, e.g. {"name": "saga", "batch": 8, "reset": true}.
+    """Create an estimator from its table in a configuration, such as ``{"name": "saga", "batch": 8}``.
 
-    Raises ConfigError for an unknown name or parameter, and for a class of somebody's own that lacks a part of `Estimator`.
+    Raises:
+        ConfigError: If the name or a parameter is unknown, or a user-defined class lacks a member of `Estimator`.
     """
     values = dict(table)
     name = values.pop("name", "full")

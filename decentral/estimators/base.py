@@ -65,7 +65,7 @@ class Estimator(Protocol):
 
 def check_batch(batch: int) -> None:
     if batch < 1:
-        raise ConfigError(f"estimator.batch = {batch}: give an integer of samples, 1 or more")
+        raise ConfigError(f"estimator.batch = {batch}: give an integer, at least 1")
 
 
 def sampled(
@@ -77,24 +77,30 @@ def sampled(
     mean: Agents | None = None,
     renew: bool = False,
 ) -> tuple[Agents, Evaluations]:
-    """`Problem.estimate` on a batch that each agent draws, and how many samples that are. An agent with fewer samples takes them all."""
+    """Return `Problem.estimate` on a random minibatch of each agent, and the number of samples that each agent used.
+
+    An agent with fewer than `batch` samples uses all of them.
+    """
     sizes = problem.sizes
-    few = sizes < batch
-    many = np.count_nonzero(few)
-    if not many:
+    small = sizes < batch
+    n_small = np.count_nonzero(small)
+    if not n_small:
         return problem.estimate(x, sample_batches(key, sizes, batch), table, mean, renew), batch
-    if many == problem.n:
+    if n_small == problem.n:
         return problem.estimate(x, None, table, mean, renew), sizes
-    kept = vars(problem).get("_few")  # to copy their samples in each step would take longer than the gradient
-    if kept is None or kept[0] is not sizes or kept[1] != batch:
-        kept = vars(problem)["_few"] = sizes, batch, np.repeat(few, sizes), problem.some(few)
-    of, part = kept[2:]
-    own = None if table is None else table[of], None if mean is None else mean[few]
-    # All rows draw a batch; those with few samples are recomputed below.
+    cached = vars(problem).get(
+        "_few"
+    )  # copying the small agents' samples in each step would take longer than the gradient
+    if cached is None or cached[0] is not sizes or cached[1] != batch:
+        cached = vars(problem)["_few"] = sizes, batch, np.repeat(small, sizes), problem.some(small)
+    small_samples, small_problem = cached[2:]
+    small_table = None if table is None else table[small_samples]
+    small_mean = None if mean is None else mean[small]
+    # All agents draw a batch, and the gradients of the small ones are then replaced.
     index = sample_batches(key, np.maximum(sizes, batch), batch) % sizes[:, None]
     g = problem.estimate(x, index, table, mean, renew)
-    g[few] = part.estimate(x[few], None, *own, renew)
+    g[small] = small_problem.estimate(x[small], None, small_table, small_mean, renew)
     if renew:
         assert table is not None and mean is not None
-        table[of], mean[few] = own
+        table[small_samples], mean[small] = small_table, small_mean
     return g, np.minimum(sizes, batch)

@@ -1,4 +1,4 @@
-"""Local steps of an optimizer, and what they move by."""
+"""Estimators that run a local optimizer, and return its displacement in place of a gradient."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from decentral.state import Agents
 
 @dataclass(frozen=True)
 class Local:
-    """δ = x − φ, where φ is where `steps` steps of an optimizer lead from x, each with a batch of its own.
+    """Base class of estimators that return δ = x − φ, where φ is the model after several optimizer steps from x.
 
-    step_size, warm_up, cosine : see `optimizers.scheduled`, in rounds
-    outer_momentum : μ of Nesterov's momentum on what they move by: v ← μ v + δ, and δ + μ v in place of δ. Where the mean of all agents
-        is taken, this is DiLoCo, whose outer step size is the method's step_size.
-
-    Douillard et al. DiLoCo: distributed low-communication training of language models. 2023. arXiv 2311.08105.
+    Attributes:
+        steps, batch: The number of optimizer steps per estimate, and the size of the minibatch that each draws.
+        step_size, warm_up, cosine: The learning rate and its schedule, in rounds. See `optimizers.scheduled`.
+        outer_momentum: Nesterov's momentum μ on the displacement: v ← μ v + δ, and the estimate is δ + μ v. If all agents are
+            averaged, this is DiLoCo (Douillard et al. 2023, arXiv 2311.08105) with the method's step_size as the outer step size.
     """
 
     steps: int = 10
@@ -52,9 +52,8 @@ class Local:
     def estimate(self, problem: Problem, memory: Memory, x: Agents, t: int, key: Key) -> tuple[Agents, Evaluations]:
         at, eta, evaluations = x.copy(), scheduled(self, key.round), 0
         for step in range(self.steps):
-            g, drawn = sampled(
-                problem, at, Key(key.seed, key.purpose, key.round, key.ids, t * self.steps + step), self.batch
-            )
+            step_key = Key(key.seed, key.purpose, key.round, key.ids, t * self.steps + step)
+            g, drawn = sampled(problem, at, step_key, self.batch)
             self.move(memory, at, g, eta)
             evaluations += drawn
         moved = x - at
@@ -65,7 +64,7 @@ class Local:
         return moved, evaluations
 
     def move(self, memory: Memory, at: Agents, g: Agents, eta: float) -> None:
-        """One step along g, in place."""
+        """Make one optimizer step with the gradient g, in place on `at`."""
         raise NotImplementedError
 
     def cost(self, sizes: float, local_steps: int, small_coefficients: bool = True) -> float:
@@ -74,7 +73,7 @@ class Local:
 
 @dataclass(frozen=True)
 class AdamW(Local):
-    """What some local steps of AdamW move by, for a method with step_size 1. Its moments stay with the agent."""
+    """The displacement of several local steps of AdamW, for a method with step_size 1. Each agent keeps its moments."""
 
     beta1: float = 0.9
     beta2: float = 0.999
@@ -99,13 +98,11 @@ class AdamW(Local):
 
 @dataclass(frozen=True)
 class Momentum(Local):
-    """What some local steps of SGD with momentum move by, for a method with step_size 1: m ← β m + g, x ← x − η m.
+    """The displacement of several local steps of SGD with momentum, for a method with step_size 1.
 
-    nesterov : x ← x − η (g + β m)
-    weight_decay : g includes weight_decay·x
-
-    These are the steps of `torch.optim.SGD`. With steps = 1, the methods d2, relay-sgd and atc are D², RelaySGD and D-PSGD with local
-    momentum, as in the code of Vogels et al., RelaySum for decentralized deep learning on heterogeneous data, 2021, which uses nesterov.
+    The steps, `nesterov` and `weight_decay` are those of `torch.optim.SGD`. With steps = 1, the methods d2, relay-sgd and atc are
+    D², RelaySGD and D-PSGD with local momentum, as in the code of Vogels et al., RelaySum for decentralized deep learning on
+    heterogeneous data, 2021, which uses Nesterov's momentum.
     """
 
     momentum: float = 0.9

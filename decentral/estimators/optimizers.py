@@ -1,4 +1,4 @@
-"""Steps of AdamW on rows, schedules of step sizes and checks of their keys, for a method and an estimator alike.
+"""The AdamW step, the step-size schedule and the checks of their keys, which methods and estimators share.
 
     m ← β₁ m + (1 − β₁) g ;   s ← √(β₂ s² + (1 − β₂) g²)
     x ← (1 − η λ) x − η m̂/(ŝ + ε),       m̂ = m/(1 − β₁ⁿ), ŝ = s/√(1 − β₂ⁿ) in step n = 1, 2, …
@@ -18,7 +18,9 @@ from decentral.estimators import LOCAL
 from decentral.state import Agents
 
 LAST = 0.1
-"""Of the step size, what a cosine ends with."""
+"""The fraction of the step size at which the cosine schedule ends."""
+ADAMW_FLOOR = "steps of AdamW do not shrink near the optimum, and weight decay is not part of the loss"
+"""The `floor` of methods that step with AdamW."""
 
 
 def check_adamw(o: Any, table: str) -> None:
@@ -56,7 +58,10 @@ def check_schedule(o: Any, table: str) -> None:
 
 
 def scheduled(o: Any, k: int) -> float:
-    """η of round k: o.step_size, to which it rises over o.warm_up rounds, and of which a cosine leaves `LAST` at round o.cosine."""
+    """Return the step size of round k for the settings `o`.
+
+    It rises linearly to ``o.step_size`` over ``o.warm_up`` rounds, and decays along a cosine to the fraction `LAST` at round ``o.cosine``.
+    """
     eta: float = o.step_size
     if o.warm_up:
         eta *= min(1.0, (k + 1) / o.warm_up)
@@ -66,9 +71,10 @@ def scheduled(o: Any, k: int) -> float:
 
 
 def adamw(o: Any, eta: float, n: Any, x: Agents, m: Agents, s: Agents, g: Agents) -> None:
-    """Step n = 1, 2, … of size eta, in place on x, m and s (n, d); o has beta1, beta2, epsilon, weight_decay.
+    """Make step n = 1, 2, … of AdamW with step size eta, in place on x, m and s.
 
-    n : an int, or an array (n, 1) of the type of x where agents have made unequal numbers of steps
+    `o` holds beta1, beta2, epsilon and weight_decay. If the agents have made different numbers of steps, `n` is a column with one
+    entry per agent, in the dtype of x.
     """
     m *= o.beta1
     m += (1 - o.beta1) * g

@@ -19,9 +19,9 @@ REDUCED = ("saga", "svrg", "l-svrg")
 
 
 class Taught:
-    """The loss of `Problem.distill` on the public samples, as much of a problem as estimators ask for.
+    """The distillation loss of `Problem.distill` on the public samples, with the part of `Problem` that estimators use.
 
-    teacher : (n, M, ..., C) probabilities
+    `teacher` holds the target probabilities for M samples and C classes, shape (n, M, ..., C).
     """
 
     def __init__(self, problem: Problem, teacher: Array, temperature: float):
@@ -29,7 +29,7 @@ class Taught:
         self.n, self.sizes = problem.n, np.full(problem.n, teacher.shape[1])
 
     def estimate(self, x: Agents, index: Array | None = None, *_: Any) -> Agents:
-        """(n, d): the gradients, over the samples `index` (n, B) or all of them."""
+        """Return the gradients, shape (n, d), over the samples `index` of shape (n, B), or over all samples."""
         assert self.problem.public is not None
         X, teacher = self.problem.public[0], self.teacher
         if index is None:
@@ -51,8 +51,8 @@ class Oracle:
     def __init__(self, problem: Problem, estimator: Estimator, agents: Array, seed: int = 0):
         self.problem, self.estimator, self.agents, self.seed = problem, estimator, agents, seed
         self.evaluations = np.zeros(problem.n, np.int64)
-        self.who: Array | None = None  # (n,) mask of those that take part in this round, where not all do
-        self.part: Oracle | None = None  # theirs
+        self.who: Array | None = None  # (n,) mask of the agents that take part in this round, or None for all
+        self.part: Oracle | None = None  # the oracle of those agents
         if estimator.name == "saga":
             problem.refuse_table()
         smallest, batch = int(problem.sizes.min(initial=1 << 62)), getattr(estimator, "batch", 0)
@@ -94,24 +94,26 @@ class Oracle:
         self.who = None if who is None or who.all() else who
         if self.who is not None:
             if self.problem.device is not None:
-                raise ConfigError("algorithm.clients: on a GPU all agents take part: leave it out, or use the CPU")
-            self.part = (
-                Oracle(self.problem.some(self.who), self.estimator, self.agents[self.who], self.seed)
-                if self.who.any()
-                else None
-            )
-        if memory is None:  # nothing to renew
+                raise ConfigError(
+                    "algorithm.clients is not supported on a GPU, where all agents take part: leave it out, or use the CPU"
+                )
+            self.part = None
+            if self.who.any():
+                self.part = Oracle(self.problem.some(self.who), self.estimator, self.agents[self.who], self.seed)
+        if memory is None:
             return
         if self.who is not None:
             if self.part is not None:
-                self._of_some(memory, lambda part, own: part.begin(own, x[who], k))
+                self._on_participants(memory, lambda part, own: part.begin(own, x[who], k))
             return
         self.evaluations += self.estimator.begin(self.problem, memory, x, Key(self.seed, Purpose.BATCH, k, self.agents))
 
     def __call__(self, memory: Memory | None, x: Agents, k: int, t: int = 0) -> Agents:
-        """Gradient estimates at x, local step t of round k; a new array. A row for each own agent, or for each that computes."""
+        """Return a new array of gradient estimates at x for local step t of round k, with a row for each agent that takes part."""
         if self.who is not None:
-            return x.copy() if self.part is None else self._of_some(memory, lambda part, own: part(own, x, k, t))  # type: ignore[no-any-return]
+            return (
+                x.copy() if self.part is None else self._on_participants(memory, lambda part, own: part(own, x, k, t))
+            )  # type: ignore[no-any-return]
         key = Key(self.seed, Purpose.BATCH, k, self.agents, t)
         g, evaluations = self.estimator.estimate(self.problem, memory, x, t, key)
         self.evaluations += evaluations
@@ -119,33 +121,30 @@ class Oracle:
 
     @property
     def teaching(self) -> Any:
-        """The estimator on public samples: those that reduce the variance do not do so there."""
-        how: Any = self.estimator
-        return SGD(how.batch) if how.name in REDUCED else how
+        """The estimator for the public samples. Variance-reduced estimators are replaced by SGD with the same batch size."""
+        estimator: Any = self.estimator
+        return SGD(estimator.batch) if estimator.name in REDUCED else estimator
 
     def distill(self, memory: Memory | None, x: Agents, teacher: Array, temperature: float, k: int, t: int) -> Agents:
-        """(n, d) gradient estimates of `Problem.distill` on the public samples; t goes on from the local steps of the round.
-
-        The estimator draws as many samples as of the own ones.
-        """
+        """Return gradient estimates of `Problem.distill` on the public samples. `t` continues the count of the round's local steps."""
         taught: Any = Taught(self.problem, teacher, temperature)
         g, evaluations = self.teaching.estimate(taught, memory, x, t, Key(self.seed, Purpose.BATCH, k, self.agents, t))
         self.evaluations += evaluations
         return g
 
-    def _of_some(self, memory: Memory | None, work: Callable[[Oracle, Memory | None], Any]) -> Any:
-        """What `work` returns of the oracle and memory of those who take part; what it changes there is put back."""
+    def _on_participants(self, memory: Memory | None, work: Callable[[Oracle, Memory | None], Any]) -> Any:
+        """Call `work` with the oracle and memory of the agents that take part, copy its changes back, and return its result."""
         who, part = self.who, self.part
         assert who is not None and part is not None
         part.evaluations[...] = self.evaluations[who]
         if memory is None:
-            found = work(part, None)
+            result = work(part, None)
         else:
-            at = dict.fromkeys(vars(memory), who) | {"table": np.repeat(who, self.problem.sizes)}
-            kept = {name: rows for name, rows in vars(memory).items() if rows is not None}
-            own = Memory(**{name: rows[at[name]] for name, rows in kept.items()})
-            found = work(part, own)
-            for name, rows in kept.items():
-                rows[at[name]] = getattr(own, name)
+            masks = dict.fromkeys(vars(memory), who) | {"table": np.repeat(who, self.problem.sizes)}
+            arrays = {name: rows for name, rows in vars(memory).items() if rows is not None}
+            own = Memory(**{name: rows[masks[name]] for name, rows in arrays.items()})
+            result = work(part, own)
+            for name, rows in arrays.items():
+                rows[masks[name]] = getattr(own, name)
         self.evaluations[who] = part.evaluations
-        return found
+        return result

@@ -1,4 +1,4 @@
-"""A table of past gradients."""
+"""The SAGA gradient estimator."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ from decentral.state import Agents
 
 @dataclass(frozen=True)
 class SAGA:
-    """(1/|B|) Σ_{h∈B} (∇φ_h(x) − T_h) + (1/m_i) Σ_h T_h + ∇r(x), then T_h ← ∇φ_h(x) for h in B.
+    """A minibatch gradient whose variance is reduced by a table of past per-sample gradients.
 
-    The table holds coefficients (one number a sample for a linear model); the regularizer, known exactly, is not in it.
-    reset : refill the whole table at the start of every round (LT-ADMM-VR of arXiv 2501.13516); m_i evaluations a
-    round, and the first batch of the round is then in the table.
-
+    For a minibatch B of the agent's m samples, the estimate is (1/|B|) Σ_{h∈B} (∇φ_h(x) − T_h) + (1/m) Σ_h T_h + ∇r(x). Then
+    T_h ← ∇φ_h(x) for h in B. The table T holds coefficients. See `Problem` for these, the losses φ_h and the regularizer r.
     Defazio, Bach, Lacoste-Julien. SAGA. NeurIPS 2014.
+
+    Attributes:
+        reset: Whether to refill the table at the start of every round (LT-ADMM-VR of arXiv 2501.13516). This costs m evaluations,
+            and the first step of the round then uses the full gradient.
     """
 
     batch: int = 1

@@ -1,4 +1,4 @@
-"""All samples, or some of them."""
+"""Full and minibatch gradients."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from decentral.state import Agents
 
 @dataclass(frozen=True)
 class Full:
-    """∇f_i(x): all m_i components."""
+    """The exact gradient over all samples of an agent."""
 
     name: ClassVar[str] = "full"
 
@@ -27,13 +27,12 @@ class Full:
         return problem.estimate(x), problem.sizes
 
     def cost(self, sizes: float, local_steps: int, small_coefficients: bool = True) -> float:
-        """Component gradients a round for an agent of `sizes` samples."""
         return sizes * local_steps
 
 
 @dataclass(frozen=True)
 class SGD:
-    """(1/|B|) Σ_{h∈B} ∇f_ih(x), B drawn uniformly without replacement. Leaves a noise floor at constant steps."""
+    """The gradient of a minibatch, drawn uniformly without replacement. Constant step sizes leave a noise floor."""
 
     batch: int = 1
     name: ClassVar[str] = "sgd"

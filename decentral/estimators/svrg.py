@@ -1,4 +1,4 @@
-"""The full gradient at a snapshot, now and then."""
+"""The SVRG gradient estimator and its loopless form."""
 
 from __future__ import annotations
 
@@ -14,15 +14,17 @@ from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
 LARGE = 200_000
-"""Samples times unknowns from which on it pays to copy the samples of the few agents that take a snapshot, and to leave the others out."""
+"""If samples times parameters exceed this and few agents take a snapshot, it is computed on a copy of their samples only."""
 
 
 @dataclass(frozen=True)
 class SVRG:
-    """(1/|B|) Σ_{h∈B} (∇φ_h(x) − ∇φ_h(w)) + (1/m_i) Σ_h ∇φ_h(w) + ∇r(x), the snapshot w = x every `every` rounds.
+    """A minibatch gradient whose variance is reduced by the full gradient at a snapshot, taken every `every` rounds.
 
-    Johnson, Zhang. NeurIPS 2013. The coefficients at w are kept: 1 evaluation a sample and step, not 2. Where they are large
-    (`Problem.small_coefficients`), w is kept, and both gradients are made.
+    For a minibatch B of the agent's m samples and the snapshot w, the estimate is
+    (1/|B|) Σ_{h∈B} (∇φ_h(x) − ∇φ_h(w)) + (1/m) Σ_h ∇φ_h(w) + ∇r(x), with φ_h and r as in `Problem`. If the problem has
+    `small_coefficients`, those at w are stored, and a step costs one evaluation per sample instead of two.
+    Johnson, Zhang. NeurIPS 2013.
     """
 
     batch: int = 1
@@ -32,7 +34,7 @@ class SVRG:
     def __post_init__(self) -> None:
         check_batch(self.batch)
         if self.every < 1:
-            raise ConfigError(f"estimator.every = {self.every}: give an integer of rounds, 1 or more")
+            raise ConfigError(f"estimator.every = {self.every}: give an integer, at least 1")
 
     def init(self, problem: Problem, x: Agents) -> tuple[Memory, Evaluations]:
         if problem.small_coefficients:
@@ -45,15 +47,15 @@ class SVRG:
     def _snapshot(self, problem: Problem, memory: Memory, x: Agents, who: Array) -> None:
         """Take the snapshot of the agents in the mask `who` (n,)."""
         assert memory.mean is not None
-        mine = problem.give(who[:, None])
+        selected = problem.give(who[:, None])
         if memory.point is not None:
-            np.copyto(memory.point, x, where=mine)
-            np.copyto(memory.mean, problem.estimate(x), where=mine)
+            np.copyto(memory.point, x, where=selected)
+            np.copyto(memory.mean, problem.estimate(x), where=selected)
             return
         assert memory.table is not None
-        ours = type(problem).__module__.startswith("decentral.")  # `some` need not work for that of somebody else
+        built_in = type(problem).__module__.startswith("decentral.")  # a user-defined problem may not support `some`
         if (
-            ours
+            built_in
             and problem.device is None
             and len(memory.table) * problem.d > LARGE
             and 4 * np.count_nonzero(who) <= problem.n
@@ -64,9 +66,9 @@ class SVRG:
             return
         table = problem.coefficients(x)
         mean = problem.combine(table) / problem.counts(x)
-        in_agent = np.repeat(who, problem.sizes).reshape(-1, *[1] * (table.ndim - 1))
-        np.copyto(memory.table, table, where=problem.give(in_agent))
-        np.copyto(memory.mean, mean, where=mine)
+        selected_samples = np.repeat(who, problem.sizes).reshape(-1, *[1] * (table.ndim - 1))
+        np.copyto(memory.table, table, where=problem.give(selected_samples))
+        np.copyto(memory.mean, mean, where=selected)
 
     def begin(self, problem: Problem, memory: Memory, x: Agents, key: Key) -> Evaluations:
         if key.round % self.every:
@@ -88,8 +90,9 @@ class SVRG:
 
 @dataclass(frozen=True)
 class LooplessSVRG(SVRG):
-    """SVRG whose snapshot each agent renews with `probability` at the start of a round (0: batch/m of the agent).
+    """SVRG in which each agent takes a new snapshot at the start of a round with a given probability.
 
+    `probability` = 0 stands for the batch size divided by the agent's number of samples.
     Kovalev, Horváth, Richtárik. Don't jump through hoops and remove those loops. ALT 2020.
     """
 
@@ -99,7 +102,10 @@ class LooplessSVRG(SVRG):
     def __post_init__(self) -> None:
         super().__post_init__()
         if not 0 <= self.probability <= 1:
-            raise ConfigError(f"estimator.probability = {self.probability}: give a number from 0 (batch/m) to 1")
+            raise ConfigError(
+                f"estimator.probability = {self.probability}: give a number from 0 to 1; "
+                "0 stands for the batch size divided by the agent's number of samples"
+            )
 
     def begin(self, problem: Problem, memory: Memory, x: Agents, key: Key) -> Evaluations:
         p = self.probability or self.batch / problem.sizes

@@ -1,4 +1,4 @@
-"""What a round holds beside the arrays that its equations name; NumPy reports its allocations to tracemalloc."""
+"""The peak memory of a round, compared with the arrays in its equations. NumPy reports its allocations to tracemalloc."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ def test_rounds_hold_little_more_than_their_equations_name(name: str, estimator:
     hood = hood_of(nx.cycle_graph(N))
     method = algorithms.load(name)(**p).tuned(facts_of(hood, problem, estimator.name, 2))
     oracle = Oracle(problem, estimator, hood.agents, 7)
-    made = Setup(method, hood, oracle)
+    setup = Setup(method, hood, oracle)
     tracemalloc.start()
     try:
-        under_way = rounds(made, 4)
+        under_way = rounds(setup, 4)
         for _ in range(3):  # the start, and two rounds that make what is kept
             next(under_way)
         tracemalloc.reset_peak()

@@ -34,7 +34,7 @@ def distance(name: str, rounds: int, problem: Any = None, each: Any = None, **pa
     ("ef-bv", {"compressor": TOP}), ("ef-bv", {"compressor": RAND}), ("ef21", {"compressor": TOP}), ("diana", {"compressor": Q4}),
 ], ids=lambda v: v if isinstance(v, str) else "-".join(str(getattr(x, "name", x)) for x in v.values()))  # fmt: skip
 def test_exact_methods_reach_the_optimum_and_know_the_gradients_there(name: str, more: dict[str, Any]) -> None:
-    """h_i → ∇f_i(x*), also where few take part; and in every round the mean of the h_i is what all take it to be."""
+    """h_i → ∇f_i(x*), also with partial participation. In every round, the shared control variate is the mean of the h_i."""
     problem = p100()
     star, _ = optimum(problem, hood_of(nx.cycle_graph(10)))
     last = []
@@ -88,7 +88,7 @@ def test_a_cohort_reaches_its_proximal_point_and_costs_what_all_do_on_average(co
 
 
 def test_a_cohort_that_talks_longer_saves_communications() -> None:
-    """A tenth of the first error after a fifth of the rounds, where the agents are alike and κ is 338."""
+    """With similar agents and κ = 338, the error falls to a tenth in less than a fifth of the rounds."""
     rng, n, scales = np.random.default_rng(0), 20, np.logspace(0, -1.5, 15)
     X, w = rng.normal(size=(n, 60, 15)) * scales, 3 * rng.normal(size=15) + 0.1 * rng.normal(size=(n, 1, 15))
     y = np.where(rng.random((n, 60)) < 1 / (1 + np.exp(-(X * w).sum(axis=2) / scales.mean())), 1.0, -1.0)
@@ -103,7 +103,7 @@ def test_a_cohort_that_talks_longer_saves_communications() -> None:
 
 
 def test_fedavg_ends_where_its_steps_leave_it() -> None:
-    """A tenth of the step, a tenth of the error."""
+    """The error floor is about proportional to the step size."""
     coarse, fine = distance("fedavg", 500, step_size=0.1), distance("fedavg", 3000, step_size=0.01)
     assert 1e-4 < fine < coarse / 7
 
@@ -121,7 +121,7 @@ def test_fedcomloc_ends_where_its_compressor_leaves_it(more: dict[str, Any], low
 
 @pytest.mark.parametrize("ahead", [0.0, 0.85])
 def test_what_sa_pef_has_not_sent_is_not_lost(ahead: float) -> None:
-    """x + mean(e) moves by the mean of the local steps, whatever the compressor; who is silent keeps its e."""
+    """x + mean(e) moves by the mean of the local steps, for any compressor. An agent that does not take part keeps its e."""
     problem, before = p100(), [np.zeros(5), np.zeros((10, 5))]
 
     def each(s: Any, k: int) -> None:
@@ -157,7 +157,7 @@ def test_a_constant_threshold_leaves_the_least_error_for_what_is_sent_in_a_run()
 
 
 def test_energy_is_what_the_budget_pays_for() -> None:
-    """Four messages spend the budget, less what the dearest entry costs at most. Nobody said what top-k costs."""
+    """Each of four messages spends its budget, up to the price of one entry. Top-k has no prices."""
     cwmp = compressor({"name": "cwmp", "fraction": 0.4, "costs": [1, 3]})
     budget = 4 * cwmp.budget(p100().d)
     cheap, none = (run(algorithms.load("ef")(step_size=0.1, compressor=c), 4).state.energy for c in (cwmp, TOP))
@@ -184,7 +184,7 @@ def test_the_global_variant_of_fedcomloc_drifts_and_does_not_where_the_mean_come
 
 
 def test_what_a_client_of_fedp3_sends_tells_little_of_its_samples() -> None:
-    """Whatever they are, its model moves by less than 2 η C, and the noise has the variance η² σ² in each entry of each client."""
+    """Other samples change a client's model by at most 2 η C, and the noise has the variance η² σ² in each entry."""
     rng, d, clip, noise = np.random.default_rng(0), 5000, 0.1, 0.3
     X, y = rng.normal(size=(12, d)), np.ones(12)
 
@@ -203,7 +203,7 @@ def test_what_a_client_of_fedp3_sends_tells_little_of_its_samples() -> None:
 
 
 def test_agents_learn_from_those_who_predict_like_them() -> None:
-    """Two groups disagree on half of the samples. Each agent knows little: the mean of all teaches it less than those of its group."""
+    """Two groups disagree on half of the samples. Distilling from one's own group is better than distilling from all agents."""
     rng = np.random.default_rng(0)
     rules = np.repeat([[1.0, 1.0], [1.0, -1.0]], 6, axis=0)  # of 12 agents, on the first two of 20 features
 

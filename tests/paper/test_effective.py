@@ -36,7 +36,7 @@ def test_it_predicts_the_best_step_and_its_rate(graph: str, step: float, rate: f
     assert best.x == pytest.approx(step, rel=0.05) and 1 - best.fun == pytest.approx(rate, rel=0.05)
 
 
-def test_corners() -> None:
+def test_limiting_cases() -> None:
     assert effective.effective_neighbors(mixing(topologies.build("complete", 9))) == pytest.approx(9)
     assert effective.effective_neighbors(mixing(topologies.build("ring", 1))) == pytest.approx(1)
     assert effective.effective_neighbors(mixing(topologies.build("star", 20)), (1 - 1e-9,)) == pytest.approx(

@@ -65,7 +65,7 @@ def test_without_a_part_of_their_own_scafflix_is_scaffnew(clients: float) -> Non
 
 
 def test_scaffnew_is_proxskip_with_exact_averaging() -> None:
-    """ProxSkip on the complete graph, (I + W)/2 = 11ᵀ/N: its steps between two coins that say so are a round. On a ring by gossip."""
+    """A round of Scaffnew is the steps of ProxSkip between two communications: with (I + W)/2 = 11ᵀ/N, and with gossip on a ring."""
     graph, p = Graph.from_networkx(nx.complete_graph(10)), 0.3
     hood = InProcess(graph, MixingMatrix(graph, np.full(90, 2 / 10)), seed=7)
     gossip = run(algorithms.load("proxskip")(step_size=0.2, probability=p), 120, None, hood, keep=True).x

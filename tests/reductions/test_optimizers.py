@@ -1,4 +1,4 @@
-"""AdamW and momentum are PyTorch's, whether a method makes their steps or an estimator does; what mixing must not do to a moment."""
+"""AdamW and momentum agree with PyTorch, in methods and in estimators, and gossip keeps the moments valid."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def by_torch(kind: str, steps: int, **parameters: Any) -> np.ndarray:
 
 
 def test_gossip_adamw_of_one_agent_is_adamw() -> None:
-    """(6) included: full gradients of a smooth loss never reach it."""
+    """The clipping in (6) is never active here."""
     method = algorithms.load("gossip-adamw")(step_size=0.01, local_steps=3, weight_decay=0.1)
     found = run(method, 10, p100(own=[0]), hood_of(ALONE)).state.x
     np.testing.assert_allclose(found, by_torch("AdamW", 30, lr=0.01, weight_decay=0.1, betas=(0.9, 0.95)), rtol=1e-9)
@@ -88,11 +88,11 @@ def test_moments_are_kept_from_errors_of_one_bit() -> None:
 
 def test_exchanges_after_a_step_mix_as_often() -> None:
     """Uncompressed, two exchanges are one with the square of the mixing matrix. In one round, as (6) is not linear."""
-    hood, of = hood_of(nx.cycle_graph(10)), algorithms.load("gossip-adamw")
+    hood, method = hood_of(nx.cycle_graph(10)), algorithms.load("gossip-adamw")
     squared = np.linalg.matrix_power(hood.mixing.dense(), 2)
     graph = Graph.from_networkx(nx.circulant_graph(10, [1, 2]))
     once = InProcess(graph, MixingMatrix(graph, squared[graph.tail, graph.head]), 7, np.float64)
-    found, expected = (run(of(step_size=0.01, exchanges=e), 1, p100(), h).state for e, h in ((2, hood), (1, once)))
+    found, expected = (run(method(step_size=0.01, exchanges=e), 1, p100(), h).state for e, h in ((2, hood), (1, once)))
     np.testing.assert_allclose(found.x, expected.x, rtol=1e-9)
 
 
@@ -118,10 +118,10 @@ def test_auto_is_a_step_of_one(tmp_path: Any) -> None:
 def test_more_exchanges_after_a_step_bring_agents_nearer() -> None:
     """Also with more than five, whose messages would need more streams of draws than there are."""
 
-    def apart(exchanges: int) -> float:
+    def consensus_error(exchanges: int) -> float:
         x = run(
             algorithms.load("gossip-adamw")(step_size=0.01, exchanges=exchanges, compressor=LowBit(4)), 20, p100()
         ).state.x
         return float(((x - x.mean(axis=0)) ** 2).sum())
 
-    assert apart(7) < 0.5 * apart(2) < 0.25 * apart(1)
+    assert consensus_error(7) < 0.5 * consensus_error(2) < 0.25 * consensus_error(1)

@@ -98,8 +98,8 @@ def test_uncompressed_lead_and_nids_need_about_equal_rounds_under_equal_keys():
             data={"name": "synthetic", "features": 5, "samples": 20},
             problem={"name": "logistic", "l2": 0.1},
         )
-        made = decentral.setup(experiment)
-        return run(made.method, 2000, made.problem, made.hood, stop=1e-12).rounds_to(1e-12)
+        setup = decentral.setup(experiment)
+        return run(setup.method, 2000, setup.problem, setup.hood, stop=1e-12).rounds_to(1e-12)
 
     searched, fixed = rounds("nids", "auto"), rounds("nids", 1.0)
     assert searched < fixed
