@@ -1,15 +1,15 @@
 """The effective number of neighbors: over how many agents a graph averages noise (Vogels, Hendrikx, Jaggi 2022, arXiv 2206.03093).
 
-Agents average with their neighbors and forget, and fresh noise ξ of variance 1 comes in every round:
+In every round, each agent's value decays, fresh noise ξ of variance 1 is added, and the agents average with their neighbors:
 
     z ← W (√γ z + ξ)                                                                                         (1)
 
-Alone, an agent would end at the variance 1/(1 − γ). With neighbors it ends lower, and n_W(γ) says how many times, on average:
+Without neighbors, the stationary variance is 1/(1 − γ). n_W(γ) is the factor by which averaging reduces it, over all N agents:
 
     n_W(γ) = 1/(1 − γ) / ((1/N) Σ_j λ_j² / (1 − γ λ_j²)),    λ_j the eigenvalues of W                         (2)
 
 It is 1 for agents without neighbors, and N on a complete graph. With γ → 1, for long memories, it is N on any connected graph. It predicts
-how large steps may be where gradients are noisy. The spectral gap does not: it knows the slowest direction alone.
+the admissible step size for noisy gradients. The spectral gap does not, because it describes only the slowest mode.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 DECAYS = (0.5, 0.9, 0.99, 0.999)
 STEPS, ENTRIES = 120, 100_000
-"""Lanczos steps a random vector, and how many entries all of these vectors have."""
+"""The number of Lanczos steps per random vector, and the total number of entries of these vectors."""
 
 
 def effective_neighbors(weights: Any, decays: Sequence[float] = DECAYS) -> Floats:
@@ -41,13 +41,13 @@ def effective_neighbors(weights: Any, decays: Sequence[float] = DECAYS) -> Float
 
 
 def _exact(weights: Any) -> tuple[Floats, Floats]:
-    """Eigenvalues, and the share of each."""
+    """Return the eigenvalues of W, each with the weight 1/N."""
     values: Floats = np.linalg.eigvalsh(weights.dense()).astype(np.float64)
     return values, np.full(len(values), 1 / len(values))
 
 
 def _sampled(weights: Any) -> tuple[Floats, Floats]:
-    """Values and shares whose sums stand for those of all eigenvalues: Gauss quadrature by Lanczos, from random vectors."""
+    """Return nodes and weights that approximate a mean over the eigenvalues of W, by stochastic Lanczos quadrature."""
     from scipy.linalg import eigh_tridiagonal
     from scipy.sparse import csr_array, diags_array
 
@@ -55,7 +55,7 @@ def _sampled(weights: Any) -> tuple[Floats, Floats]:
     n = graph.n_agents
     W = csr_array((weights.weights, graph.head, graph.ptr), shape=(n, n)) + diags_array(weights.self_weights)
     probes = max(1, round(ENTRIES / n))
-    stream = np.random.RandomState(0)  # that NumPy has frozen
+    stream = np.random.RandomState(0)  # this legacy generator is the same in all versions of NumPy
     values: list[Floats] = [np.ones(1)]
     shares: list[Floats] = [np.full(1, 1 / n)]  # consensus, which is left out below
     for _ in range(probes):

@@ -102,9 +102,9 @@ class Graph:
             raise GraphError(f'graph "{name}" has the arc {i}→{j} twice; give each arc only once')
         opposite = heads * n + tails
         reverse = np.searchsorted(code, opposite)
-        alone = code[np.minimum(reverse, code.size - 1)] != opposite if code.size else np.zeros(0, bool)
-        if alone.any():
-            i, j = _first(tails, heads, alone)
+        unpaired = code[np.minimum(reverse, code.size - 1)] != opposite if code.size else np.zeros(0, bool)
+        if unpaired.any():
+            i, j = _first(tails, heads, unpaired)
             raise GraphError(f'graph "{name}" has the arc {i}→{j} but not {j}→{i}; give both')
 
         self.n_agents, self.n_arcs, self.name = n, int(code.size), name
@@ -147,28 +147,28 @@ class Graph:
             nodes = list(graph)
         index = {node: i for i, node in enumerate(nodes)}
         loop = next(nx.nodes_with_selfloops(graph), None)
-        if loop is not None:  # said here with the user's own label
+        if loop is not None:  # checked here, so that the error has the node's label
             raise GraphError(f'graph "{name}" has a self loop at {loop!r}; {LOOP}')
         edges = np.array([(index[i], index[j]) for i, j in graph.edges()], np.int64).reshape(-1, 2)
-        place = [graph.nodes[node].get("pos", ()) for node in nodes]
+        positions = [graph.nodes[node].get("pos", ()) for node in nodes]
         if nodes and nodes != list(range(len(nodes))):
             reached = nx.node_connected_component(graph, nodes[0])
-            if apart := [node for node in nodes if node not in reached]:
+            if unreached := [node for node in nodes if node not in reached]:
                 raise GraphError(
                     f'graph "{name}" is not connected: {len(reached)} of {len(nodes)} agents can be reached from '
-                    f"node {nodes[0]!r}, node {apart[0]!r} cannot; add edges, or take its largest component"
+                    f"node {nodes[0]!r}, node {unreached[0]!r} cannot; add edges, or take its largest component"
                 )
-        made = cls(
+        result = cls(
             len(nodes),
             np.concatenate([edges[:, 0], edges[:, 1]]),
             np.concatenate([edges[:, 1], edges[:, 0]]),
             name,
-            place if all(len(point) == 2 for point in place) else None,
+            positions if all(len(point) == 2 for point in positions) else None,
         )
-        made.set_names([str(node) for node in nodes])
+        result.set_names([str(node) for node in nodes])
         if any(np.any(weight != 1) for *_, weight in graph.edges(data="weight", default=1)):
-            made.note = f'the edge weights of "{name}" are ignored: graph.weights sets the mixing matrix'
-        return made
+            result.note = f'the edge weights of "{name}" are ignored: graph.weights sets the mixing matrix'
+        return result
 
     def set_names(self, names: Sequence[str]) -> None:
         """Set `names`, unless each name is the number of its agent."""
@@ -212,10 +212,10 @@ class Graph:
                 raise GraphError(
                     f'agent {agent} cannot be lost: the agents of graph "{self.name}" are 0 to {self.n_agents - 1}'
                 )
-        left = np.setdiff1d(np.arange(self.n_agents), lost)
-        if not left.size:
+        remaining = np.setdiff1d(np.arange(self.n_agents), lost)
+        if not remaining.size:
             raise GraphError(f'all {self.n_agents} agents of graph "{self.name}" are lost: leave at least one')
-        near: dict[int, set[int]] = {}  # the neighbors of those who lose one
+        near: dict[int, set[int]] = {}  # the new neighbors of each agent whose neighbors change
         for agent in lost:
             around = near[agent] if agent in near else set(self.neighbors(agent).tolist())
             near[agent] = set()
@@ -224,15 +224,21 @@ class Graph:
             for i, j in pairwise(sorted(around)):
                 near[i].add(j)
                 near[j].add(i)
-        same = np.isin(self.tail, list(near), invert=True)
-        tail = np.concatenate([self.tail[same], *[np.full(len(others), i) for i, others in near.items()]])
-        head = np.concatenate([self.head[same], *[np.array(sorted(others), np.int64) for others in near.values()]])
-        who = ", ".join(map(str, sorted(lost)[:4])) + ", …" * (len(lost) > 4)
-        places = None if self.positions is None else self.positions[left]
+        unchanged = np.isin(self.tail, list(near), invert=True)
+        tail = np.concatenate([self.tail[unchanged], *[np.full(len(others), i) for i, others in near.items()]])
+        head = np.concatenate([self.head[unchanged], *[np.array(sorted(others), np.int64) for others in near.values()]])
+        listed = ", ".join(map(str, sorted(lost)[:4]))
+        if len(lost) > 4:
+            listed += ", …"
+        positions = None if self.positions is None else self.positions[remaining]
         graph = Graph(
-            len(left), np.searchsorted(left, tail), np.searchsorted(left, head), f"{self.name} without {who}", places
+            len(remaining),
+            np.searchsorted(remaining, tail),
+            np.searchsorted(remaining, head),
+            f"{self.name} without {listed}",
+            positions,
         )
-        graph.ids, graph.names, graph.reading, graph.order = self.ids[left], self.names, self.reading, self.order
+        graph.ids, graph.names, graph.reading, graph.order = self.ids[remaining], self.names, self.reading, self.order
         graph.left_out = self.left_out
         return graph
 
@@ -249,7 +255,7 @@ class Graph:
         distance[source] = 0
         front = np.array([source])
         while front.size:
-            if front.size < NARROW:  # a step of NumPy costs more than these few agents
+            if front.size < NARROW:  # for so few agents, a Python loop is faster than NumPy
                 level, found = int(distance[front[0]]) + 1, []
                 for agent in front.tolist():
                     for other in self.neighbors(agent).tolist():
@@ -291,11 +297,11 @@ class Graph:
             lower, upper = int(least.max()), int(most.max())
             if lower == upper:
                 return lower, upper
-            # in turn the agent that may be the farthest out, and the innermost of those that still matter
+            # Alternate between the agent with the largest upper bound and the undecided agent with the smallest lower bound.
             inner = np.where(most > lower, least, self.n_agents)
             source = int(most.argmax() if sweep % 2 == 0 else inner.argmin())
         words = self.n_arcs * (self.n_agents // 64 + 1) * lower
-        if self.n_agents <= EXACT_DIAMETER and words < 1e9:  # seconds
+        if self.n_agents <= EXACT_DIAMETER and words < 1e9:  # it then takes seconds at most
             lower = upper = self._levels()
         return lower, upper
 
@@ -331,15 +337,14 @@ class Graph:
         """The second-smallest and the largest eigenvalue of the Laplacian, to about 12 digits. Both are 0 for one agent."""
         n = self.n_agents
         if n > DENSE and self.degree.max() == 2:  # 4 sin²(πk/n) on a ring, 4 sin²(πk/2n) on a path, k = 1 … n − 1
-            ends = (1, n // 2, n) if self.degree.min() == 2 else (1, n - 1, 2 * n)
-            return rounded(4 * math.sin(math.pi * ends[0] / ends[2]) ** 2), rounded(
-                4 * math.sin(math.pi * ends[1] / ends[2]) ** 2
-            )
+            last, period = (n // 2, n) if self.degree.min() == 2 else (n - 1, 2 * n)
+            low, high = (rounded(4 * math.sin(math.pi * k / period) ** 2) for k in (1, last))
+            return low, high
         return extremes(self, np.ones(self.n_arcs))
 
 
 def _distinct(values: Ints) -> Ints:
-    """The values sorted, each once; np.unique would import numpy.ma, a tenth of what NumPy takes to start."""
+    """Return the sorted distinct values. np.unique would import numpy.ma, which slows the start."""
     values = np.sort(values)
     return values[np.append(True, values[1:] != values[:-1])]
 

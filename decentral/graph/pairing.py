@@ -88,7 +88,7 @@ class Pairing:
 
 
 def color_edges(edges: Array) -> list[Array]:
-    """Split edges (E, 2) into matchings, greedily: fewer than twice the largest degree."""
+    """Split edges (E, 2) greedily into matchings. Their number is less than twice the largest degree."""
     used: dict[int, set[int]] = defaultdict(set)
     matchings: dict[int, list[tuple[int, int]]] = defaultdict(list)
     for i, j in edges.tolist():

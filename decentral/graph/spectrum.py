@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     Floats = NDArray[np.float64]
 
 DENSE = 500
-"""Up to so many agents eigenvalues come from the dense matrix."""
+"""The largest number of agents for which eigenvalues are computed from the dense matrix."""
 
 
 class GraphArcs(Protocol):
@@ -30,7 +30,7 @@ class GraphArcs(Protocol):
 
 
 def sums(graph: GraphArcs, arcs: Floats) -> Floats:
-    """(N,) the sum of a number per arc over the arcs that leave each agent, in arc order."""
+    """Given a number for each arc, return for each agent the sum over its outgoing arcs, added in arc order."""
     return np.bincount(graph.tail, arcs, minlength=graph.n_agents).astype(np.float64)
 
 
@@ -43,8 +43,7 @@ def extremes(graph: GraphArcs, weights: Floats) -> tuple[float, float]:
 
 
 def rounded(value: float) -> float:
-    """To 12 digits: the last ones depend on the linear algebra library and its threads, and would make step
-    sizes that are computed from them differ from machine to machine."""
+    """Round an eigenvalue to 12 digits, so that step sizes computed from it do not depend on the linear algebra library."""
     return float(f"{value:.12g}")
 
 
@@ -60,16 +59,18 @@ def _dense(graph: GraphArcs, weights: Floats) -> tuple[float, float]:
 
 
 def _sparse(graph: GraphArcs, weights: Floats) -> tuple[float, float]:
-    """By Lanczos, quick on graphs that mix well; where it is not (rings, paths: few edges join the halves, so
-    that sparse factors are small) by Lanczos on the inverse."""
+    """Compute the extreme eigenvalues by the Lanczos method.
+
+    It converges slowly on graphs that mix badly, such as rings. These have small sparse factors, so it is then applied to the inverse.
+    """
     from scipy.sparse import csr_array, diags_array, eye_array
     from scipy.sparse.linalg import ArpackNoConvergence, LinearOperator, eigsh, splu
 
     n = graph.n_agents
     diagonal = sums(graph, weights)
-    middle = diagonal.sum() / (n - 1)  # of the eigenvalues on vectors of zero mean, see _dense
+    middle = diagonal.sum() / (n - 1)  # the mean of the other eigenvalues, as in _dense
     laplacian = diags_array(diagonal) - csr_array((weights, graph.head, graph.ptr), shape=(n, n))
-    start = np.random.RandomState(0).uniform(-1, 1, n)  # a stream that NumPy has frozen
+    start = np.random.RandomState(0).uniform(-1, 1, n)  # this legacy generator is the same in all versions of NumPy
 
     def extreme(function: Callable[[Floats], Floats], tol: float = 1e-10, **options: Any) -> tuple[float, Floats]:
         operator = LinearOperator((n, n), matvec=function, dtype=np.float64)

@@ -14,15 +14,15 @@ from decentral.graph.graph import Graph
 from decentral.graph.weights import MixingMatrix, mixing
 
 LISTED = 2000
-"""Up to so many agents, with 50 neighbors on average, ``run.json`` lists the edges."""
+"""``run.json`` lists the edges of a graph with at most this many agents, and at most 50 times as many arcs."""
 AVERAGED = 20_000
-"""The largest graph whose effective neighbors are computed: a second."""
+"""The largest graph whose effective neighbors are computed, which takes about a second."""
 MIXINGS = ("metropolis", "best-constant")
 """The rules that are compared on every graph."""
 DRAWN = 16
 """The largest graph whose weights are drawn."""
 QUICK = 32
-"""The largest graph on which the fastest weights are compared as well: a second."""
+"""The largest graph on which the fastest weights are compared as well, which takes about a second."""
 NAMED = 64
 """The most names that `card` lists."""
 
@@ -42,48 +42,33 @@ def facts(graph: Graph, weights: MixingMatrix | None = None) -> dict[str, Any]:
     weights = weights or mixing(graph)
     low, high = graph.diameter_bounds
     l_l, l_u = graph.laplacian_extremes
-    averaged = (
-        {"effective_neighbors": float(weights.effective_neighbors[DECAYS.index(0.99)])}
-        if graph.n_agents <= AVERAGED
-        else {}
-    )
-    return {
-        "name": graph.name,
-        "agents": graph.n_agents,
-        **({"names": list(graph.names)} if graph.names else {}),
-        **({"read": graph.reading, "order": graph.order} if graph.reading else {}),
-        "edges": graph.n_arcs // 2,
-        **({"arcs": graph.edges.tolist()} if graph.n_agents <= LISTED and graph.n_arcs <= 50 * LISTED else {}),
-        "degree_min": int(graph.degree.min()),
-        "degree_max": int(graph.degree.max()),
-        "diameter": low,
-        **({"diameter_bounds": [low, high]} if low < high else {}),
-        "l_l": l_l,
-        "l_u": l_u,
-        "weights": weights.name,
-        "gap": weights.spectral_gap,
-        **(
-            {"messages": weights.sent, "sends_max": weights.most, "exact": weights.exact} if graph.changes else averaged
-        ),
-    }
+    record: dict[str, Any] = {"name": graph.name, "agents": graph.n_agents}
+    if graph.names:
+        record["names"] = list(graph.names)
+    if graph.reading:
+        record |= {"read": graph.reading, "order": graph.order}
+    record["edges"] = graph.n_arcs // 2
+    if graph.n_agents <= LISTED and graph.n_arcs <= 50 * LISTED:
+        record["arcs"] = graph.edges.tolist()
+    record |= {"degree_min": int(graph.degree.min()), "degree_max": int(graph.degree.max()), "diameter": low}
+    if low < high:
+        record["diameter_bounds"] = [low, high]
+    record |= {"l_l": l_l, "l_u": l_u, "weights": weights.name, "gap": weights.spectral_gap}
+    if graph.changes:
+        record |= {"messages": weights.sent, "sends_max": weights.most, "exact": weights.exact}
+    elif graph.n_agents <= AVERAGED:
+        record["effective_neighbors"] = float(weights.effective_neighbors[DECAYS.index(0.99)])
+    return record
 
 
 def card(graph: Graph, mixings: Iterable[str | MixingMatrix] = ()) -> str:
     """Return the description of a graph that `decentral show` prints. By default it compares the rules of `compared`."""
     mixings = mixings or compared(graph)
+    if graph.changes:
+        return "\n".join(_heading(graph, _time_varying_rows(next(iter(mixings)), graph)))
     low, high = graph.diameter_bounds
     l_l, l_u = graph.laplacian_extremes
     least, most, mean = graph.degree.min(), graph.degree.max(), graph.degree.mean()
-    if graph.changes:
-        return "\n".join(
-            [
-                graph.name,
-                *(
-                    f"  {key:<11}{value}"
-                    for key, value in (_rounds(next(iter(mixings)), graph) | _source(graph)).items()
-                ),
-            ]
-        )
     rows = {
         "agents": graph.n_agents,
         "edges": graph.n_arcs // 2,
@@ -91,7 +76,7 @@ def card(graph: Graph, mixings: Iterable[str | MixingMatrix] = ()) -> str:
         "diameter": low if low == high else f"{low} to {high}",
         "Laplacian": f"l_l = {l_l:.6g}, l_u = {l_u:.6g}" + (f", l_u / l_l = {l_u / l_l:.6g}" if l_l else ""),
     }
-    lines = [graph.name, *(f"  {key:<11}{value}" for key, value in (rows | _source(graph)).items())]
+    lines = _heading(graph, rows)
     columns = "  {:<16}{:>12}{:>12}{:>12}   {}"
     lines += ["", columns.format("mixing matrix", "lambda_2", "lambda_min", "gap", "consensus error of x ← W x")]
     matrices = [mixing(graph, item) if isinstance(item, str) else item for item in mixings]
@@ -106,9 +91,11 @@ def card(graph: Graph, mixings: Iterable[str | MixingMatrix] = ()) -> str:
         ]
         lines.append(columns.format("", *(f"γ = {decay}" for decay in DECAYS), "").rstrip())
         for w in matrices:
-            found = w.effective_neighbors
-            curve = "".join("▁▂▃▄▅▆▇█"[int(np.clip(8 * share, 0, 7))] for share in found / graph.n_agents)
-            lines.append(columns.format(w.name, *(f"{value:.4g}" for value in found), f"{curve} of {graph.n_agents}"))
+            neighbors = w.effective_neighbors
+            curve = "".join("▁▂▃▄▅▆▇█"[int(np.clip(8 * share, 0, 7))] for share in neighbors / graph.n_agents)
+            lines.append(
+                columns.format(w.name, *(f"{value:.4g}" for value in neighbors), f"{curve} of {graph.n_agents}")
+            )
     if 1 < graph.n_agents <= DRAWN:
         lines += [
             "",
@@ -118,32 +105,37 @@ def card(graph: Graph, mixings: Iterable[str | MixingMatrix] = ()) -> str:
     return "\n".join(lines)
 
 
+def _heading(graph: Graph, rows: dict[str, Any]) -> list[str]:
+    """Return the first lines of the card: the name of the graph, the given rows, and those on its source."""
+    return [graph.name, *(f"  {key:<11}{value}" for key, value in (rows | _source(graph)).items())]
+
+
 def _source(graph: Graph) -> dict[str, str]:
-    """The lines of the card on the file of a graph and the names of its nodes."""
+    """Return the rows of the card that describe the graph's file and the names of its nodes."""
     rows = {"read as": graph.reading, "warning": graph.note}
     if graph.names:
         pairs = [f"{i} = {graph.names[i]}" for i in graph.ids[:NAMED]]
-        more = [f"… ({graph.n_agents - NAMED} more; run.json lists all)"] * (graph.n_agents > NAMED)
         lines = [", ".join(pairs[i : i + 6]) for i in range(0, len(pairs), 6)]
-        rows["names"] = f",\n{'':13}".join(lines + more)
+        if graph.n_agents > NAMED:
+            lines.append(f"… ({graph.n_agents - NAMED} more; run.json lists all)")
+        rows["names"] = f",\n{'':13}".join(lines)
     return {key: value for key, value in rows.items() if value}
 
 
 def _drawn(matrices: list[MixingMatrix]) -> list[str]:
-    """Small matrices side by side, below their names."""
+    """Return lines of text that draw the matrices side by side, below their names."""
     lines = [""] * (matrices[0].graph.n_agents + 1)
     for w in matrices:
         drawn = [
             w.name,
             *("".join("-" if v < 0 else " ░▒▓█"[math.ceil(4 * v)] for v in row) for row in np.round(w.dense(), 9)),
         ]
-        wide = max(map(len, drawn))
-        lines = [f"{line}  {more:<{wide}} " for line, more in zip(lines, drawn, strict=True)]
+        width = max(map(len, drawn))
+        lines = [f"{line}  {part:<{width}} " for line, part in zip(lines, drawn, strict=True)]
     return [line.rstrip() for line in lines]
 
 
-def _rounds(weights: str | MixingMatrix, graph: Graph) -> dict[str, Any]:
-    """The card of a graph whose edges change."""
+def _time_varying_rows(weights: str | MixingMatrix, graph: Graph) -> dict[str, Any]:
     w = mixing(graph, weights) if isinstance(weights, str) else weights
     which = f"in {w.period} rounds that repeat" if w.period else "of which each round uses a random subset"
     return {

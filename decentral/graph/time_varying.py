@@ -22,7 +22,7 @@ from decentral.random import Key, Purpose
 from decentral.state import Array
 
 EXACT = 1e-24
-"""Squared distance to the mean, at first 1, below which only rounding errors are left."""
+"""The relative squared distance to the mean below which consensus counts as exact."""
 SETTLED = 200
 """The number of rounds that are simulated to estimate the rate of a periodic graph."""
 Edges = tuple[Array, Array]
@@ -64,7 +64,7 @@ class Repeated(Changing):
 
     def __init__(self, weights: MixingMatrix, given: Sequence[Edges]) -> None:
         graph, n = weights.graph, weights.graph.n_agents
-        _own(weights)
+        _check_default_weights(weights)
         period = len(given)
         pairs, w = (np.concatenate(parts) for parts in zip(*given, strict=True))
         low, high = np.sort(pairs, axis=1).T
@@ -78,36 +78,36 @@ class Repeated(Changing):
         return self.given[k % self.period]
 
     @cached_property
-    def _course(self) -> tuple[int | None, float]:
-        """(exact, rate), by what becomes of random numbers of the agents."""
+    def _convergence(self) -> tuple[int | None, float]:
+        """The values of `exact` and `rate`, estimated by mixing random vectors."""
         x = Key(0, Purpose.GRAPH, 0, np.arange(self.graph.n_agents)).uniform(4)
         rounds = [self.at(k) for k in range(self.period)]
-        falls: list[float] = []
-        while len(falls) < 2 or len(falls) * self.period < SETTLED:
+        log_factors: list[float] = []
+        while len(log_factors) < 2 or len(log_factors) * self.period < SETTLED:
             x -= x.mean(axis=0)
             x /= np.sqrt((x**2).sum()) or 1.0
             for k, w in enumerate(rounds, 1):
                 x = w.apply(x)
-                if not falls and (x**2).sum() <= EXACT:
+                if not log_factors and (x**2).sum() <= EXACT:
                     return k, 0.0
-            falls.append(math.log((x**2).sum()))
-        return None, math.exp(np.mean(falls[len(falls) // 2 :]) / self.period)
+            log_factors.append(math.log((x**2).sum()))
+        return None, math.exp(np.mean(log_factors[len(log_factors) // 2 :]) / self.period)
 
     @property
     def exact(self) -> int | None:  # type: ignore[override]
-        return self._course[0]
+        return self._convergence[0]
 
     @property
     def rate(self) -> float:
         """The long-run average factor by which a round multiplies ‖x − x̄‖²."""
-        return self._course[1]
+        return self._convergence[1]
 
 
 class Matchings(Changing):
     """In each round the agents average in random pairs. If their number is odd, one agent sits out."""
 
     def __init__(self, weights: MixingMatrix, seed: int) -> None:
-        _own(weights)
+        _check_default_weights(weights)
         n = weights.graph.n_agents
         super().__init__(weights.graph, np.full(weights.graph.n_arcs, 0.5 / (n - 1 + n % 2)), "its own")
         self.seed, self.sent, self.most = seed, 2.0 * (n // 2), 1
@@ -146,7 +146,7 @@ class Active(Changing):
         return max((1 - p * end) ** 2 + 2 * p * (1 - p) * most * end for end in ends)
 
 
-def _own(weights: MixingMatrix) -> None:
+def _check_default_weights(weights: MixingMatrix) -> None:
     if weights.name != "metropolis":
         raise GraphError(
             f'{weights.graph.name} defines its own mixing weights: leave out graph.weights = "{weights.name}"'

@@ -58,7 +58,10 @@ class MixingMatrix:
     def __init__(self, graph: Graph, weights: ArrayLike, name: str = "given") -> None:
         w = np.array(weights, np.float64)
         if w.shape != (graph.n_arcs,):
-            raise GraphError(f'mixing matrix "{name}" has {w.shape} weights; {graph.name} has {graph.n_arcs} arcs')
+            raise GraphError(
+                f'mixing matrix "{name}" has weights of shape {w.shape}, but {graph.name} has {graph.n_arcs} arcs: '
+                "give one weight per arc"
+            )
         wrong = ~(np.abs(w - w[graph.reverse]) <= 1e-9)  # true for NaN too
         if wrong.any():
             arc = int(np.flatnonzero(wrong)[0])
@@ -92,8 +95,10 @@ class MixingMatrix:
         if not self.graph.n_arcs:
             return x.copy()
         w = self.weights.astype(x.dtype).reshape(-1, *(1,) * (x.ndim - 1))
-        some, out = self.graph.degree > 0, x.copy()  # an agent may have no arc in one round of a graph that changes
-        out[some] += np.add.reduceat(w * (x[self.graph.head] - x[self.graph.tail]), self.graph.ptr[:-1][some], axis=0)
+        has_arcs, out = self.graph.degree > 0, x.copy()  # an agent may have no arc in one round of a graph that changes
+        out[has_arcs] += np.add.reduceat(
+            w * (x[self.graph.head] - x[self.graph.tail]), self.graph.ptr[:-1][has_arcs], axis=0
+        )
         return out
 
     def dense(self) -> Floats:
@@ -161,11 +166,11 @@ def mixing(graph: Graph, name: str = "metropolis", /, **params: Any) -> MixingMa
     Raises:
         GraphError: If the rule or a parameter is unknown, or the result is not a valid mixing matrix.
     """
-    found = _made(graph, name, params)
-    return found if graph.changes is None else graph.changes(found)
+    matrix = _apply_rule(graph, name, params)
+    return matrix if graph.changes is None else graph.changes(matrix)
 
 
-def _made(graph: Graph, name: str, params: dict[str, Any]) -> MixingMatrix:
+def _apply_rule(graph: Graph, name: str, params: dict[str, Any]) -> MixingMatrix:
     rule = RULES.get(name) if isinstance(name, str) else None
     if rule is None:
         raise GraphError(unknown("mixing matrix", name, RULES, "decentral list weights"))
@@ -186,20 +191,21 @@ def metropolis(graph: Graph) -> MixingMatrix:
 
 
 def max_degree(graph: Graph) -> MixingMatrix:
-    """w_ij = 1 / (1 + max_k d_k): W = I − Lap / (1 + d_max)."""
+    """The same weight on every edge: w_ij = 1 / (1 + the largest degree)."""
     return MixingMatrix(graph, np.full(graph.n_arcs, 1.0 / (1.0 + graph.degree.max())), "max-degree")
 
 
 def lazy(graph: Graph, base: str = "metropolis") -> MixingMatrix:
     """(I + W) / 2 for another rule W: positive semidefinite, as several algorithms require."""
     name = "lazy" if base == "metropolis" else f"lazy {base}"
-    return MixingMatrix(graph, _made(graph, base, {}).weights / 2, name)
+    return MixingMatrix(graph, _apply_rule(graph, base, {}).weights / 2, name)
 
 
 def best_constant(graph: Graph) -> MixingMatrix:
-    """W = I − α Lap with the best constant α = 2 / (l_l + l_u) (Xiao, Boyd 2004, section 4.1).
+    """The same weight on every edge, chosen for the largest spectral gap (Xiao, Boyd 2004, section 4.1).
 
-    Entries of the diagonal may be negative."""
+    The weight is 2 / (l_l + l_u). Entries of the diagonal may be negative.
+    """
     alpha = 2.0 / sum(graph.laplacian_extremes) if graph.n_arcs else 0.0
     return MixingMatrix(graph, np.full(graph.n_arcs, alpha), "best-constant")
 
@@ -240,9 +246,9 @@ def fastest(graph: Graph, nonnegative: bool = True) -> MixingMatrix:
         raise GraphError(
             f'mixing matrix "fastest" of {graph.name}: the solver ended with status {problem.status}; {instead}'
         )
-    # Cut where the solver's noise begins, which would be another on each machine.
+    # Round off the solver's noise, which differs between machines.
     solution = np.round(np.asarray(w.value, np.float64), 8)
-    if nonnegative:  # to the last bit
+    if nonnegative:  # enforce the constraints exactly
         solution = np.maximum(solution, 0.0) / max(1.0, (np.abs(incidence) @ solution).max())
     weights = np.zeros(graph.n_arcs)
     weights[graph.tail < graph.head] = solution
@@ -287,7 +293,7 @@ def given(graph: Graph, matrix: Any) -> MixingMatrix:
             f'mixing matrix "given" has w[{i}, {j}] = {dense[i, j]:.9g}, but {graph.name} has no such edge'
         )
     w = MixingMatrix(graph, dense[graph.tail, graph.head], "given")
-    wrong = ~(np.abs(np.diag(dense) - w.self_weights) <= 1e-6)  # those of float32 will do
+    wrong = ~(np.abs(np.diag(dense) - w.self_weights) <= 1e-6)  # the tolerance admits float32 input
     if wrong.any():
         i = int(np.flatnonzero(wrong)[0])
         raise GraphError(f'mixing matrix "given": row {i} sums to {dense[i].sum():.9g}; it must sum to 1')

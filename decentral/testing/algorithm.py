@@ -43,14 +43,14 @@ EXACT = 1e-20
 
 
 class Board:
-    """Where the blocks of one process leave what the others read."""
+    """Shared memory through which the threads of emulated ranks exchange data."""
 
     def __init__(self, blocks: int):
         self.barrier = threading.Barrier(blocks, timeout=60)
         self.posts: list[Any] = [None] * blocks
 
     def exchange(self, rank: int, post: Any) -> list[Any]:
-        """The posts of all blocks, in their order. COLLECTIVE."""
+        """Return the posts of all ranks, ordered by rank. All ranks must call it."""
         self.posts[rank] = post
         self.barrier.wait()
         found = list(self.posts)
@@ -79,7 +79,7 @@ class ByBoard(Exchange):
 
 
 class Block(Neighborhood):
-    """The agents of one block; messages go through a `Board`."""
+    """The neighborhood of one emulated rank, whose messages go through a `Board`."""
 
     exchange_type = ByBoard
 
@@ -148,7 +148,7 @@ def on_blocks(
     results: list[Any] = [None] * blocks
     failures: list[BaseException] = []
 
-    def one(rank: int) -> None:
+    def run_rank(rank: int) -> None:
         try:
             results[rank] = work(hoods[rank])
         except BaseException as error:
@@ -156,7 +156,7 @@ def on_blocks(
                 failures.append(error)
             board.barrier.abort()
 
-    threads = [threading.Thread(target=one, args=(rank,)) for rank in range(blocks)]
+    threads = [threading.Thread(target=run_rank, args=(rank,)) for rank in range(blocks)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -210,9 +210,9 @@ class Case:
         key = Key(self.seed, Purpose.TEST, 1, np.append(self.order[own], 6))  # the last row draws the public samples
         draws = key.uniform(12 * d).reshape(-1, 12, d) - 0.5
         X, y = draws.astype(self.dtype), np.where(draws.sum(axis=2) > 0, 1.0, -1.0)
-        made = Logistic(X[:-1].reshape(-1, d), y[:-1].ravel(), 12 * np.arange(len(own) + 1))
-        made.public = X[-1], (y[-1] > 0).astype(np.int64)
-        return made
+        logistic = Logistic(X[:-1].reshape(-1, d), y[:-1].ravel(), 12 * np.arange(len(own) + 1))
+        logistic.public = X[-1], (y[-1] > 0).astype(np.int64)
+        return logistic
 
     def facts(self) -> Facts:
         """Return the constants of the problem and the graph, from which a method's `tuned` computes its step sizes."""
@@ -300,7 +300,9 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
     if not found:
         case = Case(method)
         tuned = with_defaults(method.tuned(case.facts()))
-        found = broken((_state, _same_again, _layouts, _resumes, _names, _single_precision), tuned, case, rounds)
+        found = broken(
+            (_state, _deterministic, _layouts, _resumes, _renumbering, _single_precision), tuned, case, rounds
+        )
         found += broken((_progress,), tuned, case, converges_in)
     if found:
         raise ContractError(str(method.name), found)
@@ -322,8 +324,8 @@ def _arrays(state: Any) -> dict[str, Array]:
 
 def _differing(a: Any, b: Any) -> list[str]:
     one, other = _arrays(a), _arrays(b)
-    return sorted(name for name in one.keys() | other.keys() if name not in one or name not in other
-                  or not np.array_equal(one[name], other[name]))  # fmt: skip
+    changed = {name for name in one.keys() & other.keys() if not np.array_equal(one[name], other[name])}
+    return sorted(changed | (one.keys() ^ other.keys()))
 
 
 def _state(method: Any, case: Case, count: int) -> list[str]:
@@ -348,7 +350,7 @@ def _state(method: Any, case: Case, count: int) -> list[str]:
             found.append(f"state.{name} holds NaN or infinity after {count} rounds")
     if hood.wire_bytes <= 0:
         found.append("no bytes were sent: all communication must go through the neighborhood")
-    elif float(method.vectors).is_integer() and hood.vectors != count * method.vectors:  # else it is a mean
+    elif float(method.vectors).is_integer() and hood.vectors != count * method.vectors:  # else an average
         found.append(
             f"it exchanges {hood.vectors / count:g} vectors per round, but declares vectors = {method.vectors}"
         )
@@ -362,7 +364,7 @@ def _state(method: Any, case: Case, count: int) -> list[str]:
     return found
 
 
-def _same_again(method: Any, case: Case, count: int) -> list[str]:
+def _deterministic(method: Any, case: Case, count: int) -> list[str]:
     """Two runs must be bitwise identical."""
     differing = _differing(case.run(method, case.alone(), count), case.run(method, case.alone(), count))
     if not differing:
@@ -406,7 +408,7 @@ def _resumes(method: Any, case: Case, count: int) -> list[str]:
     return [f"state.{', '.join(differing)} differs after resuming: something is kept outside the state"]
 
 
-def _names(method: Any, case: Case, count: int) -> list[str]:
+def _renumbering(method: Any, case: Case, count: int) -> list[str]:
     """Renumbering the agents must not change the result (tested without compression, and unless the method uses `matchings`)."""
     if compressor_of(method).name != "identity" or getattr(method, "matchings", False):
         return []
@@ -439,19 +441,21 @@ def _progress(method: Any, case: Case, count: int) -> list[str]:
 
     if (left := after(method)) <= 0.1 * before:
         if method.floor is None and left > EXACT * before and (later := after(method, 4 * count)) > left / 2:
-            stays = f"‖∇F(x̄)‖² is {left:.1e} after {count} rounds and {later:.1e} after {4 * count}"
+            stalled = f"‖∇F(x̄)‖² is {left:.1e} after {count} rounds and {later:.1e} after {4 * count}"
             return [
-                f"{stays}, but floor = None declares an exact method: "
+                f"{stalled}, but floor = None declares an exact method: "
                 "if the method has an error floor, set `floor` to a description of its cause"
             ]
         return []
-    said = f"‖∇F(x̄)‖² went from {before:.2e} to {left:.2e} in {count} rounds on a well-conditioned problem"
+    message = f"‖∇F(x̄)‖² went from {before:.2e} to {left:.2e} in {count} rounds on a well-conditioned problem"
     if isinstance(step := getattr(method, "step_size", None), float):
         for shorter in (step / 10, step / 100):
             if after(dataclasses.replace(method, step_size=shorter)) <= 0.1 * before:
-                start = (
+                snippet = (
                     f"def tuned(self, facts): return super().tuned(replace(facts, L={step / shorter:.0f} * facts.L))"
                 )
-                remedy = f'use that value or, for "auto", import replace from dataclasses and add to the class: {start}'
-                return [f"{said}. With step_size={shorter:.2g} instead of {step:.2g} it decreases: {remedy}"]
-    return [said]
+                remedy = (
+                    f'use that value or, for "auto", import replace from dataclasses and add to the class: {snippet}'
+                )
+                return [f"{message}. With step_size={shorter:.2g} instead of {step:.2g} it decreases: {remedy}"]
+    return [message]

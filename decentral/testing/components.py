@@ -76,31 +76,33 @@ def check_compressor(compressor: Any, **parameters: Any) -> None:
     Raises:
         ContractError: Lists every violated rule.
     """
-    made = compressors.build({"name": compressor, **parameters}) if isinstance(compressor, str) else compressor
-    if isinstance(made, type):
-        made = made(**parameters)
-    found = dict.fromkeys(
-        _missing(made, Compressor, ("encode", "decode", "nbytes", "ideal_bits", "omega", "delta")), ""
-    )
-    if not getattr(getattr(made, "__dataclass_params__", None), "frozen", False):
-        found[
+    instance = compressors.build({"name": compressor, **parameters}) if isinstance(compressor, str) else compressor
+    if isinstance(instance, type):
+        instance = instance(**parameters)
+    found = _missing(instance, Compressor, ("encode", "decode", "nbytes", "ideal_bits", "omega", "delta"))
+    if not getattr(getattr(instance, "__dataclass_params__", None), "frozen", False):
+        found.append(
             "the class is not a frozen dataclass: add @dataclass(frozen=True) and declare its configuration keys as fields"
-        ] = ""
-    if not isinstance(getattr(made, "name", None), str):
-        found["the class has no string attribute `name`"] = ""
-    if not found:
-        for d in WIDTHS:
-            for dtype in (np.float64, np.float32):
-                try:
-                    made.nbytes(d, dtype)
-                except ConfigError:  # as of top-k with k above d
-                    continue
-                for sentence in broken(COMPRESSOR, made, vectors(d, dtype)):
-                    found.setdefault(sentence, f" (rows of {d} {np.dtype(dtype).name} entries)")
-    if found:
-        raise ContractError(
-            getattr(made, "name", type(made).__name__), [sentence + where for sentence, where in found.items()]
         )
+    if not isinstance(getattr(instance, "name", None), str):
+        found.append("the class has no string attribute `name`")
+    found = found or _broken_by_compressor(instance)
+    if found:
+        raise ContractError(getattr(instance, "name", type(instance).__name__), found)
+
+
+def _broken_by_compressor(compressor: Any) -> list[str]:
+    """Return the message of each violated rule, with the first dimension and dtype at which it occurred."""
+    found: dict[str, str] = {}
+    for d in WIDTHS:
+        for dtype in (np.float64, np.float32):
+            try:
+                compressor.nbytes(d, dtype)
+            except ConfigError:  # for example, top-k with k above d
+                continue
+            for message in broken(COMPRESSOR, compressor, vectors(d, dtype)):
+                found.setdefault(message, f"{message} (rows of {d} {np.dtype(dtype).name} entries)")
+    return list(found.values())
 
 
 def vectors(d: int, dtype: Any) -> Array:
@@ -316,7 +318,8 @@ def _constants(c: Any, v: Array) -> list[str]:
     omega, delta = c.omega(d), c.delta(d)
     if delta is not None and not 0 < delta <= 1:
         return [f"delta({d}) = {delta}: it must be in (0, 1]"]
-    if d > 300 or (d > 33 and v.dtype == np.float32) or (omega is None and delta is None):  # a second is enough
+    # Sampling is limited to short rows, to keep the check fast.
+    if d > 300 or (d > 33 and v.dtype == np.float32) or (omega is None and delta is None):
         return []
     for row in v:
         decoded, exact = draws(c, row), row.astype(np.float64)
@@ -326,8 +329,10 @@ def _constants(c: Any, v: Array) -> list[str]:
             found.append("the variance exceeds the bound given by omega")
         if delta is not None and error.mean() > (1 - delta + 1e-6) * squared + noise:
             found.append("the error exceeds the bound given by delta")
-        if omega is not None and d <= 33:  # of more entries some may never have been drawn
-            jump = np.abs(decoded - exact).max()  # of the row: an entry may jump more rarely than it was drawn
+        if omega is not None and d <= 33:  # in a longer row, some entries may never be drawn
+            jump = np.abs(
+                decoded - exact
+            ).max()  # over the whole row, since a rare error of one entry may not occur in the sample
             # Bernstein's inequality
             bound = 6 * decoded.std(axis=0) / np.sqrt(DRAWS) + (36 / DRAWS + 2.0**-17) * jump + 1e-6 * np.abs(exact)
             if (np.abs(decoded.mean(axis=0) - exact) > bound).any():
@@ -369,14 +374,17 @@ def check_problem(problem: Any, **keys: Any) -> None:
         classes = {"signs": 2, "classes": 3}.get(kind.targets, 0)
         return kind.build(OwnData(np.array(own), 3, dtype, X[at].astype(dtype), y[at], ptr, classes), table)
 
-    made = make()
-    found = _missing(
-        made, Problem, ("coefficients", "combine", "regularizer", "evaluate", "constants") + ("hessian",) * made.convex
-    )
-    found += [f"it has no attribute {name}" for name in ("name", "d", "n", "sizes", "ptr") if not hasattr(made, name)]
+    instance = make()
+    required = ["coefficients", "combine", "regularizer", "evaluate", "constants"]
+    if instance.convex:
+        required.append("hessian")
+    found = _missing(instance, Problem, required)
+    found += [
+        f"it has no attribute {name}" for name in ("name", "d", "n", "sizes", "ptr") if not hasattr(instance, name)
+    ]
     if not found:
-        x = np.random.default_rng(5).normal(size=(3, made.d))
-        found = broken(PROBLEM, made, make, x)
+        x = np.random.default_rng(5).normal(size=(3, instance.d))
+        found = broken(PROBLEM, instance, make, x)
     if found:
         raise ContractError(getattr(kind, "name", kind.__name__), list(dict.fromkeys(found)))
 
@@ -387,16 +395,14 @@ def _close(a: Any, b: Any, rtol: float = 1e-11) -> bool:
     )
 
 
-def _slopes(p: Any, make: Any, x: Agents) -> list[str]:
+def _derivatives(p: Any, make: Any, x: Agents) -> list[str]:
     """The gradient and the Hessian must agree with central differences."""
     steps = 1e-5 * np.eye(p.d)
-    (above, slopes_above), (below, slopes_below) = p.evaluate(x[0] + steps), p.evaluate(x[0] - steps)
+    (above, g_above), (below, g_below) = p.evaluate(x[0] + steps), p.evaluate(x[0] - steps)
     found = []
     if not _close((above - below) / 2e-5, p.evaluate(x[:1])[1][0], 1e-7):
         found.append("the gradient from evaluate is not the derivative of its loss")
-    if not _missing(p, Problem, ["hessian"]) and not _close(
-        (slopes_above - slopes_below) / 2e-5, p.hessian(x[0]), 1e-7
-    ):
+    if not _missing(p, Problem, ["hessian"]) and not _close((g_above - g_below) / 2e-5, p.hessian(x[0]), 1e-7):
         found.append("hessian is not the derivative of the gradient")
     return found
 
@@ -443,8 +449,8 @@ def _curvature(p: Any, make: Any, x: Agents) -> list[str]:
     L, mu, L_max = p.constants()
     if any(np.shape(a) != (3,) for a in (L, mu, L_max)):
         return ["constants does not return three arrays of shape (n,)"]
-    found, apart = [], np.linalg.norm(2 * x, axis=1)
-    if (np.linalg.norm(gradient(p, x) - gradient(p, -x), axis=1) > L * apart * (1 + 1e-9)).any():
+    found, distance = [], np.linalg.norm(2 * x, axis=1)
+    if (np.linalg.norm(gradient(p, x) - gradient(p, -x), axis=1) > L * distance * (1 + 1e-9)).any():
         found.append("the gradient is not L-Lipschitz")
     if (L_max < L * (1 - 1e-9)).any():
         found.append("the per-sample constant L_max is less than L")
@@ -487,7 +493,7 @@ def _predictions(p: Any, make: Any, x: Agents) -> list[str]:
     return found
 
 
-def _the_rest(p: Any, make: Any, x: Agents) -> list[str]:
+def _conventions(p: Any, make: Any, x: Agents) -> list[str]:
     """Gradients must keep float32, all agents must share `start`, and error rates must be fractions."""
     found = []
     if gradient(make(dtype="float32"), x.astype(np.float32)).dtype != np.float32:
@@ -499,4 +505,4 @@ def _the_rest(p: Any, make: Any, x: Agents) -> list[str]:
     return found
 
 
-PROBLEM = (_slopes, _rows, _batches, _curvature, _predictions, _the_rest)
+PROBLEM = (_derivatives, _rows, _batches, _curvature, _predictions, _conventions)

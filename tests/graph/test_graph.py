@@ -1,4 +1,4 @@
-"""Graphs as arcs: what every graph has, and one sentence for each graph that is none."""
+"""Graphs as arrays of arcs: their properties, and the errors for invalid input."""
 
 from __future__ import annotations
 
@@ -160,11 +160,11 @@ WRONG = {
 
 
 @pytest.mark.parametrize("case", WRONG)
-def test_what_is_no_graph_is_refused(case: str) -> None:
-    source, sentence = WRONG[case]
+def test_invalid_networkx_graphs_are_refused(case: str) -> None:
+    source, message = WRONG[case]
     with pytest.raises(GraphError) as caught:
         Graph.from_networkx(source, "mine")  # type: ignore[arg-type]
-    assert sentence in str(caught.value)
+    assert message in str(caught.value)
     assert case == "no graph" or '"mine"' in str(caught.value)
 
 
@@ -182,11 +182,11 @@ WRONG_ARRAYS = {
 
 
 @pytest.mark.parametrize("case", WRONG_ARRAYS)
-def test_arrays_that_are_no_graph_are_refused(case: str) -> None:
-    args, sentence = WRONG_ARRAYS[case]
+def test_invalid_arcs_are_refused(case: str) -> None:
+    args, message = WRONG_ARRAYS[case]
     with pytest.raises(GraphError) as caught:
         Graph(*args)  # type: ignore[arg-type]
-    assert sentence in str(caught.value)
+    assert message in str(caught.value)
 
 
 def test_arrays_need_neither_networkx_nor_scipy() -> None:
@@ -215,8 +215,8 @@ def test_long_graphs_cost_little(family: str, monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("name", [name for name in GRAPHS if len(GRAPHS[name]) > 9])
-def test_who_is_left_stays_connected(name: str) -> None:
-    """A graph that is none would be refused. Edges between agents that lose no neighbor stay."""
+def test_the_remaining_agents_stay_connected(name: str) -> None:
+    """`Graph` would reject a disconnected result. Edges between the remaining agents are kept."""
     whole = Graph.from_networkx(GRAPHS[name])
     lost = np.random.default_rng(1).permutation(whole.n_agents)[: whole.n_agents // 2].tolist()
     left = whole.without(lost)
@@ -237,7 +237,7 @@ def test_a_ring_stays_a_ring() -> None:
     assert topologies.build("ring:3").without([1]).edges.tolist() == [[0, 1]]
 
 
-@pytest.mark.parametrize(("lost", "sentence"), [([5], "agent 5 cannot be lost"), ([0, 1, 2], "all 3 agents")])
-def test_who_cannot_be_lost(lost: list[int], sentence: str) -> None:
-    with pytest.raises(GraphError, match=sentence):
+@pytest.mark.parametrize(("lost", "message"), [([5], "agent 5 cannot be lost"), ([0, 1, 2], "all 3 agents")])
+def test_invalid_removals_are_refused(lost: list[int], message: str) -> None:
+    with pytest.raises(GraphError, match=message):
         topologies.build("ring:3").without(lost)

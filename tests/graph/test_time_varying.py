@@ -120,7 +120,7 @@ def test_a_matching_costs_one_message_an_agent() -> None:
     "name", [name for name in algorithms.NAMES if getattr(algorithms.load(name), "changing", False)]
 )
 def test_methods_on_graphs_that_change(name: str) -> None:
-    """They keep rows of agents alone, and end where the fixed graph ends."""
+    """Their state has no rows per neighbor or arc, and they converge as on a static graph."""
     method = algorithms.load(name)()
     assert not {"known", "arcs"} & set(kinds(method))
     problem = p100()
@@ -133,7 +133,7 @@ def test_methods_on_graphs_that_change(name: str) -> None:
 
 
 def test_thousands_of_agents_agree(tmp_path: Path) -> None:
-    """A problem without losses, whose start is a draw for each agent."""
+    """The consensus problem has no losses, and each agent starts at a random point."""
     outcome = decentral.run(decentral.configure(
         problem="consensus", graph="one-peer-exponential:4096", rounds=20, target={"consensus": 1e-20}, out=str(tmp_path)
     ))  # fmt: skip
@@ -142,17 +142,17 @@ def test_thousands_of_agents_agree(tmp_path: Path) -> None:
 
 
 def test_what_does_not_fit_is_refused() -> None:
-    for spec, rule, sentence in (
+    for spec, rule, message in (
         ("one-peer-exponential:12", "metropolis", "8 and 16 are nearest"),
         ("ring:8,active=0", "metropolis", "a probability above 0"),
         ("base-2:8,active=0.5", "metropolis", "already changes from round to round"),
         ("base-2:8", "lazy", "leave out graph.weights"),
     ):
-        with pytest.raises(GraphError, match=sentence):
+        with pytest.raises(GraphError, match=message):
             weights_of(spec, rule)
-    for rounds, sentence in (
+    for rounds, message in (
         ([[(0, 1, 0.7), (0, 2, 0.7)]], "agent 0 sum to 1.4"),
         ([[(0, 1)], [(2, 3)]], "not connected"),
     ):
-        with pytest.raises(GraphError, match=sentence):
+        with pytest.raises(GraphError, match=message):
             topologies.changing.given(rounds)

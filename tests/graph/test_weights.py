@@ -226,15 +226,15 @@ REFUSED: dict[str, tuple[str, dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_is_no_mixing_matrix_is_refused(case: str) -> None:
-    rule, params, sentence = REFUSED[case]
+def test_invalid_mixing_matrices_are_refused(case: str) -> None:
+    rule, params, message = REFUSED[case]
     with pytest.raises(GraphError) as caught:
         mixing(topologies.build("ring:4"), rule, **params)
-    assert sentence in str(caught.value)
+    assert message in str(caught.value)
 
 
 def test_weights_of_another_number_are_refused() -> None:
-    with pytest.raises(GraphError, match=r"has \(3,\) weights; ring:4 has 8 arcs"):
+    with pytest.raises(GraphError, match=r"has weights of shape \(3,\), but ring:4 has 8 arcs"):
         MixingMatrix(topologies.build("ring:4"), [0.1, 0.1, 0.1])
 
 

@@ -1,4 +1,4 @@
-"""A compressor, a problem and an estimator of somebody's own, named in a configuration as "own_parts.py:Short", for example."""
+"""A user-defined compressor, problem and estimator, named in a configuration as "own_parts.py:Short", for example."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Short(Compressor):
     def encode(self, v: Array, key: Key) -> Array:
         with np.errstate(over="ignore"):
             v = v.astype("<f4", order="C")
-        refuse_non_finite(v)  # nor what float32 cannot hold
+        refuse_non_finite(v)  # including values that overflow float32
         each = v.view(np.uint8).reshape(*v.shape, 4)
         return each[:, :, 4 - self.size :].copy().reshape(len(v), self.size * v.shape[1])
 

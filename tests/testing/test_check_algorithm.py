@@ -36,12 +36,12 @@ def test_vectors_are_counted_as_a_method_states_them(name: str, more: dict[str, 
     method = algorithms.build({"name": name, **more}).tuned(case.facts())
     hood = case.alone()
     case.run(method, hood, rounds)
-    if name == "proxskip":  # where the coin said so
+    if name == "proxskip":  # it communicates only in some rounds
         assert 0 < hood.vectors < rounds and hood.wire_bytes == hood.vectors * hood.m * (HEADER + 4 * 8)
     else:
         assert hood.vectors == rounds * method.vectors
     case.run(algorithms.build({"name": "diging"}).tuned(case.facts()), hood, 3)
-    assert hood.vectors == 6  # from its start
+    assert hood.vectors == 6  # the count restarts with each run
 
 
 class Random(DPSGD):
@@ -149,7 +149,7 @@ def test_what_was_sent_may_change() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "sentence"),
+    ("kind", "message"),
     [
         (Random, "differs between two runs"),
         (Hidden, "kept outside the state"),
@@ -167,10 +167,10 @@ def test_what_was_sent_may_change() -> None:
         (dict, "it has no method tuned"),
     ],
 )
-def test_broken(kind: Any, sentence: str) -> None:
+def test_broken(kind: Any, message: str) -> None:
     with np.errstate(over="ignore", invalid="ignore"), pytest.raises(ContractError) as found:
         check_algorithm(kind)
-    assert sentence in str(found.value)
+    assert message in str(found.value)
 
 
 def test_unknown_name() -> None:

@@ -15,7 +15,7 @@ from tests.testing.own_parts import Huber, Short
 
 
 def changed(method: str, change: Any, base: Any = Short) -> Any:
-    """The class with another method, which gets what the old one returns, and its arguments."""
+    """Return a subclass in which `change` post-processes a method. It gets the result, the instance and the arguments."""
     old = getattr(base, method)
     return type("Broken", (base,), {method: lambda self, *a, **more: change(old(self, *a, **more), self, *a, **more)})
 
@@ -35,7 +35,7 @@ class Half(Compressor):
 
 @dataclass(frozen=True)
 class Raw(Compressor):
-    """The numbers as they are, and whatever they are."""
+    """Sends a view of its input, without any check."""
 
     name = "raw"
 
@@ -91,11 +91,11 @@ COMPRESSORS = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("sentence", COMPRESSORS)
-def test_broken_compressors(sentence: str) -> None:
+@pytest.mark.parametrize("message", COMPRESSORS)
+def test_broken_compressors(message: str) -> None:
     with np.errstate(all="ignore"), pytest.raises(ContractError) as found:
-        check_compressor(COMPRESSORS[sentence])
-    assert sentence in str(found.value)
+        check_compressor(COMPRESSORS[message])
+    assert message in str(found.value)
 
 
 @dataclass(eq=False)
@@ -128,8 +128,8 @@ PROBLEMS = {
 }
 
 
-@pytest.mark.parametrize("sentence", PROBLEMS)
-def test_broken_problems(sentence: str) -> None:
+@pytest.mark.parametrize("message", PROBLEMS)
+def test_broken_problems(message: str) -> None:
     with pytest.raises(ContractError) as found:
-        check_problem(PROBLEMS[sentence])
-    assert sentence in str(found.value)
+        check_problem(PROBLEMS[message])
+    assert message in str(found.value)

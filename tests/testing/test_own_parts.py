@@ -1,4 +1,4 @@
-"""A compressor and a problem from somebody's own file: their contract, and runs from a configuration, in process and on ranks."""
+"""A compressor, a problem and an estimator from a user's file: their contracts, and runs in one process and on ranks."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ class Own(DPSGD):
 
 
 def test_a_state_that_cannot_be_saved_is_refused_before_the_run(tmp_path: Path) -> None:
-    """What its module imports for types alone says enough."""
+    """An annotation that is imported only under TYPE_CHECKING is accepted."""
     (own := tmp_path / "own.py").write_text(STATE.format(kind="Agents"))
     method = {"name": f"{own}:Own", "step_size": 0.1}
     assert runner.run(configured(tmp_path, algorithm=method, rounds=3, target={})).status == "finished"
@@ -95,7 +95,7 @@ def test_a_state_that_cannot_be_saved_is_refused_before_the_run(tmp_path: Path) 
 
 
 @pytest.mark.parametrize(
-    ("table", "sentence"),
+    ("table", "message"),
     [
         ({"problem": {"name": f"{FILE}:Hubber"}}, 'unknown class in .* "Hubber".*did you mean "Huber"'),
         ({"problem": {"name": f"{FILE}:Huber", "widht": 1}}, 'unknown key in .problem. "widht".*did you mean "width"'),
@@ -119,8 +119,8 @@ def test_a_state_that_cannot_be_saved_is_refused_before_the_run(tmp_path: Path) 
         ),
     ],
 )
-def test_mistakes_get_a_sentence(tmp_path: Path, table: dict[str, Any], sentence: str) -> None:
-    with pytest.raises(ConfigError, match=sentence):
+def test_mistakes_raise_a_config_error(tmp_path: Path, table: dict[str, Any], message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         configured(tmp_path, **table)
 
 
