@@ -1,4 +1,4 @@
-"""The checkpoint folders of `Trainer` and `Accelerator`, which appear only when all ranks have written their parts.
+"""This module writes the checkpoint folders of `Trainer` and `Accelerator`, which appear only when all ranks are done.
 
 A folder has the framework's files with the mean model, and the ranks' own states in the subfolder `OWN_STATES`. It is written
 under a hidden name and then renamed. If the destination exists, it may hold other files of the user. Then the new checkpoint is
@@ -23,11 +23,17 @@ log = logs.Logger(__name__, stderr=True)
 OWN_STATES = "decentral-ranks"
 COMMITTED = ".decentral-committed"
 SEAL = "optimizer-checksums.txt"
-"""It ties the ranks' states to the framework's files, which a run without decentral may overwrite."""
+"""This file holds checksums of the framework's optimizer files, which belong to the ranks' states beside them.
+
+A mismatch shows that a run without decentral has overwritten the checkpoint.
+"""
 
 
 def on_each_host(folder: Path, change: Callable[[], None]) -> None:
-    """Change a folder on one host after the other, since they may or may not share it. Collective."""
+    """Call `change` on one rank of each host, one host after the other, because hosts may share the folder.
+
+    This call is COLLECTIVE.
+    """
     ranks = the_job().ranks
     hosts = ranks.hosts()
 
@@ -44,10 +50,13 @@ def on_each_host(folder: Path, change: Callable[[], None]) -> None:
 
 @contextmanager
 def staged(destination: Path, scratch: Path) -> Iterator[Path]:
-    """Yield an empty folder with the name of the destination, and move it there when all ranks leave the block. Collective.
+    """Yield an empty folder with the name of the destination, and move it there when all ranks leave the block.
+
+    This call is COLLECTIVE.
 
     Args:
-        scratch: Where the folder lies meanwhile if the destination is new. It must be on the same file system.
+        scratch: The parent of the temporary folder if the destination does not exist yet. It must be on the same file
+            system.
     """
     destination = destination.resolve()
     hidden = (destination if destination.exists() else scratch) / f".{destination.name}.partial"
@@ -74,12 +83,15 @@ def staged(destination: Path, scratch: Path) -> Iterator[Path]:
 
 
 def finish_saving(folder: Path) -> None:
-    """Complete a checkpoint whose files were being moved into place when a job ended. Collective."""
+    """Complete a checkpoint whose files were being moved into place when a job ended. This call is COLLECTIVE."""
     on_each_host(folder, lambda: _move_up(folder))
 
 
 def has_own_states(folder: Path) -> bool:
-    """Return whether the checkpoint has states of the ranks that belong to its model, and say so if not. Collective."""
+    """Return whether a checkpoint holds per-rank states that match its model, and log a message if it does not.
+
+    This call is COLLECTIVE.
+    """
     ranks = the_job().ranks
     found = False
     if ranks.rank == 0:
@@ -104,14 +116,14 @@ def _checksums(folder: Path) -> str:
 
 
 def _sync(folder: Path) -> None:
-    """Put the files on the disk before older ones are deleted. The frameworks do not."""
+    """Flush all files in a folder to disk, which the frameworks omit, so that older checkpoints can be deleted safely."""
     for path in filter(Path.is_file, folder.rglob("*")):
         with path.open("rb") as file:
             os.fsync(file.fileno())
 
 
 def _move_up(destination: Path) -> None:
-    """Move the files of a committed checkpoint, if there is one, over those of the same names."""
+    """Move the files in the subfolder `COMMITTED`, if it exists, into `destination`, replacing those with the same names."""
     committed = destination / COMMITTED
     if not committed.is_dir():
         return

@@ -1,4 +1,4 @@
-"""What `Trainer` and `Accelerator` share: Accelerate's processes are the ranks of the MPI job, and they run in lockstep."""
+"""These helpers let `Trainer` and `Accelerator` use the MPI ranks as Accelerate's processes, and keep them in lockstep."""
 
 from __future__ import annotations
 
@@ -21,14 +21,20 @@ OTHER_ENGINES = (DistributedType.DEEPSPEED, DistributedType.FSDP, DistributedTyp
 
 
 def announce() -> None:
-    """Tell Accelerate about the ranks, which must happen before it creates its state. Collective."""
+    """Set the environment variables from which Accelerate learns the ranks.
+
+    Call it before Accelerate creates its state. This call is COLLECTIVE.
+    """
     export_variables()
     if launcher.launched() > 1 and not (torch.cuda.is_available() or torch.xpu.is_available()):
         os.environ.setdefault("ACCELERATE_USE_CPU", "true")  # without it, each process on a CPU trains alone
 
 
 def checked_join(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return the keyword arguments for `join`. Raises a DecentralError if they are wrong, or let ranks fall out of step."""
+    """Validate and return the keyword arguments for `join`.
+
+    It raises a DecentralError if they are invalid, or would let a rank skip steps.
+    """
     if not isinstance(arguments, Mapping | None):
         raise ConfigError(f"join = {arguments!r:.40}: give the arguments of join as a dict, as in join=dict(every=4)")
     keys = dict(arguments or {})
@@ -46,7 +52,10 @@ def checked_join(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
 
 
 def refuse_engines(given: Mapping[str, Any]) -> None:
-    """Raise ConfigError if one of these arguments, by name, selects another way to distribute the training."""
+    """Raise ConfigError if any value in `given` is set.
+
+    Its keys name other distributed backends, such as DeepSpeed or FSDP.
+    """
     for name, value in given.items():
         if value:
             raise ConfigError(
@@ -56,7 +65,10 @@ def refuse_engines(given: Mapping[str, Any]) -> None:
 
 
 def check_processes(accelerator: Any) -> None:
-    """Raise ConfigError unless the accelerator's processes are the ranks, each with a whole model. Collective."""
+    """Raise ConfigError unless Accelerate's processes match the MPI ranks, and each holds an unsharded model.
+
+    This call is COLLECTIVE.
+    """
     kind = accelerator.distributed_type
     refuse_engines({kind.value: kind in OTHER_ENGINES, "parallelism_config": accelerator.parallelism_config})
     ranks = the_job().ranks
@@ -73,7 +85,7 @@ def check_processes(accelerator: Any) -> None:
 
 
 def is_open(peers: Peers) -> bool:
-    """Return whether the ranks still train models of their own."""
+    """Return whether the training has not been closed, so that each rank still has its own version of the model."""
     return not peers._training.closed
 
 
@@ -83,9 +95,9 @@ def is_averaged(peers: Peers) -> bool:
 
 
 def share_overflow(peers: Peers, scaler: Any, optimizers: Iterable[Any]) -> None:
-    """Make the gradients of an optimizer overflow on all ranks if they do on one, as an all-reduce does. Collective.
+    """Make the gradients of an optimizer overflow on all ranks if they do on one, as an all-reduce does.
 
-    So every rank's GradScaler skips the same steps, and their scales and schedules stay equal.
+    This call is COLLECTIVE. So every rank's GradScaler skips the same steps, and their scales and schedules stay equal.
     """
     if scaler is None or not scaler.is_enabled() or peers.ranks == 1:
         return

@@ -1,4 +1,4 @@
-"""The ranks of an MPI launcher, as Lightning's `ClusterEnvironment`."""
+"""This module presents the ranks of an MPI launcher to Lightning as a `ClusterEnvironment`."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ log = logs.Logger(__name__, stderr=True)
 
 
 class LauncherEnvironment:
-    """The methods of a `ClusterEnvironment` whose ranks `mpirun` or `srun` has started. Creating it is collective.
+    """This class implements Lightning's `ClusterEnvironment` for ranks of `mpirun` or `srun`. All ranks must create it.
 
     Attributes:
-        nodes: The number of hosts.
-        local_size: The number of ranks on this host.
+        nodes: This is the number of hosts.
+        local_size: This is the number of ranks on this host.
     """
 
     creates_processes_externally = True
@@ -61,10 +61,10 @@ class LauncherEnvironment:
         return self._node_rank
 
     def set_world_size(self, size: int) -> None:
-        """The launcher has decided it."""
+        """Do nothing, because the MPI launcher determines the number of ranks."""
 
     def set_global_rank(self, rank: int) -> None:
-        """The launcher has decided it."""
+        """Do nothing, because the MPI launcher determines the rank of each process."""
 
     def assign(self, devices: list[torch.device], num_nodes: int) -> list[torch.device]:
         """Return a device for each rank of this host, given the arguments of the `Trainer`.

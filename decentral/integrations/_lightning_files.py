@@ -1,4 +1,4 @@
-"""A checkpoint of Lightning, and the states of the ranks beside it.
+"""This module stores a Lightning checkpoint together with the training state of each rank.
 
     NAME.ckpt               Lightning's file with the mean model. Its entry `KEY` names the folder of its states.
     NAME.ckpt.ranks/TOKEN/  A folder of `Peers.save`. Each save has a new random token.
@@ -27,22 +27,22 @@ KEY = "decentral"
 
 
 def states_root(path: Path) -> Path:
-    """Return the folder that holds the states of all saves to a path."""
+    """Return the folder that holds the per-rank states of all checkpoints written to `path`."""
     return path.with_name(f"{path.name}.ranks")
 
 
 def new_states(path: Path) -> Path:
-    """Return a folder for the states of a new save."""
+    """Return a new, randomly named folder for the per-rank states of a checkpoint at `path`."""
     return states_root(path) / os.urandom(6).hex()
 
 
 def entry(checkpoint: dict[str, Any], states: Path) -> dict[str, Any]:
-    """Return what ties a checkpoint to its states."""
+    """Return the entry of a Lightning checkpoint that names the folder of its per-rank states, and holds a hash of its weights."""
     return formats.stamp(KIND) | {"states": [states.parent.name, states.name], "weights": _fingerprint(checkpoint)}
 
 
 def states_of(checkpoint: dict[str, Any], path: Path) -> Path | None:
-    """Return the folder of the states of a loaded checkpoint, or None if it has none or its weights were edited."""
+    """Return the folder with the per-rank states of a loaded checkpoint, or None if it has none or its weights were edited."""
     if KEY not in checkpoint:
         return None
     formats.check(KIND, checkpoint[KEY], path)
@@ -57,10 +57,11 @@ def _fingerprint(checkpoint: dict[str, Any]) -> int:
 
 
 def replace(path: Path, write: Callable[[Path], None], states: Path | None) -> None:
-    """Replace a checkpoint, and then delete the states of earlier saves to its path.
+    """Replace a checkpoint file atomically, and then delete the per-rank states of its earlier versions.
 
     Args:
-        write: Writes the checkpoint to a given path. Lightning's own writing is not atomic across file systems.
+        write: A function that writes the checkpoint to a given path. Lightning's own writing is not atomic across file
+            systems.
         states: The folder of the new checkpoint's states, which is kept.
 
     Raises:
@@ -82,7 +83,7 @@ def replace(path: Path, write: Callable[[Path], None], states: Path | None) -> N
 
 
 def remove_states(path: Path, keep: Path | None = None) -> None:
-    """Delete the states of the saves to a path, except one folder."""
+    """Delete the per-rank states of the checkpoints written to `path`, except for the folder `keep`."""
     root = states_root(path)
     for folder in [root] if keep is None else set(root.iterdir()) - {keep}:
         shutil.rmtree(folder, ignore_errors=True)

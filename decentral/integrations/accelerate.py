@@ -1,4 +1,4 @@
-"""Accelerate's `Accelerator`, with `join` in place of DistributedDataParallel.
+"""This module provides Accelerate's `Accelerator`, with `decentral.torch.join` in place of DistributedDataParallel.
 
     from decentral.integrations.accelerate import Accelerator
 
@@ -46,7 +46,7 @@ lockstep.announce()
 
 
 class Accelerator(accelerate.Accelerator):
-    """An `accelerate.Accelerator` that joins a model as soon as it and its optimizer are prepared.
+    """This `accelerate.Accelerator` calls `decentral.torch.join` on a model as soon as it and its optimizer are prepared.
 
     The ranks' models differ slightly until `end_training`. `averaged`, `get_state_dict`, `save_model` and `save_state` give
     their mean. Call these, `load_state`, `free_memory` and `end_training` on all ranks.
@@ -55,7 +55,8 @@ class Accelerator(accelerate.Accelerator):
         join: The keyword arguments of `decentral.torch.join`. All other arguments go to `accelerate.Accelerator`.
 
     Attributes:
-        all_peers: The result of each `join`. Models that share an optimizer are joined as one.
+        all_peers: This lists the `Peers` object of each call of `join`. Models that share an optimizer are joined as
+            one.
     """
 
     def __init__(self, *args: Any, join: Mapping[str, Any] | None = None, **kwargs: Any):
@@ -78,7 +79,7 @@ class Accelerator(accelerate.Accelerator):
 
     @property
     def peers(self) -> decentral.torch.Peers | None:
-        """The `Peers` object of the first model, or None before that model and its optimizer are prepared."""
+        """Return the `Peers` object of the first model, or None before that model and its optimizer are prepared."""
         return self.all_peers[0] if self.all_peers else None
 
     @property
@@ -111,7 +112,10 @@ class Accelerator(accelerate.Accelerator):
         return optimizer
 
     def _join_trained_models(self) -> None:
-        """Join the models for which an optimizer has been prepared. Collective."""
+        """Call `decentral.torch.join` on the prepared models whose optimizer has been prepared too.
+
+        This call is COLLECTIVE.
+        """
         if self._is_preparing:
             return
         for optimizer in self._optimizers:
@@ -187,7 +191,10 @@ class Accelerator(accelerate.Accelerator):
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
-        """Put the mean of all ranks into the models for the duration of the block, to evaluate or export them. Collective."""
+        """Put the mean of all ranks into the models for the duration of the block, to evaluate or export them.
+
+        This call is COLLECTIVE.
+        """
         with ExitStack() as stack:
             for peers in self._open_peers:
                 stack.enter_context(peers.averaged())
@@ -229,9 +236,9 @@ class Accelerator(accelerate.Accelerator):
     # --- checkpoints ---
 
     def save_state(self, output_dir: str | Path | None = None, *args: Any, **kwargs: Any) -> Path:
-        """Save Accelerate's checkpoint with the mean model, and the ranks' own states in a subfolder of it. Collective.
+        """Save Accelerate's checkpoint with the mean model, and the ranks' own states in a subfolder of it.
 
-        Nothing is replaced or deleted before the checkpoint is complete on all ranks.
+        This call is COLLECTIVE. Nothing is replaced or deleted before the checkpoint is complete on all ranks.
 
         Args:
             output_dir: The checkpoint folder. It is ignored under `automatic_checkpoint_naming`.
@@ -264,7 +271,9 @@ class Accelerator(accelerate.Accelerator):
         return destination
 
     def load_state(self, input_dir: str | Path | None = None, *args: Any, **kwargs: Any) -> None:
-        """Continue from a checkpoint of `save_state`, or from one of a plain `accelerate.Accelerator`. Collective.
+        """Continue from a checkpoint of `save_state`, or from one of a plain `accelerate.Accelerator`.
+
+        This call is COLLECTIVE.
 
         Args:
             input_dir: The checkpoint folder. The default is the automatically named checkpoint with the highest number.
@@ -283,7 +292,7 @@ class Accelerator(accelerate.Accelerator):
         if checkpoints.has_own_states(folder):
             for number, peers in enumerate(self._open_peers):
                 peers.resume(folder / checkpoints.OWN_STATES / str(number), *self._optimizers_of(peers))
-        else:  # what a method remembers of its steps does not fit the loaded weights
+        else:  # The method's state from earlier steps does not match the loaded weights.
             self.all_peers = [
                 decentral.torch.join(peers.model, peers.optimizer, **self._join_arguments) if peers.steps else peers
                 for peers in self._open_peers

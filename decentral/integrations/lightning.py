@@ -1,4 +1,4 @@
-"""A strategy for PyTorch Lightning, in place of "ddp".
+"""This module provides a decentralized strategy for PyTorch Lightning, in place of "ddp".
 
     trainer = Trainer(strategy=DecentralStrategy())
 
@@ -43,11 +43,11 @@ __all__ = ["DecentralStrategy"]
 log = logs.Logger(__name__, stderr=True)
 
 PACKAGES = ("lightning.pytorch", "pytorch_lightning")
-"""Lightning's two distributions. Each accepts only subclasses of its own classes."""
+"""Lightning is distributed under these two package names. Each accepts only subclasses of its own classes."""
 
 
 def _lightning(package: str | None) -> Any:
-    """Return the package of this name. The default is the first that is imported, or else the first that is installed."""
+    """Import and return the Lightning package of this name. The default is the first that is imported, or else installed."""
     installed = [name for name in PACKAGES if find_spec(name.partition(".")[0])]
     if package is not None and package not in installed:
         raise ConfigError(unknown("package", package, installed))
@@ -57,12 +57,12 @@ def _lightning(package: str | None) -> Any:
 
 @cache
 def _derived(methods: Any, base: type) -> Any:
-    """Return a subclass of one of Lightning's classes with our methods."""
+    """Return a class that inherits from the mixin `methods` and from the Lightning class `base`."""
     return type(methods.__name__, (methods, base), {"__module__": methods.__module__})
 
 
 class DecentralStrategy(DDPStrategy):
-    """A Lightning strategy that trains with `decentral.torch.join` in place of DistributedDataParallel.
+    """This Lightning strategy trains with `decentral.torch.join` in place of DistributedDataParallel.
 
     Start the script with `mpirun`, `srun` or `decentral launch`, and create the strategy on all ranks. Validation and
     checkpoints use the mean of the ranks' models. After `fit`, the module holds this mean model.
@@ -112,7 +112,10 @@ class DecentralStrategy(DDPStrategy):
 
     @property
     def peers(self) -> Peers:
-        """The `Peers` object, which exists from `on_fit_start` on. Each `fit` creates a new one, and closes it at its end."""
+        """Return the `Peers` object, which exists from `on_fit_start` on.
+
+        Each `fit` creates a new one, and closes it at its end.
+        """
         if self._peers is None:
             raise ConfigError("strategy.peers does not exist before fit: use it in on_fit_start or a later hook")
         return self._peers
@@ -138,7 +141,10 @@ class DecentralStrategy(DDPStrategy):
 
     @property
     def _interrupted(self) -> bool:
-        """Whether this rank has had an exception. The others may not have, so it must not wait for them."""
+        """Return whether an exception has interrupted this rank.
+
+        It must then not wait for the others, which may still be running.
+        """
         return self._trainer is not None and self._trainer.interrupted
 
     def barrier(self, *args: Any, **kwargs: Any) -> None:
@@ -172,7 +178,7 @@ class DecentralStrategy(DDPStrategy):
 
     @property
     def _exchanging(self) -> bool:
-        """Whether the ranks have models of their own, and can make collective calls."""
+        """Return whether `fit` is running on several ranks without an exception, so that collective calls are needed and safe."""
         return self._fitting and self.world_size > 1 and not self._interrupted
 
     def optimizer_step(self, optimizer: Any, closure: Callable[[], Any], model: Any = None, **kwargs: Any) -> Any:
@@ -210,7 +216,7 @@ class DecentralStrategy(DDPStrategy):
 
     @contextmanager
     def _own_model(self) -> Iterator[None]:
-        """Have this rank's own weights in the module, also during a validation."""
+        """Restore this rank's own weights within the block, even if a validation has replaced them with the mean model."""
         validating = self._mean_in_place is not None
         self.on_validation_end()
         yield
@@ -220,7 +226,7 @@ class DecentralStrategy(DDPStrategy):
     # --- checkpoints ---
 
     def lightning_module_state_dict(self) -> dict[str, Any]:
-        """Return the state of the mean model on rank 0, which writes it. Collective during `fit`."""
+        """Return the state of the mean model on rank 0, which writes it. This call is COLLECTIVE during `fit`."""
         if not self._exchanging:
             return super().lightning_module_state_dict()
         with self._own_model(), self.peers.averaged():
@@ -228,7 +234,7 @@ class DecentralStrategy(DDPStrategy):
             return _copy_to_cpu(state) if self.is_global_zero else state
 
     def save_checkpoint(self, checkpoint: dict[str, Any], filepath: str | Path, storage_options: Any = None) -> None:
-        """Write the states of the ranks, and then Lightning's file. Collective, except after an exception."""
+        """Write the states of the ranks, and then Lightning's file. This call is COLLECTIVE, except after an exception."""
         resumable = self._exchanging and "optimizer_states" in checkpoint
         if not self._is_plain_file(filepath):
             if resumable and self.is_global_zero and not self._warned_of_storage:
@@ -281,7 +287,7 @@ class DecentralStrategy(DDPStrategy):
         return checkpoint
 
     def load_optimizer_state_dict(self, checkpoint: dict[str, Any]) -> None:
-        """Load the optimizers, and then this rank's own state if the checkpoint has one. Collective."""
+        """Load the optimizers, and then this rank's own state if the checkpoint has one. This call is COLLECTIVE."""
         super().load_optimizer_state_dict(checkpoint)
         states = self._loaded_states
         if len(set(the_job().ranks.all_gather(states and states.name))) > 1:
@@ -298,14 +304,14 @@ class DecentralStrategy(DDPStrategy):
 
 
 class _Hooks:
-    """The methods of the `Callback` that runs before all others during `fit`."""
+    """This mixin implements the `Callback` that runs first during `fit`, to log metrics and restore the weights after validation."""
 
     def on_train_batch_end(self, trainer: Any, module: Any, *_: Any) -> None:
         if trainer.loggers and trainer.world_size > 1:
             module.log_dict({name: float(value) for name, value in trainer.strategy.peers.metrics().items()})
 
     def on_validation_end(self, trainer: Any, module: Any) -> None:
-        """Restore the rank's weights before a callback swaps back those that it took out in `on_validation_start`."""
+        """Restore this rank's own weights after validation, before other callbacks undo their own swaps of the weights."""
         trainer.strategy.on_validation_end()
 
 

@@ -1,4 +1,4 @@
-"""Hugging Face's `Trainer`, with `join` in place of DistributedDataParallel.
+"""This module provides Hugging Face's `Trainer`, with `decentral.torch.join` in place of DistributedDataParallel.
 
     from decentral.integrations.transformers import Trainer
 
@@ -47,7 +47,7 @@ else:
 
 
 class PeersMixin(_Base):
-    """A mixin that makes a subclass of `transformers.Trainer` train with `decentral.torch.join`.
+    """This mixin makes a subclass of `transformers.Trainer` train with `decentral.torch.join`.
 
     List it first among the base classes, as in `class MyTrainer(PeersMixin, SFTTrainer)`. Evaluations, predictions and
     saved models use the mean of the ranks' models. After `train`, every rank holds this mean model.
@@ -56,7 +56,7 @@ class PeersMixin(_Base):
         join: The keyword arguments of `decentral.torch.join`. All other arguments go to the trainer.
 
     Attributes:
-        peers: The `Peers` object of the current or last call of `train`, or None before the first.
+        peers: This is the `Peers` object of the current or last call of `train`, or None before the first.
     """
 
     model_wrapped: Any
@@ -117,7 +117,10 @@ class PeersMixin(_Base):
         return super()._get_grad_norm(model, grad_norm=grad_norm)
 
     def _share_overflow(self) -> None:
-        """Agree on an overflow after the last backward pass of a step, before the gradients are unscaled."""
+        """Make all ranks see a gradient overflow if one does.
+
+        It runs after the last backward pass of a step, before unscaling.
+        """
         if (peers := self._open_peers) is not None:
             lockstep.share_overflow(peers, self.accelerator.scaler, [self.optimizer])
 
@@ -139,7 +142,7 @@ class PeersMixin(_Base):
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
-        """Put the mean of all ranks into the model for the duration of the block. Collective during training."""
+        """Put the mean of all ranks into the model for the duration of the block. This call is COLLECTIVE during training."""
         if (peers := self._open_peers) is None:
             yield
             return
@@ -210,15 +213,15 @@ class PeersMixin(_Base):
 
 
 class Trainer(PeersMixin, transformers.Trainer):
-    """`transformers.Trainer` with `join` in place of DistributedDataParallel; see `PeersMixin`."""
+    """This is `transformers.Trainer` with `join` in place of DistributedDataParallel; see `PeersMixin`."""
 
 
 class Seq2SeqTrainer(PeersMixin, transformers.Seq2SeqTrainer):
-    """`transformers.Seq2SeqTrainer` with `join` in place of DistributedDataParallel; see `PeersMixin`."""
+    """This is `transformers.Seq2SeqTrainer` with `join` in place of DistributedDataParallel; see `PeersMixin`."""
 
 
 def _is_complete(checkpoint: Path) -> bool:
-    """Return whether a checkpoint has the file that a run without decentral writes last."""
+    """Return whether a checkpoint has a valid trainer state file, which `transformers.Trainer` writes last."""
     try:
         json.loads((checkpoint / TRAINER_STATE_NAME).read_bytes())
     except (OSError, ValueError):
@@ -235,7 +238,10 @@ def _refuse_incomplete(checkpoint: Path) -> None:
 
 
 def _newest_checkpoint(output_dir: Path) -> str:
-    """Return the newest complete checkpoint that all ranks see. Raises ConfigError if there is none. Collective."""
+    """Return the newest complete checkpoint that all ranks see.
+
+    It raises ConfigError if there is none. This call is COLLECTIVE.
+    """
     names = (re.fullmatch(rf"{PREFIX_CHECKPOINT_DIR}-(\d+)", path.name) for path in output_dir.glob("*"))
     steps = {int(name[1]) for name in names if name and _is_complete(output_dir / name[0])}
     common = set.intersection(*the_job().ranks.all_gather(steps))

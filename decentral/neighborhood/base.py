@@ -53,16 +53,16 @@ STREAMS = 16
 
 
 class Exchange:
-    """A reusable exchange of messages with fixed forms (see `Message`), in a fixed order.
+    """This class is a reusable exchange of a fixed sequence of messages, each with a fixed byte layout (its `Message.form`).
 
     This base class serves a single process, where no data has to move.
 
     Attributes:
-        what: A description of the forms, for error messages.
-        wire_bytes: The bytes that one arc carries in one exchange.
-        ideal_bits: The same amount in bits, as papers count it.
-        sent: The bytes that one exchange sends to other processes.
-        under_way: Whether an exchange was started and is not finished.
+        what: This text describes the layout of the messages, for use in error messages.
+        wire_bytes: These are the bytes that one arc carries in one exchange.
+        ideal_bits: This is the size of the same messages in bits, without headers and padding, as papers count it.
+        sent: These are the bytes that one exchange sends to other processes.
+        under_way: This tells whether an exchange was started and is not finished.
     """
 
     sent = 0
@@ -91,12 +91,14 @@ class Exchange:
 
 
 class Peer(Struct, eq=False):
-    """A rank that owns neighbors of local agents. The dictionaries have the keys "agents" and "arcs".
+    """This record describes another rank that owns neighbors of local agents.
+
+    Its dictionaries have the keys "agents" and "arcs".
 
     Attributes:
-        rank: Its number.
-        give: The indices of the local rows that are sent to it.
-        get: The number of rows that are received from it.
+        rank: This is the number of that rank.
+        give: These are the indices of the local rows that are sent to it.
+        get: This is the number of rows that are received from it.
     """
 
     rank: int
@@ -105,25 +107,28 @@ class Peer(Struct, eq=False):
 
 
 class Layout:
-    """The part of the graph that one rank holds in one round: n local agents, their m arcs, and g halo agents.
+    """A layout is the part of the graph that one rank holds in one round.
+
+    It has n local agents, the m arcs (directed edges) that leave them, and their g neighbors on other ranks, the halo
+    agents.
 
     Attributes:
-        agents: The global ids of the local agents, shape (n,).
-        known: The global ids of the local agents and then of the halo agents, shape (n + g,).
-        arcs: The global ids of the arcs that leave local agents, shape (m,).
-        heard: The global ids of the arcs whose rows are available after an exchange, local arcs first.
-        tail: The local row of each arc's tail, shape (m,).
-        head: The known row of each arc's head, shape (m,).
-        reverse: The position in `heard` of each arc's opposite arc, shape (m,).
-        ptr: Offsets such that the arcs of local row r are `ptr[r] : ptr[r + 1]`, shape (n + 1,).
-        degree: The number of neighbors of each local agent, shape (n, 1).
-        weights: The mixing weight w_ij of each arc, shape (m,).
-        now: The mixing matrix of the round.
-        peers: The other ranks that own neighbors.
-        sending: The number of messages that the local agents send in an exchange, including lost ones.
-        asleep: A mask of the local agents that skip the round, shape (n,), or None if none does.
-        failed: The rows of the arcs i→j whose message does not reach j, and of those on which none arrives from j. It
-            is None unless an asynchronous method runs with failures.
+        agents: These are the global ids of the local agents, shape (n,).
+        known: These are the global ids of the local agents and then of the halo agents, shape (n + g,).
+        arcs: These are the global ids of the arcs that leave local agents, shape (m,).
+        heard: These are the global ids of the arcs whose rows are available after an exchange, local arcs first.
+        tail: This is the local row of each arc's tail, shape (m,).
+        head: This is the known row of each arc's head, shape (m,).
+        reverse: This is the position in `heard` of each arc's opposite arc, shape (m,).
+        ptr: These offsets are such that the arcs of local row r are `ptr[r] : ptr[r + 1]`, shape (n + 1,).
+        degree: This is the number of neighbors of each local agent, shape (n, 1).
+        weights: This is the mixing weight w_ij of each arc, shape (m,).
+        now: This is the mixing matrix of the round.
+        peers: These are the other ranks that own neighbors.
+        sending: This is the number of messages that the local agents send in an exchange, including lost ones.
+        asleep: This is a mask of the local agents that skip the round, shape (n,), or None if none does.
+        failed: These are the rows of the arcs i→j whose message does not reach j, and of those on which none arrives
+            from j. It is None unless an asynchronous method runs with failures.
     """
 
     def __init__(self, now: MixingMatrix, placement: Array, rank: int, dtype: Any, give: Callable[[Array], Any]):
@@ -134,8 +139,8 @@ class Layout:
         self.n, self.m = len(self.agents), int(ptr[-1])
         self.arcs = np.arange(self.m) + np.repeat(graph.ptr[self.agents] - ptr[:-1], counts)
         tail = np.repeat(np.arange(self.n), counts)
-        self.known, head = _here(self.agents, graph.head[self.arcs], placement)
-        self.heard, reverse = _here(self.arcs, graph.reverse[self.arcs], placement[graph.tail])
+        self.known, head = _available_rows(self.agents, graph.head[self.arcs], placement)
+        self.heard, reverse = _available_rows(self.arcs, graph.reverse[self.arcs], placement[graph.tail])
         self.g = len(self.known) - self.n
         self.sending = self.m
         self.asleep: Array | None = None
@@ -147,14 +152,14 @@ class Layout:
             if other != rank:
                 arcs = np.flatnonzero(to == other)
                 rows = np.flatnonzero(np.bincount(tail[arcs]))
-                come = int(np.count_nonzero(placement[self.known] == other))
-                self.peers.append(Peer(other, {"agents": rows, "arcs": arcs}, {"agents": come, "arcs": len(arcs)}))
+                incoming = int(np.count_nonzero(placement[self.known] == other))
+                self.peers.append(Peer(other, {"agents": rows, "arcs": arcs}, {"agents": incoming, "arcs": len(arcs)}))
         # These ids select the random streams of the compressors.
         self._ids = {"agents": give(self.agents), "arcs": give(self.arcs), "nobody": give(np.array([graph.n_agents]))}
         self._exchanges: dict[Any, Exchange] = {}  # The key is the form of the messages.
 
 
-def _here(own: Array, needed: Array, ranks: Array) -> tuple[Array, Array]:
+def _available_rows(own: Array, needed: Array, ranks: Array) -> tuple[Array, Array]:
     """Return the ids of the rows that are available after an exchange, and the positions of `needed` among them.
 
     The local rows come first. The others follow in the order of their ranks.
@@ -169,7 +174,7 @@ def _here(own: Array, needed: Array, ranks: Array) -> tuple[Array, Array]:
 
 
 class Neighborhood(Layout):
-    """The agents of one rank, and the operations by which they communicate with their neighbors.
+    """A neighborhood holds the agents of one rank, and the operations by which they communicate with their neighbors.
 
     The rank holds n *local* agents, and the m arcs (directed edges) that leave them. Their g neighbors on other ranks
     are the *halo* agents. An array of *known rows* has shape (n + g, d), with the local agents first.
@@ -188,15 +193,16 @@ class Neighborhood(Layout):
     Attributes:
         every: Agent i takes part in the rounds that are multiples of `every[i]`, which lets stragglers skip rounds. If
             it is None, all agents take part in all rounds.
-        device: The device that holds the rows and the layout's arrays, or None for the CPU.
-        wire_bytes: The bytes that the local agents have sent, with one header per arc and exchange. A `mean` counts
-            their traffic to and from a server.
-        down_bytes: The part of `wire_bytes` that a server would have sent.
-        ideal_bits: The same traffic as `wire_bytes` in bits, as papers count it.
-        vectors: The number of vectors that an agent has exchanged with each neighbor. It is the same on all ranks.
-        begun: The number of exchanges that were started.
-        sent: The bytes that this process has actually sent to other processes.
-        waited: The seconds that this process has waited for messages.
+        device: This is the device that holds the rows and the layout's arrays, or None for the CPU.
+        wire_bytes: These are the bytes that the local agents have sent, with one header per arc and exchange. A `mean`
+            counts their traffic to and from a server.
+        down_bytes: This is the part of `wire_bytes` that a server would have sent.
+        ideal_bits: This is the same traffic as `wire_bytes` in bits, without headers and padding, as papers count it.
+        vectors: This is the number of vectors that an agent has exchanged with each neighbor. It is the same on all
+            ranks.
+        begun: This is the number of exchanges that were started.
+        sent: These are the bytes that this process has actually sent to other processes.
+        waited: These are the seconds that this process has waited for messages.
     """
 
     transport = "none"
@@ -204,7 +210,7 @@ class Neighborhood(Layout):
     first = 0
     """The run had completed this many rounds when the method was restarted. Error messages add it to the round."""
     exchange_type: Callable[[Any, Messages], Exchange] = Exchange
-    """This class transports the messages."""
+    """This subclass of `Exchange` moves the messages between ranks."""
     keeps = 0
     """Layouts of a randomly changing graph are cached until they hold this many agents and arcs in total."""
 
@@ -214,7 +220,7 @@ class Neighborhood(Layout):
     defer_errors = False
     """If true, rows that are not finite are sent as zeros and set `deferred_error`, instead of raising NonFiniteError."""
     deferred_error: tuple[int, str] | None = None
-    """This holds the round and the message of the first deferred error."""
+    """This holds the round and the message of the first NonFiniteError that `defer_errors` has suppressed."""
 
     def __init__(
         self,
@@ -267,7 +273,11 @@ class Neighborhood(Layout):
         return who is None or bool(who[self.agents].any())
 
     def _turn_with_failures(self, k: int) -> None:
-        """Begin round k. An asynchronous method keeps the whole graph, and any other gets the edges that work both ways."""
+        """Select the layout of round k on an unreliable network.
+
+        An asynchronous method keeps the whole graph. Any other method gets only the edges that deliver in both
+        directions.
+        """
         key = self.seed, self.first, k
         if key not in self._failing:
             if len(self._failing) * (self.graph.n_agents + self.graph.n_arcs) >= self.keeps:
@@ -319,7 +329,7 @@ class Neighborhood(Layout):
         return layout
 
     def keep_arcs(self, asynchronous: bool) -> None:
-        """Set `asynchronous` for the rounds that follow. It must be the same on all ranks."""
+        """Choose whether failed arcs stay in the graph, as asynchronous methods need. All ranks must pass the same value."""
         if asynchronous != self.asynchronous and (isinstance(self.mixing, Unreliable) or self.graph.changes):
             self._clear()
         self.asynchronous = asynchronous
@@ -547,7 +557,7 @@ class Neighborhood(Layout):
         step: float = 1.0,
         then: Then | None = None,
     ) -> Any:
-        """Send messages to the neighbors and return theirs, decoded. COLLECTIVE between neighboring ranks.
+        """Send messages to the neighbors and return theirs, decoded. This call is COLLECTIVE between neighboring ranks.
 
         All messages for one rank travel together. After an error, the neighborhood cannot be used again.
 
@@ -601,13 +611,13 @@ class Neighborhood(Layout):
     ) -> Any:
         """Complete an exchange that `start` began. The other arguments and the result are those of `exchange`."""
         messages, exchange = started
-        came = exchange.finish(messages)
+        received = exchange.finish(messages)
         exchange.under_way = False
         if len(messages) == 1:
             m, u = messages[0], onto[0] if isinstance(onto, tuple) else onto
-            return self._read(m, ((0, m.payload), *came[0]), u, step, then)
+            return self._read(m, ((0, m.payload), *received[0]), u, step, then)
         references = (None,) * len(messages) if onto is None else onto
-        each = zip(messages, came, references, strict=True)
+        each = zip(messages, received, references, strict=True)
         return tuple([self._read(m, ((0, m.payload), *blocks), u, step, then) for m, blocks, u in each])
 
     def _read(self, message: Message, blocks: Blocks, u: Array | None, step: float, then: Then | None) -> Array:
@@ -628,7 +638,7 @@ class Neighborhood(Layout):
         return rows if then is None else then(rows)
 
     def swap(self, partners: Array, messages: dict[int, Array], k: int) -> dict[int, Array]:
-        """Exchange raw bytes between pairs of agents. COLLECTIVE between the ranks of partners.
+        """Exchange raw bytes between pairs of agents. This call is COLLECTIVE between the ranks of partners.
 
         The length may differ between pairs and between calls, but two partners send the same number of bytes. Each
         message is added to `wire_bytes` with its header. The caller must update `vectors`.
@@ -657,10 +667,11 @@ class Neighborhood(Layout):
     # --- over all agents ---------------------------------------------------------------------------------------
 
     def mean(self, *messages: Message, weights: Agents | None = None, back: Compressor = IDENTITY) -> Any:
-        """Return the mean of the decoded rows of all participating agents (see `take_part`). COLLECTIVE over all ranks.
+        """Return the mean of the decoded rows of all participating agents (see `take_part`).
 
-        The graph is not used. Rows are summed in the order of the agents, so the result does not depend on the
-        placement. Traffic is counted as with a server: one message from each participating agent, and one back.
+        This call is COLLECTIVE over all ranks. The graph is not used. Rows are summed in the order of the agents, so
+        the result does not depend on the placement. Traffic is counted as with a server: one message from each
+        participating agent, and one back.
 
         Args:
             messages: Results of `to_neighbors`.
@@ -682,7 +693,7 @@ class Neighborhood(Layout):
         return means if len(means) > 1 else means[0]
 
     def gather(self, message: Message) -> Array:
-        """Return the decoded rows of all participating agents, in agent order. COLLECTIVE over all ranks.
+        """Return the decoded rows of all participating agents, in agent order. This call is COLLECTIVE over all ranks.
 
         This suits sparse messages, whose mean would be dense. Traffic is counted as with a server: one message from
         each agent, and the N − 1 others back. An all-gather without a server sends (N − 1)/N of that.
@@ -730,12 +741,15 @@ class Neighborhood(Layout):
             self.down_bytes += nbytes
 
     def sum_rows(self, message: Message, weights: Agents | None) -> Array:
-        """Return Σ_i w_i q_i over the participating agents, in agent order, shape (1, d). COLLECTIVE over all ranks."""
+        """Return Σ_i w_i q_i over the participating agents, in agent order, shape (1, d).
+
+        This call is COLLECTIVE over all ranks.
+        """
         rows = message.compressor.decode(self._all_payloads(message), message.d, message.dtype)
         return in_order(rows if weights is None else rows * self.everybody(weights))
 
     def _all_payloads(self, message: Message) -> Array:
-        """All-gather the encoded rows of the participating agents, in agent order. COLLECTIVE over all ranks."""
+        """All-gather the encoded rows of the participating agents, in agent order. This call is COLLECTIVE over all ranks."""
         compressor, payload = message.compressor, message.payload
         if not compressor.varying or self.ranks == 1:
             return self.everybody(payload)
@@ -759,23 +773,27 @@ class Neighborhood(Layout):
         return rows if len(rows) == len(self.awake) else rows[self.awake]
 
     def everybody(self, rows: Agents) -> Array:
-        """All-gather the rows of the participating agents, in agent order. COLLECTIVE over all ranks."""
+        """All-gather the rows of the participating agents, in agent order. This call is COLLECTIVE over all ranks."""
         return self.awake_rows(rows)
 
     # --- for metrics and set-up: not counted, not for algorithms --------------------------------------------------
 
     def sum(self, values: Array) -> Array:
-        """Return the sum of `values` over all ranks. It is not counted as traffic. COLLECTIVE."""
+        """Return the sum of `values` over all ranks. It is not counted as traffic. This call is COLLECTIVE."""
         return values
 
     def max(self, values: Array) -> Array:
-        """Return the elementwise maximum of `values` over all ranks. It is not counted as traffic. COLLECTIVE."""
+        """Return the elementwise maximum of `values` over all ranks.
+
+        It is not counted as traffic. This call is COLLECTIVE.
+        """
         return values
 
     def meet(self, steps: int, why: str) -> Iterator[None]:
-        """Wait at a barrier, and yield whenever this rank must first make another step to match the others. COLLECTIVE.
+        """Wait at a barrier, and yield whenever this rank must first make another step to match the others.
 
-        A step is needed if a neighbor is still training, or if another rank arrives with more steps.
+        This call is COLLECTIVE. A step is needed if a neighbor is still training, or if another rank arrives with more
+        steps.
 
         Args:
             steps: The number of steps that this rank has made.
@@ -787,7 +805,7 @@ class Neighborhood(Layout):
         return iter(())
 
     def collect(self, kind: str, rows: Array, sizes: Array | None = None) -> Array | None:
-        """Gather the rows of all ranks on rank 0, in global order. COLLECTIVE.
+        """Gather the rows of all ranks on rank 0, in global order. This call is COLLECTIVE.
 
         Args:
             kind: What the rows belong to: "agents", "known" (halo rows are dropped), "arcs" or "samples".
@@ -819,11 +837,11 @@ class Neighborhood(Layout):
         self._clipped = saturated
 
     def close(self) -> None:
-        """Release the buffers and the communicator of the transport. COLLECTIVE."""
+        """Release the buffers and the communicator of the transport. This call is COLLECTIVE."""
 
 
 class InProcess(Neighborhood):
-    """A neighborhood with all agents in one process. Its results equal those on any number of ranks, bit for bit."""
+    """This neighborhood holds all agents in one process. Its results equal those on any number of ranks, bit for bit."""
 
     keeps = 1 << 18  # A step size search repeats the same rounds many times.
 

@@ -48,14 +48,14 @@ def split(message: Array, fragmented: bool) -> list[Array]:
 
 
 class Link:
-    """The message queues to and from one neighbor.
+    """A link holds the message queues to and from one neighboring rank.
 
     Attributes:
-        fragmented: Whether messages are split into fragments. It must be the same at both ends.
-        window: The maximum number of posted sends, and of posted receives.
-        room: The number of messages for which the neighbor has announced buffers.
-        begun: The number of messages that were queued for sending.
-        arrived: The number of messages that have arrived and were not taken yet.
+        fragmented: This tells whether messages are split into fragments. It must be the same at both ends.
+        window: This is the maximum number of posted sends, and of posted receives.
+        room: This is the number of messages for which the neighbor has announced buffers.
+        begun: This is the number of messages that were queued for sending.
+        arrived: This is the number of messages that have arrived and were not taken yet.
     """
 
     def __init__(self, comm: Any, rank: int, tag: int, paced: bool, fragmented: bool, window: float):
@@ -81,7 +81,10 @@ class Link:
             self.receives.append((self.comm.Irecv(part, self.rank, self.tag), is_last))
 
     def advance(self) -> bool:
-        """Send what the neighbor has room for, and one message more, which saves a latency. Return whether any request completed."""
+        """Post and test sends and receives, and return whether any request completed.
+
+        It sends the messages for which the neighbor has announced buffers, and one more, which saves a round trip.
+        """
         while self.room < self.begun + len(self.queue) and self.comm.Iprobe(self.rank, self.tag + 1):
             self.comm.Recv(count := np.empty(1, np.int64), self.rank, self.tag + 1)
             self.room = int(count[0])
@@ -104,7 +107,7 @@ class Link:
 
 
 class Channel:
-    """An ordered stream of messages between this rank and each of its neighbors.
+    """A channel is an ordered stream of messages between this rank and each of its neighbors.
 
     Args:
         comm: A `Watched` communicator.
@@ -114,8 +117,8 @@ class Channel:
             collective.
 
     Attributes:
-        sent: The bytes that were sent so far.
-        waited: The seconds for which the caller was blocked.
+        sent: These are the bytes that were sent so far.
+        waited: These are the seconds for which the caller was blocked.
     """
 
     def __init__(self, comm: Any, neighbors: list[int], tag: int, long: bool = False):
@@ -183,12 +186,12 @@ class Channel:
         return self.receive(where)
 
     def drain(self, where: str) -> None:
-        """Wait until all that was sent has left."""
+        """Wait until all sends have completed. `where` describes the wait in the error message after a timeout."""
         self._wait(lambda: not any(link.sending for link in self._links), where)
         self.slowest = 0.0
 
     def unexpected(self, rank: int = MPI.ANY_SOURCE) -> bool:
-        """Return whether a neighbor, or this rank, has sent more messages than its receiver expects."""
+        """Return whether a message from any neighbor, or from the given rank, has arrived without a posted receive."""
         return bool(self.comm.Iprobe(rank, self.tag))
 
     def abandon(self) -> None:
@@ -235,7 +238,7 @@ class Moving(Protocol):
 
 
 class Progress:
-    """The background thread that calls MPI so that messages advance during computation."""
+    """This class runs the background thread that calls MPI, so that messages advance during computation."""
 
     def __init__(self) -> None:
         self._channels: set[Moving] = set()

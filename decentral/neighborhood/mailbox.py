@@ -30,7 +30,10 @@ Topic = tuple[Any, ...]
 
 @dataclass
 class Arrival:
-    """A message whose header has arrived. A note has no payload. `missing` counts the outstanding fragments."""
+    """This record tracks a message whose header has arrived.
+
+    `missing` counts its outstanding fragments, and `payload` is None if the header is the whole message.
+    """
 
     subject: Any
     payload: Array | None = None
@@ -44,15 +47,15 @@ def _may_post(posted: dict[int, deque[Any]], name: int) -> bool:
 
 
 class Mailbox:
-    """The messages of this rank.
+    """A mailbox sends and receives this rank's point-to-point messages without blocking.
 
     Args:
         comm: An MPI communicator.
-        names: Its ranks as the launcher numbers them, by which they are addressed here.
+        names: The launcher's number of each rank of `comm`. The methods address ranks by these numbers.
 
     Attributes:
-        received: How many messages of each rank have been delivered.
-        dead: The ranks that MPI has reported as dead.
+        received: This counts the messages that have been delivered from each rank.
+        dead: These are the ranks that MPI has reported as dead.
     """
 
     def __init__(self, comm: Any, names: list[int]):
@@ -159,7 +162,10 @@ class Mailbox:
         return self._background
 
     def _probe(self) -> None:
-        """Start receiving headers. The rest of a long one does not come while its sender is stopped."""
+        """Start non-blocking receives for incoming headers.
+
+        A blocking receive could hang on a long header whose sender is suspended.
+        """
         status = MPI.Status()
         try:
             while (message := self.comm.Improbe(MPI.ANY_SOURCE, HEADER, status)) is not None:

@@ -64,7 +64,10 @@ FEW = 1 << 16
 SLOWEST = 1e7
 """The timeout of a long message assumes at least this bandwidth, in bytes per second."""
 _made: set[ByMPI] = set()
-"""These exchanges hold buffers. Those of a failed neighborhood are kept, because MPI may still write to them."""
+"""This set keeps alive the exchanges that hold MPI buffers.
+
+After a failure they stay in it, because MPI may still write to them.
+"""
 abort = watch.end
 LEVELS = {
     "single": MPI.THREAD_SINGLE, "funneled": MPI.THREAD_FUNNELED, "serialized": MPI.THREAD_SERIALIZED,
@@ -91,7 +94,7 @@ def may_use_tcp() -> bool:
 
 
 def _begin() -> str:
-    """Start the watchdog and, if necessary, MPI. Return the thread level that MPI grants. COLLECTIVE.
+    """Start the watchdog and, if necessary, MPI. Return the thread level that MPI grants. This call is COLLECTIVE.
 
     MPI is initialized through ctypes, because mpi4py's own call would block the watchdog while it waits for other
     ranks.
@@ -128,7 +131,7 @@ def without_threads() -> str:
 
 
 class Watched:
-    """A proxy for a communicator that registers each call with the watchdog, so that it can time out."""
+    """This proxy for a communicator registers each call with the watchdog, so that the call can time out."""
 
     def __init__(self, comm: Any, where: Callable[[], str] = lambda: "in set-up"):
         self.comm, self.where = comm, where
@@ -140,16 +143,16 @@ class Watched:
 
         def call(*arguments: Any, **named: Any) -> Any:
             with watch(self.where()):
-                made = found(*arguments, **named)
+                result = found(*arguments, **named)
             if SURVIVES and name not in AFTER and self.comm.Is_revoked():  # The result may be invalid.
                 raise MPI.Exception(MPI.ERR_REVOKED)
-            return Watched(made, self.where) if isinstance(made, MPI.Comm) else made
+            return Watched(result, self.where) if isinstance(result, MPI.Comm) else result
 
         return call
 
 
 class ByMPI(Exchange):
-    """An exchange over MPI, with a buffer and a persistent request in each direction for each neighboring rank.
+    """This class exchanges messages over MPI, with a buffer and a persistent request in each direction for each neighboring rank.
 
     Creating it is not collective.
     """
@@ -266,7 +269,9 @@ class ByMPI(Exchange):
             if front != self.header:
                 arcs = hood.arcs[peer.give["arcs"]]
                 words = [f"{ids[graph.head[a]]}→{ids[graph.tail[a]]}" for a in arcs[:4]]
-                found[peer.rank] = ", ".join(words) + ", …" * (len(arcs) > 4)
+                if len(arcs) > 4:
+                    words.append("…")
+                found[peer.rank] = ", ".join(words)
         return found
 
     @property
@@ -281,7 +286,7 @@ class ByMPI(Exchange):
 
 
 class Swap(ByMPI):
-    """A single exchange of equally long messages with some ranks. It is not reused, because the lengths vary.
+    """This class exchanges messages of equal length with some ranks once. It is not reused, because the lengths vary.
 
     Args:
         hood: The neighborhood.
@@ -348,7 +353,7 @@ def row_type(nbytes: int) -> Any:
 
 
 class MPINeighborhood(Neighborhood):
-    """A neighborhood whose agents are distributed over MPI ranks. Creating it is COLLECTIVE over `comm`.
+    """This neighborhood distributes the agents over MPI ranks. Creating it is COLLECTIVE over `comm`.
 
     The arguments that are not listed are those of `Neighborhood`.
 
@@ -405,9 +410,10 @@ class MPINeighborhood(Neighborhood):
         super().to_device(device)
         how = self._device_buffers
         self.buffers_there = how == "yes" or (how == "auto" and takes_device_memory(MPI.COMM_WORLD))
-        by = "from and to device memory" if self.buffers_there else "by way of pinned memory"
-        why = " (MPI does not say that it takes device memory)" * (how == "auto" and not self.buffers_there)
-        self.transport += f", rows of the device {by}{why}"
+        by = "directly from and to device memory" if self.buffers_there else "by way of pinned memory"
+        self.transport += f"; GPU arrays are sent {by}"
+        if how == "auto" and not self.buffers_there:
+            self.transport += " (the MPI library does not report CUDA support)"
 
     def _from_other_ranks(self, partners: Array, messages: dict[int, Array], k: int) -> dict[int, Array]:
         senders: dict[int, list[int]] = {}  # It lists the local agents by the rank of their partner.
@@ -498,14 +504,16 @@ class MPINeighborhood(Neighborhood):
                 steps += 1
         self.comm.Barrier()  # Otherwise a message of a rank that left early would look like a request for another step.
         if most[1] != -most[2]:
-            raise TransportError(f"this rank wants to {why}, and another does not: make the same calls on all ranks")
+            raise TransportError(
+                f"this rank is waiting to {why}, but another rank is in a different collective call: make the same calls on all ranks"
+            )
 
     def collect(self, kind: str, rows: Array, sizes: Array | None = None) -> Array | None:
         rows = self.take(self.own(rows) if kind == "known" else rows)
         ids = self.arcs if kind == "arcs" else self.agents
         if kind == "samples":
             if sizes is None:
-                raise TransportError("sample rows are collected with the sizes of their agents")
+                raise TransportError("collecting rows of samples needs the sizes of their agents: pass `sizes`")
             ids = np.repeat(ids, sizes)
         counts = collectives.counts_of(self.comm, len(ids))
         every = collectives.gather(self.comm, np.asarray(ids, np.int64), counts)
@@ -547,7 +555,7 @@ def world() -> Watched:
         if by in (launcher.SRUN, launcher.PMI) and "SLURM_STEP_NUM_TASKS" in os.environ:
             why = (
                 f"srun does not use the protocol of mpi4py's MPI ({library()}). Use srun --mpi=pmix for Open MPI or --mpi=pmi2 "
-                "for MPICH (srun --mpi=list shows what there is), or decentral launch in place of srun"
+                "for MPICH (srun --mpi=list shows the available protocols), or decentral launch in place of srun"
             )
         else:
             why = f"it belongs to another MPI than mpi4py's ({library()}). Use that library's mpirun"
@@ -580,7 +588,10 @@ def lost(error: BaseException) -> bool:
 
 
 def agree(comm: Watched, whole: bool) -> bool:
-    """Return whether all ranks are alive and passed `whole=True`. All survivors get the same answer. COLLECTIVE."""
+    """Return whether all ranks are alive and passed `whole=True`.
+
+    All survivors get the same answer. This call is COLLECTIVE.
+    """
     if not whole:
         watch.comm.Revoke()  # This wakes all ranks that are blocked in MPI calls.
         # MPI aborts if requests are left pending.
@@ -594,7 +605,7 @@ def agree(comm: Watched, whole: bool) -> bool:
 
 
 def shrink(comm: Watched, begun: bool) -> tuple[Watched, list[int], bool]:
-    """Build a communicator of the surviving ranks. COLLECTIVE.
+    """Build a communicator of the surviving ranks. This call is COLLECTIVE.
 
     Returns:
         The communicator, the previous numbers of its ranks, and whether all of them passed `begun=True`.

@@ -32,7 +32,7 @@ log = logs.Logger(__name__, stderr=True)
 
 T = TypeVar("T")
 AT_MOST = 16
-"""By default a rank uses at most this many threads. More take as long to start as they save."""
+"""By default a rank uses at most this many threads, because starting more would cost as much time as they save."""
 YIELDS = "OMPI_MCA_mpi_yield_when_idle"
 """This environment variable makes waiting Open MPI ranks yield their core."""
 SLOW = 5e-3
@@ -40,12 +40,12 @@ SLOW = 5e-3
 
 
 class Ranks:
-    """The processes of a run, with collective operations that raise an error of one rank on all ranks.
+    """This class represents the processes of a run. Its collective operations raise an error of one rank on all ranks.
 
     Attributes:
-        comm: The communicator, or None for a single process.
-        rank: The number of this process.
-        size: The number of processes.
+        comm: This is the communicator, or None for a single process.
+        rank: This is the number of this process.
+        size: This is the number of processes.
     """
 
     def __init__(self, comm: Any = None):
@@ -55,9 +55,12 @@ class Ranks:
         self.names = list(range(self.size))
         """This lists the launcher's number of each rank."""
         self.before: tuple[int, list[int], list[int]] = self.rank, self.names, []
-        """`surviving` stores this rank's previous number, those of all survivors, and the `names` of the lost ranks."""
+        """After ranks have died, this holds this rank's previous number, those of all survivors, and the `names` of the lost ranks."""
         self.all_begun = True
-        """This is true if all survivors had begun the work of `surviving`. Otherwise some may be a step behind."""
+        """This is true if all survivors had begun the function that `surviving` ran when ranks died.
+
+        Otherwise some may be a step behind.
+        """
 
     @classmethod
     def start(cls) -> Ranks:
@@ -86,7 +89,7 @@ class Ranks:
         return ranks
 
     def share(self, make: Callable[[], dict[str, Any]]) -> dict[str, Any]:
-        """Call `make` on rank 0, and broadcast its dictionary of arrays and JSON values. COLLECTIVE.
+        """Call `make` on rank 0, and broadcast its dictionary of arrays and JSON values. This call is COLLECTIVE.
 
         A DecentralError from `make` is raised on all ranks.
         """
@@ -111,7 +114,7 @@ class Ranks:
         return content
 
     def gather(self, make: Callable[[], dict[int, dict[str, Any]]]) -> list[dict[str, Any]]:
-        """Call `make` on each rank, and return the dictionaries of all agents in agent order. COLLECTIVE.
+        """Call `make` on each rank, and return the dictionaries of all agents in agent order. This call is COLLECTIVE.
 
         `make` maps each local agent to a dictionary of arrays and JSON values. Errors are raised on all ranks, as by
         `together`.
@@ -130,16 +133,16 @@ class Ranks:
         return [found[agent] for agent in sorted(found)]
 
     def together(self, make: Callable[[], T]) -> T:
-        """Call `make` on each rank, and return this rank's result. COLLECTIVE.
+        """Call `make` on each rank, and return this rank's result. This call is COLLECTIVE.
 
         If any rank raises a DecentralError, all ranks raise that of the lowest one. The message names that rank, unless
         all have failed.
         """
         if self.comm is None:
             return make()
-        failure, made = "", None
+        failure, result = "", None
         try:
-            made = make()
+            result = make()
         except DecentralError as error:
             failure = f"{type(error).__name__}\n{error}"
         mine = np.zeros(2048, np.uint8)
@@ -148,19 +151,19 @@ class Ranks:
         every = np.empty((self.size, 2048), np.uint8)
         self.comm.Allgather(mine, every)
         failures = [bytes(row).rstrip(b"\0").decode(errors="replace") for row in every]
-        failing = [r for r, text_of in enumerate(failures) if text_of]
+        failing = [r for r, reported in enumerate(failures) if reported]
         if failing:
             kind, _, message = failures[failing[0]].partition("\n")
             alone = "" if len(failing) == self.size else f"rank {failing[0]}: "
             raise _error(kind, alone + message)
-        return made  # type: ignore[return-value]
+        return result  # type: ignore[return-value]
 
     def sum(self, values: Array) -> Array:
-        """Return the sum of `values` over all ranks. COLLECTIVE."""
+        """Return the sum of `values` over all ranks. This call is COLLECTIVE."""
         return values if self.comm is None else collectives.all_reduce(self.comm, values)
 
     def all_gather(self, value: T) -> list[T]:
-        """Return the value of every rank, in rank order. COLLECTIVE."""
+        """Return the value of every rank, in rank order. This call is COLLECTIVE."""
         return [value] if self.comm is None else self.comm.allgather(value)
 
     @contextmanager
@@ -174,7 +177,10 @@ class Ranks:
             self.comm, self.rank, self.size, self.names = before
 
     def subset(self, member: bool) -> Ranks:
-        """Return the group of the ranks that pass `member=True`. Every other rank gets a group of itself. COLLECTIVE."""
+        """Return the group of the ranks that pass `member=True`.
+
+        Every other rank gets a group of itself. This call is COLLECTIVE.
+        """
         if self.comm is None:
             return Ranks()
         comm = self.comm.Split(0 if member else 1 + self.rank, self.rank)
@@ -197,13 +203,16 @@ class Ranks:
         return mpi.lost(error)
 
     def leave(self, many: int) -> None:
-        """Exit on all but the first `many` ranks. The remaining ranks get the same exception as if those had died. COLLECTIVE."""
+        """Exit on all but the first `many` ranks.
+
+        The remaining ranks get the same exception as if those had died. This call is COLLECTIVE.
+        """
         if self.rank >= many:
             os._exit(0)
         self.sum(np.zeros(1))
 
     def surviving(self, make: Callable[[], T], go_on: bool = True, begun: Sized | Callable[[], bool] = ()) -> T | None:
-        """Call `make`, and shrink this group to the survivors if ranks die meanwhile. COLLECTIVE.
+        """Call `make`, and shrink this group to the survivors if ranks die meanwhile. This call is COLLECTIVE.
 
         Args:
             make: The work of this rank.
@@ -219,9 +228,9 @@ class Ranks:
             return make()
         from decentral.neighborhood import mpi
 
-        error, made, whole = None, None, True
+        error, result, whole = None, None, True
         try:
-            made = make()
+            result = make()
         except Exception as raised:
             whole = not self.lost(raised)
             if whole and not isinstance(raised, DecentralError):
@@ -230,13 +239,13 @@ class Ranks:
         if mpi.agree(self.comm, whole):
             if error is not None:
                 raise error
-            return made
+            return result
         comm, stayed, self.all_begun = mpi.shrink(self.comm, begun() if callable(begun) else len(begun) > 0)
         gone = [name for rank, name in enumerate(self.names) if rank not in stayed]
         if not go_on:
             if comm.rank == 0:
                 who = f"{'ranks' if len(gone) > 1 else 'rank'} {', '.join(map(str, gone))}"
-                print(f"decentral: {who} died, which ends all", file=sys.stderr, flush=True)
+                print(f"decentral: {who} died, which ends all ranks", file=sys.stderr, flush=True)
             raise SystemExit(1)
         self.before = self.rank, stayed, gone
         self.names = mpi.watch.names = [self.names[rank] for rank in stayed]
@@ -244,7 +253,10 @@ class Ranks:
         return None
 
     def neighborhood(self, graph: Graph, weights: MixingMatrix, placement: Array, experiment: Any) -> Neighborhood:
-        """Create this rank's neighborhood, with the seed, dtype and [transport] table of an `Experiment`. COLLECTIVE."""
+        """Create this rank's neighborhood, with the seed, dtype and [transport] table of an `Experiment`.
+
+        This call is COLLECTIVE.
+        """
         if self.comm is None:
             return InProcess(graph, weights, experiment.draws, experiment.dtype)
         from decentral.neighborhood.mpi import MPINeighborhood
@@ -254,24 +266,24 @@ class Ranks:
         same = {
             "configuration": f"{crc32(experiment.essence.encode()):08x}",
             "version": version(),
-            "way to compute": kernels.in_words(),
+            "kernel implementation": kernels.in_words(),
         }
         hood = MPINeighborhood(graph, weights, placement, self.comm, *how, same)
         hood.transport += self.turns()
         return hood
 
     def local_rank(self) -> int:
-        """Return the index of this process among the ranks of its host. COLLECTIVE."""
+        """Return the index of this process among the ranks of its host. This call is COLLECTIVE."""
         hosts = self.hosts()
         return hosts[: self.rank].count(hosts[self.rank])
 
     def hosts(self) -> list[str]:
-        """Return the host name of every rank. COLLECTIVE."""
+        """Return the host name of every rank. This call is COLLECTIVE."""
         here = os.uname().nodename
         return [here] if self.comm is None else self.comm.allgather(here)
 
     def turns(self) -> str:
-        """Return a note if this host has more ranks than cores, and otherwise an empty string. COLLECTIVE."""
+        """Return a note if this host has more ranks than cores, and otherwise an empty string. This call is COLLECTIVE."""
         beside, cores = host.crowding(_seats_here(self.comm)[0])
         if not beside:
             return ""
@@ -279,7 +291,10 @@ class Ranks:
         return f", {beside} ranks take turns on {cores} core{'s' if cores > 1 else ''}: {fewer}, with more agents each, is faster"
 
     def trouble(self) -> str:
-        """Time an all-reduce. Return a warning with a remedy if it is slow, and otherwise an empty string. COLLECTIVE."""
+        """Time an all-reduce.
+
+        Return a warning with a remedy if it is slow, and otherwise an empty string. This call is COLLECTIVE.
+        """
         if self.comm is None:
             return ""
         spent, every = np.inf, np.empty(self.size)
@@ -292,8 +307,8 @@ class Ranks:
             return ""
         unset = "Open MPI" in str(self.library()) and os.environ.get(YIELDS) != "1"
         better = f"Set {YIELDS}=1 (decentral launch does), or start" if unset else "Start"
-        why = "waiting ranks hold the cores of working ones, or the machine is busy"
-        return f"a sum over all {self.size} ranks takes {every.max() * 1e3:.1f} ms: {why}. {better} fewer ranks"
+        why = "waiting ranks occupy the cores that other ranks need, or the machine is busy"
+        return f"an all-reduce over {self.size} ranks takes {every.max() * 1e3:.1f} ms: {why}. {better} fewer ranks"
 
     def library(self) -> str | None:
         if self.comm is None:
@@ -346,7 +361,7 @@ def fail_together() -> None:
         if issubclass(kind, DecentralError):
             mpi.abort(f"decentral: {error}")
         before(kind, error, trace)
-        mpi.abort(f"decentral: rank {launched_rank()} failed, which ends all")
+        mpi.abort(f"decentral: rank {launched_rank()} failed, which ends all ranks")
 
     sys.excepthook = end
 
@@ -385,7 +400,7 @@ def interruptible() -> Iterator[None]:
 
 
 def kernel_threads(asked: int, ranks: Ranks) -> int:
-    """Return the number of threads for the compiled kernels. COLLECTIVE.
+    """Return the number of threads for the compiled kernels. This call is COLLECTIVE.
 
     DECENTRAL_THREADS takes precedence over `asked`. If the value is 0, a process without a launcher uses
     OMP_NUM_THREADS if that is set. Otherwise the rank uses its share of the cores.
@@ -412,7 +427,10 @@ def _number(asked: int) -> int:
 
 
 def _share(comm: Any) -> int:
-    """Return this rank's share of the cores, which are divided among the ranks that may run on them. COLLECTIVE."""
+    """Return this rank's share of the cores, which are divided among the ranks that may run on them.
+
+    This call is COLLECTIVE.
+    """
     if comm is None:
         return host.count()
     seats, own = _seats_here(comm)
@@ -420,7 +438,7 @@ def _share(comm: Any) -> int:
 
 
 def _seats_here(comm: Any) -> tuple[list[host.Seat], int]:
-    """Return the CPU bindings of the ranks on this host, and the index of this rank among them. COLLECTIVE."""
+    """Return the CPU bindings of the ranks on this host, and the index of this rank among them. This call is COLLECTIVE."""
     own = host.seat()
     seats = [one for one in ([own] if comm is None else comm.allgather(own)) if one.host == own.host]
     return seats, seats.index(own)

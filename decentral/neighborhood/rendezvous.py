@@ -18,10 +18,10 @@ TAG = 31003
 
 
 class Rendezvous:
-    """One non-blocking all-gather. Creating it announces that this rank has arrived.
+    """A rendezvous is one non-blocking all-gather. Creating it announces that this rank has arrived.
 
     Attributes:
-        rows: The integers of every rank, valid once `complete` has returned True.
+        rows: This holds the integers of every rank. It is valid once `complete` has returned True.
     """
 
     def __init__(self, ranks: Ranks, own: Array):

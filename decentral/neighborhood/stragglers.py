@@ -11,11 +11,11 @@ import numpy as np
 from decentral.state import Array
 
 LOOKED = 20
-"""A timing covers at least this many rounds in which all ranks take part."""
+"""The speeds of the ranks are measured over at least this many rounds in which all ranks take part."""
 
 
 class Patience:
-    """The schedule by which stragglers skip rounds. Each rank holds a copy.
+    """This class computes the schedule by which stragglers skip rounds. Each rank holds a copy.
 
     Attributes:
         limit: A rank skips rounds if it takes more than this multiple of the median rank's time. 0 disables skipping.
@@ -54,9 +54,9 @@ class Patience:
         return bool((every != before).any())
 
     def __str__(self) -> str:
-        resting = [f"rank {rank} in one of {self.every[rank]}" for rank in np.flatnonzero(self.every > 1)]
+        resting = [f"rank {rank} in one of every {self.every[rank]} rounds" for rank in np.flatnonzero(self.every > 1)]
         return (
-            "slow ranks take part in some rounds only: " + ", ".join(resting)
+            "slow ranks take part in only some rounds: " + ", ".join(resting)
             if resting
             else "all ranks take part in all rounds"
         )

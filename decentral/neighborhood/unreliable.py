@@ -19,17 +19,17 @@ from decentral.random import Key, Purpose
 from decentral.state import Array
 
 LOSSES, SLEEP = 0, 1
-"""The steps of the random keys, which keep the two kinds of draws apart."""
+"""These values select independent random streams for the loss of messages and for agents that skip a round."""
 
 
 @dataclass(frozen=True)
 class Failures:
-    """What fails in one round.
+    """This record tells which agents are awake in one round, and which of their messages are sent and delivered.
 
     Attributes:
-        awake: Whether each agent computes and sends, shape (N,).
-        sent: Whether each arc of the whole graph carries a message, shape (M,).
-        delivered: Whether that message arrives, shape (M,).
+        awake: This tells whether each agent computes and sends, shape (N,).
+        sent: This tells whether each arc of the whole graph carries a message, shape (M,).
+        delivered: This tells whether that message arrives, shape (M,).
     """
 
     awake: Array
@@ -38,7 +38,9 @@ class Failures:
 
 
 class Unreliable(MixingMatrix):
-    """A mixing matrix on an unreliable network. Its weights, rounds and spectrum are those without failures.
+    """This mixing matrix also models lost messages and sleeping agents.
+
+    Its weights and spectrum are those without failures.
 
     Args:
         reliable: The mixing matrix, of a static or a time-varying graph.
@@ -103,7 +105,10 @@ def arcs_in(part: Graph, whole: Graph) -> Array:
 
 
 def failures(mixing: MixingMatrix, now: MixingMatrix, seed: int, k: int) -> Failures:
-    """Return what fails in round k, whose matrix is `now`. An arc that a time-varying graph lacks in it carries nothing."""
+    """Return the sleeping agents and lost messages of round k, whose mixing matrix is `now`.
+
+    An arc that a time-varying graph lacks in this round carries no message.
+    """
     graph = mixing.graph
     present = np.zeros(graph.n_arcs, bool)
     present[arcs_in(now.graph, graph)] = True
@@ -133,7 +138,10 @@ def working_partners(network: Unreliable, partners: Array, seed: int, k: int) ->
 
 
 class TypicalPairing(Pairing):
-    """The matchings that remain under the failures of seed 0. Its `cycle` keeps the dual step stable on such a network."""
+    """This pairing omits the pairs whose edge fails under seed 0.
+
+    Its `cycle` keeps the dual step stable on an unreliable network.
+    """
 
     def __init__(self, network: Unreliable):
         super().__init__(network.reliable)
@@ -145,7 +153,10 @@ class TypicalPairing(Pairing):
 
 @contextmanager
 def unchanged(selections: Sequence[tuple[Array, Any]]) -> Iterator[None]:
-    """Undo what the block does in place to some rows. Each selection is an array and the numbers of those rows."""
+    """Restore some rows of arrays at the end of the block.
+
+    Each selection is an array and the indices of the rows to restore.
+    """
     before = [array[which] for array, which in selections]
     yield
     for (array, which), old in zip(selections, before, strict=True):

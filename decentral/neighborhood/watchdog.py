@@ -34,20 +34,20 @@ GRACE_FACTOR = 10
 START = 10
 """After this many seconds, the launcher is assumed to have started all ranks of a host."""
 TURN = 3
-"""Other waiting ranks give the lowest one this many seconds to report, because aborting is slow on a busy host."""
+"""Waiting ranks give the lowest of them this many seconds to report a timeout, because aborting is slow on a busy host."""
 
 
 class Watchdog(threading.Thread):
-    """The watchdog thread of this process.
+    """This thread aborts the run if its process waits too long for another rank.
 
     Attributes:
-        limit: The timeout in seconds. 0 disables it.
-        waiting: The current wait, or None. It holds the start time, the round or a description of the place, and the
-            exchange that is awaited (None in a collective call).
-        comm: The communicator of all surviving ranks, or None before MPI has started.
-        names: The launcher's number of each rank of `comm`.
-        heartbeats: Whether this thread may call MPI.
-        setting: The name of the option that sets `limit`, for error messages.
+        limit: This is the timeout in seconds. 0 disables it.
+        waiting: This is the current wait, or None. It holds the start time, the round or a description of the place,
+            and the exchange that is awaited (None in a collective call).
+        comm: This is the communicator of all surviving ranks, or None before MPI has started.
+        names: This is the launcher's number of each rank of `comm`.
+        heartbeats: This tells whether this thread may call MPI.
+        setting: This is the name of the option that sets `limit`, for error messages.
     """
 
     def __init__(self) -> None:
@@ -130,7 +130,7 @@ class Watchdog(threading.Thread):
         waiting, spent = self.waiting, time.monotonic() - since
         if spent < self.limit + (exchange.slowest if exchange else 0.0):
             return
-        beside = _beside()
+        beside = _ranks_on_this_host()
         stopped = sorted(rank for rank, halted in beside.items() if halted)
         if not stopped and exchange is None:
             return
@@ -158,7 +158,7 @@ class Watchdog(threading.Thread):
         turn = START + launched_rank() % max(launched_here(), 1)
         if spent < min(self.limit, turn):
             return
-        beside = _beside()
+        beside = _ranks_on_this_host()
         if survivable() and spent > turn and len(beside) < launched_here():  # Otherwise the launcher aborts the job.
             self.end(
                 f"decentral: a rank on {here} died before MPI had started, and MPI does not start without it: run it again"
@@ -212,7 +212,7 @@ class Watchdog(threading.Thread):
     # --- shutting down ---
 
     def stop(self) -> None:
-        """Wait for all ranks and stop the thread, before MPI is finalized. COLLECTIVE."""
+        """Wait for all ranks and stop the thread, before MPI is finalized. This call is COLLECTIVE."""
         with self("at the end"), suppress(RuntimeError):  # MPI raises it if a rank has died.
             if self.barrier_at_exit:
                 self.comm.Barrier()
@@ -238,11 +238,11 @@ def _likely_cause(rank: int, silent: list[int], working: list[int]) -> str:
     if rank in silent:
         return "No heartbeat was received: is a process stopped, or a host down?"
     if rank in working:
-        return "Alive, but busy with something else: do all ranks run the same rounds?"
+        return "That rank is alive, but busy with something else: do all ranks run the same rounds?"
     return "All ranks wait for one another: do they run the same rounds?"
 
 
-def _beside() -> dict[int, bool]:
+def _ranks_on_this_host() -> dict[int, bool]:
     """Map each rank that the launcher started on this host to whether it is stopped. Without /proc the map is empty."""
     found = {}
     for folder in Path("/proc").glob("[0-9]*"):

@@ -1,4 +1,4 @@
-"""Decentralized training in your own PyTorch loop, in place of DistributedDataParallel.
+"""This package adds decentralized training to a PyTorch training loop, in place of DistributedDataParallel.
 
     peers = decentral.torch.join(model, optimizer)
     for x, y in loader:                              # each rank has data of its own
@@ -7,7 +7,8 @@
         optimizer.step()                             # also exchanges with a partner
     mean_model = peers.average()
 
-`peers` has the interface, `training` the steps of one model, `engines` the methods, and `job` what concerns all ranks and models.
+The module `peers` defines the public interface, and `training` handles the optimizer steps of one model. `engines`
+implements the communication of each method, and `job` coordinates all ranks and models.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _MODULES = {"Peers": "peers", "join": "peers", "init_process_group": "process_gr
 
 
 def __getattr__(name: str) -> Any:
-    """Import on first use: the scores of `pruning` work without PyTorch."""
+    """Import a public name on first use, so that `pruning` can be imported without PyTorch."""
     if name not in __all__:
         return former_name(__name__, name)
     try:

@@ -1,7 +1,8 @@
-"""Agents of several ranks: the ranks that share one model through FSDP2, or through DDP on a subgroup.
+"""This module finds the ranks that share one model through FSDP2, or through DDP on a subgroup.
 
-The ranks of an agent keep their model consistent by themselves. The k-th ranks of all agents form a lane, and each lane runs the
-method on its shards as if it were the whole job.
+Such ranks form one *agent*, that is, one node of the communication graph. PyTorch keeps the model consistent within an
+agent. The k-th ranks of all agents form a *lane*, and each lane runs the decentralized method on its own shards,
+independently of the other lanes.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from decentral.torch import sharding
 
 @dataclass(frozen=True)
 class Layout:
-    """Which ranks share a model.
+    """A layout groups the MPI ranks into agents, where an agent is a set of ranks that share one model.
 
     Attributes:
-        agents: The MPI ranks of each agent, in the order of their shards.
-        sharded: Whether each rank holds a part of the model. Otherwise each holds a replica.
+        agents: This lists the MPI ranks of each agent, in the order of their shards.
+        sharded: This is true if each rank holds a shard of the model, and false if each holds a full replica.
     """
 
     agents: tuple[tuple[int, ...], ...]
@@ -44,15 +45,17 @@ class Layout:
         return self.lanes if self.sharded else 1
 
     def place(self, rank: int) -> tuple[int, int]:
-        """Return the agent and the lane of a rank."""
+        """Return the index of the agent that a rank belongs to, and the rank's position (its lane) within that agent."""
         return next((agent, ranks.index(rank)) for agent, ranks in enumerate(self.agents) if rank in ranks)
 
 
 def find_layout(model: torch.nn.Module, world: Ranks) -> Layout | None:
-    """Return the agents of a model, or None if each rank is one. Collective.
+    """Return which ranks share this model through FSDP or DDP, or None if each rank has its own model.
+
+    This call is COLLECTIVE.
 
     Raises:
-        ConfigError: The model is distributed in a way that is not supported, or the agents differ in size.
+        ConfigError: If the model is distributed in an unsupported way, or the groups of ranks differ in size.
     """
     mesh = world.together(lambda: sharding.mesh_of(model))
     group = _ddp_subgroup(model) if mesh is None else mesh.mesh.flatten().tolist()
@@ -74,7 +77,10 @@ def find_layout(model: torch.nn.Module, world: Ranks) -> Layout | None:
 
 
 def _ddp_subgroup(model: torch.nn.Module) -> list[int]:
-    """Return the ranks over which DDP reduces this model's gradients, unless they are all ranks."""
+    """Return the ranks over which DDP reduces this model's gradients.
+
+    The list is empty without DDP, or if DDP spans all ranks.
+    """
     wrapper = ddp_wrapper(model.parameters())
     if wrapper is None or wrapper.process_group.size() == torch.distributed.get_world_size():
         return []
@@ -82,7 +88,10 @@ def _ddp_subgroup(model: torch.nn.Module) -> list[int]:
 
 
 def ddp_wrapper(parameters: Iterable[torch.Tensor]) -> Any:
-    """Return the DistributedDataParallel that has some of these parameters, or None. The script need not have shown it to us."""
+    """Return the DistributedDataParallel module that wraps any of these parameters, or None.
+
+    All live objects are searched, because the script may have passed the inner module to `join`.
+    """
     if not (torch.distributed.is_available() and torch.distributed.is_initialized()):
         return None
     own = set(map(id, parameters))
@@ -91,7 +100,7 @@ def ddp_wrapper(parameters: Iterable[torch.Tensor]) -> Any:
 
 
 def unshared(model: torch.nn.Module, layout: Layout) -> list[str]:
-    """Return the names of the trainable parameters that the ranks of an agent do not keep consistent."""
+    """Return the names of the trainable parameters that neither FSDP nor DDP synchronizes among the ranks that share the model."""
     trainable = {name: p for name, p in model.named_parameters() if p.requires_grad}
     if layout.sharded:
         return [name for name, p in trainable.items() if not sharding.is_sharded(p)]

@@ -1,4 +1,4 @@
-"""The mean model of all ranks."""
+"""This module averages the models of all ranks, either into a copy or in place."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ log = logs.Logger(__name__, stderr=True)
 
 
 class _Detaching(TorchFunctionMode):
-    """Lets `deepcopy` take computed tensors, which weight norm, spectral norm and auxiliary losses keep as attributes."""
+    """This mode lets `deepcopy` copy non-leaf tensors, by detaching them.
+
+    Weight normalization, spectral normalization and auxiliary losses keep such tensors as attributes of a module.
+    """
 
     def __torch_function__(self, function: Any, types: Any, arguments: Any = (), named: Any = None) -> Any:
         if function is torch.Tensor.__deepcopy__ and not arguments[0].is_leaf:
@@ -32,11 +35,12 @@ class _Detaching(TorchFunctionMode):
 
 
 def copy_of(model: torch.nn.Module, shared: set[int], without_ddp: bool) -> torch.nn.Module:
-    """Return an independent copy, without the hooks of `join`.
+    """Return a deep copy of a model, without the hooks that `join` has registered.
 
     Args:
-        shared: The ids of the parameters whose memory is copied only when it is written.
-        without_ddp: Whether to leave out DDP's wrappers, which cannot be copied on a subgroup.
+        shared: The ids of the parameters to copy lazily, so that they share memory with the original until one is
+            written.
+        without_ddp: Whether to remove DistributedDataParallel wrappers, which cannot be copied if they use a subgroup.
     """
 
     def clone(p: torch.Tensor) -> torch.Tensor:
@@ -58,7 +62,7 @@ def copy_of(model: torch.nn.Module, shared: set[int], without_ddp: bool) -> torc
 
 
 def _disconnect(copy: torch.nn.Module, copies: dict[int, Any]) -> None:
-    """Remove what still ties a deep copy to its original."""
+    """Remove inherited hooks from a copied model, and rebind compiled methods that would still call the original."""
     for module in copy.modules():
         remove_hooks(module)
         for name, value in list(vars(module).items()):
@@ -69,10 +73,10 @@ def _disconnect(copy: torch.nn.Module, copies: dict[int, Any]) -> None:
 
 
 def mean_model(parameters: ModelParameters, job: Job, counts: bool) -> torch.nn.Module:
-    """Return a copy of the model in evaluation mode, with the mean of all ranks. Collective.
+    """Return a copy of the model in evaluation mode, with the mean of all ranks. This call is COLLECTIVE.
 
     Args:
-        counts: Whether this rank's model enters the mean.
+        counts: Whether this rank's model contributes to the mean.
     """
     model = parameters.model
     shared = _common_frozen(parameters, job)
@@ -83,7 +87,10 @@ def mean_model(parameters: ModelParameters, job: Job, counts: bool) -> torch.nn.
 
 
 def average_in_place(parameters: ModelParameters, job: Job, counts: bool) -> Callable[[], None]:
-    """Put the mean of all ranks into the model, and return a function that restores this rank's values. Collective."""
+    """Overwrite the model with its mean over all ranks, and return a function that restores this rank's values.
+
+    This call is COLLECTIVE.
+    """
     state = State(parameters.model, skipped=_common_frozen(parameters, job))
     restore = state.snapshot()
     state.average(job, counts)
@@ -96,10 +103,10 @@ def _common_frozen(parameters: ModelParameters, job: Job) -> set[int]:
 
 
 class State:
-    """All in a model's `state_dict()` that may differ between ranks.
+    """This class collects the parameters, persistent buffers and extra state of a model, to average and restore them.
 
     Args:
-        skipped: The ids of the parameters that are known to be the same on all ranks.
+        skipped: The ids of the parameters to leave out, because they are known to be equal on all ranks.
     """
 
     def __init__(self, model: torch.nn.Module, skipped: set[int]):
@@ -112,7 +119,7 @@ class State:
             self._tensors |= extra.tensors
 
     def snapshot(self) -> Callable[[], None]:
-        """Return a function that restores the present values."""
+        """Copy the current values of the tensors, and return a function that writes them back."""
         saved = [[part.clone() for part in tensors.chunks(t)] for t in self._tensors.values()]
 
         def restore() -> None:
@@ -125,7 +132,11 @@ class State:
         return restore
 
     def average(self, job: Job, counts: bool) -> None:
-        """Replace the values by their means. The statistics of BatchNorm become those of all samples together. Collective."""
+        """Replace the model's tensors with their means over the ranks. This call is COLLECTIVE.
+
+        The variance of the ranks' running means is added to BatchNorm's running variance, which then describes all
+        samples together. If `counts` is false, this rank does not contribute.
+        """
         normalizations = [module for module in self._model.modules() if _has_statistics(module)]
         own_means = [module.running_mean.double().clone() for module in normalizations]
         common = _common(self._tensors, job.world)
@@ -143,12 +154,15 @@ class State:
 
 
 def _common(own: dict[str, torch.Tensor], ranks: Ranks) -> list[torch.Tensor]:
-    """Return the tensors that have one shape and type on all ranks, and warn of the others. Collective."""
+    """Return the tensors whose name, shape and dtype are the same on all ranks, and warn about the others.
+
+    This call is COLLECTIVE.
+    """
     every = ranks.all_gather({(name, tuple(t.shape), str(t.dtype)) for name, t in own.items()})
     common = set.intersection(*every)
     if ranks.rank == 0 and (others := set.union(*every) - common):
         log.warning(
-            f'average() leaves "{min(others)[0]}" as it is on each rank, because it is missing or has another shape on some'
+            f'average() leaves "{min(others)[0]}" as it is on each rank, because it is missing or has another shape on some ranks'
         )
     return [own[name] for name, _, _ in sorted(common)]
 
@@ -166,7 +180,7 @@ def _has_extra_state(module: torch.nn.Module) -> bool:
 
 
 class ExtraState:
-    """The tensors and floats in what a module's `get_extra_state` returns."""
+    """This class exposes the tensors and floats in a module's `get_extra_state()` as tensors that can be averaged."""
 
     def __init__(self, name: str, module: torch.nn.Module):
         self._module = module
@@ -180,7 +194,7 @@ class ExtraState:
                 self.tensors[self._names[k]] = torch.tensor(leaf, dtype=torch.float64)
 
     def store(self) -> None:
-        """Give the module the values that `tensors` has now."""
+        """Write the current values of `tensors` back to the module with `set_extra_state`."""
         for k, leaf in enumerate(self._leaves):
             if (t := self.tensors.get(self._names[k])) is not None:
                 self._leaves[k] = t.item() if isinstance(leaf, float) else t.clone()

@@ -1,22 +1,22 @@
-"""What is saved of a training, and how it continues from that, also on another number of ranks.
+"""This module saves the state of a training and resumes from it, also on a different number of ranks.
 
-The state of a rank, as `Peers.state_dict` returns it:
+`Peers.state_dict` returns the state of one rank, with these keys:
 
     format, version, steps, ranks
     method, displacement    the method's name, and whether it was chosen by `Defaults.V0_1`
-    parameters              the exchanged ones, by name
-    requires_grad           of the parameters that were frozen or thawed after `join`
-    copies, found           see `WeightCopies`
-    duals                   see `Correction`
-    team, rotates           the ranks that train; see `Team`
-    gap, attendance, order  see `Training` and `Iterations`
+    parameters              the parameters that are exchanged with other ranks, by name
+    requires_grad           the flags of the parameters that were frozen or unfrozen after `join`
+    copies, found           the optimizers' copies of the weights; see `WeightCopies`
+    duals                   the dual variables; see `Correction`
+    team, rotates           the active ranks, and whether their schedule of partners shifts; see `Team`
+    gap, attendance, order  step counters and the order of the optimizers; see `Training` and `Iterations`
     iteration               the step at which `Peers.range` continues, or None
-    weight_change           see `LoadDetector`
-    engine                  what the exchange remembers. It is None on a rank outside the team, and after ranks have died
-    place, agenda, shadow   with an engine: see `Team`, `Monitor` and `Shadow`
+    weight_change           whether the weights were changed before the first step; see `LoadDetector`
+    engine                  the communication state of the method, or None on an inactive rank and after ranks have died
+    place, agenda, shadow   present only if there is an engine; see `Team`, `Monitor` and `Shadow`
 
-A file of `Peers.save` has it under "peers", and adds "random", "others", their "labels" (see `OptimizerHooks`),
-"frozen" (see `frozen`) and the entries of `model_state`. Where agents have several ranks, "ranks" counts the agents, every tensor
+A file of `Peers.save` holds this state under "peers", and adds "random", "others", their "labels" (see `OptimizerHooks`),
+"frozen" (see `frozen`) and the entries of `model_state`. If several ranks share a model, "ranks" counts the models, every tensor
 is this rank's shard, and the file has the "layout" (see `agents`) and the "shards" of the others (see `sharding`).
 """
 
@@ -49,7 +49,10 @@ FOREIGN = (
 
 
 class OtherDefaults(ConfigError):
-    """The state is of a method that the same arguments of `join` selected in another release."""
+    """This error signals that a checkpoint uses the default method of a different release.
+
+    `Peers` catches it, and restarts the training with the `defaults` of that release.
+    """
 
     def __init__(self, defaults: Defaults):
         super().__init__(FOREIGN)
@@ -57,7 +60,7 @@ class OtherDefaults(ConfigError):
 
 
 def state_of(training: Training) -> dict[str, Any]:
-    """Return the state when all messages are complete. Its tensors are not copied."""
+    """Return this rank's training state, without copying its tensors. No message may be in flight."""
     parameters, ranks = training.parameters, training.ranks
     at_join = set(parameters.trainable_at_join)
     state = formats.stamp(KIND) | {
@@ -90,7 +93,7 @@ def state_of(training: Training) -> dict[str, Any]:
 
 
 def checked(state: Any, training: Training) -> dict[str, Any]:
-    """Return the state in the current format. Raises ConfigError if it is not of this model."""
+    """Return a saved state in the current format, or raise ConfigError if it does not match this model."""
     named = training.parameters.named
     try:
         formats.check(KIND, state, "this")
@@ -104,17 +107,20 @@ def checked(state: Any, training: Training) -> dict[str, Any]:
 
 
 def load(training: Training, state: Any) -> None:
-    """Continue from a state. If the ranks or the graph differ, the method starts again from the mean of those given. Collective."""
+    """Restore a training from a saved state. This call is COLLECTIVE.
+
+    If the number of ranks or the graph has changed, the method restarts from the mean of the loaded models.
+    """
     ranks = training.ranks
     state = ranks.together(lambda: checked(state, training))
     _check_method(training, state)
     _load_parameters(training, state)
     if state.get("ranks", ranks.size) != ranks.size:
-        obstacle = f"of {state['ranks']} ranks, and this job has {ranks.size}"
+        obstacle = f"by {state['ranks']} ranks, but this job has {ranks.size}"
     else:
         obstacle = _continue(training, state)
     if obstacle:
-        training.info(f"the state is {obstacle}: all continue from the mean model")
+        training.info(f"the state was saved {obstacle}: all ranks continue from the mean model")
         training.disconnect()
         training.correction.load_state_dict({}, {})
         counts = state.get("ranks") != ranks.size or state["engine"] is not None
@@ -129,7 +135,11 @@ def _watch_weights(training: Training, state: dict[str, Any]) -> None:
 
 
 def _check_method(training: Training, state: dict[str, Any]) -> None:
-    """Raise OtherDefaults or ConfigError, before anything has changed, unless the state is of the training's method. Collective."""
+    """Check that all ranks load the same step, and that the state was saved with this training's method.
+
+    This call is COLLECTIVE. It raises OtherDefaults if the defaults of another release select the saved method, and
+    ConfigError for any other mismatch.
+    """
     every = training.ranks.all_gather((state["steps"], state.get("method"), bool(state["displacement"])))
     steps, method, displacement = every[0]
     for rank, (its_steps, its_method, _) in enumerate(every):
@@ -146,12 +156,13 @@ def _check_method(training: Training, state: dict[str, Any]) -> None:
         if method in (None, method_name(chosen)):
             raise OtherDefaults(defaults)
     raise ConfigError(
-        f'this state is of the method "{method}", and join has chosen "{training.method_name}": give join the same arguments'
+        f'this state was saved with the method "{method}", but join has selected "{training.method_name}": '
+        "call join with the same arguments as when the state was saved"
     )
 
 
 def _load_parameters(training: Training, state: dict[str, Any]) -> None:
-    """Load what does not depend on the ranks and the graph."""
+    """Load the parameters and step counters, which do not depend on the number of ranks or on the graph."""
     parameters = training.parameters
     parameters.exchange_only(state["parameters"])
     for name, p in parameters.exchanged.items():
@@ -172,13 +183,16 @@ def _load_parameters(training: Training, state: dict[str, Any]) -> None:
 
 
 def _continue(training: Training, state: dict[str, Any]) -> str:
-    """Restore the team and the method. Returns what prevents that, or the empty string. Collective."""
+    """Restore the set of active ranks and the method's state. This call is COLLECTIVE.
+
+    It returns an empty string on success, and otherwise a phrase that tells the user why the state does not fit.
+    """
     ranks, team = training.ranks, training.team
     members = state.get("team", list(range(ranks.size)))
     every = ranks.all_gather((members, state["engine"] is not None))
     connected = [rank for rank, (_, has_engine) in enumerate(every) if has_engine]
     if any(other != members for other, _ in every) or connected not in ([], members):
-        return "of another rank or graph"
+        return "by a different rank or on a different graph"
     same_team = team.names == [ranks.names[rank] for rank in members]
     if not all(ranks.all_gather(same_team and training.connected == (ranks.rank in connected))):
         training.disconnect()
@@ -186,17 +200,17 @@ def _continue(training: Training, state: dict[str, Any]) -> str:
         if ranks.rank in connected:
             training.connect()
     if any(ranks.all_gather(ranks.rank in connected and state.get("place", team.place()) != team.place())):
-        return "of another rank or graph"
+        return "by a different rank or on a different graph"
     if any(ranks.all_gather(not _load_method(training, state))):
         if not training.options.inside(team.experiment):
             training.close()
             raise ConfigError(FOREIGN)
-        return "of another memory format, device or mixing"
+        return "with a different memory format, device or mixing setting"
     return ""
 
 
 def _load_method(training: Training, state: dict[str, Any]) -> bool:
-    """Load the dual variables and the engine. Returns whether they fit. Collective over the team."""
+    """Load the dual variables and the communication state, and return whether they fit. All active ranks must call it."""
     fits = True
     try:
         training.correction.load_state_dict(state["duals"], training.exchanged())
@@ -220,13 +234,16 @@ def _load_method(training: Training, state: dict[str, Any]) -> bool:
 
 
 def _gpu(training: Training) -> torch.device:
-    """Return the GPU whose generator the model draws from. After `model.to("cuda:1")` that need not be the current one."""
+    """Return the GPU whose random number generator the model uses.
+
+    After `model.to("cuda:1")` it may not be the current GPU.
+    """
     parameters = (*training.parameters.exchanged.values(), *training.parameters.named.values())
     return next((p.device for p in parameters if p.is_cuda), torch.device("cuda"))
 
 
 def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, with_frozen: bool) -> None:
-    """Write the file of each rank, and then delete older ones. Collective."""
+    """Write one checkpoint file for each rank, and then delete older checkpoints in the folder. This call is COLLECTIVE."""
     ranks = training.job.world
     members: Any = training.job.members.values()
     if any(other is not training and folder.resolve() in other.folders for other in members):
@@ -261,7 +278,10 @@ def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, w
 
 
 def _checked_save(training: Training, others: tuple[Any, ...], done: Any) -> int:
-    """Return `done` as an int. Raises a DecentralError if the new state would be of no use, so that the last one is kept."""
+    """Validate the arguments of `Peers.save` and check the parameters for NaN, and return `done` as an int.
+
+    Raising a DecentralError here prevents an unusable checkpoint from replacing the previous one.
+    """
     for other in others:
         if not hasattr(other, "state_dict"):
             raise ConfigError(
@@ -273,11 +293,14 @@ def _checked_save(training: Training, others: tuple[Any, ...], done: Any) -> int
     try:
         return operator.index(done)
     except TypeError:
-        raise ConfigError(f"done = {done!r:.40}: give an integer, such as that of the finished epochs") from None
+        raise ConfigError(f"done = {done!r:.40}: give an integer, such as the number of finished epochs") from None
 
 
 def resume(training: Training, folder: Path, others: tuple[Any, ...]) -> int:
-    """Continue from the newest complete state in a folder, and return its `done`; 0 if nothing was saved. Collective."""
+    """Load the newest complete checkpoint in a folder, and return its `done` value, or 0 if there is none.
+
+    This call is COLLECTIVE.
+    """
     job = training.job
     saved = storage.Folder(folder, job.world).newest()
     if saved is None:
@@ -285,7 +308,7 @@ def resume(training: Training, folder: Path, others: tuple[Any, ...]) -> int:
 
     first_rank = job.world.rank if saved.ranks == job.world.size else 0
     first = job.world.together(lambda: storage.read(saved.path(folder, first_rank)))
-    unused = {first_rank: first}  # a content is changed in place, so each is used once
+    unused = {first_rank: first}  # A loaded file is modified in place, so it is used only once.
     layout = Layout(**first["layout"]) if "layout" in first else Layout.one_rank_each(saved.ranks)
     lane = _saved_lane(layout, job)
 
@@ -306,12 +329,12 @@ def resume(training: Training, folder: Path, others: tuple[Any, ...]) -> int:
         training.hooks.restore(optimizers.unwrapped(other), label)
     load(training, content["peers"])
     model_state.restore(training.parameters, content)
-    states = deepcopy(content["others"])  # an optimizer would keep the mapped file
+    states = deepcopy(content["others"])  # An optimizer would keep the memory-mapped file open.
     for other, state in zip(
         others, sharding.with_shards(states, content.get("shards", {}), training.model), strict=True
     ):
         other.load_state_dict(state)
-    if same_agents and layout.lanes == job.layout.lanes:  # else ranks would draw the same numbers
+    if same_agents and layout.lanes == job.layout.lanes:  # Otherwise ranks would draw the same numbers.
         torch.set_rng_state(content["random"])
         if "random_cuda" in content and torch.cuda.is_available():
             torch.cuda.set_rng_state(content["random_cuda"], _gpu(training))
@@ -320,7 +343,10 @@ def resume(training: Training, folder: Path, others: tuple[Any, ...]) -> int:
 
 
 def _saved_lane(saved: Layout, job: Job) -> int:
-    """Return the lane of a saved state that has this rank's part of the model. Raises ConfigError if none has."""
+    """Return the position, among the ranks that shared a saved model, of the rank that saved this rank's shard.
+
+    It raises ConfigError if the number of shards has changed.
+    """
     if saved.shards != job.layout.shards:
         raise ConfigError(
             f"the saved model has {saved.shards} shards, and this one has {job.layout.shards}. Resume with {saved.shards} ranks "
@@ -330,7 +356,10 @@ def _saved_lane(saved: Layout, job: Job) -> int:
 
 
 def _add_frozen(content: dict[str, Any], folder: Path, training: Training) -> None:
-    """Add the saved frozen weights that the model lacks to the content of a file, or warn if they were not saved. Collective."""
+    """Add to a loaded checkpoint the saved frozen weights that differ from the model's. This call is COLLECTIVE.
+
+    If they differ but their values were not saved, a warning is logged.
+    """
     entry = content.get("frozen", {"fingerprints": {}, "file": None})
     names = frozen.differing(training.parameters, entry)
 
@@ -340,7 +369,7 @@ def _add_frozen(content: dict[str, Any], folder: Path, training: Training) -> No
             _check_shapes(content["rest"], training)
 
     training.job.world.together(read)
-    if unsaved := [some[0] for some in training.job.world.all_gather([] if entry["file"] else names) if some]:
+    if unsaved := [own[0] for own in training.job.world.all_gather([] if entry["file"] else names) if own]:
         training.warning(
             f'the frozen parameter "{unsaved[0]}" has other values than when this state was saved with frozen=False. '
             "Load the same base model before join"
@@ -354,7 +383,7 @@ def _check_shapes(saved: dict[str, torch.Tensor], training: Training) -> None:
 
 
 def _checked_file(content: dict[str, Any], training: Training, others: int) -> dict[str, Any]:
-    """Return the content of a file in the current format. Raises ConfigError if it is not of this training."""
+    """Return a loaded checkpoint file in the current format, or raise ConfigError if it does not match this training."""
     if len(content.get("others", ())) != others:
         raise ConfigError(
             f"peers.save was given {len(content.get('others', ()))} objects after the folder, and peers.resume {others}: "
@@ -370,9 +399,10 @@ def _checked_file(content: dict[str, Any], training: Training, others: int) -> d
 def _average(
     content: dict[str, Any], read: Callable[[int], dict[str, Any]], members: list[int], others: Any, training: Training
 ) -> None:
-    """Replace the model and the optimizers' moments in one file by their means over the files of the team. Collective.
+    """Replace the model and optimizer moments in `content` with their means over the files of `members`.
 
-    The dual variables in the moments cancel. Each rank reads its share of the files.
+    This call is COLLECTIVE. The moments include the dual variables, which sum to zero and so cancel in the mean. Each
+    rank reads a share of the files.
     """
 
     def averaged(file: dict[str, Any]) -> Iterator[tuple[Any, Any]]:

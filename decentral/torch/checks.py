@@ -15,9 +15,9 @@ from decentral.torch.job import Job
 from decentral.torch.parameters import named
 
 INTERLEAVED = 3
-"""Another optimizer counts as part of the training loop once it has alternated with the model's this many times."""
+"""An unrelated optimizer counts as part of the training loop once its steps have alternated with the model's this many times."""
 CLOSE = 10
-"""To count as alternating, its steps must be at most this many steps of the model apart."""
+"""Two steps of an unrelated optimizer count as alternating with the model's if at most this many model steps lie between."""
 
 
 def refuse_untrainable(model: Any, optimizer: Any) -> None:
@@ -37,13 +37,13 @@ def refuse_untrainable(model: Any, optimizer: Any) -> None:
             )
     trainable = [p for p in parameters.values() if p.requires_grad]
     if not trainable:
-        whole = [
+        hints = [
             f'; "{name}" holds {p.dtype}, which has no gradient'
             for name, p in parameters.items()
             if not p.is_floating_point()
         ]
         raise ConfigError(
-            f"the model has no trainable parameters (requires_grad): there is nothing to learn{''.join(whole[:1])}"
+            f"the model has no trainable parameters (requires_grad): there is nothing to learn{''.join(hints[:1])}"
         )
     if len(devices := {str(p.device) for p in trainable if p.is_cuda}) > 1:
         raise ConfigError(f"the model is spread over {', '.join(sorted(devices))}: give each rank one GPU")
@@ -52,7 +52,9 @@ def refuse_untrainable(model: Any, optimizer: Any) -> None:
 
 
 def same_model(model: torch.nn.Module, ranks: Ranks) -> dict[str, tensors.Order]:
-    """Broadcast the parameters and buffers of rank 0, and return the memory order of its parameters. COLLECTIVE.
+    """Broadcast the parameters and buffers of rank 0, and return the memory order of its parameters.
+
+    This call is COLLECTIVE.
 
     Raises:
         ConfigError: If the ranks' tensors differ in name, shape, dtype, kind of device or `requires_grad`.
@@ -66,13 +68,15 @@ def same_model(model: torch.nn.Module, ranks: Ranks) -> dict[str, tensors.Order]
     )
 
     def compare() -> None:
-        for mine, other in zip([*forms, "nothing more"], [*first["forms"], "nothing more"], strict=False):
+        for mine, other in zip([*forms, "no further tensor"], [*first["forms"], "no further tensor"], strict=False):
             if mine != other:
                 raise ConfigError(
                     f"the model has {mine}, where that of rank 0 has {other}: give all ranks the same model"
                 )
         for name in sorted({*frozen} ^ {*first["frozen"]}):
-            raise ConfigError(f'"{name}" has another requires_grad than on rank 0: freeze the same layers on all ranks')
+            raise ConfigError(
+                f'"{name}" has a different requires_grad than on rank 0: freeze the same layers on all ranks'
+            )
 
     ranks.together(compare)
     tensors.broadcast(own.values(), ranks)
@@ -80,7 +84,7 @@ def same_model(model: torch.nn.Module, ranks: Ranks) -> dict[str, tensors.Order]
 
 
 def same_interval(every: int, ranks: Ranks) -> None:
-    """Raise ConfigError unless all ranks exchange after the same number of steps. COLLECTIVE."""
+    """Raise ConfigError unless all ranks exchange after the same number of steps. This call is COLLECTIVE."""
     given = ranks.all_gather(every)
     for rank, other in enumerate(given):
         if other != given[0]:
@@ -88,7 +92,7 @@ def same_interval(every: int, ranks: Ranks) -> None:
 
 
 class Outsiders:
-    """A detector that warns about parameters that the training loop updates but that belong to no joined model."""
+    """This class warns about parameters that the training loop updates but that belong to no model passed to `join`."""
 
     def __init__(self, job: Job, warn: Callable[[str], None]):
         self._job = job

@@ -1,17 +1,20 @@
-"""The dual variable inside a stock optimizer: equations (1) to (4) of `algorithms/primal_dual.py`.
+"""This module corrects for heterogeneous data by adding a dual variable λ to a standard PyTorch optimizer.
 
-Before a step, the dual variable enters the gradient, and Adam's first moment is shifted so that the unchanged step is (3). After
-it, the gains are computed. How the dual variable moves is left to an engine, which must keep its sum over the ranks at zero.
+It implements equations (1) to (4) of `algorithms/primal_dual.py`. Before a step, λ is added to the gradient g, and Adam's
+first moment m is shifted so that the unmodified optimizer computes (3). Before an exchange, the *gains* are computed,
+which are the step sizes of the dual update, one per block of 256 entries. The update itself is made by an engine, which
+must keep the sum of λ over the ranks at zero.
 
 A parameter has one dual variable for each optimizer that steps it, because each optimizer's gradient has a scale of its own.
 
-Muon gets g + λ as its gradient, so its momentum is M = m + λ. The length of its step does not depend on M. In place of (4), with
-means over a block and running means over the steps:
+Muon gets g + λ as its gradient, so its momentum is M = m + λ. The length of its step does not depend on M. Its gain uses
+the following P in place of (4), with means over a block and running means over the steps:
 
     P = min(√max(M² − n, 0.01 M²), √g²) / u          n = (1 − β)/2 · (g + λ − M)²
 
-u is the root mean square of a step divided by η, and n is the part of M² that the noise of the gradients explains. Without n, λ collects
-noise, which the orthogonalization amplifies in the weak directions of M.
+Here β is Muon's momentum factor, u is the root mean square of a step divided by the learning rate, and n is the part of M²
+that is due to gradient noise. Without n, λ accumulates noise, which the orthogonalization amplifies in the
+weak directions of M.
 """
 
 from __future__ import annotations
@@ -30,29 +33,42 @@ from decentral.torch.optimizers import Handle
 from decentral.torch.parameters import Exchanged, Span
 
 SILENT, UNEVEN = -1, -2
-"""In place of a number of missed gradients: the optimizer has not stepped, or `Progress.uneven` holds."""
+"""These values replace a count of missing gradients.
+
+`SILENT` means that the optimizer has not stepped since the last exchange, and `UNEVEN` that the parameter has had
+gradients on some ranks only.
+"""
 SLOWEST_FALL = 0.95
-"""The gain divides by the step size. It follows a falling schedule by at most this factor per exchange, because the
-disagreement needs some exchanges to fall as well. A dual variable that wound up near a step size of 0 would ruin a warm restart."""
+"""The sum of learning rates that divides the dual step size shrinks by at most this factor per exchange.
+
+When the learning rate decays, the differences between the ranks' models need some exchanges to shrink too. Without this
+limit the dual variable would grow large near a learning rate of 0, and ruin a warm restart.
+"""
 MUON_MEMORY = 0.95
-"""The factor of the running means that are kept for Muon."""
+"""This is the decay factor of the exponential moving averages that are kept for the Muon optimizer."""
 LEAST_SIGNAL = 0.01
-"""The share of the square of Muon's momentum that is never taken for noise."""
+"""At least this fraction of Muon's squared momentum is treated as signal, however large the estimated noise is."""
 UNCLAIMED = ""
-"""The label of a dual variable from a state of format 2, which the first optimizer of its parameter takes."""
+"""This label marks a dual variable from a checkpoint of format 2, which does not name its optimizer.
+
+The first optimizer that updates the parameter takes it over.
+"""
 
 
 @dataclass
 class Progress:
-    """What a dual variable remembers of its optimizer's steps.
+    """This record holds the statistics of an optimizer's steps that one dual variable needs for its next update.
 
     Attributes:
-        travel: The sum of the step sizes since the last exchange, ηK.
-        divisor: What the last gain was divided by.
-        weight: The sum of the weights in the running mean of g², for its bias correction.
-        missed: The steps since the last exchange in which the parameter had no gradient, or `SILENT`.
-        uneven: Whether it has had a gradient on some ranks only, as an expert or a task head may. Then a missing gradient counts
-            as zero. Otherwise the optimizer skips the parameter. Both are what happens under all-reduce.
+        travel: This is the sum of the learning rates of the steps since the last exchange.
+        divisor: This is the divisor of the last dual step size. It follows `travel`, but falls no faster than
+            `SLOWEST_FALL` allows.
+        weight: This is the bias correction of the moving average of squared gradients, that is, the sum of its weights.
+        missed: This counts the steps since the last exchange in which the parameter had no gradient. It is `SILENT` if
+            there was no step.
+        uneven: This is true if the parameter has had a gradient on some ranks only, as an expert or a task head may. A
+            missing gradient then counts as zero, and otherwise the optimizer skips the parameter. Both cases match
+            all-reduce training.
     """
 
     travel: float = 0.0
@@ -63,16 +79,20 @@ class Progress:
 
 
 class Dual:
-    """The dual variable of one parameter in one optimizer.
+    """This class holds the dual variable λ of one parameter in one optimizer.
+
+    λ is added to the gradient to cancel the bias of this rank's data. A block is a run of 256 consecutive entries.
 
     Attributes:
-        value: λ, a flat vector.
-        mean_square: The running mean of g², one number a block.
-        scatter: With Muon, the running mean of (g + λ − M)², one number a block.
-        increment: The last change of λ in half the width, if the method adds that to the correction.
-        gain: G of the last exchange, one float32 a block.
-        reported: What the last exchange told the neighbors of `Progress.missed`.
-        handle: The optimizer, once it is known.
+        value: This is λ as a flat vector.
+        mean_square: This is the moving average of the squared gradient, with one number per block.
+        scatter: For Muon, this is the moving average of the squared difference between the corrected gradient and the
+            momentum, with one number per block.
+        increment: LT-ADMM-CC stores the last change of λ here, in reduced precision. It is None for other methods.
+        gain: This is the step size of the dual update in the last exchange, with one float32 per block.
+        reported: This is the count of missing gradients, `SILENT` or `UNEVEN`, as sent to the neighbors in the last
+            exchange.
+        handle: This refers to the optimizer, or is None until that is known.
     """
 
     def __init__(self, parameter: Exchanged, with_increment: bool):
@@ -99,7 +119,7 @@ class Dual:
         return optimizers.Moments() if self.handle is None else self.handle.moments(self.parameter.tensor)
 
     def add_to_gradient(self, handle: Handle, ranks: int) -> None:
-        """Apply (2) to the parameter's gradient."""
+        """Add the dual variable to the parameter's gradient, as in equation (2) of `algorithms/primal_dual.py`."""
         parameter, p = self.parameter, self.parameter.tensor
         optimizer, group = handle.optimizer, handle.group_of(p)
         sign = -1.0 if group.get("maximize") else 1.0
@@ -129,7 +149,7 @@ class Dual:
                 passes.correct(g, x if adam.decay else dual, dual, m, mean_square[span.blocks], *numbers)
 
     def _add_for_muon(self) -> None:
-        """Add λ to the gradient, and update the running means."""
+        """Add the dual variable to Muon's gradient, and update the moving averages of the squared gradient and its noise."""
         parameter, gradient, momentum = self.parameter, self.parameter.tensor.grad, self.moments().first
         if gradient.is_sparse:  # Muon raises its own error
             return
@@ -160,7 +180,11 @@ class Dual:
             self.gain[span.blocks] = factor * torch.minimum(signal, limit[span.blocks]).sqrt()
 
     def close_round(self, dual_step: float) -> None:
-        """Compute the gain of the steps since the last exchange, by (4). Without a step it is 0."""
+        """Compute `gain`, the step size of the next dual update, and reset the counters of optimizer steps.
+
+        It uses equations (4) and (5) of `algorithms/primal_dual.py`. The gain is 0 if the optimizer has not stepped
+        since the last exchange.
+        """
         progress, moments = self.progress, self.moments()
         factor = 0.0
         if progress.travel:
@@ -181,20 +205,23 @@ class Dual:
                 passes.gain(second, mean_square[span.blocks], gain[span.blocks], *scales)
 
     def compare(self, reported: int) -> None:
-        """Take note of the gradients that a neighbor has missed."""
+        """Compare a neighbor's count of missing gradients with this rank's, and set `Progress.uneven` if they differ."""
         differs = reported != self.reported and SILENT not in (reported, self.reported)
         self.progress.uneven |= reported == UNEVEN or differs
 
     def center(self, ranks: Ranks, counts: bool, share: float) -> None:
-        """Subtract a share of the sum over the ranks where `counts` holds. Collective."""
-        if self.increment is not None and counts:  # it would be taken back on some ranks only
+        """Subtract `share` times the sum of the dual variables of the ranks that pass `counts=True`.
+
+        This call is COLLECTIVE.
+        """
+        if self.increment is not None and counts:  # Otherwise only some ranks would undo the increment.
             self.increment.zero_()
         for span in self.parameter.spans:
             value = self.value[span.entries]
             self.shift(span, (-share * tensors.total(value * counts, ranks)).to(value))
 
     def shift(self, span: Span, change: torch.Tensor) -> None:
-        """Add to a span of λ, which the optimizer's momentum holds too."""
+        """Add `change` to a range of the dual variable, and also to the optimizer's momentum buffer, which includes it."""
         self.value[span.entries] += change
         moments = self.moments()
         if moments.first is not None:
@@ -203,10 +230,10 @@ class Dual:
 
 
 class Correction:
-    """The dual variables of one model on this rank.
+    """This class manages the dual variables of one model on this rank, and adds them to the gradients before each step.
 
     Attributes:
-        duals: By the name of the parameter, and then by the label of the optimizer.
+        duals: This maps a parameter's name and then an optimizer's label to the dual variable.
     """
 
     def __init__(self) -> None:
@@ -218,7 +245,10 @@ class Correction:
         self._stepping: Handle | None = None
 
     def track(self, parameters: Iterable[Exchanged], ranks: int, with_increment: bool = False) -> None:
-        """Correct these parameters from now on, for a team of so many ranks. An engine calls this when it starts."""
+        """Select the parameters whose gradients are corrected, and set the number of active ranks.
+
+        An engine calls this when it starts.
+        """
         self._parameters = {id(one.tensor): one for one in parameters}
         self._ranks = ranks
         self._with_increment = with_increment
@@ -231,12 +261,12 @@ class Correction:
 
     @property
     def parameters(self) -> list[Exchanged]:
-        """The parameters that are corrected, in the same order on all ranks."""
+        """Return the parameters whose gradients are corrected, in the same order on all ranks."""
         return list(self._parameters.values())
 
     @property
     def is_shared(self) -> bool:
-        """Whether a parameter has the dual variables of several optimizers."""
+        """Return whether any parameter is updated by several optimizers, and so has several dual variables."""
         return any(len(duals) > 1 for duals in self.duals.values())
 
     def all(self) -> Iterator[tuple[str, Dual]]:
@@ -245,7 +275,10 @@ class Correction:
             yield from duals.items()
 
     def adopt(self, handle: Handle) -> list[Dual]:
-        """Return the dual variables of an optimizer, and create those that it lacks."""
+        """Return the dual variables of an optimizer's parameters, and create any that are missing.
+
+        The list is empty on a single rank, and for an unsupported optimizer.
+        """
         if self._ranks == 1 or not optimizers.is_corrected(handle.optimizer, self._with_increment):
             return []
         adopted = []
@@ -262,7 +295,7 @@ class Correction:
         return duals[label]
 
     def before_step(self, handle: Handle) -> None:
-        """Correct the gradients that an optimizer is about to use."""
+        """Add the dual variables to the gradients that an optimizer is about to use."""
         duals = self.adopt(handle)
         self._stepping = handle
         if not duals or not optimizers.unscale(handle.optimizer, handle.scalars):
@@ -293,9 +326,10 @@ class Correction:
     def center(
         self, ranks: Ranks, parameters: dict[str, Exchanged], handles: dict[str, Handle], stays: bool, was_member: bool
     ) -> None:
-        """Make the dual variables sum to zero over the ranks that stay. Collective.
+        """Shift the dual variables so that they sum to zero over the ranks that will be active. This call is COLLECTIVE.
 
-        A rank that leaves keeps its own. The others make up for it, and take that back when it returns.
+        A rank that stops training keeps its dual variables. The others compensate for them, and undo that when the rank
+        returns.
         """
         own = {(dual.parameter.name, label) for label, dual in self.all()}
         every = ranks.all_gather((own, stays, was_member))
@@ -314,7 +348,10 @@ class Correction:
             duals[label].center(ranks, counts=stays, share=moves / movers)
 
     def reset(self, in_momentum: bool = True) -> None:
-        """Set the dual variables to zero, and take them out of the optimizers' momentum unless that has been replaced."""
+        """Set the dual variables to zero.
+
+        If `in_momentum` is true, also subtract them from the optimizers' momentum buffers.
+        """
         for _, dual in self.all():
             for span in dual.parameter.spans if in_momentum else ():
                 dual.shift(span, -dual.value[span.entries])
@@ -330,7 +367,7 @@ class Correction:
         return {name: {label: _state_of(dual) for label, dual in duals.items()} for name, duals in self.duals.items()}
 
     def load_state_dict(self, state: dict[str, Any], parameters: dict[str, Exchanged]) -> None:
-        """Replace the dual variables. Raises ValueError or RuntimeError if they are of another memory format."""
+        """Replace the dual variables with saved ones. It raises ValueError or RuntimeError if their memory format differs."""
         self.duals = {}
         for name, duals in state.items():
             self.duals[name] = {label: _restored(parameters[name], saved) for label, saved in duals.items()}

@@ -1,6 +1,7 @@
-"""Frozen weights that are the same on all ranks, such as the base model under an adapter. They are saved and copied at most once.
+"""This module avoids repeated copies of frozen weights that are equal on all ranks, such as the base model under an adapter.
 
-A saved state has their fingerprints, and the name of a file FOLDER/frozen-DIGEST.pt with their values, which later states share.
+A checkpoint holds their hashes (fingerprints), and the name of a file FOLDER/frozen-DIGEST.pt with their values. Later
+checkpoints share that file.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ def _fingerprint(p: torch.Tensor) -> int:
 
 
 def common(parameters: ModelParameters, job: Job) -> dict[str, int]:
-    """Return the fingerprints of the parameters that have never been trainable, and are the same in all agents. Collective."""
+    """Return, by name, the hashes of the parameters that have never been trainable and are equal in all replicas.
+
+    This call is COLLECTIVE.
+    """
     own = {
         name: _fingerprint(p)
         for name, p in parameters.named.items()
@@ -36,7 +40,10 @@ def common(parameters: ModelParameters, job: Job) -> dict[str, int]:
 
 
 def save(parameters: ModelParameters, job: Job, folder: Path, values: bool) -> dict[str, Any]:
-    """Return the entry "frozen" of a saved state. If `values` holds, write their file unless it exists. Collective."""
+    """Return the checkpoint entry that describes the frozen weights.
+
+    If `values` is true, also write them unless their file exists. This call is COLLECTIVE.
+    """
     fingerprints = common(parameters, job)
     if not (values and fingerprints):
         return {"fingerprints": fingerprints, "file": None}
@@ -62,7 +69,7 @@ def differing(parameters: ModelParameters, entry: dict[str, Any]) -> list[str]:
 
 
 def read(folder: Path, entry: dict[str, Any], names: list[str]) -> dict[str, torch.Tensor]:
-    """Return the saved values of some frozen parameters. Raises ConfigError if their file is missing or damaged."""
+    """Return the saved values of the named frozen parameters, or raise ConfigError if their file is missing or damaged."""
     saved = storage.read(folder / Path(entry["file"]).name)["frozen"]
     return {name: saved[name] for name in names}
 

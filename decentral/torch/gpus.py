@@ -1,4 +1,4 @@
-"""CuPy works on the GPU of the model, on PyTorch's current stream, and in memory from PyTorch's allocator.
+"""This module makes CuPy use the model's GPU, PyTorch's current stream and PyTorch's memory allocator.
 
 These settings hold only while decentral computes, so the script's current device and its own use of CuPy are not affected.
 """
@@ -18,12 +18,15 @@ from decentral.kernels import gpu
 
 _selected: ContextVar[int | None] = ContextVar("gpu", default=None)
 _streams: dict[int, dict[Any, Any]] = defaultdict(dict)
-"""For each GPU, the streams of PyTorch on which decentral has computed, and CuPy's objects for them."""
+"""This maps each GPU and each PyTorch stream that was used on it to the CuPy wrapper of that stream."""
 
 
 @contextmanager
 def using(number: int | None) -> Iterator[None]:
-    """Return the context for all calls of CuPy on this GPU. With None it does nothing. A generator must not yield inside it."""
+    """Make CuPy use this GPU, with PyTorch's stream and allocator, within the block. None has no effect.
+
+    A generator must not yield inside the block.
+    """
     if number is None or number == _selected.get():
         yield
         return
@@ -44,7 +47,7 @@ def using(number: int | None) -> Iterator[None]:
 
 
 def record_event(number: int) -> cuda.Event:
-    """Return an event that follows the work so far on the current stream of a GPU."""
+    """Record and return a CUDA event that completes after the work queued so far on a GPU's current stream."""
     return cuda.current_stream(number).record_event()  # type: ignore[no-any-return,no-untyped-call]
 
 
@@ -54,10 +57,10 @@ def _free(pointer: int, number: int) -> None:
 
 @contextmanager
 def _current_stream(number: int) -> Iterator[None]:
-    """Give CuPy the current stream of PyTorch.
+    """Make CuPy use PyTorch's current stream within the block.
 
-    An exchange may begin on one stream and end on another. So all streams that were used before wait for this work, which also
-    keeps the allocator from reusing their memory too early.
+    An exchange may begin on one stream and end on another. So all streams that were used before wait for this work,
+    which also keeps the allocator from reusing their memory too early.
     """
     stream, known = cuda.current_stream(number), _streams[number]
     others = [other for other in known if other != stream]

@@ -1,7 +1,7 @@
-"""Whether ranks train on the same batches, judged by the first step.
+"""This module detects ranks that train on the same batches, by comparing their first step.
 
-All ranks begin with the same weights, so equal gradients mean equal data. Dropout with a seed for each rank hides that, and then
-the inputs of the model are compared.
+All ranks begin with the same weights, so equal gradients indicate equal data. If dropout with different seeds makes the
+gradients differ, the inputs of the model are compared instead.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from decentral.torch import tensors
 
 @dataclass(frozen=True)
 class _Step:
-    """Fingerprints of a rank's first step. That of a gradient is 0 if all its entries are."""
+    """This record holds hashes of the gradients, inputs and random state of a rank's first step.
+
+    An all-zero gradient hashes to 0.
+    """
 
     gradient: int
     inputs: tuple[int, ...]
@@ -27,17 +30,21 @@ class _Step:
     random_state: int
 
     def is_twin_of(self, other: _Step) -> bool:
-        """Given the same inputs, return whether the targets may be the same too."""
+        """Return whether two first steps with the same inputs appear to have used the same batch.
+
+        They do if their gradients are equal and nonzero, or if different random numbers can explain why the gradients
+        differ.
+        """
         if self.gradient == other.gradient:
             return self.gradient != 0
         return bool(self.inputs) and self.has_drawn and other.has_drawn and self.random_state != other.random_state
 
 
 class FirstBatch:
-    """What a model has been given before its first step.
+    """This class records hashes of a model's inputs before its first step, to detect ranks with identical data.
 
     Attributes:
-        is_pending: Whether this rank's batch has yet to be compared with those of others.
+        is_pending: This is true until this rank's first batch has been compared with those of the other ranks.
     """
 
     def __init__(self, model: torch.nn.Module, ranks: int):
@@ -48,7 +55,10 @@ class FirstBatch:
         self._model_was_called = False
 
     def note(self, module: torch.nn.Module, inputs: Any) -> None:
-        """Take note of a forward pass. Submodules count only in a script that does not call the model itself."""
+        """Record a hash of the inputs of a forward pass in training mode.
+
+        Calls of submodules count only until the model itself is called.
+        """
         if not (self.is_pending and module.training and torch.is_grad_enabled()):
             return
         self._model_was_called |= module is self._model
@@ -61,7 +71,7 @@ class FirstBatch:
             self._random_before = _random_state()
 
     def twins(self, ranks: Ranks, stepping: bool) -> list[int]:
-        """Return two ranks that have had the same batch, or an empty list. Collective."""
+        """Return two ranks whose first batches were the same, or an empty list if there are none. This call is COLLECTIVE."""
         counts = stepping and self.is_pending
         self.is_pending = False
         random = _random_state()
@@ -78,7 +88,7 @@ class FirstBatch:
 
 
 def _is_data(t: Any) -> bool:
-    """Whether this is an ordinary tensor with values, which the model has not computed."""
+    """Return whether `t` looks like input data, that is, a plain tensor that has values and does not require a gradient."""
     if type(t) is not torch.Tensor or t.requires_grad or t.is_nested or t.is_meta or t.is_quantized:
         return False
     return not torch._C._functorch.is_functorch_wrapped_tensor(t)

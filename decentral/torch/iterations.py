@@ -1,10 +1,11 @@
-"""Which step of an optimizer ends an iteration of the training loop, if a model has several optimizers.
+"""This module decides which optimizer step ends an iteration of the training loop, if a model has several optimizers.
 
-One optimizer leads, and each of its steps counts as an iteration. At first it is that of `join`. Another takes the lead if it shares
-parameters with the leader, or steps twice in a row.
+One optimizer is the *leader*, and each of its steps counts as an iteration. Initially it is the one passed to `join`.
+Another becomes the leader if it shares parameters with the leader, or steps twice without a step of the leader.
 
-The exchange must come after the last optimizer of an iteration. Otherwise that optimizer's gradients would be computed at weights
-that have not been mixed yet, which can diverge. So the order of the optimizers is learned from their steps.
+The exchange with other ranks must follow the last optimizer of an iteration. Otherwise that optimizer would apply
+gradients that were computed before the weights were averaged, which can diverge. So the order of the optimizers is
+inferred from their steps.
 """
 
 from __future__ import annotations
@@ -21,15 +22,17 @@ from decentral.torch.optimizers import Handle
 
 @dataclass
 class Order:
-    """What has been learned, in terms of the optimizers' labels. It is part of a saved state.
+    """This record holds the inferred order in which a model's optimizers step. It is saved in checkpoints.
+
+    Optimizers are identified by their labels. The `leader` is the one whose steps are counted as iterations.
 
     Attributes:
-        parameters: The names of each optimizer's parameters.
-        last: The optimizer that ends an iteration, or "" if the leader does.
-        unfinished: The steps of the leader that wait for `last`.
-        stepped: The optimizers that have stepped since an iteration last ended.
-        followers: Those that have stepped since the leader did.
-        begun: Whether an iteration has ended.
+        parameters: This maps each optimizer to the names of its parameters.
+        last: This optimizer's step ends an iteration. It is "" if the leader's step does.
+        unfinished: This counts the leader's steps that `last` has not followed yet.
+        stepped: These optimizers have stepped since the last iteration ended.
+        followers: These optimizers have stepped since the leader last did.
+        begun: This is true once the first iteration has ended.
     """
 
     parameters: dict[str, list[str]] = field(default_factory=dict)
@@ -42,7 +45,7 @@ class Order:
 
 
 class Iterations:
-    """Counts the iterations of one model on this rank."""
+    """This class counts the iterations of the training loop from the steps of a model's optimizers."""
 
     def __init__(self) -> None:
         self.order = Order()
@@ -54,7 +57,11 @@ class Iterations:
         self._gradients = {}
 
     def add(self, handle: Handle) -> None:
-        """Take note of an optimizer. One that appears after an iteration has ended is taken to belong to that iteration."""
+        """Register an optimizer.
+
+        If it first steps after an iteration has ended, it is assumed to end the iterations from now on, unless it
+        shares parameters with the optimizer that counts them.
+        """
         order = self.order
         is_new = handle.label not in order.parameters
         order.parameters[handle.label] = handle.names
@@ -65,7 +72,10 @@ class Iterations:
         return not set(self.order.parameters[label]).isdisjoint(self.order.parameters[self.order.leader])
 
     def before_step(self, handle: Handle) -> None:
-        """If this optimizer's gradient existed when the last iteration ended, that was too early."""
+        """Make this optimizer the last of an iteration if its gradient already existed when the previous iteration ended.
+
+        Such a gradient shows that the iteration was ended too early.
+        """
         if handle.label in self._gradients:
             reference, version = self._gradients.pop(handle.label)
             gradient = _first_gradient(handle)
@@ -73,7 +83,7 @@ class Iterations:
                 self.order.last = handle.label
 
     def after_step(self, label: str, handles: Iterable[Handle]) -> int:
-        """Return the number of iterations that end with this step."""
+        """Record a step of the optimizer `label`, and return the number of training iterations that it completes."""
         order = self.order
         if label in order.stepped:  # the optimizer that was awaited has not stepped
             order.last = ""

@@ -1,4 +1,4 @@
-"""The ranks of a job, and what they do together for all models that they train: meet, survive the loss of a rank, and end."""
+"""This module coordinates all ranks and models of a script: their collective calls, recovery from failures, and exit."""
 
 from __future__ import annotations
 
@@ -34,15 +34,19 @@ log = logs.Logger(__name__, stderr=True)
 
 T = TypeVar("T")
 CALLS = ("join", "average", "mean", "state_dict", "load_state_dict", "save", "resume", "close", "step")
-"""The collective calls, and the roll call before a step."""
+"""These are the names of the collective calls. "step" stands for the synchronization of all ranks before a first step."""
 ANY = -1
-"""In place of the number of a model, for a rank that closes all at the end of its script."""
+"""This value replaces a model's number in a collective call that concerns all models, such as closing them at exit."""
 GRACE = 2.0
-"""Seconds for which a rank that exits waits for the others to end by themselves, before it acts."""
+"""A rank whose script has exited waits this many seconds for the others, before it aborts them or reports that they continue."""
 
 
 class Script(Enum):
-    """The state of this rank's script. Only `decentral launch` can tell a process whether it exits with an error."""
+    """This enumeration tells whether this rank's script is running, has ended or has failed.
+
+    Only under `decentral launch` can a process tell whether it exits with an error. Otherwise the state is
+    `ENDED_OR_FAILED`.
+    """
 
     RUNNING = auto()
     ENDED = auto()
@@ -51,7 +55,7 @@ class Script(Enum):
 
 
 class Member(Protocol):
-    """What a job asks of the training of a model; see `training.Training`."""
+    """This protocol is the interface through which a `Job` controls the training of one model; see `training.Training`."""
 
     steps: int
     started: bool
@@ -60,60 +64,79 @@ class Member(Protocol):
 
     @property
     def connected(self) -> bool:
-        """Whether this rank takes part in the model's exchanges."""
+        """Return whether this rank currently takes part in the exchanges of the model."""
 
     def start(self, stepping: bool) -> None:
-        """Prepare for the next step, after a roll call in which some rank is stepping. Collective."""
+        """Check and synchronize the ranks before a first step.
+
+        `stepping` tells whether this rank is about to step. This call is COLLECTIVE.
+        """
 
     def arrive(self) -> None:
-        """Prepare to wait in a collective call."""
+        """Complete any deferred updates of the parameters, before this rank waits in a collective call."""
 
     def poll(self, serving: bool) -> None:
-        """Answer other ranks while this one waits. If serving, it will not step before they have arrived."""
+        """Answer other ranks without blocking while this rank waits.
+
+        `serving` means that it makes no step until they arrive.
+        """
 
     def conclude(self, attended: bool) -> None:
-        """A collective call has ended, which this rank has attended or missed."""
+        """Update the training after a collective call.
+
+        `attended` is false if the other ranks completed it without this one.
+        """
 
     def is_awaited(self, name: int | None = None) -> bool:
-        """Whether a neighbor, or the one of this name, has begun an exchange that this rank has not."""
+        """Return whether a neighbor has begun an exchange that this rank has not. `name` restricts the check to one rank."""
 
     def idle_step(self, waiting: bool = True, finished: bool = False) -> None:
-        """Make a step without data: while waiting in a collective call, which may be the last one, or for a skipped step."""
+        """Count a step without a gradient and take part in its exchange, so that the neighbors are not blocked.
+
+        `waiting` is true during a collective call, and false if the script has skipped a step. `finished` is true if
+        that call closes the training.
+        """
 
     def depart(self, steps: int) -> None:
-        """All ranks have met, after so many steps."""
+        """Adopt `steps`, the largest step count of any rank, after all ranks have arrived at a collective call."""
 
     def settle(self) -> None:
-        """Complete all messages, when every rank has made as many steps."""
+        """Complete all messages in flight. All ranks must have made the same number of steps."""
 
     def revoke(self) -> None:
-        """Ranks have died: wake those that wait for this one."""
+        """Revoke the training's MPI communicator after ranks have died, which wakes the ranks that are blocked on it."""
 
     def abandon(self) -> None:
-        """Ranks have died: drop the exchange. The next step starts it again."""
+        """Discard the exchange in progress after ranks have died. The next step restarts the method."""
 
     def close(self) -> None:
-        """Leave the job, the model and the optimizers, after `settle`. Collective."""
+        """Remove the training from the job, and its hooks from the model and the optimizers.
+
+        Call `settle` first. This call is COLLECTIVE.
+        """
 
     def owns(self, parameter: Any) -> bool: ...
 
 
 @cache
 def the_job() -> Job:
-    """Return the job of this process. The first call is collective."""
+    """Return the single `Job` of this process. The first call creates it, and must be made on all ranks."""
     return Job(Ranks.start())
 
 
 class Job:
-    """All ranks and models of a script, or one lane of them where agents have several ranks (see `agents`).
+    """A job coordinates the collective calls of all ranks, for all models that the script has passed to `join`.
+
+    If several ranks share a model through FSDP or DDP, each lane (the ranks that hold the same shard) has a further
+    job; see `agents`.
 
     Attributes:
-        ranks: One for each agent that is alive.
-        world: The ranks of all lanes.
-        members: The trainings that are open, by their number.
-        calls: The collective calls without MPI's collectives, once a member has needed them.
-        current_call: The collective call that this rank is in, or the empty string.
-        loops: The loops over `Peers.range` so far.
+        ranks: This group holds the surviving ranks that exchange with each other, one for each replica of the model.
+        world: This group holds the ranks of all lanes. It is `ranks` if no ranks share a model.
+        members: This maps the number of each open training to that training.
+        calls: This object makes fault-tolerant collective calls. It is None until a training needs them.
+        current_call: This is the name of the collective call in progress, or an empty string.
+        loops: This counts the loops over `Peers.range` that have started.
     """
 
     def __init__(self, ranks: Ranks, world: Ranks | None = None, layout: Layout | None = None) -> None:
@@ -126,13 +149,13 @@ class Job:
         self.calls: Calls | None = None
         self.current_call = ""
         self._mailbox: Mailbox | None = None
-        self._called = ANY  # the member that the last collective call was for, on any rank
+        self._called = ANY  # This is the model that the last collective call named, on any rank.
         self._script = Script.RUNNING
         self._ended_at = math.inf
         if self.ranks.comm is not None:
             import decentral.neighborhood.channel  # noqa: F401  its thread must outlive `_end`
 
-            if not launcher.survivable():  # else see `MPINeighborhood`
+            if not launcher.survivable():  # `MPINeighborhood` explains why fault tolerance forbids a duplicate.
                 self.ranks.comm = self.ranks.comm.Dup()
             if layout is None:
                 fail_together()
@@ -147,7 +170,10 @@ class Job:
         return self._layout is not None
 
     def lane(self, layout: Layout) -> Job:
-        """Return the job of this rank's lane. Collective."""
+        """Return the job of the ranks that have the same position as this one among the ranks that share a model.
+
+        This call is COLLECTIVE.
+        """
         if layout not in self._lanes:
             agent, lane = layout.place(self.ranks.rank)
             ranks = Ranks(self.ranks.comm.Split(lane, agent)) if len(layout.agents) > 1 else Ranks()
@@ -155,8 +181,11 @@ class Job:
         return self._lanes[layout]
 
     def admit(self) -> int:
-        """Return the number of a new member. Members that the script has dropped without closing them are freed. Collective."""
-        for lane in self._lanes.values():  # its ranks may wait for idle steps of this one
+        """Return the number for a new training, and free the trainings that the script no longer references.
+
+        This call is COLLECTIVE.
+        """
+        for lane in self._lanes.values():  # Ranks of the lane may be waiting for this rank's exchanges.
             lane.collective("join", ANY, lane._settle)
         self.collective("join", ANY, self._settle)
         if self.members:
@@ -175,7 +204,10 @@ class Job:
         return self._mailbox
 
     def become_elastic(self, timeout: float, survives: bool) -> Calls:
-        """From now on make collective calls that need not wait for every rank, unless a synchronous member is open."""
+        """Enable collective calls that do not wait for lost ranks, and return the object that makes them.
+
+        They are used only while no synchronous training is open.
+        """
         if self.calls is None:
             self.calls = Calls(Roster(self.mailbox(), self.poll), self.ranks)
         self.calls.roster.timeout, self.calls.roster.survives = timeout, survives
@@ -197,7 +229,7 @@ class Job:
             self.calls.move_to(place)
 
     def poll(self, serving: bool = False) -> None:
-        """Let the members answer other ranks while this one waits; see `Member.poll`."""
+        """Let the trainings of all models answer other ranks while this rank waits; see `Member.poll`."""
         for member in list(self.members.values()):
             member.poll(serving)
         if time.monotonic() > self._ended_at + GRACE:
@@ -210,7 +242,11 @@ class Job:
     # --- calls that all ranks make ---
 
     def collective(self, call: str, number: int, work: Callable[[], T]) -> T:
-        """Return `work()`, when all ranks are here after as many steps. If ranks die meanwhile, the others do it again."""
+        """Wait until all ranks have reached this collective call, and return `work()`.
+
+        `call` is a name from `CALLS`, and `number` identifies the model. If ranks die meanwhile, the survivors repeat
+        the call.
+        """
         self.current_call = call
         try:
             calls = self._elastic_calls()
@@ -224,7 +260,11 @@ class Job:
             self.current_call = ""
 
     def _gather_the_living(self, calls: Calls) -> None:
-        """Wait until no rank needs the mailbox any more: MPI's collectives revoke its communicator if a rank has died."""
+        """Wait until all living ranks have arrived and none hangs, so that MPI's own collectives can be used.
+
+        These revoke the communicator if a rank has died, which would break point-to-point messages that are still
+        needed.
+        """
         roster = calls.roster
 
         def all_are_here() -> bool:
@@ -241,7 +281,11 @@ class Job:
             self._recover()
 
     def _call_elastically(self, calls: Calls, call: str, number: int, work: Callable[[], T]) -> T:
-        """Make a call among the ranks that are not lost. If some of them begin a step instead, their roll call comes first."""
+        """Run a collective call among the ranks that are not lost, and return `work()`.
+
+        If some ranks are about to make a first step instead, their synchronization runs first, and the call is then
+        retried.
+        """
 
         def when_met(rows: list[Array]) -> tuple[tuple[T] | None, bool]:
             every = np.array(rows)
@@ -266,11 +310,11 @@ class Job:
                 return work()
 
     def _call_alone(self, calls: Calls, call: str, number: int, work: Callable[[], T]) -> T:
-        """Make a call that the others have made while this rank was lost. They have saved their state already."""
+        """Run on this rank alone a collective call that the others completed while it was lost. A save is skipped."""
         self._called = number
         if call in ("mean", "average"):
             log.warning(
-                f"rank {calls.roster.name} was lost during peers.{call}(), and gets its own value as the result"
+                f"rank {calls.roster.name} was lost during peers.{call}(), so it gets its own value instead of the mean"
             )
         try:
             with self.ranks.replaced(None, [calls.roster.name]):
@@ -295,9 +339,10 @@ class Job:
         return done[0]
 
     def roll_call(self, stepping: bool = True, call: str = "optimizer.step") -> None:
-        """Let the members that need it learn which ranks are about to step. Collective if there are such members.
+        """Synchronize all ranks and start the trainings that have not started, if there are any. It is then collective.
 
-        A rank that makes a collective call instead takes part too. If all ranks do so, the roll call is repeated later.
+        A rank that is in a collective call takes part with `stepping=False`. If no rank is about to step, the start is
+        postponed.
         """
         if all(member.started for member in self.members.values()):
             return
@@ -311,13 +356,16 @@ class Job:
             self._start(stepping)
 
     def _start(self, stepping: bool) -> None:
-        """Start the members that need it on any rank. Collective."""
+        """Call `Member.start` for each training that has not started on at least one rank. This call is COLLECTIVE."""
         waiting = self.ranks.all_gather({key for key, member in self.members.items() if not member.started})
         for key in sorted(set().union(*waiting)):
             self.members[key].start(stepping)
 
     def _arrive(self, call: str, number: int) -> Array:
-        """Return what this rank tells the others: the call, its member, and the steps of all members."""
+        """Prepare for a collective call, and return the vector that announces it to the other ranks.
+
+        The vector holds the index of the call in `CALLS`, the number of its model, and the step count of each model.
+        """
         row = np.zeros(2 + self.joined, np.int64)
         row[:2] = CALLS.index(call), number
         for key, member in self.members.items():
@@ -331,7 +379,10 @@ class Job:
         self._called = int(every[:, 1].max())
 
     def _meet(self, call: str, number: int) -> None:
-        """Wait for all ranks. Meanwhile make idle steps for neighbors that go on, until every member has as many as on any rank."""
+        """Wait until all ranks have reached a collective call, and check that it is the same call.
+
+        Meanwhile this rank makes steps without gradients, until each model has as many steps here as on any other rank.
+        """
         self._called = number
         if self.ranks.size == 1:
             return
@@ -346,7 +397,7 @@ class Job:
         }:
             self._idle(self._awaited() or self.members[max(behind, key=behind.__getitem__)], f"peers.{call}")
         every = rendezvous.close()
-        self.ranks.comm.Barrier()  # a rank that went on now would seem to want another step of those that are still here
+        self.ranks.comm.Barrier()  # Otherwise a message of a rank that left early would look like a request for a step.
         self._depart(every)
         self._refuse_other_calls(call, number, every)
 
@@ -363,7 +414,10 @@ class Job:
             )
 
     def _wait(self, rendezvous: Rendezvous, call: str, serving: bool) -> None:
-        """Wait until all ranks have arrived. If serving, make the idle steps that neighbors wait for meanwhile."""
+        """Wait until all ranks have arrived.
+
+        If `serving`, make steps without gradients for neighbors that are still training.
+        """
         begun = time.monotonic()
         warned = False
         while not rendezvous.complete():
@@ -392,7 +446,7 @@ class Job:
         return overdue
 
     def _awaited(self) -> Member | None:
-        """Return a member whose neighbor waits for a step of it."""
+        """Return a training in which a neighbor is waiting for this rank's next exchange, or None."""
         return next((member for member in self.members.values() if member.is_awaited()), None)
 
     def _idle(self, member: Member, call: str) -> None:
@@ -400,7 +454,10 @@ class Job:
         member.idle_step(finished=call == "peers.close")
 
     def _act_on_exit(self) -> None:
-        """If this rank's script has ended and the others go on: end them after an error, or say that they are on their own."""
+        """Abort all ranks if this rank's script has failed.
+
+        If its exit status is unknown, log that the others continue without it.
+        """
         if self._script is Script.FAILED:
             watch.end(f"decentral: rank {self.ranks.rank} exited with an error, which ends all ranks")
         if self._script is Script.ENDED_OR_FAILED and self.members:
@@ -425,7 +482,10 @@ class Job:
 
     @contextmanager
     def guarded(self) -> Iterator[None]:
-        """If ranks die during this block, skip the rest of it. The others start their methods again at their next step."""
+        """Skip the rest of the block and recover if ranks die during it.
+
+        The survivors restart their methods at the next step.
+        """
         if self._elastic_calls() is not None:
             yield
             return
@@ -459,20 +519,25 @@ class Job:
     # --- the end ---
 
     def _end(self) -> None:
-        """At exit: end all ranks after an error, else wait for those that still train."""
+        """Close all trainings when the interpreter exits.
+
+        This waits for ranks that still train, or aborts them if this script failed.
+        """
         self._ended_at = time.monotonic()
         states = {None: Script.ENDED_OR_FAILED, 0: Script.ENDED}
         self._script = states.get(launcher.exit_status(), Script.FAILED)
         try:
-            with suppress(TransportError):  # the rank that made another call says so
+            with suppress(TransportError):  # The rank that made a different call reports the error.
                 self._close_all()
         except DecentralError as error:
             watch.end(f"decentral: {error}")
         if self.calls is not None and (hanging := ending.end(self.calls.roster)):
-            log.warning(f"the script has finished without {several('rank', hanging)}, which MPI_Abort is going to end")
+            log.warning(
+                f"the script has finished without {several('rank', hanging)}; MPI_Abort will now end the unresponsive processes"
+            )
 
     def _close_all(self) -> None:
-        """Close each member when the other ranks do, until they are at their end as well."""
+        """Take part in the `close` calls of the other ranks until they exit too, and then close the remaining trainings."""
         while (number := self.collective("close", ANY, self._settle_called)) != ANY:
             if number in self.members:
                 self.members[number].close()

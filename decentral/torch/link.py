@@ -1,4 +1,4 @@
-"""The letters of one exchange between two ranks."""
+"""This module sends and receives the messages of one exchange between two ranks."""
 
 from __future__ import annotations
 
@@ -16,36 +16,38 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
-"""A coroutine that yields while a letter has not come."""
+"""This is the type of a coroutine that yields while it waits for a message, and then returns a result."""
 SPIN = 2e-4
-"""Seconds for which a rank polls without a pause. Then it sleeps for a tenth of the time that it has waited."""
+"""A waiting rank polls without a pause for this many seconds. Then it sleeps for a tenth of the time that it has waited."""
 LONGEST_SLEEP = 2e-3
 
 
 @dataclass
 class Traffic:
-    """The bytes that a rank has sent, and the seconds that it has waited."""
+    """This record counts the bytes that a rank has sent, and the seconds that it has waited for messages."""
 
     sent: int = 0
     waited: float = 0.0
 
 
 def rest(waited: float) -> None:
-    """Leave the core to ranks that work, after so many seconds without news."""
+    """Sleep briefly to free the core for other ranks. `waited` is the time in seconds since the last message arrived."""
     if waited > SPIN:
         time.sleep(min(waited / 10, LONGEST_SLEEP))
 
 
 class Link:
-    """A conversation with a partner that is sure to answer. If it does not, the watchdog ends the job.
+    """A link carries the messages of one exchange with one partner.
+
+    If the partner does not answer, the watchdog aborts the job.
 
     Args:
-        topic: Tells these letters from all others. Each letter adds a part of its own.
-        where: For the error message after a timeout.
-        meanwhile: Is called while this rank waits.
+        topic: A tuple that distinguishes this exchange from all others. Each message appends its own `part` to it.
+        where: A description of the wait, such as "in step 5", for the error message after a timeout.
+        meanwhile: A function that is called repeatedly while this rank waits.
     """
 
-    slowest = 0.0  # for the watchdog, which starts again with each letter
+    slowest = 0.0  # The watchdog needs no extra time, because each message restarts the timeout.
 
     def __init__(
         self, mailbox: Mailbox, partner: int, topic: Topic, traffic: Traffic, where: str, meanwhile: Callable[[], None]
@@ -62,13 +64,13 @@ class Link:
         self.traffic.sent += self.mailbox.send(self.partner, (*self._topic, part), payload)
 
     def receive(self, part: Any) -> Steps[Array]:
-        while (letter := self.mailbox.take(self.partner, (*self._topic, part))) is None:
+        while (message := self.mailbox.take(self.partner, (*self._topic, part))) is None:
             yield
         self.answered = True
-        return letter
+        return message
 
     def flush(self) -> Steps[None]:
-        """Wait until all letters have left. MPI would not move them while this rank computes."""
+        """Yield until all messages to the partner have been sent, because MPI would not advance them while this rank computes."""
         while self.mailbox.is_sending(self.partner):
             yield
 
@@ -86,7 +88,7 @@ class Link:
 
     @contextmanager
     def _waiting(self) -> Iterator[Callable[[], None]]:
-        """Provide the function that is called between two polls."""
+        """Register a wait with the watchdog, and yield a function that advances MPI and sleeps between two polls."""
         before = watch.waiting
         watch.waiting = time.monotonic(), self._where, self
 
@@ -104,5 +106,5 @@ class Link:
             watch.waiting = before
 
     def late(self) -> dict[int, str]:
-        """Return the rank that the watchdog should name, and its arc."""
+        """Return the partner's rank and a description of the awaited message, for the watchdog's timeout error."""
         return {self.mailbox.names.index(self.partner): f"{self.partner}→{self.mailbox.name}"}

@@ -1,4 +1,4 @@
-"""Whether a script replaces the weights between `join` or `resume` and its first step.
+"""This module detects whether a script replaces the weights between `join` or `resume` and the first step.
 
 A forward pass may change weights too, as `Embedding(max_norm=...)` and data-dependent initializations do. So the weights are
 compared before the first forward pass, and again after each call of `load_state_dict`.
@@ -17,7 +17,10 @@ from decentral.torch import tensors
 from decentral.torch.parameters import ModelParameters
 
 _DETECTORS: weakref.WeakKeyDictionary[torch.nn.Module, weakref.WeakSet[LoadDetector]] = weakref.WeakKeyDictionary()
-"""Who has hooked a module. The hooks are plain functions, so they do nothing in a copy of the model."""
+"""This maps each module to the detectors that watch it.
+
+The hooks look them up here, so they do nothing in a copy of the model.
+"""
 
 
 class Change(Enum):
@@ -27,13 +30,13 @@ class Change(Enum):
 
 
 class LoadDetector:
-    """Watches a model until its first step.
+    """This class detects changes of a model's weights before the first step, by comparing hashes.
 
     Args:
-        fresh: Whether training starts here. In a resumed training only `load_state_dict` counts, because whatever else the
-            script does between two steps must have the same effect as without the interruption.
-        earlier: What had happened to the weights when the state that is resumed was saved.
-        on_forward: Is called with each module and its inputs, before its forward pass.
+        fresh: Whether the training is new. In a resumed training only `load_state_dict` counts as a change, because
+            anything else that the script does between two steps must have the same effect as without the interruption.
+        earlier: The change that had been detected when the resumed checkpoint was saved.
+        on_forward: A function that is called with each module and its inputs, before the module's forward pass.
     """
 
     def __init__(
@@ -72,7 +75,7 @@ class LoadDetector:
                 self._on_forward(module, inputs)
 
     def change(self) -> Change:
-        """Return what has happened to the weights so far."""
+        """Return whether the weights are unchanged, were changed by a forward pass, or were replaced by the script."""
         if not (self._suspect or self._loaded or self._fresh) or self.fingerprint() == self._fingerprint:
             return self._earlier
         if self._suspect or self._loaded or self._earlier is Change.LOADED:
@@ -88,7 +91,7 @@ class LoadDetector:
 
 
 def remove_hooks(module: torch.nn.Module) -> None:
-    """Remove the hooks that a copy of a module has inherited."""
+    """Remove the hooks of `LoadDetector` that a copied module has inherited from its original."""
     for hooks in module._forward_pre_hooks, module._load_state_dict_post_hooks:
         for key, hook in list(hooks.items()):
             if hook in (_before_forward, _after_load):

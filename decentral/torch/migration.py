@@ -1,4 +1,4 @@
-"""Training states of earlier formats in the current one, which `checkpoint` describes."""
+"""This module converts checkpoints of earlier formats to the current format, which `checkpoint` describes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from decentral.torch.parameters import ModelParameters, named
 
 
 def upgraded(state: dict[str, Any], parameters: ModelParameters) -> dict[str, Any]:
-    """Return the result of `Peers.state_dict` in the current format."""
+    """Convert a result of `Peers.state_dict` from any earlier format to the current one."""
     if state.get("format", 1) == 1:
         state = _from_format_1(state, parameters)
     if state["format"] == 2:
@@ -21,7 +21,7 @@ def upgraded(state: dict[str, Any], parameters: ModelParameters) -> dict[str, An
 
 
 def _from_format_1(state: dict[str, Any], parameters: ModelParameters) -> dict[str, Any]:
-    """Format 1 has the parameters that were trainable at `join` in one vector."""
+    """Convert a state from format 1 to format 2, by splitting its one flat vector into named parameters."""
     shapes = {name: parameters.named[name].shape for name in parameters.trainable_at_join}
     parts = state["parameters"].split([shape.numel() for shape in shapes.values()])
     values = {name: part.view(shape) for (name, shape), part in zip(shapes.items(), parts, strict=True)}
@@ -31,7 +31,7 @@ def _from_format_1(state: dict[str, Any], parameters: ModelParameters) -> dict[s
 
 
 def _from_format_2(state: dict[str, Any]) -> dict[str, Any]:
-    """Format 2 has one dual variable for each parameter, in the pieces of the primal-dual engine."""
+    """Convert a state from format 2 to format 3, by moving the dual variables from the engine's state to the entry "duals"."""
     engine = state["engine"]
     admm = state.get("method") == "lt-admm-cc-inner"
     joined = {"value": "dual", "mean_square": "raw"} | ({"increment": "ball"} if admm else {})
@@ -54,7 +54,10 @@ def _from_format_2(state: dict[str, Any]) -> dict[str, Any]:
 def named_rest(
     saved: list[torch.Tensor], state: dict[str, Any], parameters: ModelParameters
 ) -> dict[str, torch.Tensor]:
-    """Return "rest" of a file of format 1, which lists the buffers and then the parameters that were frozen when it was saved."""
+    """Return the buffers and frozen parameters of a format 1 checkpoint by name.
+
+    The file lists them in that order, without names.
+    """
     rest, left = {}, list(saved)
     for name in [*named(parameters.model.named_buffers()), *parameters.named]:
         if name not in state["parameters"] and not left:

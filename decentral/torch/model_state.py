@@ -1,4 +1,4 @@
-"""Everything of a model that a saved state holds beside the exchanged parameters."""
+"""This module saves and restores the parts of a model that are not exchanged: buffers, frozen parameters and extra state."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ from decentral.torch.parameters import ModelParameters, named, plain_name
 
 
 def capture(parameters: ModelParameters, omitted: Collection[str] = ()) -> dict[str, Any]:
-    """Return the entries of a file for a model. No tensor is copied.
+    """Return the checkpoint entries for a model's buffers, frozen parameters and extra state, without copying tensors.
 
-    "rest" has all buffers and the parameters that are not exchanged, and "unset" names the buffers that are None. If the model's
-    `state_dict()` has more than these, such as extra state, "model" has all of it but the parameters.
+    "rest" holds all buffers and the parameters that are not exchanged, and "unset" names the buffers that are None. If
+    the model's `state_dict()` has further entries, such as extra state, "model" holds all its entries except the
+    parameters.
 
     Args:
         omitted: The names of frozen parameters that are saved elsewhere, or not at all.
@@ -41,7 +42,7 @@ def capture(parameters: ModelParameters, omitted: Collection[str] = ()) -> dict[
 
 
 def restore(parameters: ModelParameters, content: dict[str, Any]) -> None:
-    """Load what `capture` returned. Buffers get the saved shape, and are created or unset as needed."""
+    """Load the checkpoint entries that `capture` returned. Buffers are resized, created or set to None to match them."""
     model = parameters.model
     modules = {plain_name(name): module for name, module in model.named_modules()}
     device = next(iter(parameters.named.values())).device

@@ -1,7 +1,8 @@
-"""A short status message to each neighbor with every exchange, whatever the method.
+"""This module sends a short status message to each neighbor with every exchange, for all methods.
 
-It tells a waiting rank that a neighbor goes on, and its sample of the model measures drift. It also spreads requests for a review:
-a meeting of the whole team, after an exchange that is late enough for the request to reach every rank.
+The message tells a waiting rank that its neighbor is still training, and carries a sample of the weights to measure
+drift. It also forwards requests for a *review*, a collective check of which ranks are active and which tensors are
+exchanged. A review is scheduled late enough for the request to reach every rank.
 """
 
 from __future__ import annotations
@@ -29,25 +30,30 @@ log = logs.Logger(__name__, stderr=True)
 STATUS = np.dtype([("step", np.int64), ("review", np.int64), ("sample", np.float32, sample.RUNS * sample.RUN)])
 NEVER = 2**62
 DRIFTED = 0.3
-"""The relative distance from a neighbor that gets a warning."""
+"""A warning is logged if the relative distance between the weights of two neighbors exceeds this value."""
 SETTLED = 20
-"""The exchanges at the start that get none."""
+"""No warning about drifting weights is logged during this many exchanges at the start."""
 
 
 @dataclass
 class Agenda:
-    """The number of exchanges since the team was formed, and after which of them the next review takes place."""
+    """This record counts the exchanges since the method started.
+
+    After exchange number `review`, all active ranks check together whether the set of active ranks or of exchanged
+    tensors must change.
+    """
 
     exchanges: int = 0
     review: int = NEVER
 
 
 class Monitor:
-    """The status messages of one model on this rank.
+    """This class exchanges status messages with the neighbors, to check that they are in step and to measure model drift.
 
     Attributes:
-        channel: None in a team of one.
-        disagreement: The root mean square distance from the neighbors' samples, relative to the size of the samples.
+        channel: This carries the messages. It is None if only one rank is active.
+        disagreement: This is the root mean square of the relative distances to the neighbors' models, estimated from a
+            sample of the weights.
     """
 
     def __init__(self, team: Team, parameters: dict[str, Exchanged]):
@@ -75,7 +81,11 @@ class Monitor:
         return torch.cat([part.to(parts[0].device, torch.float32) for part in parts]).cpu().numpy()  # type: ignore[no-any-return]
 
     def send(self, step: int, lags: bool) -> None:
-        """Read the last messages, and send the next. The weights of a rank that waits, or has just waited, say nothing about drift."""
+        """Receive the neighbors' previous status messages, and send this rank's status for `step`.
+
+        `lags` means that this rank is idle or has just been. Its weights then say nothing about drift, so NaN replaces
+        their sample.
+        """
         if self.channel is None:
             return
         self.read()
@@ -91,7 +101,10 @@ class Monitor:
         self.channel.send(self._own.view(np.uint8))
 
     def read(self, meanwhile: Callable[[], None] = lambda: None) -> None:
-        """Wait for the neighbors' messages of the last exchange. Raises ConfigError if they are of another step."""
+        """Wait for the neighbors' status messages of the last exchange.
+
+        It raises ConfigError if they belong to a different step.
+        """
         if self.channel is None or not self.channel.expected:
             return
         step = int(self._own["step"][0])
@@ -110,7 +123,7 @@ class Monitor:
         self.compare(step, self._own["sample"][0], samples)
 
     def compare(self, step: int, own: Array, samples: dict[int, Array]) -> None:
-        """Measure the disagreement with some ranks, and warn once if it is large."""
+        """Update `disagreement` from samples of this rank's and other ranks' weights, and warn once if they are far apart."""
         distances = {name: _distance(own, other) for name, other in samples.items()}
         distances = {name: distance for name, distance in distances.items() if not math.isnan(distance)}
         if not distances:
@@ -127,7 +140,7 @@ class Monitor:
             )
 
     def is_awaited(self, *rank: int) -> bool:
-        """Whether a neighbor, or the given one, has begun an exchange that this rank has not."""
+        """Return whether any neighbor, or the given rank, has begun an exchange that this rank has not."""
         return self.channel is not None and self.channel.unexpected(*rank)
 
 

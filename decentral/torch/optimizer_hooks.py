@@ -1,7 +1,7 @@
-"""The hooks by which the steps of optimizers drive a training.
+"""This module registers the hooks through which optimizer steps trigger the exchanges between ranks.
 
-The optimizer that was given to `join` is hooked at once. Any other that holds parameters of the model is hooked at its first step,
-or by `resume`.
+The optimizer that was passed to `join` is hooked at once. Any other optimizer with parameters of the model is hooked at
+its first step, or by `resume`.
 """
 
 from __future__ import annotations
@@ -19,36 +19,37 @@ from decentral.torch.optimizers import Handle, has_hooks
 from decentral.torch.parameters import ModelParameters
 
 JOINED = "joined"
-"""The label of the optimizer that was given to `join`."""
+"""This label identifies the optimizer that was passed to `join`, on all ranks and in checkpoints."""
 
 
 class Listener(Protocol):
-    """What the hooks call."""
+    """A listener receives the events of a model's optimizers from `OptimizerHooks`."""
 
     def found(self, handle: Handle) -> None:
-        """Another optimizer of the model is about to make its first step."""
+        """Register a newly discovered optimizer of the model, before its first step."""
 
     def before_step(self, handle: Handle) -> None:
-        """The gradients are there, and the optimizer is about to use them."""
+        """Prepare an optimizer step, after the gradients have been computed and before the optimizer uses them."""
 
     def after_step(self, handle: Handle) -> None: ...
 
     def before_state(self) -> None:
-        """The state of an optimizer is about to be read."""
+        """Prepare for a call of an optimizer's `state_dict`."""
 
     def before_load(self) -> None:
-        """The state of an optimizer is about to be replaced."""
+        """Prepare for a call of an optimizer's `load_state_dict`."""
 
     def foreign_step(self, optimizer: Any) -> None:
-        """An optimizer without parameters of the model is about to step."""
+        """Record that an optimizer with no parameter of the model is about to step."""
 
 
 class OptimizerHooks:
-    """The optimizers of one model.
+    """This class finds the optimizers of one model, and reports their steps to a `Listener`.
 
     Attributes:
-        current: The optimizer of `join`, or the one that has replaced it. If it is None, no optimizer is hooked.
-        handles: All optimizers, by their labels.
+        current: This is the optimizer that was passed to `join`, or the one that has replaced it. If it is None, no
+            optimizer is hooked.
+        handles: This maps the label of each known optimizer to a weak reference to it.
     """
 
     def __init__(self, optimizer: Any, parameters: ModelParameters, listener: Listener):
@@ -82,18 +83,21 @@ class OptimizerHooks:
             self._listener.found(self._add(optimizer, self._label_for(optimizer, names)))
 
     def label_of(self, optimizer: Any) -> str:
-        """Return the label of an optimizer, or the empty string if this object has none."""
+        """Return the label that identifies an optimizer across ranks, or an empty string if the optimizer is unknown."""
         return next((label for label, handle in self.handles.items() if handle.optimizer is optimizer), "")
 
     def restore(self, optimizer: Any, label: str) -> None:
-        """Hook an optimizer under its label in a saved state. Its momentum may be needed before its first step."""
+        """Hook an optimizer under the label that it has in a checkpoint, because an exchange may need its momentum before it steps."""
         if not label or label in self.handles or not has_hooks(optimizer) or optimizer in self._hooked:
             return
         if self._parameters.names_in(optimizer):
             self._listener.found(self._add(optimizer, label))
 
     def _label_for(self, optimizer: Any, names: list[str]) -> str:
-        """Choose a label. An optimizer that replaces one which the script has dropped takes its label, and so its dual variables."""
+        """Return the label that identifies a new optimizer on all ranks.
+
+        If it replaces an optimizer that was garbage-collected, it inherits that label, and with it the dual variables.
+        """
         related = [handle for handle in self.handles.values() if not set(names).isdisjoint(handle.names)]
         if any(handle.optimizer is self.current for handle in related):
             self.current = optimizer
@@ -119,7 +123,10 @@ class OptimizerHooks:
         return handle
 
     def _before_step(self, optimizer: Any, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        """With a closure, the gradients exist only after it has run."""
+        """Notify the listener before an optimizer step.
+
+        If the step has a closure, wrap it to notify once the gradients exist.
+        """
         if self._stepping is not None:  # a subclass or a wrapper calls the step of another optimizer
             return None
         handle = self._hooked[optimizer]
@@ -131,7 +138,7 @@ class OptimizerHooks:
         self._stepping = handle
         calls = count()
 
-        def then_before() -> Any:
+        def closure_then_notify() -> Any:
             self._stepping = None  # what follows may raise
             loss = closure()
             if next(calls) == 0:  # L-BFGS calls it several times
@@ -140,8 +147,8 @@ class OptimizerHooks:
             return loss
 
         if "closure" in named:
-            return arguments, named | {"closure": then_before}
-        return (arguments[0], then_before, *arguments[2:]), named
+            return arguments, named | {"closure": closure_then_notify}
+        return (arguments[0], closure_then_notify, *arguments[2:]), named
 
     def _after_step(self, *_: Any) -> None:
         handle, self._stepping = self._stepping, None

@@ -55,7 +55,7 @@ def is_corrected(optimizer: Any, with_increment: bool) -> bool:
 
 
 class Scalars:
-    """The step counts and hyperparameters of an optimizer, which may be tensors on a GPU.
+    """This class caches the step counts and hyperparameters of an optimizer, which may be tensors on a GPU.
 
     Reading such a tensor waits for the GPU. So all are read with one copy, and are remembered until one of them changes.
     """
@@ -110,7 +110,10 @@ def _scalars_of(optimizer: Any) -> Iterator[Any]:
 
 
 def unscale(optimizer: Any, scalars: Scalars) -> bool:
-    """Unscale the gradients that a GradScaler leaves to a fused optimizer. Returns False if the optimizer will skip this step."""
+    """Unscale the gradients that a GradScaler leaves to a fused optimizer.
+
+    It returns False if the optimizer will skip this step.
+    """
     if (overflow := getattr(optimizer, "found_inf", None)) is not None and scalars.read(overflow):
         return False
     if (scale := getattr(optimizer, "grad_scale", None)) is not None:
@@ -122,7 +125,7 @@ def unscale(optimizer: Any, scalars: Scalars) -> bool:
 
 @dataclass(frozen=True)
 class AdamSettings:
-    """The arguments of `kernels.primal_dual.correct` for one parameter, before a step of Adam."""
+    """This record holds Adam's first moment and hyperparameters for one parameter, as `kernels.primal_dual.correct` needs them."""
 
     first_moment: torch.Tensor | None
     beta1: float
@@ -146,11 +149,11 @@ def adam_settings(optimizer: Any, group: Group, p: torch.Tensor, scalars: Scalar
 
 @dataclass
 class Moments:
-    """The optimizer's state of one parameter after a step, in the symbols of `algorithms/primal_dual.py`.
+    """This record describes an optimizer's state for one parameter after a step, in the symbols of `algorithms/primal_dual.py`.
 
     Attributes:
-        first: The momentum buffer.
-        carry: The factor by which a change of the dual variable is added to `first`.
+        first: This is the momentum buffer.
+        carry: This is the factor by which a change of the dual variable is added to `first`.
         second: Adam's second moment, or None for other optimizers.
         scale: For Adam, √v̂ is `scale` times the root of `second`. For SGD, the preconditioner P is `scale`. For Muon,
             P is `scale` times the magnitude of the momentum.
@@ -184,13 +187,13 @@ def moments(optimizer: Any, group: Group, p: torch.Tensor, scalars: Scalars) -> 
 
 
 class Handle:
-    """A weak reference to an optimizer of a joined model.
+    """A handle is a weak reference to an optimizer of a model that was passed to `join`.
 
     Attributes:
-        label: The optimizer's name on all ranks and in checkpoints.
-        names: The names of the model's parameters that it updates.
-        steps: The number of steps that it has made in this process.
-        scalars: Its step counts and hyperparameters.
+        label: This is the optimizer's name on all ranks and in checkpoints.
+        names: These are the names of the model's parameters that it updates.
+        steps: This is the number of steps that it has made in this process.
+        scalars: These are its step counts and hyperparameters.
     """
 
     def __init__(self, optimizer: Any, label: str, names: list[str]):

@@ -1,7 +1,8 @@
-"""`overlap=True`: an exchange is finished for each parameter when the script first uses it.
+"""This module implements `overlap=True`, which completes the exchange of each parameter when the script first uses it.
 
-Until then the parameter has the class `PendingParameter`, so PyTorch reports every operation on it. The results are therefore those
-of `overlap=False`, whatever the script does. A parameter that could be read in another way is finished within the step.
+Until then the parameter has the class `PendingParameter`, so PyTorch reports every operation on it. The results
+therefore equal those of `overlap=False`. A parameter whose memory could be read without such a report is completed
+within the optimizer step.
 """
 
 from __future__ import annotations
@@ -26,13 +27,16 @@ _WITHOUT_VALUES = {
     torch.Tensor.size,
     torch.Tensor.dim,
 }
-"""Operations that neither read nor write the values of a parameter."""
+"""These operations neither read nor write the values of a parameter, so they need not wait for its exchange."""
 _OWNERS: weakref.WeakValueDictionary[int, Overlap] = weakref.WeakValueDictionary()
-"""By the id of a pending parameter."""
+"""This maps the id of each parameter whose exchange is unfinished to the object that can complete it."""
 
 
 class PendingParameter(torch.nn.Parameter):
-    """A parameter that waits for the messages of the neighbors."""
+    """A parameter has this class while its exchange is unfinished.
+
+    Any use of its values first waits for the neighbors' messages.
+    """
 
     @classmethod
     def __torch_function__(cls, function: Any, types: Any, arguments: Any = (), named: Any = None) -> Any:
@@ -60,16 +64,16 @@ def _finish(p: Any) -> None:
 
 
 def unguarded() -> AbstractContextManager[Any]:
-    """Return a context in which pending parameters behave as plain ones."""
+    """Return a context in which operations on a `PendingParameter` do not wait for its exchange."""
     return torch._C.DisableTorchFunctionSubclass()  # type: ignore[no-any-return]
 
 
 class Overlap:
-    """The pending parameters of one model.
+    """This class defers the end of an exchange for each parameter of a model until that parameter is used.
 
     Args:
-        complete: Finishes the exchange up to a parameter, or with None, all of it.
-        mark: Is called with each parameter when it has its final values, before the script sees them.
+        complete: A function that completes the exchange up to a given parameter, or for all parameters if it gets None.
+        mark: A function that is called with each parameter once it is updated, before the script sees its values.
     """
 
     def __init__(
@@ -85,7 +89,11 @@ class Overlap:
         self._hooks: dict[int, Any] = {}
 
     def defer(self, pending: list[torch.Tensor]) -> None:
-        """Guard these parameters, which the engine finishes in this order."""
+        """Make these parameters wait for their exchange on first use.
+
+        They must be in the order in which the engine updates them. Parameters whose use cannot be intercepted are
+        completed at once.
+        """
         compiled = bool(torch._dynamo.convert_frame.input_codes.seen)  # compiled code reads memory directly
         exposed = [k for k, p in enumerate(pending) if compiled or self._scripted or not _can_be_guarded(p)]
         if exposed:
@@ -99,7 +107,7 @@ class Overlap:
             p.__class__ = PendingParameter
 
     def finish(self, p: torch.Tensor | None = None) -> None:
-        """Finish the exchange for one parameter, or for all."""
+        """Complete the deferred exchange for the parameter p, or for all parameters if p is None."""
         if not self._pending:
             return
         released = list(self._pending.values()) if p is None else [p]
@@ -117,7 +125,7 @@ class Overlap:
 
 
 def _can_be_guarded(p: torch.Tensor) -> bool:
-    """Whether this is a plain parameter, whose memory no other tensor views."""
+    """Return whether all uses of p can be intercepted, which needs a plain `Parameter` whose memory no other tensor shares."""
     storage = p.untyped_storage()
     return type(p) is torch.nn.Parameter and torch._C._storage_Use_Count(storage._cdata) <= 2  # p and `storage`
 

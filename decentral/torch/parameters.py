@@ -1,4 +1,4 @@
-"""The parameters of a joined model, and which of them are exchanged."""
+"""This module tracks which parameters of a model are exchanged between ranks, and splits them into ranges for the kernels."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from decentral.state import Array
 from decentral.torch import gpus, tensors
 
 PIECE = 1 << 18
-"""The entries of a piece at most, on a CPU. A piece stays in the processor's cache during a pass."""
+"""On a CPU, the kernels process at most this many entries of a parameter at a time, so that they stay in the cache."""
 PIECE_ON_GPU = 1 << 22
-"""The same on a GPU, where a launch costs more than a pass over a short piece."""
+"""On a GPU, the kernels process ranges of up to this many entries, because short ones cost less than their kernel launch."""
 
 
 def named(pairs: Iterable[tuple[str, torch.Tensor]]) -> dict[str, torch.Tensor]:
@@ -31,7 +31,7 @@ def plain_name(name: str) -> str:
 
 @dataclass(frozen=True)
 class Span:
-    """Consecutive entries of a parameter, beginning at the start of a block."""
+    """A span is a range of entries of a flattened parameter. It begins at a multiple of the quantization block size."""
 
     begin: int
     end: int
@@ -54,12 +54,12 @@ class Span:
 
 
 class Exchanged:
-    """A tensor that is exchanged, seen as a flat vector in pieces. It keeps its own memory.
+    """This class presents a tensor that is exchanged between ranks as a flat vector in ranges, without copying it.
 
     Attributes:
-        order: How its entries are numbered, which is the same on all ranks.
-        dtype, home: The type and the device of the method's state for it.
-        gpu: The number of its GPU, if CuPy serves it.
+        order: This permutation of the dimensions defines how the tensor is flattened. It is the same on all ranks.
+        dtype, home: The method keeps its state for this tensor in this dtype and on this device.
+        gpu: This is the index of the tensor's GPU, or None if it is not on a GPU or CuPy is missing.
     """
 
     def __init__(self, name: str, tensor: torch.Tensor, order: tensors.Order):
@@ -75,21 +75,27 @@ class Exchanged:
         self.spans = [Span(begin, min(begin + longest, self.size)) for begin in range(0, self.size, longest)]
 
     def zeros(self, size: int, dtype: torch.dtype | None = None) -> torch.Tensor:
-        """Return a vector for the method's state."""
+        """Return a vector of zeros on the device of the method's state, by default in the dtype of that state."""
         with torch.inference_mode(False):
             return torch.zeros(size, dtype=dtype or self.dtype, device=self.home)
 
     def single_zeros(self, size: int) -> torch.Tensor:
-        """Return a vector of float32."""
+        """Return a vector of float32 zeros on the device of the method's state."""
         return self.zeros(size, torch.float32)
 
     def half_zeros(self, size: int) -> torch.Tensor:
-        """Return a vector of half the width. Integers hold the bits of bfloat16, which NumPy lacks."""
+        """Return a vector of zeros with half as many bits per entry as the method's state.
+
+        That is float32 for float64, and otherwise int16 to hold the bits of bfloat16, which NumPy lacks.
+        """
         return self.zeros(size, torch.float32 if self.dtype == torch.float64 else torch.int16)
 
     @contextmanager
     def array(self, tensor: torch.Tensor | None, span: Span, write: bool = False) -> Iterator[Array | None]:
-        """Provide a span of this tensor, or of another one of its shape, as an array for the kernels, and select its GPU."""
+        """Yield a range of `tensor` as a NumPy or CuPy array for the kernels, with its GPU selected.
+
+        `tensor` is this parameter or has its shape. If it is None, None is yielded. Pass `write=True` to modify it.
+        """
         if tensor is None:
             yield None
             return
@@ -107,19 +113,19 @@ class Exchanged:
 
 
 def distinct(parameters: dict[str, Exchanged]) -> list[Exchanged]:
-    """Return the parameters without those that are tied by their memory to an earlier one."""
+    """Return the parameters without those that share their memory with an earlier one, as tied weights may."""
     return [parameters[name] for name in tensors.distinct({name: one.tensor for name, one in parameters.items()})]
 
 
 class ModelParameters:
-    """The parameters of a model as they were at `join`.
+    """This class holds the parameters that a model had at `join`, and tracks which of them are exchanged between ranks.
 
     Attributes:
-        named: All parameters.
-        exchanged: Those that have been trainable at some step, in the model's order. A parameter that is frozen again stays
-            exchanged, so that the ranks come to agree on it.
-        trainable_at_join: The names of those that were exchanged from the start.
-        orders: The memory order of each parameter on rank 0.
+        named: This maps the name of every parameter to the parameter.
+        exchanged: This holds the parameters that have been trainable at any step, in the model's order. One that is
+            frozen again is still exchanged, so that the ranks converge to the same value.
+        trainable_at_join: This lists the names of the parameters that were trainable when `join` was called.
+        orders: This maps each parameter's name to the order of its dimensions in memory on rank 0.
     """
 
     def __init__(self, model: torch.nn.Module, orders: dict[str, tensors.Order]):

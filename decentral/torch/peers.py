@@ -39,10 +39,10 @@ def join(
     overlap: bool = False,
     **keys: Any,
 ) -> Peers:
-    """Train this model together with those of the other MPI ranks, in place of DistributedDataParallel. COLLECTIVE.
+    """Train this model together with those of the other MPI ranks, in place of DistributedDataParallel.
 
-    All ranks start with the parameters and buffers of rank 0. Without a launcher this is plain training. The ranks that
-    share a model through `fully_shard`, or through DDP on a subgroup, are one agent.
+    This call is COLLECTIVE. All ranks start with the parameters and buffers of rank 0. Without a launcher this is plain
+    training. The ranks that share a model through `fully_shard`, or through DDP on a subgroup, are one agent.
 
     The default method is "pairs". With a static graph or a compressor it is "primal-dual", and without an optimizer
     "lead".
@@ -136,7 +136,7 @@ def _close_earlier(job: Job, model: torch.nn.Module) -> None:
 
 
 class Peers:
-    """The ranks of a job that train one model, each on its own data. `join` returns this object.
+    """This object represents the ranks that train one model, each on its own data. `join` returns it.
 
     A method that is marked COLLECTIVE must be called on all ranks. A rank that calls it after fewer steps than the
     others waits for them, and its weights do not change meanwhile. So the ranks' data sets may differ in length.
@@ -147,12 +147,12 @@ class Peers:
 
     @property
     def optimizer(self) -> Any:
-        """The optimizer that was passed to `join`, or the one that has replaced it."""
+        """Return the optimizer that was passed to `join`, or the one that has replaced it."""
         return self._training.hooks.current
 
     @property
     def every(self) -> int:
-        """The number of optimizer steps between two exchanges. To change it, set it on all ranks at the same step."""
+        """Return the number of optimizer steps between two exchanges. To change it, set it on all ranks at the same step."""
         return self._training.every
 
     @every.setter
@@ -161,29 +161,29 @@ class Peers:
 
     @property
     def rank(self) -> int:
-        """The number of this rank. After ranks were lost, the others are numbered from 0 again."""
+        """Return the number of this rank. After ranks were lost, the others are numbered from 0 again."""
         return self._training.job.numbering()[0]
 
     @property
     def ranks(self) -> int:
-        """The number of ranks."""
+        """Return the number of ranks."""
         return self._training.job.numbering()[1]
 
     @property
     def agent(self) -> int:
-        """The number of this rank's agent. It is `rank`, unless several ranks share a model."""
+        """Return the number of this rank's agent. It is `rank`, unless several ranks share a model."""
         job = self._training.job
         return job.ranks.rank if job.is_lane else self.rank
 
     @property
     def agents(self) -> int:
-        """The number of agents."""
+        """Return the number of agents."""
         job = self._training.job
         return job.ranks.size if job.is_lane else self.ranks
 
     @property
     def steps(self) -> int:
-        """The number of steps so far, including those that this rank made without data while it waited for others."""
+        """Return the number of steps so far, including those that this rank made without data while it waited for others."""
         return self._training.steps
 
     @steps.setter
@@ -192,7 +192,7 @@ class Peers:
 
     @property
     def parameters(self) -> list[torch.Tensor]:
-        """The parameters that are exchanged."""
+        """Return the parameters that are exchanged."""
         return list(self._training.parameters.exchanged.values())
 
     @property
@@ -201,10 +201,10 @@ class Peers:
         return self._training.team.hood
 
     def step(self) -> None:
-        """Apply the method's update and clear the gradients, if there is no optimizer. COLLECTIVE between neighbors.
+        """Apply the method's update and clear the gradients, if there is no optimizer.
 
-        With an optimizer this call is optional. If a script makes it, the exchange happens here and not in
-        `optimizer.step()`.
+        This call is COLLECTIVE between neighbors. With an optimizer this call is optional. If a script makes it, the
+        exchange happens here and not in `optimizer.step()`.
 
         Raises:
             ConfigError: If the training is closed, or there is no optimizer and no parameter has a gradient.
@@ -228,7 +228,7 @@ class Peers:
             ConfigError: If `stop` is not an integer.
         """
         if not isinstance(stop, Integral):
-            raise ConfigError(f"peers.range({stop!r:.40}): give an integer of steps")
+            raise ConfigError(f"peers.range({stop!r:.40}): give the number of steps as an integer")
         training, job = self._training, self._training.job
         job.loops += 1
         loop = 2 * job.loops
@@ -263,7 +263,7 @@ class Peers:
         }
 
     def mean(self, value: Any) -> Any:
-        """Average a value, such as a loss, over all ranks. COLLECTIVE.
+        """Average a value, such as a loss, over all ranks. This call is COLLECTIVE.
 
         Args:
             value: A number or a tensor.
@@ -285,7 +285,7 @@ class Peers:
         return mean.to(own.device, own.dtype if own.is_floating_point() else torch.float64)
 
     def average(self) -> torch.nn.Module:
-        """Return a copy of the model whose `state_dict()` is averaged over the ranks. COLLECTIVE.
+        """Return a copy of the model whose `state_dict()` is averaged over the ranks. This call is COLLECTIVE.
 
         BatchNorm statistics become those of all ranks' samples together. A rank that stopped training long before the
         others is left out. Training is not affected.
@@ -298,10 +298,10 @@ class Peers:
 
     @contextmanager
     def averaged(self) -> Iterator[torch.nn.Module]:
-        """Replace the model's values with their mean over the ranks for the duration of a `with` block. COLLECTIVE.
+        """Replace the model's values with their mean over the ranks for the duration of a `with` block.
 
-        Use it to evaluate or export the mean model through code that holds the model. This rank's own values are
-        restored at the end of the block, inside which no training step may happen.
+        This call is COLLECTIVE. Use it to evaluate or export the mean model through code that holds the model. This
+        rank's own values are restored at the end of the block, inside which no training step may happen.
 
         Yields:
             The model itself, with the values that `average` computes.
@@ -323,7 +323,7 @@ class Peers:
         return self._collective("average", lambda: average(training.parameters, training.job, training.team.is_member))
 
     def state_dict(self) -> dict[str, Any]:
-        """Return a copy of the state that this rank needs to continue bit for bit. COLLECTIVE.
+        """Return a copy of the state that this rank needs to continue bit for bit. This call is COLLECTIVE.
 
         Returns:
             A dictionary for `load_state_dict`. It includes the model's parameters, but not its buffers.
@@ -331,7 +331,7 @@ class Peers:
         return self._settled("state_dict", lambda: deepcopy(checkpoint.state_of(self._training)))
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        """Restore a state that was made with the same model, graph and method. COLLECTIVE.
+        """Restore a state that was made with the same model, graph and method. This call is COLLECTIVE.
 
         Args:
             state: What `state_dict` returned on this rank.
@@ -342,7 +342,7 @@ class Peers:
         self._loading("load_state_dict", lambda: checkpoint.load(self._training, state))
 
     def save(self, folder: str | Path, *others: Any, done: int = 0, frozen: bool = True) -> None:
-        """Write a checkpoint from which `resume` continues bit for bit. COLLECTIVE.
+        """Write a checkpoint from which `resume` continues bit for bit. This call is COLLECTIVE.
 
         Each rank saves its model's whole `state_dict()`, the state of the method, and PyTorch's random number
         generators.
@@ -361,7 +361,7 @@ class Peers:
         self._settled("save", lambda: checkpoint.save(self._training, Path(folder), others, done, frozen))
 
     def resume(self, folder: str | Path, *others: Any) -> int:
-        """Continue from the last checkpoint that `save` wrote to a folder, if there is one. COLLECTIVE.
+        """Continue from the last checkpoint that `save` wrote to a folder, if there is one. This call is COLLECTIVE.
 
         If the number of ranks has changed, all ranks continue from the mean model and the mean of the optimizer's
         moments.
@@ -379,7 +379,7 @@ class Peers:
         return self._loading("resume", lambda: checkpoint.resume(self._training, Path(folder), others))
 
     def close(self, average: bool = False) -> None:
-        """Wait for the other ranks, remove the hooks and free the method's memory. COLLECTIVE.
+        """Wait for the other ranks, remove the hooks and free the method's memory. This call is COLLECTIVE.
 
         This also happens at the end of the script.
 
@@ -394,7 +394,11 @@ class Peers:
             self._training.close()
 
     def _loading(self, call: str, work: Callable[[], T]) -> T:
-        """Load a state. If another release's default method has made it, the training is first replaced by one with that method."""
+        """Run a collective call that loads a checkpoint.
+
+        If the checkpoint uses the default method of another release, the training is first replaced by one with that
+        method.
+        """
         try:
             return self._settled(call, work)
         except checkpoint.OtherDefaults as other:
@@ -408,7 +412,7 @@ class Peers:
             )
         new.every = old.every
         if new.method_name != old.method_name:
-            new.info(f'the state continues with its method, "{new.method_name}", in place of "{old.method_name}"')
+            new.info(f'the saved state continues with its method, "{new.method_name}", in place of "{old.method_name}"')
         return self._settled(call, work)
 
     def _collective(self, call: str, work: Callable[[], T]) -> T:
@@ -417,7 +421,7 @@ class Peers:
     def _settled(self, call: str, work: Callable[[], T]) -> T:
         if self._training.closed:
             raise ConfigError(
-                f"peers.{call}() was called after peers.close(), which has freed the method's state: call it before"
+                f"peers.{call}() was called after peers.close(), which has freed the method's state: call it before close()"
             )
         self._training.refuse_while_averaged(f"peers.{call}")
 

@@ -1,4 +1,4 @@
-"""`torch.distributed` in a job that an MPI launcher has started. FSDP, DDP and the training frameworks need it."""
+"""This module starts `torch.distributed` under an MPI launcher, because FSDP, DDP and the training frameworks need it."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def export_variables() -> None:
 
 
 def _meeting_point(hosts: list[str]) -> tuple[str, str]:
-    """Return the address of this host, which is the first, and a port that is free on it."""
+    """Return MASTER_ADDR and MASTER_PORT for rank 0. They default to the address of its host and a free port."""
     address = os.environ.get("MASTER_ADDR") or ("127.0.0.1" if len(hosts) == 1 else hosts[0])
     with socket.socket() as probe:
         probe.bind(("", 0))

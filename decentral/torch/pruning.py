@@ -49,11 +49,11 @@ if TYPE_CHECKING:
     import torch
 
 SHARE = 0.1
-""""stochria" sums this fraction of each row and column."""
+"""The score "stochria" sums this fraction of each row and column of a weight matrix."""
 SWAPS = 50
-"""A refinement makes at most this many swaps per row."""
+"""The refinement of a pruning mask swaps at most this many pairs of pruned and kept weights per row."""
 ENOUGH = 0.1
-"""A refinement stops when the error in the mean of an output is at most this large."""
+"""The refinement of a pruning mask stops when the error in the mean of an output is at most this large."""
 MLP = frozenset({"mlp", "wide", "wide_out"})
 """A layer with one of these in its dotted name is in a transformer's MLP: "mlp" as in LLaMA, the others as in our "gpt"."""
 SAMPLES = 1024
@@ -64,15 +64,16 @@ BATCH = 128
 
 @dataclass(frozen=True)
 class Seen:
-    """The statistics of one linear layer over the calibration samples.
+    """This record holds the statistics of one linear layer's inputs and outputs over the calibration samples.
 
     Attributes:
-        inputs: The norm ‖X_j‖ of each input feature.
-        outputs: The norm ‖Y_k‖ of each output feature.
-        mean: The mean of each input feature.
-        variance: The variance of each input feature.
-        length: The mean number of tokens in a sequence, or 1 if the samples are not sequences.
-        within: The mean variance of each input feature within a sequence, or None if the samples are not sequences.
+        inputs: This is the norm ‖X_j‖ of each input feature.
+        outputs: This is the norm ‖Y_k‖ of each output feature.
+        mean: This is the mean of each input feature.
+        variance: This is the variance of each input feature.
+        length: This is the mean number of tokens in a sequence, or 1 if the samples are not sequences.
+        within: This is the mean variance of each input feature within a sequence, or None if the samples are not
+            sequences.
     """
 
     inputs: Array
@@ -265,7 +266,7 @@ def prune(
     sparsity: float | str = 0.5,
     skip: Sequence[str] = (),
 ) -> dict[str, torch.Tensor]:
-    """Prune the model's `torch.nn.Linear` layers in place, by setting weights to zero. COLLECTIVE.
+    """Prune the model's `torch.nn.Linear` layers in place, by setting weights to zero. This call is COLLECTIVE.
 
     Under mpirun, all ranks must have the same model, and each uses its own data. Weights inside
     `torch.nn.MultiheadAttention` are not pruned, because it does not call its linear layers.
@@ -293,9 +294,9 @@ def prune(
 
 
 def look(model: torch.nn.Module, loader: Iterable[Any], ranks: Ranks, skip: Sequence[str] = ()) -> dict[str, Seen]:
-    """Run the calibration batches of all ranks, and return the statistics of each linear layer they reach. COLLECTIVE.
+    """Run the calibration batches of all ranks, and return the statistics of each linear layer they reach.
 
-    A layer whose weights are tied to another one, such as an embedding, is left out.
+    This call is COLLECTIVE. A layer whose weights are tied to another one, such as an embedding, is left out.
     """
     torch = import_torch()
     users = Counter(id(p) for _, p in model.named_parameters(remove_duplicate=False))
@@ -373,14 +374,14 @@ def remove(
 
 @dataclass(frozen=True)
 class Pruned:
-    """The result of pruning the mean model of a run.
+    """This record holds the result of pruning the mean model of a run.
 
     Attributes:
-        method: The pruning method, or "" for the unpruned model.
-        sparsity: The fraction or pattern that was requested.
-        metrics: The model's metrics, on the test set if there is one.
-        kept: The fraction of weights that each layer keeps.
-        path: The file that holds the model.
+        method: This is the pruning method, or "" for the unpruned model.
+        sparsity: This is the fraction or pattern that was requested.
+        metrics: These are the model's metrics, on the test set if there is one.
+        kept: This is the fraction of weights that each layer keeps.
+        path: This is the file that holds the model.
     """
 
     method: str
@@ -393,7 +394,7 @@ class Pruned:
 def prune_run(
     folder: Path, methods: Sequence[str], sparsities: Sequence[str], say: Callable[[str], None] | None = None
 ) -> list[Pruned]:
-    """Prune the mean model of a finished run with every combination of method and sparsity. COLLECTIVE.
+    """Prune the mean model of a finished run with every combination of method and sparsity. This call is COLLECTIVE.
 
     Each rank calibrates on samples of its own agents. Each pruned model is written beside final.npz, as arrays named as
     in `state_dict`. An existing file is not overwritten.
@@ -415,35 +416,40 @@ def prune_run(
     for way in ways:
         ranks.together(partial(check, *way))
     e, mean = ranks.together(partial(_finished, folder))
-    made = setup(e, ranks=ranks, say=say, optimum=False, formulas=True)
-    problem, hood, text = cast(TorchModule, made.problem), made.hood, made.data is not None and made.data.dataset.text
-    held_out = made.data.held_out(e) if made.data else None
+    run = setup(e, ranks=ranks, say=say, optimum=False, formulas=True)
+    problem, hood = cast(TorchModule, run.problem), run.hood
+    text = run.data is not None and run.data.dataset.text
+    held_out = run.data.held_out(e) if run.data else None
     loss, error = ("test_loss", "test_error") if held_out else ("loss", "error_rate")
-    names = [loss, *[error] * (problem.classes > 0), *["test_perplexity"] * (text and held_out is not None)]
+    names = [loss]
+    if problem.classes > 0:
+        names.append(error)
+    if text and held_out is not None:
+        names.append("test_perplexity")
     metrics = Metrics(problem, hood, names, None, held_out=held_out)
     every = max(1, int(hood.sum(problem.sizes.sum(keepdims=True))[0]) // SAMPLES)
-    few = [part for own in problem.slices() for part in tensor_of(problem.X[own][::every]).split(BATCH)]
+    batches = [part for own in problem.slices() for part in tensor_of(problem.X[own][::every]).split(BATCH)]
     model, torch = problem.module, import_torch()
     trainable = [p for p in model.parameters() if p.requires_grad]
 
-    def judged(method: str, sparsity: str, kept: dict[str, float], path: Path) -> Pruned:
+    def evaluate(method: str, sparsity: str, kept: dict[str, float], path: Path) -> Pruned:
         row = torch.nn.utils.parameters_to_vector(trainable).detach().numpy()
         metrics.take(0, np.broadcast_to(row, (hood.n, problem.d)), np.zeros(hood.n), 0.0)
         (found,) = metrics.flush()
         return Pruned(method, sparsity, {name: found[name] for name in names}, kept, path)
 
-    def whole() -> None:
+    def restore_weights() -> None:
         # The parameters become views of this vector, so it must be a copy.
         torch.nn.utils.vector_to_parameters(torch.from_numpy(mean.copy()), trainable)
 
-    whole()
-    seen = look(model, few, ranks)
-    found = [judged("", "", dict.fromkeys(seen, 1.0), folder / "final.npz")]
+    restore_weights()
+    seen = look(model, batches, ranks)
+    found = [evaluate("", "", dict.fromkeys(seen, 1.0), folder / "final.npz")]
     for method, sparsity in ways:
-        whole()
+        restore_weights()
         masks = ranks.together(partial(remove, model, seen, method, sparsity))
         path = folder / f"pruned-{method}-{sparsity.replace(':', 'of')}.npz"
-        found.append(judged(method, sparsity, {name: m.double().mean().item() for name, m in masks.items()}, path))
+        found.append(evaluate(method, sparsity, {name: m.double().mean().item() for name, m in masks.items()}, path))
         if ranks.rank == 0 and not path.exists():
             save_arrays(path, {name: t.numpy() for name, t in model.state_dict().items()})
     return found

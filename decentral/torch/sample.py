@@ -1,4 +1,4 @@
-"""A few entries of a model, by which two versions of it can be compared cheaply."""
+"""This module selects a few entries of a model, by which two versions of its weights can be compared cheaply."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from decentral.torch import tensors
 from decentral.torch.parameters import Exchanged
 
 RUNS, RUN = 16, 32
-"""A sample has so many runs of so many consecutive entries, evenly spaced over the model."""
+"""A sample of the weights has up to `RUNS` ranges of up to `RUN` consecutive entries, evenly spaced over the model."""
 
 
 @dataclass(frozen=True)
@@ -20,13 +20,13 @@ class Run:
     end: int
 
     def read(self) -> torch.Tensor:
-        """Return a copy of the entries, on their device."""
+        """Return a copy of this range of the parameter's entries, on the parameter's device."""
         with tensors.piece(self.parameter.tensor, self.begin, self.end, self.parameter.order) as part:
             return part.clone()
 
 
 def runs_of(parameters: dict[str, Exchanged]) -> list[Run]:
-    """Return the runs of the sample, which are the same on all ranks."""
+    """Return the evenly spaced ranges of entries that form the sample of the weights. They are the same on all ranks."""
     stride = max(RUN, -(-sum(one.size for one in parameters.values()) // RUNS))
     runs = []
     before = 0

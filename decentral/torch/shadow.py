@@ -1,7 +1,7 @@
-"""A copy of the weights, on which the method works outside `optimizer.step()`.
+"""This module keeps a copy of the weights, which the method updates when it exchanges outside `optimizer.step()`.
 
-A rank that waits in a collective call still exchanges with its neighbors for some steps. The script's weights must not change
-there, and must not be sent either: they may be a moving average that is swapped in for an evaluation.
+A rank that waits in a collective call still exchanges with its neighbors for some steps. The model's weights must not
+change there. They may also be unfit to send, because the script may have swapped in a moving average for an evaluation.
 """
 
 from __future__ import annotations
@@ -16,37 +16,43 @@ from decentral.torch import sample, tensors
 from decentral.torch.parameters import Exchanged
 
 LastSent = Callable[[str], torch.Tensor]
-"""Returns a new tensor with the value that the neighbors know of a parameter."""
+"""A function of this type takes a parameter's name, and returns a new tensor with the value that the neighbors last received."""
 
 
 class Shadow:
-    """The copy of one model's weights on this rank. It takes memory only from an idle exchange until the next step."""
+    """This class holds a copy of a model's weights, which exchanges update in place of the model while this rank is idle.
+
+    The copy exists only from the first such exchange until the next optimizer step.
+    """
 
     def __init__(self, parameters: dict[str, Exchanged]):
         self._exchanged = parameters
         self._runs = sample.runs_of(parameters)
         self._marks = [run.read() for run in self._runs]
         self._copies: dict[str, torch.Tensor] = {}
-        self._fingerprint: int | None = None  # of the weights that the copies began as, if those were the trained ones
+        self._fingerprint: int | None = None  # It hashes the trained weights that were copied, or is None.
 
     @property
     def _parameters(self) -> dict[str, torch.Tensor]:
         return {name: tensors.local(one.tensor) for name, one in self._exchanged.items()}
 
     def mark(self, only: torch.Tensor | None = None) -> None:
-        """Note a sample of the trained weights, or of one of them."""
+        """Record a sample of the weights, to detect later whether the script has replaced them.
+
+        `only` limits it to one parameter.
+        """
         for k, run in enumerate(self._runs):
             if only is None or run.parameter.tensor is only:
                 self._marks[k] = run.read()
 
     def holds_trained_weights(self) -> bool:
-        """Whether the parameters are as the last step has left them, judged by the sample."""
+        """Return whether the parameters still have the values of the last training step, judged by a sample of their entries."""
         now = (run.read() for run in self._runs)
         return all(torch.equal(part, mark.to(part)) for part, mark in zip(now, self._marks, strict=True))
 
     @contextmanager
     def in_place(self, last_sent: LastSent) -> Iterator[None]:
-        """Within this context the parameters have the memory of the copies."""
+        """Make the parameters point to the copied weights within the block, so that updates leave the originals unchanged."""
         # Copies that stood in for swapped weights are dropped at the next step, and with them whatever is done here.
         swapped_back = bool(self._copies) and self._fingerprint is None and self.holds_trained_weights()
         if not self._copies or swapped_back:
@@ -71,7 +77,7 @@ class Shadow:
             self._fingerprint = None
 
     def adopt(self) -> None:
-        """At the start of a step: move the copies into the parameters, unless the script has changed these."""
+        """Write the copied weights back to the parameters at the start of a step, unless the script has changed the parameters."""
         copies, self._copies = self._copies, {}
         if copies and self._fingerprint == tensors.fingerprint(self._parameters.values()):
             for name, p in tensors.distinct(self._parameters).items():

@@ -1,4 +1,4 @@
-"""Models under FSDP2's `fully_shard`, whose parameters are DTensors. No function here gathers one.
+"""This module supports models under FSDP2's `fully_shard`, whose parameters are DTensors. It never gathers a parameter.
 
 PyTorch's modules for FSDP are imported only for a model that uses them.
 """
@@ -34,7 +34,10 @@ def reshard(model: torch.nn.Module) -> None:
 
 
 def mesh_of(model: torch.nn.Module) -> Any:
-    """Return the device mesh of a model, or None if it is not sharded. Raises ConfigError for other kinds of parallelism."""
+    """Return the device mesh of a model, or None if it is not sharded.
+
+    It raises ConfigError for other kinds of parallelism.
+    """
     if any(type(module).__name__ == "FullyShardedDataParallel" for module in model.modules()):
         raise ConfigError("FullyShardedDataParallel is not supported: use torch.distributed.fsdp.fully_shard")
     reshard(model)
@@ -72,7 +75,7 @@ def split_off_shards(state: Any) -> tuple[Any, dict[int, dict[str, Any]]]:
 
 
 def with_shards(state: Any, specs: dict[int, dict[str, Any]], model: torch.nn.Module) -> Any:
-    """Return a nested state with its DTensors again, on the mesh of a model."""
+    """Undo `split_off_shards`: turn the local shards in a nested state back into DTensors on the model's device mesh."""
     if not specs:
         return state
     from torch.distributed.tensor import Replicate, Shard
@@ -93,8 +96,8 @@ def copy_of(
     """Return a copy of a sharded model, sharded in the same way. FSDP itself refuses `deepcopy`.
 
     Args:
-        deep_copy: Copies the model, given replacements for some objects by their ids.
-        clone: Returns a copy of this rank's shard of a parameter.
+        deep_copy: A function that copies the model, given replacements for some objects by their ids.
+        clone: A function that returns a copy of this rank's shard of a parameter.
     """
     sharded = [p for p in model.parameters() if is_sharded(p)]
     copies: dict[int, Any] = {
@@ -114,7 +117,10 @@ def copy_of(
 
 
 def _shard_like(state: Any, modules: list[torch.nn.Module], mesh: Any, placements: dict[int, Any]) -> None:
-    """Apply `fully_shard` to modules with the policies of another unit. Parameters that have values are left out."""
+    """Apply `fully_shard` to modules with the policies of an existing FSDP state.
+
+    Only parameters on the meta device are sharded.
+    """
     from torch.distributed.fsdp import fully_shard
 
     options = {"mesh": mesh, "mp_policy": state._mp_policy, "shard_placement_fn": lambda p: placements[id(p)]}
@@ -127,7 +133,7 @@ def _shard_like(state: Any, modules: list[torch.nn.Module], mesh: Any, placement
 
 @contextmanager
 def _without_fsdp(model: torch.nn.Module) -> Iterator[None]:
-    """Within this context the modules have their own classes, and neither FSDP's state nor its hooks."""
+    """Temporarily remove FSDP's subclasses, state and hooks from the modules of a model, so that it can be deep-copied."""
     before = [(module, type(module), module.__dict__) for module in model.modules()]
     try:
         for unit in units(model):

@@ -1,4 +1,4 @@
-"""The files of a saved training state, one for each rank: FOLDER/STEPS-DONE-RANKofRANKS[.REPEAT].pt.
+"""This module reads and writes checkpoint files, one for each rank, named FOLDER/STEPS-DONE-RANKofRANKS[.REPEAT].pt.
 
 No file is ever overwritten, and none is deleted before a newer state is complete on all ranks.
 
@@ -37,11 +37,11 @@ _TEMPORARY = re.compile(rf"\.{_NAME.pattern}\.part\w*")
 
 
 class Saved(NamedTuple):
-    """One call of `Peers.save`.
+    """This tuple identifies the checkpoint that one call of `Peers.save` has written.
 
     Attributes:
-        done: The number that the user gave to it.
-        repeat: Tells it from earlier calls with the same numbers, so that files of two calls never make up one state.
+        done: This is the user's progress counter, which was passed to `Peers.save`.
+        repeat: This number distinguishes saves whose other fields are equal, so that their files are never mixed.
     """
 
     steps: int
@@ -59,7 +59,10 @@ class Saved(NamedTuple):
 
 
 class File(NamedTuple):
-    """A file of a state. It is not whole if its writing was interrupted."""
+    """This tuple describes one rank's file of a checkpoint.
+
+    `whole` is false for the temporary file of an unfinished write.
+    """
 
     saved: Saved
     rank: int
@@ -68,7 +71,10 @@ class File(NamedTuple):
 
 
 class Folder:
-    """The files of states that any rank sees in a folder. The ranks need not share it. Creating it is collective."""
+    """This class lists the checkpoint files that any rank sees in a folder, which need not be on a shared file system.
+
+    All ranks must create it together.
+    """
 
     def __init__(self, path: Path, ranks: Ranks):
         self.path = path
@@ -79,12 +85,15 @@ class Folder:
         self.files = {file for files in ranks.all_gather(reported) for file in files}
 
     def complete(self) -> list[Saved]:
-        """Return the states that have the file of every rank."""
+        """Return the checkpoints for which the files of all ranks exist."""
         counts = Counter(file.saved for file in self.files if file.whole and file.rank < file.saved.ranks)
         return [saved for saved, count in counts.items() if count == saved.ranks]
 
     def newest(self) -> Saved | None:
-        """Return the newest complete state, or None if nothing was saved here. Raises ConfigError if all are incomplete."""
+        """Return the newest complete checkpoint, or None if the folder has none.
+
+        It raises ConfigError if it has only incomplete ones.
+        """
         if complete := self.complete():
             return max(complete, key=lambda saved: (saved.progress, saved.ranks == self._ranks.size, saved.repeat))
         if self.files:
@@ -100,18 +109,19 @@ class Folder:
         return None
 
     def unused(self, steps: int, done: int) -> Saved:
-        """Return a name for a new state that no file has."""
+        """Return an identifier for a new checkpoint, such that its file names differ from all existing ones."""
         wanted = Saved(steps, done, self._ranks.size)
         repeats = [file.saved.repeat for file in self.files if file.saved._replace(repeat=0) == wanted]
         return wanted._replace(repeat=max(repeats, default=-1) + 1)
 
     def replace(self, new: Saved, content: Callable[[], dict[str, Any]], frozen: str | None) -> None:
-        """Write this rank's file. When all ranks have done so, delete the earlier states. Collective.
+        """Write this rank's checkpoint file, and delete the earlier checkpoints once all ranks have written theirs.
 
-        A complete state of a later step and another number of ranks is kept, because it is the work of another job.
+        This call is COLLECTIVE. A complete checkpoint with a later step and a different number of ranks is kept,
+        because it belongs to another job.
 
         Args:
-            frozen: The name of the file with the frozen weights of the new state, if it has one.
+            frozen: The name of the file with the new checkpoint's frozen weights, or None.
         """
         path = new.path(self.path, self._ranks.rank)
         try:
@@ -152,7 +162,7 @@ def _list(folder: Path) -> list[File]:
 
 
 def write(path: Path, state: dict[str, Any]) -> None:
-    """Write a state and sync it to disk. Raises ConfigError."""
+    """Write a checkpoint file and sync it to disk, or raise ConfigError if that fails."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         with replaced(path) as file:
@@ -165,10 +175,14 @@ def write(path: Path, state: dict[str, Any]) -> None:
 
 
 def read(path: Path) -> dict[str, Any]:
-    """Map a state into memory. Raises ConfigError if it is damaged, has a newer format, or holds objects that could run code."""
+    """Load a checkpoint file by memory mapping.
+
+    It raises ConfigError if it is missing or damaged, has a newer format, or holds objects that could run code.
+    """
     if not path.is_file():
         raise ConfigError(
-            f"{path} is not visible here: on another number of ranks or other hosts, all must share the folder"
+            f"{path} is not visible on this host: to resume on other hosts or with a different number of ranks, "
+            "put the folder on a shared file system"
         )
     try:
         _verify(path)
@@ -185,14 +199,20 @@ def read(path: Path) -> dict[str, Any]:
 
 
 def _verify(path: Path) -> None:
-    """Raise BadZipFile if a checksum does not hold: PyTorch writes them, unless told not to, but does not check them."""
+    """Raise BadZipFile if a CRC checksum in a checkpoint file is wrong.
+
+    PyTorch writes these by default, but does not check them.
+    """
     with zipfile.ZipFile(path) as archive:
         if any(member.CRC for member in archive.infolist()) and archive.testzip():
             raise zipfile.BadZipFile
 
 
 def _harmless() -> list[Any]:
-    """What schedules and counters often hold beside tensors: NumPy's numbers and arrays, and a few containers."""
+    """Return the additional types that a checkpoint may hold: NumPy scalars and arrays, and a few built-in containers.
+
+    Learning rate schedulers and counters often store these.
+    """
     scalar, reconstruct = np.float64(0).__reduce__()[0], np.zeros(0).__reduce__()[0]
     # NumPy 1 and 2 store these functions under different names.
     named = [(f, f"numpy.{core}.multiarray.{f.__name__}") for f in (scalar, reconstruct) for core in ("core", "_core")]  # type: ignore[union-attr]
@@ -216,7 +236,7 @@ def _harmless() -> list[Any]:
 
 
 def _not_allowed(path: Path) -> list[str]:
-    """The classes and functions in a file that `read` refuses."""
+    """Return the names of the classes and functions in a checkpoint file that the restricted loader refuses."""
     try:
         with torch.serialization.safe_globals(_harmless()):
             return sorted(torch.serialization.get_unsafe_globals_in_checkpoint(path))

@@ -16,9 +16,9 @@ from decentral.state import Array
 from decentral.torch import gpus
 
 CHUNK = 1 << 20
-"""One collective call moves at most this many entries."""
+"""Tensors are processed in chunks of at most this many entries, which bounds temporary copies and collective calls."""
 FINGERPRINT_WORDS = 1 << 17
-"""`fingerprint` sums this many 16-bit words at a time."""
+"""The hash function `fingerprint` sums this many 16-bit words at a time."""
 
 Order = tuple[int, ...] | None
 """This permutation of a tensor's dimensions defines how its entries are numbered. None means row-major order."""
@@ -188,7 +188,7 @@ def chunks(t: torch.Tensor, write: bool = False) -> Iterator[torch.Tensor]:
 
 
 def broadcast(tensors: Iterable[torch.Tensor], ranks: Ranks) -> None:
-    """Overwrite the tensors on all ranks with the values of rank 0. COLLECTIVE."""
+    """Overwrite the tensors on all ranks with the values of rank 0. This call is COLLECTIVE."""
     for t in tensors if ranks.size > 1 else ():
         for part in chunks(t, write=ranks.rank > 0):
             here = part.cpu()
@@ -198,12 +198,12 @@ def broadcast(tensors: Iterable[torch.Tensor], ranks: Ranks) -> None:
 
 
 def total(t: torch.Tensor, ranks: Ranks) -> torch.Tensor:
-    """Return the sum of t over all ranks, in float64 on the CPU. COLLECTIVE."""
+    """Return the sum of t over all ranks, in float64 on the CPU. This call is COLLECTIVE."""
     return torch.from_numpy(ranks.sum(t.detach().cpu().double().reshape(-1).contiguous().numpy())).view(t.shape)
 
 
 def average(tensors: Iterable[torch.Tensor], ranks: Ranks, counts: bool = True, write: bool = True) -> None:
-    """Replace tensors in place with their means over the ranks. COLLECTIVE.
+    """Replace tensors in place with their means over the ranks. This call is COLLECTIVE.
 
     A tensor that is equal on all ranks is not changed. An integer tensor gets the value of the first contributing rank.
 

@@ -1,4 +1,8 @@
-"""The training of one model on this rank: what happens before and after each step of its optimizers."""
+"""This module implements what happens before and after each optimizer step of one model on this rank.
+
+The *team* is the set of active ranks, which currently train the model. An *idle* step is one in which a rank takes part
+in the exchange without a gradient, because it waits in a collective call or its script has skipped the step.
+"""
 
 from __future__ import annotations
 
@@ -34,21 +38,21 @@ from decentral.torch.weight_copies import WeightCopies
 log = logs.Logger(__name__, stderr=True)
 
 SHORT_GAP = 32
-"""The steps for which a waiting rank stays in the team, at least."""
+"""A rank that waits in a collective call stays among the active ranks for at least this many steps of the others."""
 
 
 @dataclass
 class Attendance:
-    """When this rank has trained.
+    """This record counts the steps in which this rank has trained or been idle, to decide when the others continue without it.
 
-    While it waits, its dual variable stands in for its data. That suits a gap at the end of each epoch, but would drive the
-    others' weights away in the long run.
+    While a rank is idle, its dual variable stands in for its data. That suits a short pause at the end of each epoch,
+    but would bias the other ranks' weights in the long run.
 
     Attributes:
-        idle: The steps that the team has made since this rank's last one.
-        active: Its own steps since its last gap.
-        last_gap: The length of that gap.
-        finished: Whether it has called `close`, or ended its script.
+        idle: This counts the steps that the other ranks have made since this rank last trained.
+        active: This counts this rank's own steps since its last idle period.
+        last_gap: This is the length of that idle period, in steps.
+        finished: This is true if this rank has called `close`, or its script has ended.
     """
 
     idle: int = 0
@@ -63,13 +67,16 @@ class Attendance:
 
     @property
     def has_stopped(self) -> bool:
-        """Whether the team should go on without it. A rank that has returned from a gap before is awaited longer."""
+        """Return whether the other ranks should continue without this one.
+
+        A rank that has returned from a long pause is awaited longer.
+        """
         return self.finished or self.idle >= max(SHORT_GAP, 2 * min(self.last_gap, self.active))
 
 
 @dataclass
 class Iteration:
-    """The step that `Peers.range` has last yielded, and whether the optimizer has stepped since."""
+    """This record holds the step number that `Peers.range` last yielded, and whether the optimizer has stepped since."""
 
     step: int
     stepped: bool = False
@@ -80,16 +87,18 @@ class Iteration:
 
 
 class Training:
-    """One joined model: a `Member` of the job, and the `Listener` of its optimizers. Creating it is collective.
+    """This class drives the decentralized training of one model on this rank. All ranks must create it together.
+
+    It receives the optimizers' events as a `Listener`, and takes part in collective calls as a `Member` of the job.
 
     Attributes:
-        engine: None while this rank is not in the team, and after ranks have died.
-        started: False while the next step must begin with a roll call of all ranks.
-        gap: The iterations between two calls of `step`, in a script that makes them. The exchange is left to that call,
-            unless it fails to come after so many.
-        is_averaged: Whether the script is inside `Peers.averaged`.
-        folders: Those that it has saved to.
-        iteration: That of `Peers.range`, once the script has used it.
+        engine: This object performs the exchanges. It is None while this rank is inactive, and after ranks have died.
+        started: If this is false, the next step begins with a synchronization of all ranks; see `Job.roll_call`.
+        gap: This is the number of iterations between two calls of `Peers.step`, or 0 if the script makes none. The
+            exchange is left to that call, unless more iterations than this pass without it.
+        is_averaged: This is true while the script is inside `Peers.averaged`.
+        folders: This holds the folders to which the training has saved checkpoints.
+        iteration: This is the current iteration of `Peers.range`, or None if the script has not used it.
     """
 
     synchronous = True
@@ -125,10 +134,10 @@ class Training:
         self.iterations = Iterations()
         self._outsiders = checks.Outsiders(job, self.warning)
         self._overlap = Overlap(self.model, self._complete, lambda p: self.shadow.mark(p))
-        self._uncalled = 0  # iterations since the last call of `step`
-        self._checked: set[tuple[int, int]] = set()  # optimizers, and how many parameters they had
+        self._uncalled = 0  # This counts the iterations since the last call of `step`.
+        self._checked: set[tuple[int, int]] = set()  # It holds the id and parameter count of checked optimizers.
         self._refusal = ""
-        self._said: set[str] = set()
+        self._warned: set[str] = set()
         self.hooks = OptimizerHooks(optimizer, self.parameters, self)
         self._first_batch = FirstBatch(self.model, self.ranks.size)
         self._loads = LoadDetector(self.parameters, fresh=True, on_forward=self._first_batch.note)
@@ -146,12 +155,12 @@ class Training:
     # --- messages ---
 
     def info(self, message: str) -> None:
-        """Log a message once for all ranks."""
+        """Log a message on rank 0 only, so that it appears once."""
         if self.job.world.rank == 0:
             log.info(message)
 
     def warning(self, message: str) -> None:
-        """Log a warning once for all ranks."""
+        """Log a warning on rank 0 only, so that it appears once."""
         if self.job.world.rank == 0:
             log.warning(message)
 
@@ -180,7 +189,10 @@ class Training:
         return parameters | self.copies.exchanged()
 
     def connect(self, saved: dict[str, Any] | None = None) -> None:
-        """Start the method where all members have the same parameters, or continue it from a saved state. Collective over the team."""
+        """Create the engine that performs the exchanges, optionally from a saved state. All active ranks must call it.
+
+        Without a saved state, all active ranks must have equal parameters.
+        """
         self.disconnect()
         exchanged = self.exchanged()
         self.engine = self.options.engine(self.team.experiment)(self.team, exchanged, self.correction, saved)
@@ -190,7 +202,7 @@ class Training:
             self.correction.adopt(handle)
 
     def disconnect(self) -> None:
-        """Free the engine. Collective over the team."""
+        """Close the engine that performs the exchanges, and its communication channels. All active ranks must call it."""
         if self.engine is not None:
             self.engine.close()
             self.engine = None
@@ -210,8 +222,8 @@ class Training:
             self._say_once(message)
 
     def _say_once(self, warning: str) -> None:
-        if warning not in self._said:
-            self._said.add(warning)
+        if warning not in self._warned:
+            self._warned.add(warning)
             self.warning(warning)
 
     def foreign_step(self, optimizer: Any) -> None:
@@ -239,7 +251,10 @@ class Training:
                 self._advance()
 
     def _has_findings(self) -> bool:
-        """Whether this rank has learned something about the optimizers that changes the exchange for all."""
+        """Return whether this rank has found a property of the optimizers that changes the exchange on all ranks.
+
+        That is a new copy of the weights in an optimizer's state, or a parameter that several optimizers update.
+        """
         return bool(self.copies.found) or (self.correction.is_shared and not self.team.rotates)
 
     def before_state(self) -> None:
@@ -252,7 +267,10 @@ class Training:
     # --- a step ---
 
     def step(self) -> None:
-        """See `Peers.step`."""
+        """Count a step and exchange if one is due, unless an optimizer's hook has already done so.
+
+        This implements `Peers.step`.
+        """
         if self.closed:
             raise ConfigError("peers.step() was called after peers.close(), or after its model was joined again")
         if not self.options.has_optimizer and all(p.grad is None for p in self.parameters.named.values()):
@@ -271,7 +289,10 @@ class Training:
         self._advance()
 
     def _prepare(self, optimizer: Any) -> None:
-        """Bring the parameters up to date, when the gradients are there and this optimizer, if any, is about to use them."""
+        """Complete pending exchanges and check the parameters, after the backward pass and before the update.
+
+        `optimizer` is the one that is about to step, or None in `Peers.step`.
+        """
         self.refuse_while_averaged("optimizer.step")
         self.copies.follow(self.hooks.handles.values())
         self._begin_step()
@@ -305,15 +326,15 @@ class Training:
                 ready = self.engine is not None
 
     def skip_to(self, step: int, stop: int) -> int:
-        """Return the step of `Peers.range` that this rank makes next. Here no rank falls behind."""
+        """Return the step that `Peers.range` yields next. It is `step`, because synchronous training never skips steps."""
         return step
 
     def _advance(self, idle: bool = False, waiting: bool = False) -> None:
-        """Count a step, and exchange if it is time.
+        """Count a step, and exchange with the neighbors if the count is a multiple of `every`.
 
         Args:
-            idle: This rank has computed no gradient.
-            waiting: It is in a collective call, which is guarded as a whole.
+            idle: Whether this rank has computed no gradient for the step.
+            waiting: Whether this rank is inside a collective call, which handles the death of ranks itself.
         """
         engine = self.engine
         if engine is None:
@@ -344,9 +365,10 @@ class Training:
             engine.finish()
 
     def _make_up_for_skipped_steps(self) -> None:
-        """Make an idle step of another model, if a neighbor waits there for a step that this rank has skipped.
+        """Make a step without a gradient for another model, if a neighbor waits for a step of it that this rank has skipped.
 
-        Such ranks wait for each other. To end that on one side only, the model that was joined earlier gets the idle step.
+        The two ranks would otherwise deadlock. So that only one of them yields, the step is made for the model that was
+        joined earlier.
         """
         self.job.poll()
         channel = self.monitor.channel
@@ -362,7 +384,7 @@ class Training:
                 self.engine.finish(until)
 
     def _finish_outside_step(self) -> None:
-        """Finish the exchange under way without a visible change of the parameters."""
+        """Complete the exchange in progress, without changing the weights that the training script sees."""
         self._overlap.finish()
         if self.engine is not None and self.engine.pending():
             self.copies.follow(self.hooks.handles.values())
@@ -372,7 +394,10 @@ class Training:
     # --- changes of the team and of what is exchanged ---
 
     def _review(self, stays: bool) -> None:
-        """Form the team again if a rank has been idle for long, or if there is more to exchange. Collective over the team."""
+        """Restart the method if a rank has been idle for long, or if the tensors or optimizers have changed.
+
+        All active ranks must call it. `stays` tells whether this rank remains active after a restart.
+        """
         self.settle()
         self.monitor.agenda.review = NEVER
         group = self.team.ranks
@@ -390,12 +415,14 @@ class Training:
         self.regroup(group, stays, counts=stays)
 
     def regroup(self, group: Ranks, stays: bool, counts: bool) -> None:
-        """Form a new team, and start the method again from the mean model. Collective over the group, after `settle`.
+        """Select a new set of active ranks, and restart the method from the mean model.
+
+        All ranks of `group` must call it, after `settle`.
 
         Args:
-            group: All members of the old team and of the new one.
-            stays: Whether this rank is in the new team. Otherwise its weights are left as they are.
-            counts: Whether its weights enter the mean.
+            group: The ranks that were active so far, together with those that will be.
+            stays: Whether this rank will be active. If not, its weights are left unchanged.
+            counts: Whether this rank's weights contribute to the mean.
         """
         handles = self.hooks.handles.values()
         self.copies.follow(handles)
@@ -417,11 +444,11 @@ class Training:
             self.connect()
 
     def weight_change(self) -> Change:
-        """Return the change of the weights for which the next step will start the method again."""
+        """Return how the weights have changed since `join` or `resume`. A change makes the first step restart the method."""
         return self._loads.change()
 
     def watch_weights(self, fresh: bool, earlier: Change) -> None:
-        """Compare the weights at the next step with what they are now; see `LoadDetector`."""
+        """Record a hash of the weights, so that the next step can detect whether the script has replaced them; see `LoadDetector`."""
         self._loads.remove()
         self._loads = LoadDetector(self.parameters, fresh, earlier, self._first_batch.note)
         self.started = False
@@ -441,7 +468,10 @@ class Training:
             self.regroup(self.ranks, stepping, counts=member and (stepping or not members_step))
 
     def _check_data(self, stepping: bool) -> None:
-        """Before the first step, warn if the ranks compute the same gradients. Collective."""
+        """Warn before the first step if two ranks train on identical data, or if DDP also wraps the model.
+
+        This call is COLLECTIVE.
+        """
         is_first = not self.steps and not self.job.is_lane
         twins = self._first_batch.twins(self.ranks, stepping)
         if is_first and agents.ddp_wrapper(self.parameters.exchanged.values()):
@@ -458,7 +488,10 @@ class Training:
             )
 
     def _check_weights(self, stepping: bool) -> bool:
-        """Return whether the weights have changed since `watch_weights`, so that the method must start again. Collective."""
+        """Return whether any rank's weights have changed since `watch_weights`, so that the method must restart.
+
+        This call is COLLECTIVE.
+        """
         every = self.ranks.all_gather((self._loads.change(), stepping))
         changes = [change for change, _ in every]
         if (Change.LOADED, True) not in every:  # a waiting rank may have swapped in other weights for an evaluation
@@ -468,7 +501,8 @@ class Training:
         moved = any(change is not Change.NONE for change in changes)
         if loaded and not self.options.has_optimizer and not self.steps:
             self._refusal = (
-                "the parameters have moved since join: load them before it, and give it the optimizer that moves them"
+                "the parameters have moved since join, which was given no optimizer: load weights before join, and pass "
+                "any optimizer that updates them, as in join(model, optimizer)"
             )
         elif 0 < len(loaded) < self.ranks.size:
             self._refusal = (
@@ -477,7 +511,7 @@ class Training:
             )
         elif loaded and len(set(self.ranks.all_gather(self._loads.fingerprint()))) > 1:
             self.warning(
-                "the ranks have got different weights after join, and start from their mean. Load weights before join"
+                "the ranks loaded different weights after join, so training starts from their mean. Load weights before join"
             )
         return moved and not self._refusal
 
@@ -490,7 +524,7 @@ class Training:
             self.engine.poll(self.shadow)
 
     def conclude(self, attended: bool) -> None:
-        """Nothing is left to do after a call."""
+        """Do nothing, because synchronous training needs no update after a collective call."""
 
     def is_awaited(self, name: int | None = None) -> bool:
         if self.engine is None or name is None:

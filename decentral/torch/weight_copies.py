@@ -1,7 +1,7 @@
-"""Copies of the weights that an optimizer keeps in its state: the z of schedule-free methods, or master weights.
+"""This module finds copies of the weights in an optimizer's state, such as master weights or the z of schedule-free methods.
 
-Such an optimizer computes the parameters from its copy, which undoes the mixing unless the copy is mixed too. So a tensor of the
-state that is near its parameter is exchanged like a parameter.
+Such an optimizer recomputes the parameters from its copy, which undoes the averaging unless the copy is averaged too.
+So a state tensor that is close to its parameter is exchanged like a parameter.
 """
 
 from __future__ import annotations
@@ -16,23 +16,26 @@ from decentral.torch.optimizers import Handle
 from decentral.torch.parameters import Exchanged, ModelParameters
 
 NEAR = 0.5
-"""The distance from the weights, relative to their norm, up to which a state counts as a copy of them."""
+"""A tensor in an optimizer's state counts as a copy of the weights if its relative distance from them is below this value."""
 LAST_CHECK = 1024
-"""An optimizer is examined after its steps 1, 2, 4, … up to this one. The weights may start at zero."""
+"""An optimizer's state is searched for copies of the weights after its steps 1, 2, 4, … up to this one.
+
+One search would not suffice, because the weights may start at zero.
+"""
 
 
 def _is_stock(handle: Handle) -> bool:
-    """Whether this is one of PyTorch's own optimizers, none of which computes the parameters from a copy."""
+    """Return whether the optimizer is from `torch.optim`, none of whose optimizers computes the parameters from a copy."""
     return type(handle.optimizer).__module__.startswith("torch.optim")
 
 
 class WeightCopies:
-    """The copies of one model's weights that are exchanged.
+    """This class tracks the copies of a model's weights in its optimizers' states, which are exchanged like parameters.
 
     Attributes:
-        holders: A tensor for each copy, by the name of the parameter and the key in the optimizer's state. An optimizer may
-            replace the tensors of its state, so `follow` points the holders to them before they are used.
-        found: The copies that this rank has found, and that are not exchanged yet.
+        holders: This maps a parameter's name and a key of the optimizer's state to a tensor that aliases the copy. An
+            optimizer may replace its state tensors, so `follow` refreshes the aliases before they are used.
+        found: This holds the keys of the copies that this rank has detected, but that are not exchanged yet.
     """
 
     def __init__(self, parameters: ModelParameters):
@@ -41,7 +44,7 @@ class WeightCopies:
         self.found: set[tuple[str, str]] = set()
 
     def _states(self, handles: Iterable[Handle]) -> Iterator[tuple[str, str, torch.Tensor]]:
-        """Yield the name of a parameter, a key and a tensor for each state of a parameter's shape."""
+        """Yield the parameter's name, the key and the tensor for each floating-point optimizer state that has its parameter's shape."""
         for handle in handles:
             states = getattr(handle.optimizer, "state", {})
             for name, p in self._parameters.exchanged.items():
@@ -50,7 +53,10 @@ class WeightCopies:
                         yield name, key, t
 
     def examine(self, handle: Handle) -> None:
-        """After a step of an optimizer, add its copies to `found`. A key is judged on all parameters together."""
+        """Search an optimizer's state for copies of the weights after a step, and add them to `found`.
+
+        For each key of the state, the distance from the weights is measured over all parameters together.
+        """
         if handle.steps > LAST_CHECK or handle.steps.bit_count() > 1 or _is_stock(handle):
             return
         states = list(self._states([handle]))
@@ -63,7 +69,10 @@ class WeightCopies:
         self.found |= near - self.holders.keys()
 
     def exchange_only(self, copies: Iterable[tuple[str, str]], handles: Iterable[Handle]) -> None:
-        """Set the copies. One that this rank's optimizer does not have yet starts as its parameter."""
+        """Select the copies of the weights that are exchanged.
+
+        One that this rank's optimizer lacks starts as a clone of its parameter.
+        """
         earlier = self.holders
         self.holders = {}
         self.found = set()

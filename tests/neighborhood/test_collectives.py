@@ -1,4 +1,4 @@
-"""Collective calls take arrays in any layout, and move no more than the limit in one call of MPI."""
+"""Collective calls accept arrays in any memory layout, and move at most `LIMIT` bytes in one MPI call."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LAYOUTS = {
 
 @pytest.fixture(params=[False, True], ids=["whole", "pieces"])
 def ranks(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ranks:
-    """With "pieces", a call on a buffer above `LIMIT` fails, as one of 2 GiB does in MPI."""
+    """Provide the ranks. With "pieces", a call on a buffer above `LIMIT` fails, as one on 2 GiB does in MPI."""
     from decentral.neighborhood import mpi
 
     forward = mpi.Watched.__getattr__

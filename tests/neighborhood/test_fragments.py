@@ -28,7 +28,7 @@ class Request:
 
 
 class Counting:
-    """A communicator that counts the requests for data."""
+    """This communicator counts the send and receive requests that carry data."""
 
     def __init__(self, comm):
         self.comm, self.pending, self.most, self.receives = comm, set(), 0, 0

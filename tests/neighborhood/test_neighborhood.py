@@ -1,4 +1,4 @@
-"""The four identities of the neighborhood's verbs, in process (under MPI: tests/layout)."""
+"""These tests check the operations of a neighborhood in one process. tests/layout checks them under MPI."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_compiled_sums_are_the_sums_of_numpy(graph: nx.Graph, monkeypatch: pytes
 def test_error_feedback_is_the_plain_recursion(
     graph: nx.Graph, spec: dict, step: float, compiled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """û = u + q, u ← u + η q on known rows and on arcs, in one exchange, to the bit."""
+    """An exchange with `onto=u` returns u + q for the decoded rows q, and adds `step` times q to u, bit for bit."""
     if not compiled:
         monkeypatch.setattr(kernels, "c", None)
     hood, rng, C = hood_of(graph), np.random.default_rng(3), compressor(spec)
@@ -100,7 +100,7 @@ def test_error_feedback_is_the_plain_recursion(
 def test_what_is_sent_along_arcs_advances_its_own_reference(
     graph: nx.Graph, spec: dict, step: float, d: int, compiled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`step`: the plain composition."""
+    """`along_arcs` with `step` gives the same result as compressing the difference and updating the reference separately."""
     if not compiled:
         monkeypatch.setattr(kernels, "c", None)
     hood, rng, C = hood_of(graph), np.random.default_rng(3), compressor(spec)
@@ -124,7 +124,7 @@ def test_what_is_sent_along_arcs_advances_its_own_reference(
 def test_then_is_the_plain_composition(
     graph: nx.Graph, spec: dict, reference: bool, step: float, compiled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`then` gives the bits of the verb applied to what would have come back, and moves the references as without it."""
+    """An exchange with `then` equals applying that function to the plain result, and updates the references in the same way."""
     if not compiled:
         monkeypatch.setattr(kernels, "c", None)
     hood, rng, C = hood_of(graph, dtype=np.float32), np.random.default_rng(3), compressor(spec)
@@ -153,7 +153,7 @@ def test_then_refuses_a_damaged_message(name: str, reference: bool) -> None:
 
 
 def test_then_takes_references_in_another_order() -> None:
-    """No kernel serves these; the two passes do."""
+    """No fused kernel supports references in this memory order, so decoding and summing run separately."""
     hood = hood_of(nx.cycle_graph(5))
     x, u = np.random.default_rng(0).normal(size=(5, 40)), np.ones((5, 40), order="F")
     expected = u.copy("K")
@@ -166,7 +166,7 @@ def test_then_takes_references_in_another_order() -> None:
 @pytest.mark.parametrize("d", [1, 33, 5000])
 @pytest.mark.parametrize("name", ["identity", "quantize"])
 def test_then_of_rows_in_several_places(name: str, d: int) -> None:
-    """As they come from several ranks."""
+    """The fused kernel accepts rows in separate buffers, as they arrive from several ranks."""
     hood, C = hood_of(nx.cycle_graph(6)), compressor({"name": name})
     of = hood.to_neighbors(C, np.random.default_rng(d).normal(size=(6, d)), 0)
     blocks = (0, of.payload[:1]), (1, of.payload[1:4].copy()), (4, of.payload[4:].copy())
@@ -183,7 +183,7 @@ def test_then_of_rows_in_several_places(name: str, d: int) -> None:
     "spec", [{"name": "identity"}, {"name": "quantize"}, {"name": "top-k", "k": 5}], ids=lambda c: c["name"]
 )
 def test_a_message_is_what_it_was_when_it_was_made(spec: dict, d: int) -> None:
-    """Whoever writes to what it was made of, or to what came back, changes nothing."""
+    """Writing to the source array of a message, or to the result of its exchange, does not change the message."""
     hood, C = hood_of(nx.cycle_graph(9)), compressor(spec)
     x, u = np.random.default_rng(0).normal(size=(2, 9, d))
     view = x[:]
@@ -200,7 +200,7 @@ def test_a_message_is_what_it_was_when_it_was_made(spec: dict, d: int) -> None:
 
 
 def test_agents_that_rest_send_nothing_and_count_nothing() -> None:
-    """The others compute what they compute on the graph without them."""
+    """When some agents skip a round, the others get the same results as on the graph without those agents."""
     hood, rest = hood_of(GRAPHS["random"]), np.arange(20) % 3 == 1
     x = np.random.default_rng(0).normal(size=(hood.n, 3))
     hood.rest(np.where(rest, 2, 1))
@@ -222,7 +222,7 @@ def test_agents_that_rest_send_nothing_and_count_nothing() -> None:
 
 @pytest.mark.parametrize("compiled", [True, False])
 def test_mean_over_those_who_take_part(compiled: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Summed one agent after the other; weighted where weights are given; edges do not matter."""
+    """The mean adds the participating agents in order, applies weights if they are given, and ignores the graph."""
     if not compiled:
         monkeypatch.setattr(kernels, "c", None)
     hood, rng = hood_of(nx.path_graph(9)), np.random.default_rng(1)
@@ -240,7 +240,7 @@ def test_mean_over_those_who_take_part(compiled: bool, monkeypatch: pytest.Monke
 
 
 def test_mean_is_counted_as_a_server_would_see_it() -> None:
-    """A message up from each agent that takes part, and one down."""
+    """The traffic of a mean is one message from each participating agent to a server, and one back."""
     hood, top = hood_of(nx.cycle_graph(6)), compressor({"name": "top-k", "k": 2})
     x = np.random.default_rng(0).normal(size=(6, 50))
     hood.take_part(np.arange(6) < 4)
@@ -253,7 +253,7 @@ def test_mean_is_counted_as_a_server_would_see_it() -> None:
 
 
 def test_what_the_first_message_moves_is_not_sent_by_the_next() -> None:
-    """Two messages that share a reference, and one of which the first is a part; a row that is its own reference."""
+    """Updating a reference for one message does not change another message of the same exchange, even if they share memory."""
     hood, C = hood_of(nx.cycle_graph(9)), compressor({"name": "quantize", "bits": 4})
     x, u, w = np.random.default_rng(0).normal(size=(3, hood.n, 2000))
     for v, minus in ((x / 2, u), (u, w)):
@@ -319,7 +319,7 @@ def test_an_emulated_network_takes_its_time_and_changes_nothing() -> None:
 
 
 def test_messages_of_one_size_are_counted_by_their_own_compressor() -> None:
-    """2 and 3 bits an entry take as many bytes of five entries, and not as many bits."""
+    """Five entries take the same number of bytes at 2 and at 3 bits each, but their ideal bit counts must differ."""
     hood, x = hood_of(GRAPHS["ring"]), np.ones((9, 5))
     bits = []
     for b in (2, 3):

@@ -1,4 +1,4 @@
-"""Which ranks skip rounds."""
+"""These tests check which ranks are treated as stragglers and skip rounds."""
 
 import numpy as np
 import pytest

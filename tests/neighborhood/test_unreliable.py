@@ -1,4 +1,4 @@
-"""Lost messages and sleeping agents: the draws, the recursions, the costs, and the same bits everywhere."""
+"""These tests check the random draws, updates, costs and reproducibility of runs with lost messages and sleeping agents."""
 
 import numpy as np
 import pytest

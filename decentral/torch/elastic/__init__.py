@@ -1,11 +1,9 @@
-"""Training in pairs that goes on while ranks are slow, hang or die: `join` with `patience` or `on_loss="continue"`.
+"""This package keeps pairwise training going while ranks are slow, hang or die.
 
-MPI's collectives wait for every rank, so nothing here uses them. All is done by notes and letters of a `Mailbox`, without a
-coordinator.
+`join` uses it with `patience` or `on_loss="continue"`. MPI's collectives wait for every rank, so all coordination here
+uses non-blocking point-to-point messages of a `Mailbox`, without a coordinator.
 
-    roster         who is lost or resting. All ranks come to the same view of that, because its counters only grow
-    calls          collective calls among the ranks that are not lost, which complete on all of them or are repeated
-    matchmaking    which exchanges take place
-    catch_up       a rank that returns takes the state of another
-    training       the training of one model on these terms
+`roster` tracks which ranks are lost or inactive. `calls` implements collective calls among the ranks that are not lost.
+`matchmaking` decides which exchanges take place. `catch_up` copies an up-to-date model to a rank that returns, and
+`training` combines these parts for one model.
 """

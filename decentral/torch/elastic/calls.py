@@ -1,8 +1,9 @@
-"""Collective calls among the ranks that are not lost.
+"""This module implements fault-tolerant collective calls among the ranks that are not lost.
 
-A call is made in one view. If the view changes, every rank starts it again. A rank that has finished tells all others, and the
-first to have heard that from all commits the call. Every rank passes the commit on before it returns. So a call counts on all ranks
-that are not lost, or on none. A rank that was lost meanwhile has missed the call, and makes it alone.
+Each attempt belongs to one membership view (see `roster`), and all ranks retry if the view changes. A rank that has
+finished tells all others, and the first that has heard from all commits the call. Every rank forwards the commit before
+it returns. So a call takes effect on all ranks that are not lost, or on none. A rank that was lost meanwhile executes
+the call alone.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ CALL = "call"
 
 
 class Group:
-    """The part of an MPI communicator's interface that the calls use, for one attempt. It raises `Interrupted`."""
+    """This class imitates the collectives of an MPI communicator with point-to-point messages, for one attempt of a call.
+
+    Its methods raise `Interrupted` if the membership view changes, or another rank commits the call.
+    """
 
     def __init__(self, roster: Roster, lenient: bool):
         self._roster = roster
@@ -37,7 +41,7 @@ class Group:
         self._round = 0
 
     def _swap(self, outgoing: dict[int, Array], senders: list[int], serving: bool = False) -> dict[int, Array]:
-        """Send letters, and return those of some ranks."""
+        """Send each buffer of `outgoing` to its rank, then wait for one buffer from each of `senders` and return these by rank."""
         roster, mailbox = self._roster, self._roster.mailbox
         self._check_epoch()
         self._round += 1
@@ -69,7 +73,10 @@ class Group:
         every[...] = np.reshape(self.allgather(own), every.shape)
 
     def Allreduce(self, own: Array, total: Array) -> None:
-        """Each rank sums one part, in the order of the ranks."""
+        """Write the sum of `own` over all ranks into `total`.
+
+        Each rank sums one slice in rank order, and sends it to the others.
+        """
         parts = dict(zip(self.names, np.array_split(own.copy(), self.size), strict=True))
         letters = self._swap({name: parts[name] for name in self._others}, self._others)
         mine = parts[self._roster.name]
@@ -89,17 +96,17 @@ class Group:
 
 @dataclass
 class Outcome(Generic[T]):
-    """The result of a call, or the error that it has raised on all ranks."""
+    """An outcome holds the result of a collective call, or the error that the call raised on all ranks."""
 
     value: T | None = None
     error: DecentralError | None = None
 
 
 class Calls:
-    """The collective calls of this rank.
+    """This class runs this rank's collective calls, and retries them when ranks are lost or return.
 
     Attributes:
-        place: Where its script is.
+        place: This is the position of this rank in the training script, as a loop number and a step; see `Clock`.
     """
 
     def __init__(self, roster: Roster, ranks: Ranks):
@@ -107,7 +114,7 @@ class Calls:
         self.place: Clock = (0, 0)
         self._ranks = ranks
         self._calls_here = 0
-        self._attended = 0  # the serial of the last commit that it took part in
+        self._attended = 0  # This is the serial number of the last call that this rank took part in.
 
     def move_to(self, place: Clock) -> None:
         self.place = place
@@ -121,14 +128,15 @@ class Calls:
     def run(
         self, ticket: tuple[int, ...], own: Any, work: Callable[[list[Any]], tuple[T, bool]], lenient: bool = False
     ) -> Outcome[T] | None:
-        """Make a call. Returns None if the others have made it without this rank.
+        """Run a collective call until it commits. It returns None if the other ranks completed it without this one.
 
         Args:
-            ticket: From `new_ticket`, or empty for a roll call.
-            own: What this rank tells the others on arrival.
-            work: Gets that of all ranks, while the job's `Ranks` are those of the call. It returns the result, and whether
-                it was the call that the ticket is for.
-            lenient: See `Wait`.
+            ticket: The call's identifier from `new_ticket`, or an empty tuple for the synchronization before a first
+                step.
+            own: The value that this rank sends to the others when it arrives.
+            work: A function of the values of all ranks, during which the job's `Ranks` holds only the participants. It
+                returns the result, and whether it executed the call that the ticket identifies.
+            lenient: Whether a busy rank is awaited for as long as it answers heartbeats; see `Wait`.
         """
         roster = self.roster
         outcomes: dict[tuple[int, int], Outcome[T]] = {}
@@ -154,14 +162,14 @@ class Calls:
 
     @property
     def is_behind(self) -> bool:
-        """Whether the others have already made the next call of this rank's script."""
+        """Return whether the other ranks have already completed the next collective call of this rank's script."""
         return self._has_missed((*self.place, self._calls_here + 1))
 
     def _has_missed(self, ticket: tuple[int, ...]) -> bool:
         roster = self.roster
         if roster.commit.serial == self._attended:
             return False
-        if not ticket:  # a rank that has caught up knows from its giver whether a roll call is due
+        if not ticket:  # A rank that has caught up learns from the sender of its state whether to synchronize.
             return roster.holds(AWAY, roster.name)
         return ticket <= roster.commit.ticket
 

@@ -1,6 +1,7 @@
-"""A rank whose model is stale takes the model and the optimizers' states of another, piece by piece.
+"""This module copies the model and the optimizer states from an up-to-date rank to one whose model is stale.
 
-The giver sends a list of its tensors, the taker answers with those that differ from its own, and acknowledges each piece.
+The sender lists its tensors with their hashes. The receiver requests those that differ from its own, and acknowledges
+each chunk.
 """
 
 from __future__ import annotations
@@ -20,14 +21,18 @@ from decentral.torch.parameters import ModelParameters, named
 
 LIST, WANTED, PIECE, TAKEN = "list", "wanted", "piece", "taken"
 AHEAD = 2
-"""The pieces that are under way at a time."""
+"""At most this many chunks of a state transfer are in flight without an acknowledgment."""
 Key = tuple[str, ...]
-"""The name of a parameter or buffer, or an optimizer's label, a parameter's name and a key of its state."""
+"""A key identifies a value in a state transfer.
+
+It holds either the name of a parameter or buffer, or an optimizer's label, a parameter's name and a key of the
+optimizer's state.
+"""
 
 
 @dataclass(frozen=True)
 class Description:
-    """A tensor of the giver."""
+    """This record describes a tensor of the sending rank, so that the receiver can tell whether its own differs."""
 
     shape: tuple[int, ...]
     dtype: torch.dtype
@@ -62,7 +67,7 @@ def refuse(link: Link) -> None:
 
 
 def give(link: Link, parameters: ModelParameters, handles: Iterable[Handle], counters: Any) -> Steps[None]:
-    """Send this rank's state, and whatever counters the taker needs."""
+    """Send this rank's model, optimizer states and step `counters` to a rank that is catching up."""
     own = dict(_entries(parameters, handles))
     listed = {key: Description.of(value) for key, value in own.items() if _is_dense(value)}
     listed |= {key: value for key, value in own.items() if isinstance(value, int | float)}  # type: ignore[misc]
@@ -80,7 +85,10 @@ def give(link: Link, parameters: ModelParameters, handles: Iterable[Handle], cou
 
 
 def take(link: Link, parameters: ModelParameters, handles: dict[str, Handle]) -> Steps[Any]:
-    """Replace this rank's state. Returns the giver's counters, or None if it refuses."""
+    """Overwrite this rank's model and optimizer states with those of the rank at the other end of `link`.
+
+    It returns the sender's step counters, or None if the sender refuses.
+    """
     answer = pickle.loads((yield from link.receive(LIST)).data)
     if answer is None:
         return None
@@ -106,7 +114,10 @@ def take(link: Link, parameters: ModelParameters, handles: dict[str, Handle]) ->
 
 
 def _make_room(key: Key, entry: Any, own: Any, parameters: ModelParameters, handles: dict[str, Handle]) -> Any:
-    """Return the entry of an optimizer's state that takes the giver's. An optimizer that has not stepped yet has none."""
+    """Return the entry of an optimizer's state that will receive the sender's value, and create it if it is missing.
+
+    An optimizer has no state before its first step. A plain number is stored at once.
+    """
     label, name, state_key = key
     optimizer = handles[label].optimizer if label in handles else None
     if optimizer is None:

@@ -1,4 +1,4 @@
-"""The end of a job in which a rank hangs. `mpirun` would wait for that process forever."""
+"""This module ends a job in which a rank hangs, because `mpirun` would wait for that process forever."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from decentral.neighborhood.watchdog import watch
 from decentral.torch.elastic.roster import Roster
 
 WITHOUT_NEWS = 5.0
-"""Seconds that the other ranks get to exit, if MPI does not report that they have."""
+"""If MPI cannot report that the other ranks have exited, they get this many seconds to do so before the job is aborted."""
 _pending: list[Abort] = []
 
 
 class Abort:
-    """Ends the job when Python discards this object, which is after the script's `atexit` functions have run."""
+    """This object calls MPI_Abort when Python destroys it, which happens after the script's `atexit` functions have run."""
 
     def __init__(self, roster: Roster):
         self._comm: Any = roster.mailbox.comm
@@ -28,16 +28,20 @@ class Abort:
     def __del__(self) -> None:
         deadline = self._clock() + self._limit
         while self._clock() < deadline and not (self._reports_exits and self._comm.Get_failed().size >= self._exits):
-            self._comm.Iprobe(self._comm.rank, 0)  # lets MPI hear of them
+            self._comm.Iprobe(self._comm.rank, 0)  # This lets MPI notice the ranks that have exited.
             self._sleep(0.05)
         self._comm.Abort(self._status)
 
 
 def end(roster: Roster) -> list[int]:
-    """After the last call: make sure that no rank waits for a lost one. Returns the ranks that this one is going to end."""
+    """Prepare to exit without waiting for lost ranks, after the last collective call.
+
+    If ranks hang, the lowest responsive rank schedules an MPI_Abort and returns their numbers. Otherwise the returned
+    list is empty.
+    """
     present, mailbox = roster.present(), roster.mailbox
     hanging = roster.hanging()
-    roster.broadcast(hanging)  # a rank that wakes now must not train on alone, and save that
+    roster.broadcast(hanging)  # A rank that wakes now must not continue alone and save its model.
     watch.barrier_at_exit = not hanging and not (roster.survives and launcher.survivable())
     deadline = time.monotonic() + 1.0
     while any(mailbox.is_sending(name) for name in present) and time.monotonic() < deadline:

@@ -1,11 +1,11 @@
-"""Which exchanges take place, when a partner may be late.
+"""This module decides whether two ranks exchange their models when one of them may be late.
 
-A rank tells its neighbors its position: the number of the exchange that it has reached, and whether it offers that to its partner.
-When it sees its partner's offer, it confirms by sending its first letter. The exchange takes place if both confirm. A rank that
-gives up moves on without confirming, so both ends always come to the same result.
+A rank announces to its neighbors which exchange it has reached, and whether it offers that exchange to its partner.
+When it sees the partner's offer, it confirms by sending its first message. The exchange takes place only if both
+confirm. A rank that gives up moves on without confirming, so both ends always reach the same decision.
 
-With patience, a rank waits only for a partner that is known to keep up. A slow rank goes to the job's current exchange, and waits
-there.
+With the option `patience`, a rank waits only for a partner that is known to keep up. A straggler skips ahead to the
+exchange that its neighbors have reached, and waits there.
 """
 
 from __future__ import annotations
@@ -24,27 +24,31 @@ from decentral.torch.team import Partners
 
 EXCHANGE = "exchange"
 SLOW = 1.5
-"""A partner whose steps take more than so many times as long is not waited for."""
+"""With `patience`, a rank does not wait for a partner whose steps take more than this many times as long as its own."""
 STALLED = 5.0
-"""Seconds after which a rank that waits in one model's exchange declines those of its other models, which ends any deadlock."""
+"""After waiting this many seconds in the exchange of one model, a rank answers the offers for its other models.
+
+This breaks deadlocks between ranks that wait in the exchanges of different models.
+"""
 
 
 class State(Enum):
     COMPUTING = auto()
     OFFERING = auto()
-    REQUESTING = auto()  # the state of another rank, in order to catch up
-    WAITING = auto()  # in a collective call
+    REQUESTING = auto()  # The rank asks for another rank's model, to catch up.
+    WAITING = auto()  # The rank is in a collective call.
 
 
 class Position(NamedTuple):
-    """What a rank has last said about a model.
+    """This status message tells other ranks how far its sender is in the exchanges of one model.
 
     Attributes:
-        meeting: The number of collective calls so far, after each of which the exchanges may be numbered anew.
-        exchange: The first exchange that it has not passed, or the number of its request.
-        to: The rank to which it makes its offer or request.
-        step_time: Its seconds per step.
-        sample: Some entries of its model, in an offer to that rank.
+        meeting: This counts the collective calls so far. The exchanges may be renumbered after each.
+        exchange: This is the number of the sender's current or next exchange, or of its request to catch up.
+        to: This is the rank to which the sender makes an offer or a request, or -1 if there is none.
+        step_time: This is the sender's median time per step, in seconds.
+        sample: An offer includes these few entries of the sender's model, from which the partner estimates their
+            distance.
     """
 
     meeting: int = -1
@@ -64,7 +68,10 @@ UNKNOWN = Position()
 
 
 class ElasticLink(Link):
-    """A conversation that raises `Interrupted` if either end is lost, or if `withdrawn` holds before the partner's first letter."""
+    """This link to one partner raises `Interrupted` instead of waiting for a message that will not arrive.
+
+    That happens if either rank is declared lost, or if `withdrawn()` becomes true before the partner's first message.
+    """
 
     def __init__(
         self, roster: Roster, partner: int, topic: tuple[Any, ...], traffic: Traffic, withdrawn: Callable[[], bool]
@@ -80,25 +87,26 @@ class ElasticLink(Link):
     @contextmanager
     def _waiting(self) -> Iterator[Callable[[], None]]:
         wait = Wait(self._roster)
-        doomed = False
+        withdrawn = False
 
         def pause() -> None:
-            nonlocal doomed
+            nonlocal withdrawn
             lost = self._count_losses() != self._losses or self._roster.holds(LOST, self.partner)
-            if lost or (doomed and not self.answered):  # a letter that preceded the withdrawal has been taken by now
+            if lost or (withdrawn and not self.answered):  # A message sent before the withdrawal has been read by now.
                 raise Interrupted
             wait.pause([self.partner])
-            doomed = self._withdrawn()
+            withdrawn = self._withdrawn()
 
         yield pause
 
 
 class Matchmaker:
-    """Finds the partners of one model on this rank.
+    """This class negotiates with other ranks which pairwise exchanges of one model this rank takes part in.
 
     Attributes:
-        patience: The step times for which it waits for a partner; 0: until the partner comes or is lost.
-        view: The view that the model's team and dual variables are of. The roster's may be newer.
+        patience: This rank waits for a partner at most this multiple of its own step time. With 0, it waits until the
+            partner arrives or is lost.
+        view: This is the hash of the membership view that the model's training has adopted. `Roster.view` may be newer.
     """
 
     def __init__(self, roster: Roster, model: int, patience: float, traffic: Traffic):
@@ -111,7 +119,7 @@ class Matchmaker:
         self._step_times = deque[float](maxlen=5)
         self._last_step = self._busy_time()
         self._last_target = -1
-        self._missed: dict[int, Position] = {}  # partners that did not come in time, and what they had said then
+        self._missed: dict[int, Position] = {}  # It holds the last status of each partner that was too late.
 
     def _busy_time(self) -> float:
         return time.monotonic() - self.roster.waited
@@ -129,7 +137,10 @@ class Matchmaker:
         return self.roster.positions.get((self.model, name), UNKNOWN)  # type: ignore[no-any-return]
 
     def announce(self, names: list[int], exchange: int, state: State, to: int = -1, sample: Any = None) -> None:
-        """Tell some ranks this one's position, and also the rank that it last turned to, even if that is lost."""
+        """Send this rank's status to the ranks `names` and `to`.
+
+        It also goes to the target of the previous offer or request, even if that rank is lost.
+        """
         position = Position(self.meeting, exchange, self.view, state, to, self.step_time)
         for name in {*names, to, self._last_target} - {-1}:
             if name == self._last_target or not self.roster.holds(LOST, name):
@@ -138,7 +149,7 @@ class Matchmaker:
         self._last_target = to
 
     def offers(self, name: int, exchange: int) -> bool:
-        """Whether a rank offers this exchange to this one, in the same view."""
+        """Return whether rank `name` offers the given exchange to this rank, under the same membership view."""
         position = self.position(name)
         same_exchange = position.place == (self.meeting, exchange) and position.view == self.view
         return same_exchange and position.state is State.OFFERING and position.to == self.roster.name
@@ -146,13 +157,15 @@ class Matchmaker:
     def find(
         self, partners: Partners, exchange: int, sample: Any, meanwhile: Callable[[int], None]
     ) -> tuple[int, ElasticLink | None]:
-        """Return the number of the exchange that this rank has arrived at, and a link unless it sits that out.
+        """Wait for a partner, and return the number of the exchange that this rank has reached and a link to the partner.
+
+        The link is None if this rank skips the exchange.
 
         Args:
-            meanwhile: Is called with the partner, while this rank waits for that.
+            meanwhile: A function that is called repeatedly with the partner's rank during the wait.
 
         Raises:
-            Interrupted: The view has changed, and with it perhaps the partners.
+            Interrupted: If the membership view has changed, which may change the partners.
         """
         self.roster.mailbox.discard(lambda topic: topic[:2] == (EXCHANGE, self.model))
         wait = Wait(self.roster)
@@ -170,7 +183,7 @@ class Matchmaker:
             exchange += 1
 
     def _frontier(self, partners: Partners) -> int:
-        """Return the farthest exchange that a neighbor has reached."""
+        """Return the highest exchange number that any neighbor has announced since the last collective call."""
         positions = (self.position(name) for name in partners.neighbors)
         current = (one for one in positions if one.meeting == self.meeting and one.state is not State.REQUESTING)
         return max((one.exchange for one in current), default=0)
@@ -185,7 +198,11 @@ class Matchmaker:
     def _meet(
         self, partners: Partners, partner: int, exchange: int, sample: Any, wait: Wait, meanwhile: Callable[[int], None]
     ) -> bool:
-        """Offer an exchange, if that is worth it, and return whether the partner offers it too."""
+        """Offer an exchange to the partner, and return whether the partner offers it too.
+
+        No offer is made if the partner has already passed this exchange, or if `patience` is set and the partner is too
+        slow.
+        """
         known = self.position(partner)
         keeps_up = known.step_time <= SLOW * self.step_time and self._missed.get(partner) is not known
         if self._has_passed(partner, exchange) or not (keeps_up or not self.patience or self.offers(partner, exchange)):
@@ -206,7 +223,10 @@ class Matchmaker:
         raise Interrupted
 
     def link(self, partner: int, subject: tuple[Any, ...], withdrawn: Callable[[], bool] | None = None) -> ElasticLink:
-        """Return a link to a rank. By default it is given up if that rank moves on without a letter."""
+        """Return a link for messages to `partner`.
+
+        By default it is abandoned if the partner announces a new status before it sends a message.
+        """
         known = self.position(partner)
         topic = EXCHANGE, self.model, *subject, *(() if withdrawn else (known.meeting, known.view))
         moved_on = withdrawn or (lambda: self.position(partner) is not known)

@@ -1,12 +1,16 @@
-"""What each rank knows of the others, and how it waits for them.
+"""This module tracks which ranks are alive and training, and detects failures by timeouts.
 
-The view is a table of counters that only grow. Every note carries it, and two views are merged by taking the larger of each
-counter. So all ranks come to the same view, in whatever order they hear of its changes. A counter that is odd means yes:
+The *membership view* is a table of counters that only grow. Every control message carries it, and two views are merged by
+taking the maximum of each counter. So all ranks converge to the same view, in whatever order its changes arrive. Each
+counter stands for a fact, which is true while the counter is odd:
 
-    (LOST, rank)              it has died, or has not answered within the timeout. It takes that back itself when it wakes
-    (AWAY, rank)              it was lost, and is not up to date yet
-    (RESTING, model, rank)    it does not train this model, and its weights are stale
-    (CLOSED, model), (SHARED, model), (THAWED, model, name), (COPY, model, name, key)
+    (LOST, rank)              The rank has died or timed out. If it wakes up, it clears this fact itself.
+    (AWAY, rank)              The rank was lost, and has not caught up yet.
+    (RESTING, model, rank)    The rank does not train this model, and its weights are stale.
+    (CLOSED, model)           The training of the model was closed.
+    (SHARED, model)           Several optimizers update the same parameter.
+    (THAWED, model, name)     The parameter was unfrozen after `join`.
+    (COPY, model, name, key)  This entry of an optimizer's state is a copy of the weights.
 
 Ranks work together only while their views are equal.
 """
@@ -34,23 +38,26 @@ LOST, AWAY, RESTING, CLOSED, THAWED, COPY = "lost", "away", "resting", "closed",
 SHARED = "shared"
 Fact = tuple[Any, ...]
 Clock = tuple[int, int]
-"""A place in the script: twice the number of a loop over `Peers.range` and its step, or an odd number after the loop's end."""
+"""A clock value is a position in the training script, and later positions compare as greater.
+
+It is (2k, step) inside the k-th loop over `Peers.range`, and (2k + 1, 0) after that loop.
+"""
 PING_AFTER = 1.0
-"""Seconds of silence after which a rank is asked whether it is alive, unless the timeout is shorter than four times that."""
+"""A silent rank is asked whether it is alive after this many seconds, or after a quarter of the timeout if that is less."""
 
 
 class Interrupted(Exception):
-    """What a rank waits for will not come, because the view has changed."""
+    """This exception ends a wait for a message that will not arrive, for example because a rank was declared lost."""
 
 
 @dataclass(frozen=True, order=True)
 class Commit:
-    """The last collective call that has completed.
+    """A commit records the most recent collective call that has completed.
 
     Attributes:
-        serial: How many have completed.
-        ticket: The call's place in the script: a `Clock`, and its number among the calls there.
-        view: The view in which it was made.
+        serial: This counts the calls that have completed.
+        ticket: This identifies the call by its position in the script (a `Clock`) and its number among the calls there.
+        view: This is the hash of the membership view under which the call was made.
     """
 
     serial: int = 0
@@ -59,17 +66,18 @@ class Commit:
 
 
 class Roster:
-    """The view of this rank, for all models.
+    """The roster holds this rank's membership view, which says which ranks are lost and which train each model.
 
     Attributes:
-        view: A digest of the counters.
-        clock: The farthest place in the script that any rank is known to have reached.
-        positions: What each rank has last said about a model, by model and rank; see `matchmaking.Position`.
-        timeout: The seconds of silence after which a rank is lost; 0: never.
-        survives: Whether the others go on then. Otherwise the job ends.
-        waited: The seconds that this rank has waited so far.
-        heard: The messages and heartbeats of each rank so far.
-        silence: The seconds that this rank has waited for each other one since it last heard of that, in however many waits.
+        view: This is a hash of the view's counters, by which ranks check that their views are equal.
+        clock: This is the farthest position in the script that any rank is known to have reached.
+        positions: This maps a model and a rank to the last status message of that rank; see `matchmaking.Position`.
+        timeout: A rank is declared lost after this many seconds of silence. 0 disables the timeout.
+        survives: If this is true, the other ranks continue when one is lost. Otherwise the job is aborted.
+        waited: This is the total time in seconds that this rank has waited for others.
+        heard: This counts the messages and heartbeats received from each rank.
+        silence: This holds the seconds that this rank has spent waiting for each other rank since it last heard from
+            it.
     """
 
     def __init__(self, mailbox: Mailbox, meanwhile: Callable[[bool], None]):
@@ -91,7 +99,7 @@ class Roster:
         self._reported: list[int] = []
 
     def move(self, mailbox: Mailbox) -> None:
-        """Continue on a communicator without the ranks that have died."""
+        """Switch to the mailbox of a new communicator, and mark the ranks that are missing from it as lost."""
         gone = set(self.mailbox.names) - set(mailbox.names)
         self.mailbox = mailbox
         for name in sorted(gone):
@@ -101,29 +109,32 @@ class Roster:
         return self.counters.get(fact, 0) % 2 == 1
 
     def present(self) -> list[int]:
-        """Return the ranks that are not lost."""
+        """Return the ranks that have not been declared lost by a timeout or a failure."""
         return [name for name in self.mailbox.names if not self.holds(LOST, name)]
 
     def hanging(self) -> list[int]:
-        """Return the ranks that are lost, but not known to have died."""
+        """Return the ranks that have timed out, but that MPI has not reported as dead."""
         return [name for name in self.mailbox.names if self.holds(LOST, name) and name not in self.mailbox.dead]
 
     def note_call(self) -> None:
-        """All ranks that are not lost have just attended a call."""
+        """Remember the membership view at the end of a collective call, for comparison in `has_stalled`."""
         self._at_last_call = dict(self.counters)
 
     def has_stalled(self, name: int) -> bool:
-        """Whether a rank has left a team since the last call."""
+        """Return whether a rank has become inactive in the training of any model since the last collective call."""
         facts = [(RESTING, model, name) for model in self.models]
         return any(self.holds(*fact) and self.counters[fact] != self._at_last_call.get(fact) for fact in facts)
 
     def numbering(self) -> list[int]:
-        """Return the ranks in the order of `Peers.rank`. A rank that is away counts itself last, and the others do not count it."""
+        """Return the launcher's numbers of the ranks, in the order that defines `Peers.rank`.
+
+        A rank that was lost and has not caught up is omitted by the others, and lists itself last.
+        """
         names = [name for name in self.mailbox.names if not self.holds(AWAY, name)]
         return names if self.name in names else [*names, self.name]
 
     def report_absences(self, silently: bool = False) -> None:
-        """Log on the first rank who was lost or has returned since the last report."""
+        """Log which ranks were lost or have returned since the last report. Only the lowest remaining rank logs."""
         absent = [name for name in self.mailbox.names if self.holds(AWAY, name)]
         lost = [name for name in absent if name not in self._reported]
         back = [name for name in self._reported if not self.holds(AWAY, name)]
@@ -138,7 +149,7 @@ class Roster:
             log.info(f"{several('rank', back, 'has', 'have')} returned")
 
     def declare(self, facts: dict[Fact, bool]) -> None:
-        """Change the view, and tell all ranks that are not lost."""
+        """Set facts in the membership view, and send the view to all ranks that are not lost if it has changed."""
         audience = self.present()
         changed = {fact: self.counters.get(fact, 0) + 1 for fact, truth in facts.items() if self.holds(*fact) != truth}
         if changed:
@@ -157,12 +168,15 @@ class Roster:
                 self.tell(name, ping=ping)
 
     def tell(self, name: int, model: int = -1, position: Any = None, ping: bool = False) -> int:
-        """Send a note with all that this rank knows. With `ping` it asks for one in return. Returns its size."""
+        """Send the membership view and an optional status to a rank, and return the number of bytes sent.
+
+        With `ping`, the rank is asked to reply.
+        """
         commit = self.commit.serial, self.commit.ticket, self.commit.view
         return self.mailbox.send_note(name, (self.counters, commit, self.clock, model, position, ping))
 
     def poll(self) -> None:
-        """Read the notes that have come, and act on them."""
+        """Merge the control messages that have arrived into the membership view, answer pings, and exclude dead ranks."""
         self.mailbox.advance()
         for sender, (counters, commit, clock, model, position, ping) in self.mailbox.take_notes():
             self.merge(counters)
@@ -178,7 +192,7 @@ class Roster:
             self.exclude(name, "has died")
 
     def exclude(self, name: int, why: str) -> None:
-        """Go on without a rank, or end the job if that is not allowed."""
+        """Declare a rank lost and continue without it, or abort the job unless `on_loss="continue"` was given."""
         if self.holds(LOST, name):
             return
         if not self.survives:
@@ -188,19 +202,19 @@ class Roster:
         self.declare({(LOST, name): True} | self._absence(name))
 
     def _absence(self, name: int) -> dict[Fact, bool]:
-        """Return the facts that keep a rank out of all teams until it has caught up."""
+        """Return the facts for the membership view that exclude a rank from the training of all models until it has caught up."""
         facts: list[Fact] = [(AWAY, name), *((RESTING, model, name) for model in self.models)]
         return dict.fromkeys(facts, True)
 
 
 class Wait:
-    """One wait for other ranks. It excludes those that stay silent for the timeout.
+    """This class tracks one wait for other ranks, and declares a rank lost if it stays silent for the timeout.
 
-    Silence is summed in small parts, so that a rank which was stopped itself does not blame the others.
+    The silent time is summed in small increments, so that a rank that was itself suspended does not blame the others.
 
     Args:
-        lenient: Whether a rank that has not stalled may be busy for any time, as with an evaluation at the end. It is then
-            excluded only if its whole process is silent.
+        lenient: Whether a rank may be busy for any length of time, as with a final evaluation, provided that it answers
+            heartbeats. This does not apply to a rank that has become inactive since the last collective call.
     """
 
     def __init__(self, roster: Roster, lenient: bool = False):
@@ -214,10 +228,11 @@ class Wait:
         return time.monotonic() - self._begun
 
     def pause(self, names: Iterable[int], serving: bool = False) -> None:
-        """Let some time pass while these ranks are awaited.
+        """Sleep briefly, process incoming messages, and check the awaited ranks `names` for a timeout.
 
         Args:
-            serving: Whether this rank will not step before all have arrived, so that it should decline exchanges.
+            serving: Whether this rank should answer offers of exchanges meanwhile, because it makes no step during the
+                wait.
         """
         roster = self._roster
         begun = time.monotonic()

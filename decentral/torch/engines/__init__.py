@@ -1,4 +1,4 @@
-"""The exchanges of the methods. `base.Engine` is their interface."""
+"""An engine implements the communication of one training method. `base.Engine` defines the interface."""
 
 from __future__ import annotations
 
@@ -14,4 +14,4 @@ INSIDE_OPTIMIZER: dict[str, type[Engine]] = {
     "primal-dual": PrimalDualEngine,
     "lt-admm-cc-inner": PrimalDualEngine,
 }
-"""The methods that put a dual variable inside the user's optimizer. All others run on `FlatEngine`."""
+"""This maps each method that adds a dual variable to the user's optimizer to its engine. All others use `FlatEngine`."""

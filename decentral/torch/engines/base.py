@@ -1,4 +1,4 @@
-"""The interface between a training and its method."""
+"""This module defines the interface between the training of a model and the communication of its method."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from decentral.torch.team import Team
 
 
 class Engine(Protocol):
-    """A method's exchange on one rank, for a fixed team and a fixed set of parameters.
+    """An engine exchanges one rank's parameters with its neighbors, for a fixed set of active ranks and of parameters.
 
-    A training makes a new engine whenever either changes, at a moment when all ranks of the team have the same parameters.
-    The dual variables outlive it, in the `Correction`. To add a method, implement this protocol and list the class in
-    `engines.INSIDE_OPTIMIZER`.
+    `Training` creates a new engine whenever either set changes, at a moment when all active ranks have equal
+    parameters. The dual variables are kept in the `Correction`, and outlive the engine. To add a method, implement this
+    protocol and list the class in `engines.INSIDE_OPTIMIZER`.
 
     Attributes:
-        delay: Whether an exchange is finished only after the next gradient has been computed.
+        delay: If this is true, an exchange is completed only after the next gradient has been computed.
     """
 
     delay: bool
@@ -29,36 +29,44 @@ class Engine(Protocol):
     def __init__(
         self, team: Team, parameters: dict[str, Exchanged], correction: Correction, saved: dict[str, Any] | None = None
     ):
-        """Start the method, or continue it from the result of `state_dict`. Collective over the team.
+        """Start the method, or resume it from `saved`, a result of `state_dict`. All active ranks must call it.
 
         Raises:
-            KeyError, ValueError, RuntimeError: The saved state is of another model, graph or memory format.
+            KeyError, ValueError, RuntimeError: If the saved state belongs to a different model, graph or memory format.
         """
 
     def describe(self) -> str:
-        """Return what `join` tells the user about bytes and memory, or the empty string."""
+        """Return the summary of traffic and extra memory that `join` logs, or an empty string."""
 
     def exchange(self, step: int, idle: bool) -> None:
-        """Send this rank's messages. An idle rank has computed no gradient.
+        """Start the exchange of a step by sending this rank's messages.
+
+        `idle` means that the rank has computed no gradient.
 
         Raises:
-            DivergedError: The parameters are not finite.
+            DivergedError: If a parameter holds NaN or infinity.
         """
 
     def pending(self) -> list[torch.Tensor]:
-        """Return the parameters that the exchange under way has not updated yet, in the order in which it will."""
+        """Return the parameters that the exchange in progress has yet to update, in the order of their updates."""
 
     def finish(self, until: torch.Tensor | None = None) -> None:
-        """Wait for the neighbors' messages and update the parameters: all of them, or those up to `until`."""
+        """Wait for the neighbors' messages and update the parameters.
+
+        If `until` is given, the engine may stop after that one.
+        """
 
     def outside_step(self, shadow: Shadow) -> AbstractContextManager[None]:
-        """Return a context in which `exchange` and `finish` leave the script's weights alone."""
+        """Return a context in which `exchange` and `finish` do not change the weights that the training script sees."""
 
     def poll(self, shadow: Shadow) -> None:
-        """Give neighbors the answers that they wait for, without blocking, while this rank waits elsewhere."""
+        """Send any replies that neighbors are waiting for, without blocking.
+
+        It is called while this rank waits for something else.
+        """
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the state between two exchanges. Its tensors are not copied."""
+        """Return the method's communication state between two exchanges, without copying its tensors."""
 
     def close(self) -> None:
-        """Free the state."""
+        """Release the buffers and the communication state of the method."""

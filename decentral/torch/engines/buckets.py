@@ -1,4 +1,9 @@
-"""The parameters of a model in buckets of blocks, for the exchange between partners. `kernels/pairs.py` describes the arrays."""
+"""This module groups a model's parameters into buckets, each of which the method "pairs" sends as one message.
+
+Parameters are quantized in *blocks* of 256 entries. A block's *unit* is the spacing of its quantization grid. The unit
+follows from the block's *reach*, a decaying maximum of its differences from the partner. `kernels/pairs.py` describes
+the arrays.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +26,12 @@ from decentral.torch.link import Steps
 from decentral.torch.parameters import Exchanged, Span
 
 BUCKET = 1 << 19
-"""The entries of a bucket at least, on a CPU."""
+"""On a CPU, a bucket is filled until it holds at least this many parameter entries."""
 BUCKET_ON_GPU = 3 << 23
-"""The same on a GPU. With one more piece, its letter still fits a block of 16 MiB in CuPy's pool of pinned memory."""
+"""On a GPU, a bucket is filled until it holds at least this many parameter entries.
+
+Even if its last piece exceeds this limit, its message fits a 16 MiB block of CuPy's pinned memory pool.
+"""
 BYTES_PER_BLOCK = 4 + BLOCK // 2
 
 Spans = list[tuple[Exchanged, Span]]
@@ -31,7 +39,7 @@ Spans = list[tuple[Exchanged, Span]]
 
 @dataclass(frozen=True)
 class Piece:
-    """A span of a parameter, and its blocks within the bucket."""
+    """A piece is a range of one parameter's entries, together with the indices of its quantization blocks in a bucket."""
 
     parameter: Exchanged
     span: Span
@@ -40,7 +48,10 @@ class Piece:
 
 @dataclass
 class Differences:
-    """What two partners have agreed on for a bucket: the first arguments of `kernels.pairs.apply`."""
+    """This record holds the data from which two partners decode the quantized difference of their parameters in one bucket.
+
+    Its fields are the first arguments of `kernels.pairs.apply`.
+    """
 
     codes: Array
     other_codes: Array
@@ -50,10 +61,11 @@ class Differences:
 
 
 class Bucket:
-    """Consecutive pieces on one device, whose codes travel as one letter.
+    """A bucket holds consecutive ranges of parameters on one device, whose quantized values are sent as one message.
 
     Attributes:
-        reaches: r for each matching and block.
+        reaches: This holds a decaying maximum of the differences from the partner, for each matching of the graph and
+            each block of 256 entries. It determines the quantization step.
     """
 
     def __init__(self, spans: Spans, reaches: torch.Tensor):
@@ -79,7 +91,7 @@ class Bucket:
             return array if self.gpu is None else kernels.device.give(array)
 
     def download(self, array: Array) -> Steps[Array]:
-        """`to_host` as a coroutine, which yields until the copy is there. Meanwhile other buckets and MPI make progress."""
+        """Copy an array to the host in a coroutine that yields until the copy is complete, so that other buckets and MPI can progress."""
         if self.gpu is None:
             return array
         with gpus.using(self.gpu):
@@ -90,27 +102,27 @@ class Bucket:
         return copy
 
     def propose(self, slot: int, unit: Array) -> None:
-        """Write this rank's units."""
+        """Write into `unit` the quantization step that this rank proposes for each block, in the matching number `slot`."""
         reach = tensors.as_array(self.reaches[slot])
         for piece in self.pieces:
             with piece.parameter.array(piece.parameter.tensor, piece.span) as x:
                 passes.propose(x, reach[piece.blocks], unit[piece.blocks])
 
-    def split(self, letter: Array) -> tuple[Array, Array]:
-        """Return the codes and the checksums in a letter."""
-        return letter[4 * self.blocks :].reshape(self.blocks, BLOCK // 2), letter[: 4 * self.blocks].view(np.uint32)
+    def split(self, message: Array) -> tuple[Array, Array]:
+        """Return views of the packed 4-bit codes and of the per-block checksums in a message."""
+        return message[4 * self.blocks :].reshape(self.blocks, BLOCK // 2), message[: 4 * self.blocks].view(np.uint32)
 
     def encode(self, unit: Array, dither: Array) -> Array:
-        """Return the letter with the codes, on the bucket's device."""
-        letter = self.empty((self.blocks * BYTES_PER_BLOCK,), np.uint8)
-        codes, sums = self.split(letter)
+        """Quantize the bucket's parameters, and return the message with their checksums and 4-bit codes on the bucket's device."""
+        message = self.empty((self.blocks * BYTES_PER_BLOCK,), np.uint8)
+        codes, sums = self.split(message)
         for piece in self.pieces:
             with piece.parameter.array(piece.parameter.tensor, piece.span) as x:
                 passes.encode(x, unit[piece.blocks], dither, codes[piece.blocks], sums[piece.blocks])
-        return letter
+        return message
 
     def integers(self, chosen: Array, unit: Array, dither: Array) -> Array:
-        """Return a of some blocks, whose numbers are ascending and on the CPU."""
+        """Return the full quantized values of the blocks `chosen`, whose indices must be ascending and on the CPU."""
         out = self.empty((len(chosen), BLOCK), np.int32)
         starts = np.array([piece.blocks.start for piece in self.pieces])
         their_pieces = np.searchsorted(starts, chosen, side="right") - 1
@@ -123,13 +135,17 @@ class Bucket:
         return out
 
     def mix(self, found: Differences, slot: int, weight: float) -> None:
-        """Update the parameters and the reach alone."""
+        """Move the parameters toward the partner's and update `reaches`, without changing the dual variables."""
         with gpus.using(self.gpu):
             for piece in self.pieces:
                 self._mix(piece, found, slot, weight, None, None, None, 0.0)
 
     def update(self, found: Differences, slot: int, weight: float | None, correction: Correction, gains: Gains) -> None:
-        """Update the dual variables. With a weight, also the parameters and the reach, in the same pass as the first of these."""
+        """Update the dual variables from the differences to the partner.
+
+        If `weight` is not None, the same kernel call also moves the parameters toward the partner's and updates
+        `reaches`.
+        """
         with gpus.using(self.gpu):
             for piece in self.pieces:
                 one, span = piece.parameter, piece.span
@@ -167,7 +183,7 @@ class Bucket:
 
 
 class Segment:
-    """Consecutive buckets on one device. Their reaches are one tensor, and their units move in one copy."""
+    """A segment groups consecutive buckets on one device, so that their quantization steps reach the host in one copy."""
 
     def __init__(self, groups: list[Spans], slots: int):
         first = groups[0][0][0]
@@ -180,7 +196,7 @@ class Segment:
         ]
 
     def propose(self, slot: int) -> list[Array]:
-        """Return this rank's units for each bucket, on the CPU."""
+        """Return, for each bucket, a host array of the quantization steps that this rank proposes to its partner."""
         first = self.buckets[0]
         with gpus.using(first.gpu):
             passes.begin(tensors.as_array(self._reaches), slot)
@@ -198,13 +214,19 @@ class Segment:
 
 
 def divide(parameters: Iterable[Exchanged], slots: int) -> list[Segment]:
-    """Group the spans of the parameters into buckets, and these by their devices."""
+    """Split the parameters into buckets, and return them grouped by device.
+
+    `slots` is the number of matchings of the graph.
+    """
     by_device = groupby((one for one in parameters if one.spans), key=lambda one: one.tensor.device)
-    return [Segment(_fill(ones, device), slots) for device, ones in by_device]
+    return [Segment(_fill(group, device), slots) for device, group in by_device]
 
 
 def _fill(parameters: Iterable[Exchanged], device: torch.device) -> list[Spans]:
-    """Return the spans of each bucket. On a GPU, those of one parameter are joined, so that a pass over them is one launch."""
+    """Return the parameter ranges of each bucket.
+
+    On a GPU, adjacent ranges of a parameter are merged to save kernel launches.
+    """
     groups: list[Spans] = []
     room = 0
     for one in parameters:

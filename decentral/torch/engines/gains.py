@@ -1,7 +1,8 @@
-"""The message with the gains of a rank's dual variables.
+"""This module encodes and exchanges the *gains*, which are the per-block step sizes of the dual updates.
 
-It names what it holds, because ranks may discover a second optimizer at different steps. A gain that a rank does not send is 0.
-Both ends of an edge use the smaller of their gains, so the dual variables keep their sum.
+A message names its optimizers and parameters, because ranks may discover a second optimizer at different steps. A gain
+that a rank does not send counts as 0. Both ends of an edge use the smaller of their two gains, which preserves the sum
+of the dual variables.
 """
 
 from __future__ import annotations
@@ -24,18 +25,18 @@ if TYPE_CHECKING:
     from decentral.neighborhood.channel import Channel
 
 Gains = dict[str, dict[str, torch.Tensor]]
-"""The gains of one rank, by the name of the parameter and the label of the optimizer."""
+"""This type maps a parameter's name and then an optimizer's label to the step sizes of the dual update."""
 HostGains = dict[tuple[str, str], Array]
-"""The same on the CPU, by name and label."""
+"""This type maps a parameter's name and an optimizer's label to a host array of the step sizes of the dual update."""
 
 
 class Section(msgspec.Struct, array_like=True):
-    """The part of a message for one optimizer.
+    """A section is the part of a message that holds the dual step sizes (gains) of one optimizer.
 
     Attributes:
-        parameters: The numbers of its parameters.
-        missed: `Dual.reported` of each.
-        gains: Their gains, one after the other.
+        parameters: This lists the indices of the optimizer's parameters.
+        missed: This lists the count of missing gradients of each parameter; see `Dual.reported`.
+        gains: This holds the concatenated gains of these parameters.
     """
 
     parameters: list[int]
@@ -47,7 +48,7 @@ _DECODER = msgspec.msgpack.Decoder(dict[str, Section])
 
 
 def encode(correction: Correction, dtype: torch.dtype = torch.float32) -> bytes:
-    """Return the message with the gains of the last `Dual.close_round`, as float32 or bfloat16."""
+    """Return a message with the dual step sizes that `Dual.close_round` last computed, as float32 or bfloat16."""
     numbers = {name: number for number, name in enumerate(correction.duals)}
     by_label: dict[str, list[Dual]] = defaultdict(list)
     for label, dual in correction.all():
@@ -63,7 +64,7 @@ def encode(correction: Correction, dtype: torch.dtype = torch.float32) -> bytes:
 
 
 def read(message: Array, correction: Correction, dtype: torch.dtype = torch.float32) -> HostGains:
-    """Return the gains in a neighbor's message, and tell the dual variables which gradients it has missed."""
+    """Return the dual step sizes in a message, and pass the sender's counts of missing gradients to `Dual.compare`."""
     parameters = correction.parameters
     found: HostGains = {}
     for label, section in _DECODER.decode(message.data).items():
@@ -82,12 +83,12 @@ def read(message: Array, correction: Correction, dtype: torch.dtype = torch.floa
 
 
 def smaller(own: HostGains, other: HostGains, correction: Correction) -> Gains:
-    """Return the gains of an edge, for the dual variables that both ends have."""
+    """Return the elementwise minimum of two ranks' dual step sizes, for the dual variables that both ranks have."""
     return _to_homes({key: np.minimum(gain, other[key]) for key, gain in own.items() if key in other}, correction)
 
 
 def _to_homes(gains: HostGains, correction: Correction) -> Gains:
-    """Move gains to the devices of their dual variables, in one copy."""
+    """Move dual step sizes from the host to the devices of their dual variables, concatenated into one transfer."""
     found: Gains = defaultdict(dict)
     if not gains:
         return found
@@ -100,7 +101,7 @@ def _to_homes(gains: HostGains, correction: Correction) -> Gains:
 
 
 class GainExchange:
-    """The gains of this rank and of all its neighbors, in the exchange under way."""
+    """This class sends this rank's dual step sizes (gains) to all neighbors, and holds theirs for the current exchange."""
 
     def __init__(self, channel: Channel, correction: Correction):
         self._channel = channel
@@ -108,7 +109,7 @@ class GainExchange:
         self._gains: list[Gains] = []
 
     def send(self, dual_step: float, where: str) -> int:
-        """Compute the gains and send them. Returns the size of the message."""
+        """Compute the step sizes of the dual updates, send them to all neighbors, and return the size of the message in bytes."""
         own: Gains = defaultdict(dict)
         for label, dual in self._correction.all():
             dual.close_round(dual_step)
@@ -124,11 +125,14 @@ class GainExchange:
             self._gains.append(_to_homes(read(message, self._correction), self._correction))
 
     def labels(self, parameter: Exchanged) -> set[str]:
-        """Return the labels under which any of these ranks has sent a gain for a parameter."""
+        """Return the labels of the optimizers for which this rank or a neighbor has sent a dual step size for this parameter."""
         return {label for gains in self._gains for label in gains[parameter.name]}
 
     def rows(self, parameter: Exchanged, span: Span, labels: Iterable[str]) -> Array:
-        """Return the gains of a span as an array (1 + degree, blocks). Of several labels, each rank's largest gain is taken."""
+        """Return the dual step sizes of this rank and its neighbors for a range of a parameter, shape (1 + degree, blocks).
+
+        If `labels` names several optimizers, the maximum over them is taken.
+        """
         rows = torch.zeros(
             len(self._gains), span.blocks.stop - span.blocks.start, dtype=torch.float32, device=parameter.home
         )

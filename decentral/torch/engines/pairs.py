@@ -1,10 +1,11 @@
-"""The exchange of `algorithms/pairs.py`: one partner a step, and no memory of neighbors.
+"""This module implements the communication of `algorithms/pairs.py`, in which a rank has one partner per exchange.
 
-The partners first swap their units and gains. Then each bucket is a conversation of its own: codes, and up to two repairs. A few
-buckets are under way at a time, so that encoding, sending and mixing overlap.
+The partners first swap their quantization steps (units) and dual step sizes (gains). Then a coroutine for each bucket
+of parameters sends 4-bit codes. If checksums show that four bits were too few, up to two *repairs* send more bits.
+Several buckets are in flight at once, so that encoding, sending and averaging overlap.
 
-Outside the optimizer's step the parameters must not change. There the dual variables are updated, and the differences are held
-until the next step.
+The parameters must not change outside the optimizer's step. An exchange that happens there updates only the dual
+variables, and keeps the differences until the next step.
 """
 
 from __future__ import annotations
@@ -34,15 +35,15 @@ from decentral.torch.shadow import Shadow
 from decentral.torch.team import Team
 
 WINDOW = 4
-"""The buckets that are under way at a time."""
+"""At most this many buckets of parameters are processed concurrently in an exchange."""
 OPENING = "opening"
 NOTHING = np.zeros(0, np.uint8)
-"""A letter that declines an exchange or a repair."""
+"""A rank sends this empty message to decline an exchange, or a request for more bits."""
 
 
 @dataclass
 class Agreement:
-    """What the partners have settled before their codes travel."""
+    """This record holds the quantization steps, dither and dual step sizes that two partners use in one exchange."""
 
     link: Link
     slot: int
@@ -52,10 +53,10 @@ class Agreement:
 
 
 class PairsEngine:
-    """An `Engine` for "pairs".
+    """This `Engine` implements the method "pairs", which exchanges quantized parameters with one partner at a time.
 
     Attributes:
-        round: The number of the next exchange, which selects the matching.
+        round: This is the number of the next exchange, which determines the partner.
     """
 
     def __init__(
@@ -72,18 +73,18 @@ class PairsEngine:
         correction.track(self._parameters, len(team.names))
         self._segments = buckets.divide(self._parameters if len(team.names) > 1 else [], self.partners.pairing.slots)
         self.buckets = [bucket for segment in self._segments for bucket in segment.buckets]
-        self._held: dict[int, Differences] = {}  # by the number of the bucket
+        self._held: dict[int, Differences] = {}  # These deferred updates are indexed by bucket.
         self._held_slot = self._lag = 0
         self._under_way: tuple[Link, Steps[None]] | None = None
         self._running = False
-        self._trusted: Callable[[], bool] | None = None  # outside the step: whether the weights are the trained ones
+        self._trusted: Callable[[], bool] | None = None  # Outside a step, it tells whether the weights are intact.
         if saved:
             self._load(saved)
 
     def nbytes(self) -> int:
-        """Return the memory of the dual variables, the state and the letters under way."""
-        letters = sorted(bucket.blocks * buckets.BYTES_PER_BLOCK for bucket in self.buckets)
-        under_way = 2 * sum(letters if self.delay else letters[-WINDOW:])
+        """Return the bytes of memory for the dual variables, the quantizer's state and the messages in flight."""
+        messages = sorted(bucket.blocks * buckets.BYTES_PER_BLOCK for bucket in self.buckets)
+        under_way = 2 * sum(messages if self.delay else messages[-WINDOW:])
         openings = 20 * sum(bucket.blocks for bucket in self.buckets)
         return self.correction.nbytes() + sum(bucket.reaches.nbytes for bucket in self.buckets) + under_way + openings
 
@@ -91,8 +92,9 @@ class PairsEngine:
         model = sum(tensors.local(one.tensor).nbytes for one in self._parameters)
         sent = sum(bucket.blocks for bucket in self.buckets) * (buckets.BYTES_PER_BLOCK + 4)
         return (
-            f"{self.method.label} on {self.team.hood.graph.name} sends {byte_text(sent)} and some repairs to one partner in an "
-            f"exchange. Extra memory: {byte_text(self.nbytes())}, or {self.nbytes() / max(model, 1):.1f} times the size of the model"
+            f"{self.method.label} on {self.team.hood.graph.name} sends {byte_text(sent)} to one partner in an "
+            "exchange, and more for blocks that need more than 4 bits. "
+            f"Extra memory: {byte_text(self.nbytes())}, or {self.nbytes() / max(model, 1):.1f} times the size of the model"
         )
 
     # --- an exchange ---
@@ -104,7 +106,7 @@ class PairsEngine:
         self.exchange_over(link, step, idle)
 
     def exchange_over(self, link: Link | None, step: int, idle: bool) -> None:
-        """Make exchange number `round` with the partner at the other end of a link, or sit it out."""
+        """Perform the next exchange with the partner at the other end of `link`, or skip it if `link` is None."""
         number, self.round = self.round, self.round + 1
         takes_part = not idle or self.has_news()
         self._compute_gains(takes_part)
@@ -130,14 +132,22 @@ class PairsEngine:
             self._refuse_divergence(units, step)
 
     def _compute_gains(self, takes_part: bool) -> None:
-        """After a wait this rank lags behind, which says nothing about its gradients. So its next exchanges only mix."""
+        """Compute the step sizes of the dual updates for this exchange.
+
+        They are zero for some exchanges after this rank has been idle. Its model then differs from the others because
+        it lags, and not because its data differ, so these exchanges only average the parameters.
+        """
         cycle = self.partners.pairing.cycle
         for _, dual in self.correction.all():
             dual.close_round(0.0 if self._lag else self.method.dual_step / cycle)
         self._lag = max(0, self._lag - 1) if takes_part else min(self._lag + 1, 2 * cycle)
 
     def has_news(self) -> bool:
-        """Whether a waiting rank takes part in an exchange: it has stepped since the last one, and its weights are still there."""
+        """Return whether this rank should take part in an exchange while it is idle.
+
+        It should if it has stepped since the last exchange, has no deferred update, and the script has not replaced its
+        weights.
+        """
         stepped = any(dual.progress.travel for _, dual in self.correction.all()) or not any(self.correction.all())
         return stepped and not self._held and self._may_read_weights()
 
@@ -155,25 +165,28 @@ class PairsEngine:
                     )
 
     def _open(self, link: Link, number: int, slot: int, units: list[Array]) -> Steps[Agreement | None]:
-        """Swap units and gains. Returns None if the partner declines."""
+        """Swap quantization steps and dual step sizes with the partner, and return the agreed values, or None if it declines."""
         own_units = np.concatenate([NOTHING.view(np.uint16), *units])
         own_gains = np.frombuffer(gains.encode(self.correction, torch.bfloat16), np.uint8)
         link.send(OPENING, np.concatenate([own_units.view(np.uint8), own_gains]))
-        letter = yield from link.receive(OPENING)
-        if not len(letter):
+        message = yield from link.receive(OPENING)
+        if not len(message):
             yield from link.flush()
             return None
-        larger = np.maximum(own_units, letter[: own_units.nbytes].view(np.uint16))
+        larger = np.maximum(own_units, message[: own_units.nbytes].view(np.uint16))
         parts = np.split(larger, np.cumsum([len(unit) for unit in units])[:-1])
         own, other = [
-            gains.read(one, self.correction, torch.bfloat16) for one in (own_gains, letter[own_units.nbytes :])
+            gains.read(one, self.correction, torch.bfloat16) for one in (own_gains, message[own_units.nbytes :])
         ]
         return Agreement(
             link, slot, random.dither(self.team.hood.seed, number), parts, gains.smaller(own, other, self.correction)
         )
 
     def _converse(self, agreement: Agreement) -> Steps[None]:
-        """Run the conversations of all buckets, a few at a time. With a delay, all codes are sent before the first pause."""
+        """Run the exchange coroutines of all buckets, `WINDOW` at a time.
+
+        With `delay`, all codes are sent before the first yield.
+        """
         waiting = deque(self._swap(number, agreement) for number in range(len(self.buckets)))
         if self.delay:
             for steps in waiting:
@@ -192,12 +205,15 @@ class PairsEngine:
         yield from agreement.link.flush()
 
     def _swap(self, number: int, agreement: Agreement) -> Steps[None]:
-        """The conversation of one bucket. It pauses once its codes are sent, and with a delay no earlier."""
+        """Exchange the quantized parameters of one bucket with the partner, and apply the update.
+
+        This coroutine yields after it has sent its codes. With `delay`, it does not yield before that.
+        """
         bucket, link = self.buckets[number], agreement.link
         unit, dither = bucket.to_home(agreement.units[number]), bucket.to_home(agreement.dither)
         own = bucket.encode(unit, dither)
-        letter = bucket.to_host(own) if self.delay else (yield from bucket.download(own))
-        link.send((number, 0), letter)
+        message = bucket.to_host(own) if self.delay else (yield from bucket.download(own))
+        link.send((number, 0), message)
         yield
         other = bucket.to_home((yield from link.receive((number, 0))))
         failed = bucket.empty((bucket.blocks,), np.uint8)
@@ -224,7 +240,10 @@ class PairsEngine:
     def _repair(
         self, number: int, link: Link, chosen: Array, own: Array, other: Array, unit: Array, dither: Array
     ) -> Steps[Array | None]:
-        """Return the differences of the blocks whose checksums have failed, or None if a partner no longer has its weights."""
+        """Exchange more bits of the blocks `chosen`, whose checksums failed, and return their integer differences.
+
+        It returns None if the script on either rank has replaced the weights meanwhile.
+        """
         bucket = self.buckets[number]
         with gpus.using(bucket.gpu):
             high = (bucket.integers(chosen, unit, dither) >> 4).astype(np.uint8)
@@ -247,11 +266,11 @@ class PairsEngine:
         return steps
 
     def _trade(self, link: Link, part: tuple[int, int], bucket: Bucket, own: Array) -> Steps[Array | None]:
-        """Send more bits of some blocks, and return the partner's."""
+        """Send additional bits of some blocks and return the partner's, or None if either rank's weights have been replaced."""
         able = self._may_read_weights()
         link.send(part, (yield from bucket.download(own)) if able else NOTHING)
-        letter = yield from link.receive(part)
-        return bucket.to_home(letter.view(own.dtype).reshape(own.shape)) if able and len(letter) else None
+        message = yield from link.receive(part)
+        return bucket.to_home(message.view(own.dtype).reshape(own.shape)) if able and len(message) else None
 
     def _run(self, link: Link, steps: Steps[Any]) -> Any:
         self._running = True
@@ -270,7 +289,7 @@ class PairsEngine:
         under_way, self._under_way = self._under_way, None
         if under_way is not None:
             link, steps = under_way
-            for segment in self._segments if self.delay else ():  # the backward pass is no wait for the partner
+            for segment in self._segments if self.delay else ():  # The backward pass must not count as waiting time.
                 segment.synchronize()
             link.mailbox.move_in_background(False)
             self._run(link, steps)
@@ -288,7 +307,7 @@ class PairsEngine:
             self._trusted = before
 
     def poll(self, shadow: Shadow) -> None:
-        """With a delay, the partner may wait for this rank's repairs."""
+        """Advance a delayed exchange without blocking, because the partner may be waiting for additional bits from this rank."""
         if self._under_way is not None and not self._running:
             link, steps = self._under_way
             link.mailbox.advance()
@@ -330,5 +349,5 @@ def _resume(steps: Steps[None]) -> bool:
 
 
 def _signed(array: Array) -> Array:
-    """Return a copy in a type that all versions of PyTorch store."""
+    """Return a copy of an array, with uint16 viewed as int16 so that all versions of PyTorch can store it."""
     return array.view(np.int16).copy() if array.dtype == np.uint16 else array.copy()

@@ -1,8 +1,10 @@
-"""The exchange of the primal-dual method: equations (5) to (7) of `algorithms/primal_dual.py`.
+"""This module implements the communication of the primal-dual method, equations (5) to (7) of `algorithms/primal_dual.py`.
 
-Each rank keeps a replica of itself and of each neighbor. An exchange sends the gains, and then the quantized change of the
-parameters in buckets. A bucket is one message with the codes of consecutive pieces, and leaves as soon as it is encoded.
-The state of a piece lies on the GPU of its parameter if CuPy is installed, and otherwise on the CPU.
+Each rank keeps a replica of its own parameters and of each neighbor's. An exchange sends the dual step sizes (gains),
+and then the quantized difference between the parameters and their replica. That difference is split into buckets, each
+of which is sent as one message as soon as it is encoded.
+
+The replicas are on the parameter's GPU if CuPy is installed, and otherwise on the CPU.
 """
 
 from __future__ import annotations
@@ -28,20 +30,24 @@ from decentral.torch.shadow import Shadow
 from decentral.torch.team import Team
 
 BUCKET = 1 << 19
-"""The entries of a bucket at least, on a CPU."""
+"""On a CPU, a bucket is filled until it holds at least this many parameter entries."""
 ROOM = 1.95
-"""Copies of the model beyond the neighbors' replicas and the dual variable. What the state leaves of them is for messages under
-way: later buckets are received when earlier ones have been used."""
+"""This is the memory budget in multiples of the model's size, excluding the neighbors' replicas and the dual variable.
+
+The part that the method's state does not use limits how many buckets are received at a time.
+"""
 
 
 class Piece:
-    """A span of a parameter, and the state of the exchange for it.
+    """A piece is a range of one parameter's entries, together with the replicas and the gossip momentum for that range.
 
     Attributes:
-        number: Its place among all pieces, which keys its random rounding.
-        state: "known" (1 + degree, n) holds x̂ of this rank and its neighbors, and "ball" (n,) holds b if μ is not 0.
-        known, ball: The same memory for the kernels.
-        nbytes: The size of its codes in a message.
+        number: This is the index of the piece in the model, which selects the random numbers of its stochastic
+            rounding.
+        state: The entry "known", shape (1 + degree, n), holds the replicas of this rank and its neighbors. The entry
+            "ball", shape (n,), holds the heavy-ball momentum of the gossip step if `mixing_momentum` is not 0.
+        known, ball: These arrays are views of the entries of `state`, for the kernels.
+        nbytes: This is the size of the piece's quantized values in a message.
     """
 
     def __init__(self, parameter: Exchanged, span: Span, number: int, engine: PrimalDualEngine):
@@ -66,7 +72,7 @@ class Piece:
 
 @dataclass
 class Bucket:
-    """Consecutive pieces on one device, which travel as one message."""
+    """A bucket holds consecutive ranges of parameters on one device, which are sent as one message."""
 
     device: torch.device
     pieces: list[Piece] = field(default_factory=list)
@@ -88,7 +94,7 @@ class Bucket:
 
 
 class PrimalDualEngine:
-    """An `Engine` for "primal-dual" and "lt-admm-cc-inner"."""
+    """This `Engine` implements "primal-dual" and "lt-admm-cc-inner", which send compressed differences to all neighbors."""
 
     def __init__(
         self, team: Team, parameters: dict[str, Exchanged], correction: Correction, saved: dict[str, Any] | None = None
@@ -114,13 +120,13 @@ class PrimalDualEngine:
             self._gains = GainExchange(team.open_channel(1), correction)
             self._channel = team.open_channel(2, long=True)
             self._divide(distinct(parameters))
-        self._finished = self._posted = len(self.buckets)  # of the exchange under way
+        self._finished = self._posted = len(self.buckets)  # These count buckets of the current exchange.
         self._window = self._buckets_at_a_time()
         if saved:
             self._load(saved)
 
     def _divide(self, parameters: list[Exchanged]) -> None:
-        """Cut the parameters into pieces, and group these into buckets."""
+        """Split the parameters into ranges of entries (pieces), and group these into buckets of one message each."""
         numbers = sorted({one.gpu for one in parameters if one.gpu is not None})
         if len(numbers) > 1:
             raise ConfigError(
@@ -155,7 +161,7 @@ class PrimalDualEngine:
 
     @property
     def message_bytes(self) -> int:
-        """The bytes of all buckets."""
+        """Return the bytes of quantized parameters that one exchange sends to each neighbor."""
         return sum(bucket.nbytes for bucket in self.buckets)
 
     def _state_bytes(self) -> int:
@@ -170,11 +176,11 @@ class PrimalDualEngine:
         return max(2, int(room / self.hood.m / max(bucket.nbytes for bucket in self.buckets)))
 
     def _gain_bytes(self) -> int:
-        """The memory of the gains under way."""
+        """Return the bytes of memory that the dual step sizes of this rank and its neighbors take during an exchange."""
         return 4 * (2 + 2 * self.hood.m) * sum(one.blocks for one in self._parameters.values())
 
     def nbytes(self) -> int:
-        """Return the memory of the dual variables, the state and the messages under way, at most."""
+        """Return an upper bound on the bytes of memory for the dual variables, the replicas and the messages in flight."""
         largest = max((bucket.nbytes for bucket in self.buckets), default=0)
         incoming = self.hood.m * min(self.message_bytes, self._window * largest)
         return self.correction.nbytes() + self._state_bytes() + self._gain_bytes() + self.message_bytes + incoming
@@ -191,9 +197,10 @@ class PrimalDualEngine:
     # --- sending ---
 
     def exchange(self, step: int, idle: bool) -> None:
-        """Encode and send all buckets. A parameter that has made no step since the last exchange has the gain 0, and is only mixed.
+        """Quantize the changes of all parameters, and send them to the neighbors.
 
-        After a divergence it sends messages of zeros, so that the script can catch the error and call `close`.
+        A parameter that has not been stepped since the last exchange is only averaged, and its dual variable does not
+        change. After a divergence, zeros are sent, so that the script can catch the error and call `close`.
         """
         if not self.buckets:
             return
@@ -216,7 +223,7 @@ class PrimalDualEngine:
             raise DivergedError(self._failure)
 
     def _encode(self, bucket: Bucket) -> Array | None:
-        """Return the message of a bucket on the CPU, or None if it would not be finite."""
+        """Return the quantized message of a bucket as a host array, or None if a parameter holds NaN or infinity."""
         empty = kernels.device.empty if bucket.on_device else np.empty
         message = empty((bucket.nbytes,), np.uint8)
         at = 0
@@ -236,7 +243,7 @@ class PrimalDualEngine:
             return None
 
     def _codes(self, piece: Piece) -> Array:
-        """Apply (5) to this rank's replica, and return q."""
+        """Quantize the difference between a range of a parameter and this rank's replica, add it to the replica, and return it encoded."""
         one, compressor, own = piece.parameter, self.method.compressor, piece.known[:1]
         _, agent = self._constants[tensors.on_device(one.tensor), one.dtype]
         key = Key(self.hood.seed, Purpose.AGENT_MESSAGE, self.round, agent, piece.number)
@@ -266,21 +273,22 @@ class PrimalDualEngine:
                     messages = [kernels.device.give(message) for message in messages]
                 at = 0
                 for piece in bucket.pieces:
-                    for j, message in enumerate(messages, 1):  # (5)
+                    for j, message in enumerate(messages, 1):  # This updates the neighbors' replicas.
                         codes = message[at : at + piece.nbytes].reshape(1, -1)
                         self.method.compressor.advance(codes, piece.known[j : j + 1], 1.0)
                     self._mix(piece)
                     at += piece.padded_bytes
 
     def _is_pending(self, tensor: torch.Tensor | None) -> bool:
-        """Whether a bucket that is not finished has a piece of this tensor, or with None, of any."""
+        """Return whether an unfinished bucket holds a part of this tensor. For None, the result is always true."""
         waiting = (piece for bucket in self.buckets[self._finished :] for piece in bucket.pieces)
         return tensor is None or any(piece.parameter.tensor is tensor for piece in waiting)
 
     def _mix(self, piece: Piece) -> None:
-        """Apply (6) to each dual variable of a piece, and (7) to the piece.
+        """Update the dual variables of a range of a parameter, and apply the gossip step to it.
 
-        The kernel does both in one pass. Unless there is exactly one dual variable, each pass discards one of its two results.
+        These are equations (6) and (7) of `algorithms/primal_dual.py`, which one kernel computes together. Unless there
+        is exactly one dual variable, the kernel runs several times, and one of its two results is discarded each time.
         """
         one, span = piece.parameter, piece.span
         duals = self.correction.duals[one.name]
@@ -324,7 +332,7 @@ class PrimalDualEngine:
         return shadow.in_place(self._last_sent)
 
     def poll(self, shadow: Shadow) -> None:
-        """No neighbor waits for an answer."""
+        """Do nothing, because in this method no neighbor waits for a reply."""
 
     def _last_sent(self, name: str) -> torch.Tensor:
         one = self._parameters[name]
