@@ -1,5 +1,4 @@
-"""Compressors by name: identity, quantize, low-bit, qsgd, rand-k, top-k, top-k-quantize, block-top-k, comp-k, mix-k, hard-threshold,
-cwmp, norm-sign, scaled-sign, absolute."""
+"""The registry of compressors. `NAMES` lists them, and `base.Compressor` defines their interface."""
 
 from __future__ import annotations
 
@@ -34,12 +33,15 @@ __getattr__ = _REGISTRY.attribute  # from decentral.compressors import Quantize
 
 
 def load(name: str) -> Any:
-    """The class of a compressor: a registered name, "package.module:Class", or "path/to/file.py:Class". Raises ConfigError."""
+    """Return the class for a registered name, "package.module:Class" or "path/to/file.py:Class", or raise ConfigError."""
     return _REGISTRY.load(name)
 
 
 def spelled_out(spec: Any) -> Any:
-    """The table for which "quantize:4" is short, alone or as a name: the number is the first parameter. All else stays."""
+    """Expand a short form such as "quantize:4" into a table, in which the number is the first parameter.
+
+    The short form may also be the `name` of a table. Any other value is returned unchanged.
+    """
     table = {"name": spec} if isinstance(spec, str) else spec
     name, _, number = str(table.get("name")).partition(":") if isinstance(table, dict) else ("", "", "")
     if not number.isdecimal():
@@ -48,7 +50,7 @@ def spelled_out(spec: Any) -> Any:
                 f'algorithm.compressor = "{name}:{number}": give an integer after the colon, or a table with a name'
             )
         return spec
-    parameters = [f.name for f in dataclasses.fields(load(name))] or ["number"]  # which is refused
+    parameters = [f.name for f in dataclasses.fields(load(name))] or ["number"]  # `build` rejects this unknown key.
     return {parameters[0]: int(number), **table, "name": name}
 
 
@@ -67,13 +69,16 @@ def build(spec: dict[str, Any] | str) -> Any:
     """
     spec = named(spec, "algorithm.compressor")
     if spec and "name" not in spec:
-        raise ConfigError(f'algorithm.compressor has {", ".join(spec)} and no name: say which, e.g. name = "quantize"')
+        raise ConfigError(f'algorithm.compressor has {", ".join(spec)} and no name: add one, e.g. name = "quantize"')
     name = spec.pop("name", "identity")
-    if isinstance(inner := spec.get("quantize"), dict):  # a resolved configuration says its name as well
+    if isinstance(inner := spec.get("quantize"), dict):  # A resolved configuration includes the inner name.
         spec["quantize"] = {k: v for k, v in inner.items() if (k, v) != ("name", "quantize")}
-        here, inside = "algorithm.compressor.", "algorithm.compressor.quantize"
+        path = "algorithm.compressor.quantize"
         try:
-            construct(load("quantize"), spec["quantize"], inside)
-        except ConfigError as error:  # of a value that Quantize refuses, it says where it mostly stands
-            raise ConfigError(str(error) if inside in str(error) else str(error).replace(here, f"{inside}.")) from None
+            construct(load("quantize"), spec["quantize"], path)
+        except ConfigError as error:
+            message = str(error)
+            if path not in message:  # Quantize names its keys as if it were the outer compressor.
+                message = message.replace("algorithm.compressor.", f"{path}.")
+            raise ConfigError(message) from None
     return construct(load(name), spec, "algorithm.compressor", name)

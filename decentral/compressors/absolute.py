@@ -1,16 +1,18 @@
-"""Rounding to a fixed grid: the step is a parameter and not the scale of the row, so that no scale is sent.
+"""Quantization to a fixed grid. The grid spacing is a parameter, so no scale is sent.
 
-With Δ the step, L levels a side, and u = 1/2 ("nearest") or uniform in (0, 1) ("dithered"):
+With the spacing Δ, L levels on each side of zero, and u = 1/2 ("nearest") or uniform in (0, 1) ("dithered"):
 
     code = floor(v/Δ + u) + L, clipped to 0..2L          C(v) = (code − L) Δ,          L = 2^(b−1) − 1
 
-For b = 1 there are two symbols, ±Δ/2: L = 1/2, code = floor(v/Δ + u + 1/2), and C(v) is Δ/2 where v ≥ 0, −Δ/2 elsewhere.
+With b = 1 bit there are two symbols, ±Δ/2. Then L = 1/2, code = floor(v/Δ + u + 1/2), and rounding to the nearest
+gives Δ/2 where v ≥ 0 and −Δ/2 elsewhere.
 
-The error of an entry is at most Δ/2 (dithered: below Δ) and no less for a small signal: there is no ω and no δ, C(c v) is
-not c C(v), and with one bit C(0) is not 0. It is for methods that shrink the grid themselves, s_k C(v/s_k): Dyna-COLD and
-DPDC-3. The range ends at (L + 1/2) Δ, dithered at L Δ; entries beyond it go to the last level, and `saturated` counts them.
+The error of an entry is at most Δ/2, or below Δ with dithering. It does not shrink with the signal, so the compressor
+has no ω and no δ, C(c v) differs from c C(v), and with one bit C(0) is not 0. It is meant for methods that rescale
+their messages as s_k C(v/s_k), which are Dyna-COLD and DPDC-3. The range ends at (L + 1/2) Δ, or at L Δ with dithering.
+Larger entries are clipped to the last level, and `saturated` counts them.
 
-Wire. A row is its codes of b bits, in the tiles of `grid`. d = 100, b = 1: 13 bytes. On a CPU packed in NumPy, without a kernel.
+The payload of a row is its b-bit codes, in the tiles that `grid` describes. On a CPU, NumPy packs them.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 
 from decentral import kernels
-from decentral.compressors.base import Compressor, expect, one_of, refuse_non_finite, stream_bytes, whole
+from decentral.compressors.base import Compressor, contiguous, expect, one_of, refuse_non_finite, stream_bytes, whole
 from decentral.compressors.grid import pack_tiles, unpack_tiles
 from decentral.errors import ConfigError, damaged
 from decentral.random import Key
@@ -34,11 +36,12 @@ SMALLEST_STEP, LARGEST_STEP = 2.0**-100, 2.0**100
 class Absolute(Compressor):
     """b-bit uniform quantizer with an absolute step, for dyna-cold and dpdc3.
 
-    bits : b from 1 to 16;  step : Δ from 2^-100 to 2^100, in units of the scale that the method divides by
-    rounding : "nearest", or "dithered" (unbiased in its range)
-    Raises ConfigError for other values.
-
     Yi, Zhang, Yang, Chai, Johansson. IEEE TAC 2023, uniform quantizer; Zhang, You, Xie. COLD. IEEE TAC 2023, one bit.
+
+    Args:
+        bits: The bits per entry, from 1 to 16.
+        step: The grid spacing Δ, from 2^-100 to 2^100, in units of the scale that the method divides by.
+        rounding: "nearest", or "dithered", which is unbiased within the range.
     """
 
     bits: int = 8
@@ -60,7 +63,7 @@ class Absolute(Compressor):
 
     @property
     def reach(self) -> float:
-        """The largest magnitude whose error is that of rounding."""
+        """The largest magnitude that is not saturated."""
         return (self.top + (self.rounding == "nearest")) / 2 * self.step
 
     def encode(self, v: Array, key: Key) -> Array:
@@ -68,19 +71,19 @@ class Absolute(Compressor):
         if device is not None:
             payload: Array = device.empty((len(v), self.nbytes(v.shape[1], v.dtype)), np.uint8)
             grid = (self.top, self.bits, self.step, self.rounding == "dithered")
-            device.absolute_encode(*key.constants, key.ids, v if v.flags.c_contiguous else v.copy(), payload, *grid)
+            device.absolute_encode(*key.constants, key.ids, contiguous(v), payload, *grid)
             return payload
         return self.plain_encode(v, key)
 
     def plain_encode(self, v: Array, key: Key) -> Array:
-        """`encode` by array operations of NumPy or CuPy."""
+        """Implement `encode` with array operations of NumPy or CuPy."""
         refuse_non_finite(v)
         real = v.dtype.type
         u: Any = real(0.5)
         if self.rounding == "dithered":
             u = (key.halves(v.shape[1]).astype(v.dtype) + u) * real(2.0**-16)
-        beyond = real((self.top + 2) * self.step)  # twice the range: a quotient that no integer holds is never formed
-        y = np.clip(v, -beyond, beyond) / real(self.step) + (u + real(self.top % 2 / 2))
+        limit = real((self.top + 2) * self.step)  # Clipping first keeps the quotient within int64.
+        y = np.clip(v, -limit, limit) / real(self.step) + (u + real(self.top % 2 / 2))
         codes = np.clip(np.floor(y).astype(np.int64) + self.top // 2, 0, self.top).astype(np.uint32)
         return pack_tiles(codes, self.bits)
 
@@ -89,13 +92,12 @@ class Absolute(Compressor):
         device = kernels.device_of(payload)
         if device is not None:
             out: Array = device.empty((len(payload), d), dtype)
-            rows = payload if payload.flags.c_contiguous else payload.copy()
-            device.absolute_decode(rows, out, self.top, self.bits, self.step)
+            device.absolute_decode(contiguous(payload), out, self.top, self.bits, self.step)
             return out
         return self.plain_decode(payload, d, dtype)
 
     def plain_decode(self, payload: Array, d: int, dtype: Any) -> Array:
-        """`decode` by array operations of NumPy or CuPy."""
+        """Implement `decode` with array operations of NumPy or CuPy."""
         codes = unpack_tiles(payload, d, self.bits)
         if (codes > self.top).any():
             raise damaged("a code is out of range")
@@ -107,7 +109,7 @@ class Absolute(Compressor):
         return int(count) if kernels.device_of(v) is None else count
 
     def nbytes(self, d: int, dtype: Any) -> int:
-        return stream_bytes(d, self.bits)  # tiles are of 1024 entries: whole bytes
+        return stream_bytes(d, self.bits)  # A tile has 1024 entries, so it needs no padding.
 
     def ideal_bits(self, d: int, dtype: Any) -> float:
         return self.bits * d

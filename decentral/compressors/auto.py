@@ -1,4 +1,4 @@
-"""`compressor = "auto"`: whether to compress at all, and how much, is measured when a run starts; see `decentral.autotune.compression`."""
+"""The placeholder for `compressor = "auto"`, which `decentral.autotune.compression` resolves when a run starts."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from decentral.errors import ConfigError
 class Auto:
     """The best of no compression and quantizers of 8, 4 and 2 bits, measured when the run starts.
 
-    latency : seconds of a message; bandwidth : bytes a second from an agent; of a network in place of the present one
-    Raises ConfigError for other than positive numbers.
+    Args:
+        latency: The seconds per message to assume. By default it is measured.
+        bandwidth: The bytes per second from one agent to assume. By default it is measured.
     """
 
     latency: float | None = None
@@ -30,7 +31,7 @@ class Auto:
                     f"algorithm.compressor.{field} = {value}: give a positive number, or leave it out to have it measured"
                 )
 
-    # The runner replaces this before anything is sent; until then it stands for a compressor without error.
+    # The runner replaces this before anything is sent; until then it acts as a lossless compressor.
     relative: ClassVar[bool] = True
 
     def omega(self, d: int) -> float:

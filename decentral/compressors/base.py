@@ -16,9 +16,12 @@ SMALLEST_SCALE, LARGEST_SCALE = np.float32(2.0**-110), np.float32(2.0**126)
 
 
 Blocks = tuple[tuple[int, Array], ...]
-"""Received rows: (the first one's number, their payload), each row once and in their order."""
+"""Received rows in order, as pairs of the index of a block's first row and the block's payload."""
 Sums = tuple[Array, Array, Array | None]
-"""Of own agents: arcs ptr[i] : ptr[i + 1] leave i, (n + 1,); the received row at the head of each, (m,); their weights, or ones."""
+"""The arcs of the local agents, as (ptr, head, weights).
+
+Arcs `ptr[i] : ptr[i + 1]` leave agent i, and `head` holds the received row that each points to. Weights of None mean 1.
+"""
 
 
 class Compressor(Protocol):
@@ -161,17 +164,22 @@ class Compressor(Protocol):
 
 
 def bits_for(count: int) -> int:
-    """Bits that tell `count` things apart: ceil(log2 count)."""
+    """Return ceil(log2 count), the number of bits that an index below `count` needs."""
     return (count - 1).bit_length()
 
 
 def stream_bytes(count: int, width: int) -> int:
-    """Bytes of `count` codes of `width` bits."""
+    """Return the number of bytes that `count` codes of `width` bits occupy."""
     return -(-count * width // 8)
 
 
+def contiguous(a: Array) -> Array:
+    """Return a NumPy or CuPy array itself if it is C-contiguous, and otherwise a copy that is."""
+    return a if a.flags.c_contiguous else a.copy()
+
+
 def pack(codes: Array, width: int) -> Array:
-    """(rows, bytes) uint8: one little-endian bit stream a row from codes (rows, count) below 2^width."""
+    """Pack each row of `width`-bit codes into a little-endian bit stream, and return uint8 of shape (rows, bytes)."""
     xp = kernels.namespace(codes)
     if width * codes.shape[1] == 0:
         return xp.empty((len(codes), 0), np.uint8)  # type: ignore[no-any-return]
@@ -180,7 +188,7 @@ def pack(codes: Array, width: int) -> Array:
 
 
 def unpack(stream: Array, count: int, width: int) -> Array:
-    """(rows, count) int64 codes of bit streams (rows, bytes)."""
+    """Invert `pack`, and return int64 codes of shape (rows, count)."""
     if width * count == 0:
         return kernels.namespace(stream).zeros((len(stream), count), np.int64)  # type: ignore[no-any-return]
     bits = unpack_bits(stream, count * width).reshape(len(stream), count, width)
@@ -189,7 +197,7 @@ def unpack(stream: Array, count: int, width: int) -> Array:
 
 
 def pack_bits(bits: Array) -> Array:
-    """(rows, bytes) uint8 of bits (rows, count), lowest bit first."""
+    """Pack each row of bits into bytes, lowest bit first."""
     if (xp := kernels.namespace(bits)) is np:
         return np.packbits(bits, axis=1, bitorder="little")
     rows, count = bits.shape
@@ -199,7 +207,7 @@ def pack_bits(bits: Array) -> Array:
 
 
 def unpack_bits(stream: Array, count: int) -> Array:
-    """(rows, count) uint8: the first bits of each row of `pack_bits`."""
+    """Invert `pack_bits`, and return the first `count` bits of each row as uint8."""
     if (xp := kernels.namespace(stream)) is np:
         return np.unpackbits(stream, axis=1, count=count, bitorder="little")
     bits: Array = xp.unpackbits(stream.copy(), bitorder="little")
@@ -207,7 +215,7 @@ def unpack_bits(stream: Array, count: int) -> Array:
 
 
 def put_in_rows(out: Array, places: Array, values: Array | int) -> None:
-    """Write values to the places (rows, k) of each row of out. CuPy 13 has no `put_along_axis`."""
+    """Write `values` to the indices `places` (rows, k) of each row of `out`. CuPy 13 has no `put_along_axis`."""
     out[kernels.namespace(out).arange(len(out))[:, None], places] = values
 
 
@@ -227,7 +235,7 @@ def refuse_non_finite(v: Array) -> None:
 
 
 def copy_finite(v: Array, out: Array, to_send: bool = False) -> bool:
-    """out (rows, d) = v, the same rows or their bytes, in one pass; what `all_finite` says of them."""
+    """Copy the rows `v`, or their bytes, into `out`, and return `all_finite(out, to_send)`."""
     if kernels.c is not None and isinstance(v, np.ndarray) and v.flags.c_contiguous and out.flags.c_contiguous:
         return bool(kernels.c.copy_finite(v, out))
     out.view(v.dtype)[...] = v
@@ -235,34 +243,40 @@ def copy_finite(v: Array, out: Array, to_send: bool = False) -> bool:
 
 
 def all_finite(v: Array, to_send: bool = False) -> bool:
-    """No NaN and no infinity in v (rows, d); on a device True, and rows that hold some are noted."""
+    """Return whether `v` (rows, d) is free of NaN and infinity.
+
+    On a GPU this always returns True, and the next `Device.fetch` raises the error: NonFiniteError if `to_send` is
+    set, and TransportError otherwise.
+    """
     if kernels.device is not None and not isinstance(v, np.ndarray):
         return bool(kernels.device.all_finite(v, to_send))
     if kernels.c is not None:
         return bool(kernels.c.all_finite(np.ascontiguousarray(v)))
     # As in the kernels: the receiver reads the bytes as native floats.
     if v.dtype not in (np.float32, np.float64):
-        raise ValueError(f"rows of {v.dtype.str}: give float32 or float64")
+        raise ValueError(f"cannot compress an array of type {v.dtype.str}: give float32 or float64")
     return bool(np.isfinite(v).all())
 
 
 def mixed(blocks: Blocks, d: int, dtype: Any, u: Array | None, step: float, sums: Sums, *grid: float) -> Array | None:
-    """`Compressor.mix` of plain numbers, or of codes of a grid: top, width, block and gain."""
-    on, empty = kernels.of(blocks[0][1])
-    if on is None or not d or not (u is None or u.flags.c_contiguous):
+    """Implement `Compressor.mix`. `grid` is (top, width, block, gain) for quantized rows, and empty for plain ones."""
+    backend, empty = kernels.of(blocks[0][1])
+    if backend is None or not d or not (u is None or u.flags.c_contiguous):
         return None
     last, payload = blocks[-1]
-    rows, out = last + len(payload), empty((len(sums[0]) - 1, d), dtype)
-    done = on.mix(blocks, rows, u, *sums, out, *(grid or (0, 0, 0, 1.0)), step)
+    rows = last + len(payload)
+    out = empty((len(sums[0]) - 1, d), dtype)
+    done = backend.mix(blocks, rows, u, *sums, out, *(grid or (0, 0, 0, 1.0)), step)
     if done is False:
         raise damaged("NaN or infinite entries, or a scale out of range")
     return out if done else None
 
 
 def scales_above(m: Array) -> Array:
-    """(...) float32: the smallest scales not below the float64 magnitudes m; 0 for 0.
+    """Round the float64 magnitudes `m` up to float32 scales. Zero stays zero, and all others are at least 2^-110.
 
-    Raises NonFiniteError with the indices along the first axis whose m is NaN or above 2^126.
+    Raises:
+        NonFiniteError: If a magnitude is NaN or above 2^126. The error lists the indices along the first axis.
     """
     with np.errstate(over="ignore", invalid="ignore"):
         s = m.astype(np.float32)
@@ -274,7 +288,7 @@ def scales_above(m: Array) -> Array:
 
 
 def read_scales(payload: Array, count: int) -> Array:
-    """(rows, count) float32 at the start of every row. Raises TransportError for one that no encoder makes."""
+    """Return the `count` float32 scales that start each row. Raise TransportError if one is out of range."""
     scales = payload[:, : 4 * count].copy().view("<f4").astype(np.float32)  # a copy is aligned
     if not ((scales == 0) | ((scales >= SMALLEST_SCALE) & (scales <= LARGEST_SCALE))).all():
         raise damaged("a scale is out of range")
@@ -282,9 +296,10 @@ def read_scales(payload: Array, count: int) -> Array:
 
 
 def tree_sum(x: Array) -> Array:
-    """(...) float64: sums over the last axis in an order that CPU and GPU can share.
+    """Sum over the last axis in float64, in an order that is the same on a CPU and a GPU.
 
-    In tiles of 32 rows of 32 lanes: each lane adds its rows in order, lanes are halved, tiles are added by pairs.
+    The entries form tiles of 32 rows and 32 lanes. Each lane adds its rows in order. Then the upper half of the lanes
+    is added to the lower half until one is left, and finally the tiles are added pairwise.
     """
     tiles, rows = -(-x.shape[-1] // TILE), min(LANES, -(-x.shape[-1] // LANES))
     padded: Array = kernels.namespace(x).zeros((*x.shape[:-1], tiles * rows * LANES), np.float64)
@@ -313,7 +328,7 @@ def expect(payload: Array, nbytes: int) -> None:
         TransportError: If the shape of `payload` is not (rows, nbytes).
     """
     if payload.ndim != 2 or payload.shape[1] != nbytes:
-        raise damaged(f"rows of {payload.shape[-1]} bytes in place of {nbytes}")
+        raise damaged(f"a row has {payload.shape[-1]} bytes instead of {nbytes}")
 
 
 def whole(name: str, value: int | None, low: int, high: int, word: str = "") -> None:
@@ -334,6 +349,6 @@ def whole(name: str, value: int | None, low: int, high: int, word: str = "") -> 
 
 
 def one_of(field: str, value: str, allowed: tuple[str, ...]) -> None:
-    """Raise ConfigError unless the parameter is one of the allowed words."""
+    """Raise ConfigError unless the value of the parameter `field` is one of `allowed`."""
     if value not in allowed:
         raise ConfigError(f'algorithm.compressor.{field} = "{value}": give one of {", ".join(allowed)}')

@@ -1,32 +1,37 @@
-"""Rounding to a symmetric grid of levels, for the quantizers and QSGD: arithmetic, constants, wire format.
+"""Rounding to a symmetric grid of levels, which the quantizers and QSGD share.
 
-With s the scale of the entry's block (its largest magnitude, or its 2-norm), L levels a side, and u uniform in (0, 1):
+Let s be the scale of an entry's block (its largest magnitude or its 2-norm), L the number of levels on each side of
+zero, and u uniform in (0, 1). Then
 
     code = floor(v L/s + u) + L, clipped to 0..2L          C(v) = (code − L) s/L
 
-so every entry goes to one of the two levels around it, the nearer one more often: E C(v) = v. "nearest" takes u = 1/2: less
-error, but biased. A block of zeros has s = 0 and decodes to zeros.
+Each entry is rounded to one of the two adjacent levels, so that E C(v) = v. "nearest" uses u = 1/2, which has less
+error but is biased. A block of zeros has s = 0 and decodes to zeros.
 
-How many bits. L = 2^(b−1), as papers write, makes 2^b + 1 symbols, for the largest entry reaches level L: b + 1 bits
-("paper"). The default "packed" takes L = 2^(b−1) − 1, and b bits are b bits (b = 2 is ternary). For b = 1 it has two
-symbols, −s and +s, the sign by dither: L = 1/2, code = floor(v L/s + u + 1/2), C(v) = (code − 1/2) s/L.
+Bit width. Papers use L = 2^(b−1), which gives 2^b + 1 symbols and needs b + 1 bits ("paper"). The default, "packed",
+uses L = 2^(b−1) − 1, which fits in b bits, so b = 2 is ternary. For b = 1 it has the two symbols ±s, with L = 1/2,
+code = floor(v L/s + u + 1/2) and C(v) = (code − 1/2) s/L.
 
-Constants, for n entries under one scale (both norms; E over u):
-    per entry the variance is at most (s/L)²/4 and at most (s/L)|v|, and s ≤ ‖v‖₂, so ω = min(n/(4L²), √n/L); b = 1: n − 1
-    nearest, inf-norm: an error is at most |v| and at most s/(2L), and 0 for the largest: δ = 4L²/(4L² + n − 1)
-    nearest, 2-norm:   δ = 1 − n/(4L²) where that is positive.          b = 1 nearest: none
+Constants. For n entries that share a scale:
 
-Arithmetic, the same in NumPy, C and on a GPU: the largest magnitude is exact, the 2-norm is summed in float64 by
-`tree_sum`; s is rounded up to float32, so |v| ≤ s always, and lies in {0} ∪ [2^-110, 2^126], so that L/s, s/L and all that
-is decoded are normal numbers. Then, in the type of v and rounded once each: inv = L/s, v·inv, + u, floor; code − L, s/L,
-their product. u = (r + 1/2)/65536 with r the 16-bit half-words of `Key.halves` (bias at most 2^-17 of a level).
+- With dithering, the variance of an entry is at most (s/L)²/4 and at most (s/L)|v|. Since s ≤ ‖v‖₂ for both norms,
+  ω = min(n/(4L²), √n/L). For b = 1, ω = n − 1.
+- With "nearest" and the inf-norm, an error is at most |v| and at most s/(2L), and the largest entry has none, so
+  δ = 4L²/(4L² + n − 1).
+- With "nearest" and the 2-norm, δ = 1 − n/(4L²) if that is positive.
+- With "nearest" and b = 1 there is no δ.
 
-Wire. A row is its scales, float32, one a block, then its codes of w = b (or b + 1) bits, all little-endian. Blocks are
-cut along the row, a multiple of 32 entries each. Codes go in tiles of 1024 = 32 rows x 32 lanes, entry e = 32 row + lane:
-a lane packs its 32 codes, lowest row in the lowest bits, into exactly w 32-bit words, and word j of all lanes is
-contiguous; so a row of a tile is 32 neighbors in memory, and a vector instruction or a warp serves it. The rest of the
-row, fewer than 1024 entries, is one bit stream of ceil(rest · w/8) bytes. d = 100, b = 2: 4 + 25 bytes. Whoever decodes
-refuses a scale outside its range, and reads a code above 2L, which no encoder makes, as 2L.
+Arithmetic. NumPy, C and CUDA give the same bits. The 2-norm is summed in float64 by `tree_sum`. The scale is rounded up
+to float32, so |v| ≤ s, and it is 0 or in [2^-110, 2^126], so L/s, s/L and all decoded values are normal numbers. The
+rest is computed in the dtype of v, with one rounding per operation: floor(v · (L/s) + u) and (code − L) · (s/L). The
+dither is u = (r + 1/2)/65536 for the 16-bit numbers r of `Key.halves`, which leaves a bias of at most 2^-17 levels.
+
+Wire format. A row holds one float32 scale per block, then the codes of w = b or b + 1 bits, all little-endian. A block
+is a multiple of 32 consecutive entries. Codes are stored in tiles of 32 rows by 32 lanes, in which entry
+e = 32 row + lane. A lane packs its 32 codes into w 32-bit words, lowest row first, and word j of all lanes is
+contiguous. One SIMD instruction or warp thus handles 32 consecutive entries. The fewer than 1024 entries after the last
+tile form one bit stream. For example, d = 100 and b = 2 take 4 + 25 bytes. The decoder rejects a scale that is out of
+range, and clips a code above 2L to 2L.
 """
 
 from __future__ import annotations
@@ -44,7 +49,7 @@ from decentral.compressors.base import (
     Blocks,
     Compressor,
     Sums,
-    damaged,
+    contiguous,
     expect,
     mixed,
     pack,
@@ -54,7 +59,7 @@ from decentral.compressors.base import (
     tree_sum,
     unpack,
 )
-from decentral.errors import ConfigError, NonFiniteError
+from decentral.errors import ConfigError, NonFiniteError, damaged
 from decentral.random import LANES, Key
 from decentral.state import Array
 
@@ -63,9 +68,14 @@ DEFAULT_BLOCK = 512
 
 @dataclass(frozen=True)
 class Grid:
-    """A grid of codes 0..top, `width` bits each, for rows of d entries in blocks; L = top/2.
+    """A quantization grid for rows of d entries.
 
-    reach : the scale of a block is so many times its mean magnitude, and larger entries go to the last level; 0: a norm
+    Attributes:
+        top: The largest code, 2L.
+        width: The bits per code.
+        block: The number of entries that share a scale.
+        reach: If not 0, the scale is this multiple of the block's mean magnitude, and larger entries are clipped.
+            Otherwise it is the 2-norm or the largest magnitude, as `two_norm` selects.
     """
 
     top: int
@@ -78,30 +88,30 @@ class Grid:
 
     @cached_property
     def scales(self) -> int:
-        """Scales a row."""
+        """The number of scales per row."""
         return -(-self.d // self.block)
 
     @cached_property
     def nbytes(self) -> int:
-        """Bytes of a row."""
+        """The number of bytes per row."""
         tiles, rest = divmod(self.d, TILE)
         return 4 * self.scales + tiles * stream_bytes(TILE, self.width) + stream_bytes(rest, self.width)
 
     def encode(self, v: Array, key: Key, minus: Array | None) -> Array:
-        """(rows, nbytes) uint8 of rows v (rows, d), or of v − minus."""
-        on, empty = kernels.of(v)
-        if on is not None:
+        """Return the payload of the rows `v`, or of `v - minus`."""
+        backend, empty = kernels.of(v)
+        if backend is not None:
             payload: Array = empty((len(v), self.nbytes), np.uint8)
-            minus = minus if minus is None or minus.flags.c_contiguous else minus.copy()
-            rows = v if v.flags.c_contiguous else v.copy()
+            minus = None if minus is None else contiguous(minus)
+            rows = contiguous(v)
             grid = self.top, self.width, self.block, self.two_norm, self.dithered, self.reach
-            if (bad := on.quantize_encode(*key.constants, key.ids, rows, minus, payload, *grid)) is not None:
+            if (bad := backend.quantize_encode(*key.constants, key.ids, rows, minus, payload, *grid)) is not None:
                 raise NonFiniteError(bad)
             return payload
         return self.plain_encode(v, key, minus)
 
     def plain_encode(self, v: Array, key: Key, minus: Array | None) -> Array:
-        """`encode` by array operations of NumPy or CuPy."""
+        """Implement `encode` with array operations of NumPy or CuPy."""
         if minus is not None:
             v = v - minus
         half = v.dtype.type(self.top / 2)
@@ -115,19 +125,19 @@ class Grid:
         return np.concatenate((s.astype("<f4").view(np.uint8), pack_tiles(codes, self.width)), axis=1)
 
     def decode(self, payload: Array, dtype: Any, gain: float = 1.0) -> Array:
-        """Rows (rows, d), times `gain`."""
+        """Return the decoded rows times `gain`, shape (rows, d)."""
         expect(payload, self.nbytes)
-        on, empty = kernels.of(payload)
-        if on is not None:
+        backend, empty = kernels.of(payload)
+        if backend is not None:
             out: Array = empty((len(payload), self.d), dtype)
-            rows = payload if payload.flags.c_contiguous else payload.copy()
-            if not on.quantize_decode(rows, out, self.top, self.width, self.block, gain):
+            rows = contiguous(payload)
+            if not backend.quantize_decode(rows, out, self.top, self.width, self.block, gain):
                 raise damaged("a scale is out of range")
             return out
         return self.plain_decode(payload, dtype, gain)
 
     def plain_decode(self, payload: Array, dtype: Any, gain: float) -> Array:
-        """`decode` by array operations of NumPy or CuPy."""
+        """Implement `decode` with array operations of NumPy or CuPy."""
         real = np.dtype(dtype).type
         half = real(self.top / 2)
         step = read_scales(payload, self.scales).astype(dtype) / half * real(gain)
@@ -135,19 +145,19 @@ class Grid:
         return (codes.astype(dtype) - half) * self._per_entry(step)
 
     def advance(self, payload: Array, u: Array, step: float, gain: float = 1.0) -> Array | None:
-        """`Compressor.advance` with gain · q in one pass over u; None, and nothing is done, where no kernel serves these rows."""
+        """Run `Compressor.advance` with gain · q in one pass. Return None and do nothing if no kernel applies."""
         expect(payload, self.nbytes)
-        on, _ = kernels.of(u)
-        if on is None or not u.flags.c_contiguous:
+        backend, _ = kernels.of(u)
+        if backend is None or not u.flags.c_contiguous:
             return None
         estimate = None if step == 1 else np.empty_like(u)
-        rows = payload if payload.flags.c_contiguous else payload.copy()
-        if not on.quantize_advance(rows, u, estimate, self.top, self.width, self.block, gain, step):
+        rows = contiguous(payload)
+        if not backend.quantize_advance(rows, u, estimate, self.top, self.width, self.block, gain, step):
             raise damaged("a scale is out of range")
         return u if estimate is None else estimate
 
     def _magnitudes(self, v: Array) -> Array:
-        """(rows, scales) float64: largest magnitude, 2-norm, or `reach` times the mean magnitude of every block."""
+        """Return the scale of each block before it is rounded to float32, shape (rows, scales)."""
         padded = kernels.namespace(v).zeros((len(v), self.scales * self.block), np.float64)
         padded[:, : self.d] = v
         blocks = np.abs(padded).reshape(len(v), self.scales, self.block)
@@ -162,29 +172,28 @@ class Grid:
         with np.errstate(over="ignore"):
             return np.maximum(largest, np.sqrt(tree_sum(blocks * blocks)))
 
-    def _per_entry(self, of_blocks: Array) -> Array:
+    def _per_entry(self, per_block: Array) -> Array:
         if self.scales == 1:
-            return of_blocks
-        if (xp := kernels.namespace(of_blocks)) is np:
-            return np.repeat(of_blocks, self.block, axis=1)[:, : self.d]
-        return np.take(
-            of_blocks, xp.arange(self.d) // self.block, axis=1
-        )  # CuPy's repeat launches a kernel for each block
+            return per_block
+        if (xp := kernels.namespace(per_block)) is np:
+            return np.repeat(per_block, self.block, axis=1)[:, : self.d]
+        # CuPy's repeat would launch a kernel for each block.
+        return np.take(per_block, xp.arange(self.d) // self.block, axis=1)
 
 
 grid_of = lru_cache(maxsize=256)(Grid)
-"""A Grid, made once for each set of parameters."""
+"""The cached constructor of `Grid`."""
 
 
 class OnGrid(Compressor):
-    """A compressor that rounds to a grid, times a gain."""
+    """Base class of compressors that round to a `Grid` and multiply the result by a gain."""
 
     def grid(self, d: int) -> Grid:
-        """The grid of rows of d entries."""
+        """Return the grid for rows of d entries."""
         raise NotImplementedError
 
     def gain(self, d: int) -> float:
-        """What decoded rows of d entries are multiplied by."""
+        """Return the factor by which decoded rows of d entries are multiplied."""
         return 1.0
 
     def encode(self, v: Array, key: Key) -> Array:
@@ -210,7 +219,7 @@ class OnGrid(Compressor):
 
 
 def pack_tiles(codes: Array, width: int) -> Array:
-    """(rows, bytes) uint8: full tiles transposed, the rest as a bit stream; codes (rows, d) uint32 below 2^width."""
+    """Pack uint32 codes (rows, d) of `width` bits into bytes: full tiles transposed, and the rest as a bit stream."""
     full = codes.shape[1] // TILE
     if not full:
         return pack(codes, width)
@@ -226,7 +235,7 @@ def pack_tiles(codes: Array, width: int) -> Array:
 
 
 def unpack_tiles(packed: Array, d: int, width: int) -> Array:
-    """(rows, d) codes of `pack_tiles`."""
+    """Invert `pack_tiles`, and return codes of shape (rows, d)."""
     full, rest = divmod(d, TILE)
     if not full:
         return unpack(packed, d, width)
@@ -244,12 +253,12 @@ def unpack_tiles(packed: Array, d: int, width: int) -> Array:
 
 
 def variance(top: int, n: int) -> float:
-    """ω of dithered rounding of n entries to the codes 0..top."""
+    """Return the variance constant ω of dithered rounding of n entries to the codes 0..top."""
     return n - 1.0 if top == 1 else min(n / top**2, 2 * math.sqrt(n) / top)
 
 
 def block_of(block: int | None, d: int) -> int:
-    """Entries under one scale, in a row of d."""
+    """Return the number of entries that share a scale in a row of length d."""
     if block is None:
         return DEFAULT_BLOCK if d > DEFAULT_BLOCK else d
     return block if 0 < block < d else d
@@ -258,6 +267,5 @@ def block_of(block: int | None, d: int) -> int:
 def check_block(block: int | None) -> None:
     if block is not None and (block < 0 or block % LANES):
         raise ConfigError(
-            f"algorithm.compressor.block = {block}: give a multiple of {LANES}, 0 for one scale a row, or leave it out for "
-            f"{DEFAULT_BLOCK} where a row is longer"
+            f"algorithm.compressor.block = {block}: give a multiple of {LANES}, or 0 for one scale per message"
         )

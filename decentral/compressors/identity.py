@@ -8,7 +8,16 @@ from typing import Any, ClassVar
 import numpy as np
 
 from decentral import kernels
-from decentral.compressors.base import Blocks, Compressor, Sums, copy_finite, expect, mixed, refuse_non_finite
+from decentral.compressors.base import (
+    Blocks,
+    Compressor,
+    Sums,
+    contiguous,
+    copy_finite,
+    expect,
+    mixed,
+    refuse_non_finite,
+)
 from decentral.errors import damaged
 from decentral.random import Key
 from decentral.state import Array
@@ -16,12 +25,13 @@ from decentral.state import Array
 
 @dataclass(frozen=True)
 class Identity(Compressor):
-    """C(v) = v. A row is the raw little-endian numbers; ω = 0, δ = 1."""
+    """No compression: the values are sent as they are. ω = 0, δ = 1."""
 
     name: ClassVar[str] = "identity"
 
     def encode(self, v: Array, key: Key) -> Array:
-        row: Array = kernels.of(v)[1](v.shape, v.dtype)  # a copy: the state may change before the message has left
+        _, empty = kernels.of(v)
+        row: Array = empty(v.shape, v.dtype)  # The state may change before the message is sent, so it is copied.
         if not copy_finite(v, row, to_send=True):
             refuse_non_finite(row)
         return row.view(np.uint8)
@@ -29,11 +39,12 @@ class Identity(Compressor):
     def encode_difference(self, x: Array, u: Array, key: Key) -> Array:
         v = x - u
         refuse_non_finite(v)
-        return (v if v.flags.c_contiguous else v.copy()).view(np.uint8)  # nobody else holds it
+        return contiguous(v).view(np.uint8)  # v is a new array, so it needs no copy.
 
     def decode(self, payload: Array, d: int, dtype: Any) -> Array:
         expect(payload, self.nbytes(d, dtype))
-        v: Array = kernels.of(payload)[1]((len(payload), d), dtype)
+        _, empty = kernels.of(payload)
+        v: Array = empty((len(payload), d), dtype)
         if not copy_finite(payload, v):
             raise damaged("NaN or infinite entries")
         return v

@@ -1,4 +1,4 @@
-"""Entries of which a part is chosen by magnitude, and a part by chance: comp-(k, k') and mix-(k, k')."""
+"""Sparsifiers that select entries partly by magnitude and partly at random: comp-(k, k') and mix-(k, k')."""
 
 from __future__ import annotations
 
@@ -17,10 +17,7 @@ from decentral.state import Array
 
 @dataclass(frozen=True)
 class PartDrawn(TopK):
-    """Rows as those of top-k, of other entries.
-
-    share : in [0, 1], see the classes
-    """
+    """Base class of sparsifiers that select their own entries and use the wire format of top-k."""
 
     share: float = 0.5
 
@@ -31,7 +28,7 @@ class PartDrawn(TopK):
 
     def _encode(self, v: Array, minus: Array | None, key: Key) -> Array:
         if kernels.device_of(v) is not None:
-            raise ConfigError(f'{self.name} works on the CPU: take device = "cpu", or top-k')
+            raise ConfigError(f'{self.name} works on the CPU only: set device = "cpu", or use top-k')
         v = v if minus is None else v - minus
         refuse_non_finite(v)
         places = self.chosen(v, key)
@@ -41,7 +38,7 @@ class PartDrawn(TopK):
         return np.concatenate((as_bytes(values), self.places(v.shape[1]).pack(places)), axis=1)
 
     def chosen(self, v: Array, key: Key) -> Array:
-        """(rows, k) places in increasing order."""
+        """Return the selected indices of each row in increasing order, shape (rows, k)."""
         raise NotImplementedError
 
     def factor(self, d: int) -> float:
@@ -50,18 +47,21 @@ class PartDrawn(TopK):
 
 @dataclass(frozen=True)
 class CompK(PartDrawn):
-    """k entries drawn from the k' largest, times k'/k, which leaves the bias of top-k' alone: η² = 1 − k'/d, ω = k'/k − 1.
+    """k entries drawn at random from the k' largest, scaled by k'/k. Biased: η² = 1 − k'/d, ω = k'/k − 1.
 
-    share : k'/d, at least k/d;  contracted : without the factor k'/k, δ = k/d
+    This is comp-(k, k') of Condat, Yi, Richtárik. EF-BV. NeurIPS 2022. Public code omits the factor k'/k, which the
+    paper's constants need. `Compressor.spread` defines η and ω.
 
-    Comp-(k, k') of Condat, Yi, Richtárik. EF-BV. NeurIPS 2022. Public code leaves out the factor, which the paper's constants need.
+    Args:
+        share: The fraction k'/d, from 0 to 1. k' is at least k.
+        contracted: Whether to omit the factor k'/k, which gives δ = k/d.
     """
 
     contracted: bool = False
     name: ClassVar[str] = "comp-k"
 
     def among(self, d: int) -> int:
-        """k'."""
+        """Return k', the number of largest entries from which k are drawn."""
         return max(self.kept(d), round(self.share * d))
 
     def chosen(self, v: Array, key: Key) -> Array:
@@ -74,8 +74,8 @@ class CompK(PartDrawn):
 
     def delta(self, d: int) -> float | None:  # type: ignore[override]
         k, among = self.kept(d), self.among(d)
-        found = k / d if self.contracted else among / d - (among / k - 1)
-        return found if found > 0 else None
+        delta = k / d if self.contracted else among / d - (among / k - 1)
+        return delta if delta > 0 else None
 
     def spread(self, d: int) -> tuple[float, float] | None:
         k, among = self.kept(d), self.among(d)
@@ -84,11 +84,12 @@ class CompK(PartDrawn):
 
 @dataclass(frozen=True)
 class MixK(PartDrawn):
-    """The largest entries, and some drawn from the others, k in all: δ = k/d.
+    """The largest entries plus a random sample of the others, k in total. Biased: δ = k/d.
 
-    share : of the k, that are the largest
+    This is mix-(k, k') of Condat, Yi, Richtárik. EF-BV. NeurIPS 2022.
 
-    Mix-(k, k') of Condat, Yi, Richtárik. EF-BV. NeurIPS 2022.
+    Args:
+        share: The fraction of the k entries that are selected by magnitude, from 0 to 1.
     """
 
     name: ClassVar[str] = "mix-k"
@@ -101,14 +102,12 @@ class MixK(PartDrawn):
             taken[rows, largest(v, top)] = True
         if k > top:
             others = np.argsort(taken, axis=1, kind="stable")[:, : d - top]
-            taken[
-                rows,
-                np.take_along_axis(others, sample_batches(key, np.full(len(v), d - top, np.int64), k - top), axis=1),
-            ] = True
+            drawn = sample_batches(key, np.full(len(v), d - top, np.int64), k - top)
+            taken[rows, np.take_along_axis(others, drawn, axis=1)] = True
         return np.nonzero(taken)[1].reshape(len(v), k)
 
     def spread(self, d: int) -> tuple[float, float]:
-        """Where no entry stands out: (d − k)/√((d − t) d) and (k − t)(d − k)/((d − t) d), with t the largest."""
+        """Return (η, ω). Both bounds are attained by a vector whose entries have equal magnitudes."""
         k = self.kept(d)
         top = round(self.share * k)
         return (d - k) / max((d - top) * d, 1) ** 0.5, (k - top) * (d - k) / max((d - top) * d, 1)

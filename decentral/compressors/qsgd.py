@@ -11,14 +11,17 @@ from decentral.compressors.grid import Grid, OnGrid, block_of, check_block, grid
 
 @dataclass(frozen=True)
 class QSGD(OnGrid):
-    """QSGD: `levels` levels a side of the 2-norm, 2 levels + 1 symbols in ceil(log2(2 levels + 1)) bits each.
+    """Stochastic quantization to `levels` levels on each side of zero, scaled by the 2-norm.
 
-    contracted : divide by 1 + ω, which makes it biased and contractive with δ = 1/(1 + ω)
-    block : as in `Quantize`, but omitted means the whole row, as in the paper
-    Raises ConfigError for other values.
+    Each entry takes ceil(log2(2 levels + 1)) bits.
 
     Alistarh, Grubic, Li, Tomioka, Vojnović. QSGD. NeurIPS 2017, section 3.1; the contracted form is that of
     Koloskova, Stich, Jaggi. Decentralized stochastic optimization and gossip algorithms. ICML 2019.
+
+    Args:
+        levels: The number of positive levels, from 1 to 2^15.
+        contracted: Whether to divide by 1 + ω, which makes it biased and contractive with δ = 1/(1 + ω).
+        block: The number of entries that share a scale, a multiple of 32. 0 means the whole row, as in the paper.
     """
 
     levels: int = 16
@@ -35,7 +38,7 @@ class QSGD(OnGrid):
         return grid_of(top, top.bit_length(), True, True, d, block_of(self.block, d))
 
     def ideal_bits(self, d: int, dtype: Any) -> float:
-        """32 a scale, and a sign and a level an entry."""
+        """Count 32 bits per scale, and a sign and a level per entry."""
         return 32 * self.grid(d).scales + d * (1 + self.levels.bit_length())
 
     def gain(self, d: int) -> float:

@@ -11,15 +11,16 @@ from decentral.compressors.grid import Grid, OnGrid, block_of, check_block, grid
 
 @dataclass(frozen=True)
 class Quantize(OnGrid):
-    """b-bit quantizer, one float32 scale a block.
-
-    bits : b from 1 to 16;  symbols : "packed" (b bits) or "paper" (2^b + 1 symbols, b + 1 bits); see `grid`
-    norm : scale by the largest magnitude "inf" or the 2-norm "2"
-    block : entries under one scale, a multiple of 32; 0 the whole row; omitted, 512 where d > 512 and else the whole row
-    rounding : "dithered" (unbiased) or "nearest" (biased)
-    Raises ConfigError for other values.
+    """b-bit quantizer with one float32 scale per block.
 
     Alistarh et al. QSGD. NeurIPS 2017; Liu, Li, Wang, Tang, Yan. LEAD. ICLR 2021 (inf-norm, blocks of 512).
+
+    Args:
+        bits: The bits b per entry, from 1 to 16.
+        norm: The scale of a block, which is its largest magnitude ("inf") or its 2-norm ("2").
+        block: The number of entries that share a scale, a multiple of 32. 0 means the whole row, and None means 512.
+        symbols: "packed" fits the codes in b bits. "paper" uses 2^b + 1 symbols, which take b + 1 bits.
+        rounding: "dithered" (unbiased) or "nearest" (biased).
     """
 
     bits: int = 8
@@ -46,7 +47,7 @@ class Quantize(OnGrid):
         return grid_of(self.top, width, self.norm == "2", self.rounding == "dithered", d, block_of(self.block, d))
 
     def ideal_bits(self, d: int, dtype: Any) -> float:
-        """w d + 32 a scale."""
+        """Count the code width per entry and 32 bits per scale."""
         grid = self.grid(d)
         return grid.width * d + 32 * grid.scales
 

@@ -1,7 +1,7 @@
-"""One bit an entry: its sign, and one float32 scale a row.
+"""Sign compressors, which send one bit per entry and one float32 scale per row.
 
-A row is the scale, then ceil(d/8) bytes of signs, lowest bit first. The sign of 0 is + (a bit has no third value), but a
-row of zeros has scale 0 and decodes to zeros.
+The payload of a row is the scale, then ceil(d/8) bytes of signs, lowest bit first. Zero counts as positive, but a row
+of zeros has scale 0 and decodes to zeros.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import numpy as np
 from decentral import kernels
 from decentral.compressors.base import (
     Compressor,
+    contiguous,
     expect,
     pack_bits,
     read_scales,
@@ -28,13 +29,13 @@ from decentral.state import Array
 
 
 class Sign(Compressor):
-    """scale(v) · sign(v)."""
+    """Base class of compressors of the form scale(v) · sign(v)."""
 
     mean: ClassVar[bool]
-    """Is the scale the mean magnitude, or half the largest?"""
+    """Whether the scale is the mean magnitude. Otherwise it is half the largest."""
 
     def magnitudes(self, v: Array) -> Array:
-        """(rows,) float64 scales."""
+        """Return the scale of each row in float64, shape (rows,)."""
         raise NotImplementedError
 
     def encode(self, v: Array, key: Key) -> Array:
@@ -44,18 +45,18 @@ class Sign(Compressor):
         return self._encode(x, u)
 
     def _encode(self, v: Array, minus: Array | None) -> Array:
-        """Payload of v, or of v − minus."""
-        on, empty = kernels.sparse_of(v)
-        if on is not None:
+        """Return the payload of `v`, or of `v - minus`."""
+        backend, empty = kernels.sparse_of(v)
+        if backend is not None:
             payload: Array = empty((len(v), self.nbytes(v.shape[1], v.dtype)), np.uint8)
-            u = minus if minus is None or minus.flags.c_contiguous else minus.copy()
-            if (bad := on.sign_encode(v if v.flags.c_contiguous else v.copy(), u, payload, self.mean)) is not None:
+            u = None if minus is None else contiguous(minus)
+            if (bad := backend.sign_encode(contiguous(v), u, payload, self.mean)) is not None:
                 raise NonFiniteError(bad)
             return payload
         return self.plain_encode(v, minus)
 
     def plain_encode(self, v: Array, minus: Array | None) -> Array:
-        """The payload of v, or of v − minus, by array operations of NumPy or CuPy."""
+        """Encode `v`, or `v - minus`, with array operations of NumPy or CuPy."""
         if minus is not None:
             v = v - minus
         scales = scales_above(self.magnitudes(v))[:, None].astype("<f4").view(np.uint8)
@@ -63,16 +64,16 @@ class Sign(Compressor):
 
     def decode(self, payload: Array, d: int, dtype: Any) -> Array:
         expect(payload, self.nbytes(d, dtype))
-        on, empty = kernels.sparse_of(payload)
-        if on is not None:
+        backend, empty = kernels.sparse_of(payload)
+        if backend is not None:
             out: Array = empty((len(payload), d), dtype)
-            if not on.sign_decode(payload if payload.flags.c_contiguous else payload.copy(), out):
+            if not backend.sign_decode(contiguous(payload), out):
                 raise damaged("a scale is out of range")
             return out
         return self.plain_decode(payload, d, dtype)
 
     def plain_decode(self, payload: Array, d: int, dtype: Any) -> Array:
-        """`decode` by array operations of NumPy or CuPy."""
+        """Implement `decode` with array operations of NumPy or CuPy."""
         scales = read_scales(payload, 1).astype(dtype)
         positive = unpack_bits(payload[:, 4:], d)
         return np.where(positive, scales, -scales)
@@ -92,11 +93,10 @@ class Sign(Compressor):
 
 @dataclass(frozen=True)
 class NormSign(Sign):
-    """The sign of each entry, one bit, and half the largest magnitude: biased, and not contractive as it stands.
+    """One sign bit per entry, scaled by half the largest magnitude. Biased, and contractive only after rescaling.
 
-    C(v) = (‖v‖_∞/2) sign(v). An error may be d/4 times ‖v‖².
-
-    Divided by r = d/2 it is: ‖C(v)/r − v‖² ≤ ‖v‖² − ‖v‖_∞²/d; methods that use it have a gain for that.
+    C(v) = (‖v‖_∞/2) sign(v), whose squared error can be d/4 times ‖v‖². With r = d/2, ‖C(v)/r − v‖² ≤ ‖v‖² − ‖v‖_∞²/d.
+    The methods that use this compressor have a gain for that rescaling.
 
     Yi, Zhang, Yang, Chai, Johansson. Communication compression for decentralized nonconvex optimization. 2022.
     """
@@ -110,7 +110,7 @@ class NormSign(Sign):
 
 @dataclass(frozen=True)
 class ScaledSign(Sign):
-    """The sign of each entry, one bit, and the mean magnitude: biased, δ = 1/d in the worst case, 2/π for a long Gaussian v.
+    """One sign bit per entry, scaled by the mean magnitude. Biased: δ = 1/d at worst, 2/π for long Gaussian vectors.
 
     C(v) = (‖v‖₁/d) sign(v), ‖C(v) − v‖² = ‖v‖² − ‖v‖₁²/d.
 

@@ -1,7 +1,7 @@
-"""Some entries of a row and their places: rand-k, top-k, and top-k whose survivors are quantized.
+"""Sparsifiers that keep a fixed number of entries: rand-k, top-k, and top-k with quantized values.
 
-Values travel in the type of the state, places in increasing order and coded as `places` says. Rand-k sends four bytes from
-which the receiver draws the places again, except where the places themselves are not more.
+Values are sent in the dtype of the state, unless they are quantized. Indices ("places") are sent in increasing order,
+coded by `places`. Rand-k instead sends a 4-byte seed from which the receiver draws them again, if that is shorter.
 """
 
 from __future__ import annotations
@@ -12,7 +12,15 @@ from typing import Any, ClassVar
 import numpy as np
 
 from decentral import kernels
-from decentral.compressors.base import Compressor, all_finite, bits_for, expect, put_in_rows, refuse_non_finite
+from decentral.compressors.base import (
+    Compressor,
+    all_finite,
+    bits_for,
+    contiguous,
+    expect,
+    put_in_rows,
+    refuse_non_finite,
+)
 from decentral.compressors.places import Places, places_of
 from decentral.compressors.quantize import Quantize
 from decentral.errors import ConfigError, NonFiniteError, damaged
@@ -20,17 +28,18 @@ from decentral.random import Key, Purpose, sample_batches
 from decentral.state import Array
 
 TICKET = 4
-"""Bytes that stand for the places of rand-k."""
+"""The bytes of the seed that replaces the indices of rand-k."""
 DENSE = 256
-"""Up to so many entries a place, places are sorted by marking them among all d."""
+"""If d/k is at most this, indices are sorted by marking them among all d positions."""
 
 
 @dataclass(frozen=True)
 class Sparse(Compressor):
-    """Common to all: how many entries, where they are on the wire, and back into rows of zeros.
+    """Base class of sparsifiers that keep a fixed number of entries. Exactly one of its arguments must be given.
 
-    k : entries that are kept, or
-    fraction : of the d entries, rounded, at least one; give one of the two
+    Args:
+        k: The number of entries to keep.
+        fraction: The fraction of the entries to keep. The number is rounded, and at least one.
     """
 
     k: int | None = None
@@ -40,28 +49,28 @@ class Sparse(Compressor):
         if (self.k is None) == (self.fraction is None):
             example = f'{{ name = "{self.name}", fraction = 0.1 }}'
             raise ConfigError(
-                f"compressor {self.name} needs either k, a number of entries, or fraction, a share of them: e.g. {example}"
+                f"compressor {self.name} needs either k (the number of entries to keep) or fraction, but not both: e.g. {example}"
             )
         if self.k is not None and self.k < 1:
             raise ConfigError(
-                f"algorithm.compressor.k = {self.k}: give an integer from 1 to the entries of a message"
+                f"algorithm.compressor.k = {self.k}: give an integer from 1 to the number of entries in a message"
             )
         if self.fraction is not None and not 0 < self.fraction <= 1:
             raise ConfigError(f"algorithm.compressor.fraction = {self.fraction}: give a number above 0 and at most 1")
 
     def kept(self, d: int) -> int:
-        """Entries kept of a row of d. Raises ConfigError where k is more than there are."""
+        """Return the number of entries to keep of a row of length d. Raise ConfigError if k exceeds d."""
         if self.fraction is not None:
             return max(1, round(self.fraction * d))
         assert self.k is not None
         if self.k > d:
             raise ConfigError(
-                f"algorithm.compressor.k = {self.k} of messages with {d} entries: give at most {d}, or use fraction"
+                f"algorithm.compressor.k = {self.k}, but a message has only {d} entries: give at most {d}, or use fraction"
             )
         return self.k
 
     def places(self, d: int) -> Places:
-        """The code of the places in a row of d."""
+        """Return the index code for a row of length d."""
         return places_of(d, self.kept(d))
 
     def decode(self, payload: Array, d: int, dtype: Any) -> Array:
@@ -69,7 +78,7 @@ class Sparse(Compressor):
         return scatter(*self._read(payload, d, dtype), empty((len(payload), d), dtype))
 
     def advance(self, payload: Array, u: Array, step: float) -> Array:
-        """`Compressor.advance` at the places alone; elsewhere q is zero."""
+        """Run `Compressor.advance` on the transmitted entries only, since q is zero elsewhere."""
         if not u.flags.c_contiguous:
             return super().advance(payload, u, step)
         places, q = self._read(payload, u.shape[1], u.dtype)
@@ -78,7 +87,7 @@ class Sparse(Compressor):
         return estimate
 
     def _read(self, payload: Array, d: int, dtype: Any) -> tuple[Array, Array]:
-        """Places (rows, k) in increasing order, and values (rows, k)."""
+        """Decode a payload into increasing indices and their values, both of shape (rows, k)."""
         raise NotImplementedError
 
     def _place_bits(self, d: int) -> float:
@@ -86,16 +95,19 @@ class Sparse(Compressor):
 
 
 def scatter(places: Array, values: Array, out: Array, step: float | None = None) -> Array:
-    """out (rows, d) = values (rows, k) at places (rows, k), zeros elsewhere; with a step, out += step values at the places."""
-    on, _ = kernels.sparse_of(out)
-    if on is not None:
-        on.scatter(places, values, out, step)
+    """Write `values` (rows, k) to the indices `places` (rows, k) of `out` (rows, d), and return `out`.
+
+    If `step` is None, all other entries are set to zero. Otherwise `step * values` is added to the existing entries.
+    """
+    backend, _ = kernels.sparse_of(out)
+    if backend is not None:
+        backend.scatter(places, values, out, step)
         return out
     return plain_scatter(places, values, out, step)
 
 
 def plain_scatter(places: Array, values: Array, out: Array, step: float | None) -> Array:
-    """`scatter` by array operations of NumPy or CuPy."""
+    """Implement `scatter` with array operations of NumPy or CuPy."""
     if step is not None:
         values = np.take_along_axis(out, places, axis=1) + step * values
     else:
@@ -105,13 +117,13 @@ def plain_scatter(places: Array, values: Array, out: Array, step: float | None) 
 
 
 def as_bytes(values: Array) -> Array:
-    """(rows, bytes) uint8 of values (rows, k)."""
-    return (values if values.flags.c_contiguous else values.copy()).view(np.uint8)
+    """Return the bytes of each row as uint8."""
+    return contiguous(values).view(np.uint8)
 
 
 def as_values(stream: Array, dtype: Any) -> Array:
-    """(rows, k) of `as_bytes`. Raises TransportError for NaN or infinity."""
-    values = stream.copy().view(dtype)  # a copy begins where a number may
+    """Invert `as_bytes`. Raise TransportError if a value is NaN or infinite."""
+    values = stream.copy().view(dtype)  # a copy is aligned
     if not all_finite(values):
         raise damaged("NaN or infinite entries")
     return values
@@ -119,10 +131,12 @@ def as_values(stream: Array, dtype: Any) -> Array:
 
 @dataclass(frozen=True)
 class RandK(Sparse):
-    """k entries drawn uniformly without replacement, times d/k: unbiased, ω = d/k − 1 exactly.
+    """k entries drawn uniformly without replacement, scaled by d/k. Unbiased: ω = d/k − 1.
 
-    contracted : without the factor d/k: biased, E‖C(v) − v‖² = (1 − k/d)‖v‖², δ = k/d
-    A row is 4 bytes that key the draw, or the k places where they take no more, then the k values, already times d/k.
+    The payload of a row is the seed of the draw, or the indices if they are no longer, and then the k scaled values.
+
+    Args:
+        contracted: Whether to omit the factor d/k, which makes it biased and contractive with δ = k/d.
     """
 
     contracted: bool = False
@@ -135,9 +149,9 @@ class RandK(Sparse):
     def encode(self, v: Array, key: Key) -> Array:
         refuse_non_finite(v)
         d = v.shape[1]
-        ticket = key.words(1)
-        places = self._draw(ticket, d)
-        head = ticket.astype("<u4").view(np.uint8) if self._keyed(d) else self.places(d).pack(places)
+        seed = key.words(1)
+        places = self._draw(seed, d)
+        head = seed.astype("<u4").view(np.uint8) if self._sends_seed(d) else self.places(d).pack(places)
         values = np.take_along_axis(v, places, axis=1)
         if not self.contracted:
             with np.errstate(over="ignore"):
@@ -149,24 +163,24 @@ class RandK(Sparse):
         expect(payload, self.nbytes(d, dtype))
         cut = self._head_bytes(d)
         head = payload[:, :cut].copy()
-        places = self._draw(head.view("<u4"), d) if self._keyed(d) else self.places(d).unpack(head)
+        places = self._draw(head.view("<u4"), d) if self._sends_seed(d) else self.places(d).unpack(head)
         return places, as_values(payload[:, cut:], dtype)
 
-    def _draw(self, ticket: Array, d: int) -> Array:
-        """(rows, k) places in increasing order, a function of the ticket (rows, 1) uint32."""
-        key = Key(0, Purpose.AGENT_MESSAGE, 0, ticket[:, 0].astype(np.int64))
-        device = kernels.device_of(ticket)
+    def _draw(self, seed: Array, d: int) -> Array:
+        """Return the increasing indices (rows, k) that the uint32 seeds (rows, 1) determine."""
+        key = Key(0, Purpose.AGENT_MESSAGE, 0, seed[:, 0].astype(np.int64))
+        device = kernels.device_of(seed)
         if device is not None:
-            there: Array = device.empty((len(ticket), self.kept(d)), np.int64)
-            device.sample_places(*key.constants, key.ids, d, there)
-            return there
-        places = sample_batches(key, np.full(len(ticket), d, np.int64), self.kept(d))
+            drawn: Array = device.empty((len(seed), self.kept(d)), np.int64)
+            device.sample_places(*key.constants, key.ids, d, drawn)
+            return drawn
+        places = sample_batches(key, np.full(len(seed), d, np.int64), self.kept(d))
         if kernels.sparse is None or d > DENSE * places.shape[1]:
             return np.sort(places, axis=1)
         kernels.sparse.sort_places(places, d)
         return places
 
-    def _keyed(self, d: int) -> bool:
+    def _sends_seed(self, d: int) -> bool:
         return self.places(d).nbytes > TICKET
 
     def _head_bytes(self, d: int) -> int:
@@ -176,7 +190,7 @@ class RandK(Sparse):
         return self._head_bytes(d) + self.kept(d) * np.dtype(dtype).itemsize
 
     def ideal_bits(self, d: int, dtype: Any) -> float:
-        """32 a value, and its place or a shared 64-bit seed."""
+        """Count 32 bits per value, plus the indices or a 64-bit seed, whichever is shorter."""
         return 32 * self.kept(d) + min(64.0, self._place_bits(d))
 
     def omega(self, d: int) -> float | None:
@@ -190,7 +204,7 @@ class RandK(Sparse):
 
 
 def largest(v: Array, k: int) -> Array:
-    """(rows, k) places of the k largest magnitudes of each row, in increasing order; ties to the smallest place."""
+    """Return the indices of each row's k largest magnitudes in increasing order. Ties go to the lowest index."""
     d = v.shape[1]
     magnitudes = np.abs(v)
     least = np.partition(magnitudes, d - k, axis=1)[:, d - k, None]
@@ -203,18 +217,23 @@ def largest(v: Array, k: int) -> Array:
 def write_largest(
     v: Array, minus: Array | None, places: Places, payload: Array, values: Array | None = None, stream: int = 0
 ) -> None:
-    """Into payload (rows, bytes): its rows end with the places of the k largest magnitudes of v, or v − minus (rows, d).
+    """Write the top-k entries of `v`, or of `v - minus`, into a payload.
 
-    Their values go to `values` (rows, k), or where it is None before the places. On a device, a call begins where the last one
-    of the same stream ended.
-    Raises NonFiniteError with the rows that hold NaN or infinity.
+    Args:
+        places: The index code, which also gives k.
+        payload: The output, shape (rows, bytes). The coded indices go to the end of each row.
+        values: The output for the values, shape (rows, k). If None, they go into `payload` before the indices.
+        stream: Identifies a sequence of calls. A GPU starts its search from the previous threshold of that sequence.
+
+    Raises:
+        NonFiniteError: If a row holds NaN or infinity. The error lists these rows.
     """
     start = payload.shape[1] - places.nbytes
-    on, _ = places.kernels_of(v)
-    if on is not None:
-        u = minus if minus is None or minus.flags.c_contiguous else minus.copy()
-        call = v if v.flags.c_contiguous else v.copy(), u, payload, start, places.k, places.low, values
-        bad = on.top_k(*call) if on is kernels.sparse else on.top_k(*call, stream)
+    backend, _ = places.kernels_of(v)
+    if backend is not None:
+        u = None if minus is None else contiguous(minus)
+        call = contiguous(v), u, payload, start, places.k, places.low, values
+        bad = backend.top_k(*call) if backend is kernels.sparse else backend.top_k(*call, stream)
         if bad is not None:
             raise NonFiniteError(bad)
         return
@@ -225,7 +244,7 @@ def write_largest(
 
 
 def plain_write_largest(v: Array, places: Places, payload: Array, values: Array | None) -> None:
-    """`write_largest` of finite rows, by array operations of NumPy or CuPy."""
+    """Implement `write_largest` for finite rows with array operations of NumPy or CuPy."""
     start, kept = payload.shape[1] - places.nbytes, largest(v, places.k)
     payload[:, start:] = places.plain_pack(kept)
     if values is None:
@@ -235,7 +254,7 @@ def plain_write_largest(v: Array, places: Places, payload: Array, values: Array 
 
 
 class Largest(Sparse):
-    """The k entries of largest magnitude, ties to the smallest place."""
+    """Base class of sparsifiers that keep the k largest magnitudes. Ties go to the lowest index."""
 
     def encode(self, v: Array, key: Key) -> Array:
         return self._encode(v, None, key)
@@ -244,7 +263,7 @@ class Largest(Sparse):
         return self._encode(x, u, key)
 
     def _encode(self, v: Array, minus: Array | None, key: Key) -> Array:
-        """Payload of v, or of v − minus."""
+        """Return the payload of `v`, or of `v - minus`."""
         raise NotImplementedError
 
     def omega(self, d: int) -> None:
@@ -253,9 +272,9 @@ class Largest(Sparse):
 
 @dataclass(frozen=True)
 class TopK(Largest):
-    """The k entries of largest magnitude, ties to the smallest place: biased, δ = k/d.
+    """The k entries of largest magnitude. Biased: δ = k/d.
 
-    A row is k values, then k places.
+    Ties go to the lowest index. The payload of a row is the k values, then their indices.
     """
 
     name: ClassVar[str] = "top-k"
@@ -276,7 +295,7 @@ class TopK(Largest):
         return self.kept(d) * np.dtype(dtype).itemsize + self.places(d).nbytes
 
     def ideal_bits(self, d: int, dtype: Any) -> float:
-        """32 a value, and ceil(log2 d) its place; what is sent may be less."""
+        """Count 32 bits per value and ceil(log2 d) per index. The indices that are sent may be shorter."""
         return 32 * self.kept(d) + self._place_bits(d)
 
     def delta(self, d: int) -> float:
@@ -285,10 +304,12 @@ class TopK(Largest):
 
 @dataclass(frozen=True)
 class TopKQuantize(Largest):
-    """Top-k, then the survivors alone through a quantizer: δ = δ_Q k/d, with δ_Q that of k entries.
+    """Top-k with quantized values. Biased: δ is k/d times the δ of the quantizer.
 
-    quantize : parameters of `Quantize`
-    A row is the quantizer's row of k entries, then k places.
+    The payload of a row is the quantizer's payload for the k values, then their indices.
+
+    Args:
+        quantize: The quantizer of the kept values.
     """
 
     quantize: Quantize = field(default_factory=Quantize)
@@ -316,5 +337,5 @@ class TopKQuantize(Largest):
         return self.quantize.ideal_bits(self.kept(d), dtype) + self._place_bits(d)
 
     def delta(self, d: int) -> float | None:
-        of_survivors = self.quantize.delta(self.kept(d))
-        return None if of_survivors is None else of_survivors * self.kept(d) / d
+        quantizer_delta = self.quantize.delta(self.kept(d))
+        return None if quantizer_delta is None else quantizer_delta * self.kept(d) / d

@@ -1,8 +1,9 @@
-"""As many entries of a row as a rule keeps: those above a threshold, or those that a budget pays for.
+"""Sparsifiers that keep a varying number of entries: those above a threshold, or those that fit a budget.
 
-A row is the number k of its entries (4 bytes), their values, their places as `places` codes them, and zeros up to `nbytes`. Only what
-comes before the zeros is sent and counted, and no entry that is zero. Rows of one length are what neighbors expect of each other, so
-these compressors are for federated methods: see `Neighborhood.mean`. They work on the CPU.
+The payload of a row is the number k of entries (4 bytes), their values, their indices as coded by `places`, and zero
+padding up to `nbytes`. The padding is neither sent nor counted, and entries that are zero are never kept. Gossip needs
+rows of a fixed length, so only federated methods can use these compressors (see `Neighborhood.mean`). They run only on
+the CPU.
 """
 
 from __future__ import annotations
@@ -21,21 +22,21 @@ from decentral.random import Key
 from decentral.state import Array
 
 COUNT = 4
-"""Bytes of k."""
+"""The bytes that hold k."""
 
 
 @dataclass(frozen=True)
 class Varying(Compressor):
-    """Common to all: rows of the entries that `keeps` marks."""
+    """Base class of sparsifiers that send the entries that `keeps` selects."""
 
     varying: ClassVar[bool] = True
 
     def keeps(self, v: Array) -> Array:
-        """(rows, d) mask of the entries of v that are sent."""
+        """Return a mask of the entries of `v` to send, shape (rows, d)."""
         raise NotImplementedError
 
     def most(self, d: int) -> int:
-        """Entries of a row of d that are sent at most."""
+        """Return the largest number of entries that can be sent of a row of length d."""
         return d
 
     def encode(self, v: Array, key: Key) -> Array:
@@ -45,8 +46,8 @@ class Varying(Compressor):
         kept = self.keeps(v) & (v != 0)
         counts = np.count_nonzero(kept, axis=1)
         payload[:, :COUNT] = counts.astype("<u4")[:, None].view(np.uint8)
-        for k, rows in _alike(counts):
-            part: Any = slice(rows[0], rows[0] + 1) if len(rows) == 1 else rows  # one long row is not copied
+        for k, rows in _rows_by_count(counts):
+            part: Any = slice(rows[0], rows[0] + 1) if len(rows) == 1 else rows  # A slice avoids a copy.
             places = np.flatnonzero(kept[part]).reshape(-1, k) % d
             payload[rows, COUNT : COUNT + k * size] = np.take_along_axis(v[part], places, axis=1).view(np.uint8)
             payload[rows, COUNT + k * size : row_bytes(d, k, size)] = places_of(d, k).pack(places)
@@ -55,7 +56,7 @@ class Varying(Compressor):
     def decode(self, payload: Array, d: int, dtype: Any) -> Array:
         expect(payload, self.nbytes(d, dtype))
         v, size = np.zeros((len(payload), d), dtype), np.dtype(dtype).itemsize
-        for k, rows in _alike(np.array(self._counts(payload, d), np.int64)):
+        for k, rows in _rows_by_count(np.array(self._counts(payload, d), np.int64)):
             places = places_of(d, k).unpack(
                 np.ascontiguousarray(payload[rows, COUNT + k * size : row_bytes(d, k, size)])
             )
@@ -66,53 +67,54 @@ class Varying(Compressor):
 
     def sizes(self, payload: Array, d: int, dtype: Any) -> tuple[Array, Array]:
         counts, size = self._counts(payload, d), np.dtype(dtype).itemsize
-        return np.array([row_bytes(d, k, size) for k in counts], np.int64), np.array(
-            [ideal_bits(d, k) for k in counts], np.float64
-        )
+        wire_bytes = np.array([row_bytes(d, k, size) for k in counts], np.int64)
+        return wire_bytes, np.array([ideal_bits(d, k) for k in counts], np.float64)
 
     def _counts(self, payload: Array, d: int) -> list[int]:
-        """k of each row; a larger one than there can be counts as the largest."""
-        found: list[int] = np.minimum(payload[:, :COUNT].copy().view("<u4")[:, 0], self.most(d)).tolist()
-        return found
+        """Return the k of each row, clipped to the largest possible one."""
+        counts: list[int] = np.minimum(payload[:, :COUNT].copy().view("<u4")[:, 0], self.most(d)).tolist()
+        return counts
 
     def nbytes(self, d: int, dtype: Any) -> int:
-        """Of the longest row that there can be."""
+        """Return the bytes of the longest possible row."""
         return row_bytes(d, self.most(d), np.dtype(dtype).itemsize)
 
     def ideal_bits(self, d: int, dtype: Any) -> float:
-        """Of the longest row that there can be: 32 a value, and ceil(log2 d) its place."""
+        """Return the ideal bits of the longest possible row."""
         return ideal_bits(d, self.most(d))
 
     def omega(self, d: int) -> None:
         return None
 
 
-def _alike(counts: Array) -> Iterator[tuple[int, Array]]:
-    """Each k above 0 that rows have, and these rows."""
+def _rows_by_count(counts: Array) -> Iterator[tuple[int, Array]]:
+    """Yield each distinct positive count, with the indices of the rows that have it."""
     for k in np.unique(counts[counts > 0]).tolist():
         yield k, np.flatnonzero(counts == k)
 
 
 @lru_cache(maxsize=4096)
 def row_bytes(d: int, k: int, itemsize: int) -> int:
-    """Bytes of k entries among d."""
+    """Return the bytes of a row that keeps k of d entries, without padding."""
     return COUNT + k * itemsize + (places_of(d, k).nbytes if k else 0)
 
 
 def ideal_bits(d: int, k: int) -> float:
-    """The same as papers count them."""
+    """Count the bits of k of d entries as papers do: 32 per value and ceil(log2 d) per index."""
     return k * (32.0 + bits_for(d))
 
 
 @dataclass(frozen=True)
 class HardThreshold(Varying):
-    """The entries of magnitude λ and more: biased, with an absolute error below λ an entry.
+    """The entries whose magnitude is at least `threshold`. Biased, with an error per entry below the threshold.
 
-    threshold : λ ≥ 0, in units of what is sent; with 0 all go but zeros
-
-    It is for error feedback, as `ef` has it. Of rows that are given, no rule that sends as many entries in all leaves less Σ_k ‖e_k‖².
+    It is meant for error feedback, as in `ef`. For a given sequence of vectors, no sparsifier that sends the same total
+    number of entries has a smaller total squared error.
 
     Sahu, Dutta, Abdelmoniem, Banerjee, Canini, Kalnis. Rethinking gradient sparsification as total error minimization. NeurIPS 2021.
+
+    Args:
+        threshold: The smallest magnitude to send, at least 0. With 0, all nonzero entries are sent.
     """
 
     threshold: float
@@ -132,19 +134,20 @@ class HardThreshold(Varying):
 
 @dataclass(frozen=True)
 class CWMP(Varying):
-    """The entries that are worth most for what they cost, while a budget lasts: biased, top-k where all cost the same.
+    """The entries with the best ratio of magnitude to cost that fit a budget. Biased; top-k if all costs are equal.
 
-    They are taken in the order of v_e²/c_e, ties to the smallest place, up to the first one that the budget does not pay for; one goes in
-    any case. This is the greedy rule for ‖C(v) − v‖² under Σ c_e ≤ E, and a share of the budget bounds δ from below. A message spends E,
-    less at most what the dearest entry costs.
+    Entry e has the cost c_e. Entries are taken in decreasing order of v_e²/c_e until the next one would exceed the
+    budget. Ties go to the lowest index, and the budget covers at least one entry. This is the greedy rule for
+    minimizing ‖C(v) − v‖² under the budget.
 
-    fraction : E, as a share of what all entries of a row cost
-    costs : c of each layer, in any unit: joules a byte of a link, or 10 for layers that wait for memory and 1 for others
-    layers : how many entries each layer has, in the order of the parameters; [] : all have as many
-    exponent : 2; 1 for the order of |v_e|/c_e; 0 for that of |v_e|, top-k until the budget is spent
+    Athanasakos. A theoretical framework for energy-aware gradient pruning in federated learning. arXiv 2603.22465. This is
+    our reading of its abstract, whose wording suggests exponent 1. The default is the greedy rule for the stated problem.
 
-    Athanasakos. A theoretical framework for energy-aware gradient pruning in federated learning. arXiv 2603.22465. Our reading of its
-    abstract, whose wording suggests exponent 1; the default, 2, is the greedy rule for the problem that it states.
+    Args:
+        fraction: The budget, as a fraction of the total cost of a row.
+        costs: The cost per entry of each layer, in any unit.
+        layers: The number of entries in each layer, in the order of the parameters. If empty, the layers are equal.
+        exponent: 2 ranks the entries by v_e²/c_e, 1 by |v_e|/c_e, and 0 by |v_e|.
     """
 
     fraction: float = 0.1
@@ -164,15 +167,15 @@ class CWMP(Varying):
             )
         if self.layers and (len(self.layers) != len(self.costs) or min(self.layers) < 1):
             raise ConfigError(
-                f"algorithm.compressor.layers = {list(self.layers)}: give the entries of each of {len(self.costs)} layers"
+                f"algorithm.compressor.layers = {list(self.layers)}: give {len(self.costs)} positive layer sizes, one for each cost"
             )
 
     def prices(self, d: int) -> Array:
-        """(d,) what each entry costs, where the cheapest layer costs 1. In a row of another width layers have the same shares."""
+        """Return each entry's cost relative to the cheapest layer, shape (d,). Layer sizes are rescaled to sum to d."""
         return _prices(self.costs, self.layers or (1,) * len(self.costs), d)
 
     def budget(self, d: int) -> float:
-        """What may be spent; sums of prices are off by rounding."""
+        """Return the budget of a row, with a small margin for rounding in sums of prices."""
         prices = self.prices(d)
         return max(self.fraction * float(prices.sum()), float(prices.max())) * (1 + 1e-9)
 
@@ -188,18 +191,18 @@ class CWMP(Varying):
         return int(np.count_nonzero(np.cumsum(np.sort(self.prices(d))) <= self.budget(d)))
 
     def delta(self, d: int) -> float:
-        """Of ‖v‖² at least the share Σ q of the kept, by Σ q of all, with q = c (exponent 1: c²); and the next entry exceeds the budget."""
+        """Return δ from a lower bound on the cost of the kept entries, given that the next would exceed the budget."""
         prices, budget = self.prices(d), self.budget(d)
-        dearest, cheapest = float(prices.max()), float(prices.min())
+        costliest, cheapest = float(prices.max()), float(prices.min())
         if self.exponent == 0:
-            return min(budget // dearest, d) / d
-        spent = min(max(cheapest * (budget // dearest), budget - dearest), float(prices.sum()))
+            return min(budget // costliest, d) / d
+        spent = min(max(cheapest * (budget // costliest), budget - costliest), float(prices.sum()))
         return spent / float(prices.sum()) if self.exponent == 2 else cheapest * spent / float(prices @ prices)
 
 
 @lru_cache(maxsize=16)
 def _prices(costs: tuple[float, ...], layers: tuple[int, ...], d: int) -> Array:
     ends = np.rint(np.cumsum(layers) * (d / sum(layers))).astype(np.int64)
-    found = np.repeat(np.array(costs) / min(costs), np.diff(ends, prepend=0))
-    found.flags.writeable = False
-    return found
+    prices = np.repeat(np.array(costs) / min(costs), np.diff(ends, prepend=0))
+    prices.flags.writeable = False
+    return prices

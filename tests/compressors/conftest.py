@@ -1,4 +1,4 @@
-"""Every compressor in its settings of interest, on both sets of inner loops."""
+"""Fixtures: every compressor in several settings, with the compiled kernels and with NumPy."""
 
 import numpy as np
 import pytest
@@ -57,7 +57,7 @@ def compressor(request):
 
 
 def use_numpy(monkeypatch):
-    """Until the test, or the context of the patch, ends."""
+    """Disable the compiled kernels until the patch is undone."""
     monkeypatch.setattr(kernels, "c", None)
     monkeypatch.setattr(kernels, "sparse", None)
 
@@ -69,7 +69,7 @@ def _use_numpy():
 
 @pytest.fixture(params=["c", "numpy"])
 def backend(request, monkeypatch):
-    """Both sets of inner loops."""
+    """Run the test with the compiled kernels and with NumPy."""
     if request.param == "c" and kernels.c is None:
         pytest.skip(kernels.why)
     if request.param == "numpy":
@@ -89,5 +89,5 @@ def _key_of():
 
 @pytest.fixture
 def vectors(dtype):
-    """d -> (rows, d): vectors on which something once went wrong."""
+    """Return a function that creates difficult test vectors of length d, shape (rows, d)."""
     return lambda d: components.vectors(d, dtype)

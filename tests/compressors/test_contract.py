@@ -38,7 +38,7 @@ def test_backends_agree_to_the_bit(compressor, vectors, key_of, monkeypatch, use
 @pytest.mark.parametrize("spec", ["identity", {"name": "top-k", "k": 2}, {"name": "rand-k", "k": 2}])
 def test_bytes_of_other_numbers_are_refused(backend, spec, dtype, key_of):
     """The receiver would take them for its own float32 or float64."""
-    with pytest.raises(ValueError, match="rows of|of type"):
+    with pytest.raises(ValueError, match="of type"):
         build(spec).encode(np.ones((2, 8), dtype), key_of(2))
 
 
@@ -60,7 +60,7 @@ def test_message(compressor, vectors, key_of):
 
 
 @pytest.mark.parametrize(
-    "spec, sentence",
+    "spec, message",
     [
         ({"name": "quantise"}, 'unknown compressor "quantise".*did you mean "quantize"'),
         ({"name": "quantize", "bit": 4}, 'did you mean "bits"'),
@@ -87,8 +87,8 @@ def test_message(compressor, vectors, key_of):
         ({"name": "identity", "bits": 3}, "bits"),
     ],
 )
-def test_wrong_configurations_are_refused_with_a_sentence(spec, sentence):
-    with pytest.raises(ConfigError, match=sentence):
+def test_wrong_configurations_are_refused(spec, message):
+    with pytest.raises(ConfigError, match=message):
         build(spec)
 
 

@@ -1,4 +1,4 @@
-"""Top-k keeps the k largest, rand-k any k, signs are signs: what the names say."""
+"""Each compressor against its definition."""
 
 import numpy as np
 import pytest
@@ -8,12 +8,12 @@ from decentral.compressors.low_bit import KAPPA
 from decentral.errors import TransportError
 
 
-def both(compressor, v, key):
+def round_trip(compressor, v, key):
     return compressor.decode(compressor.encode(v, key), v.shape[1], v.dtype)
 
 
 def kept_by_sorting(row, k):
-    """Places of the k largest magnitudes, ties to the smallest place, by a stable sort."""
+    """Return the indices of the k largest magnitudes by a stable sort, so ties go to the lowest index."""
     return sorted(np.argsort(-np.abs(row), kind="stable")[:k].tolist())
 
 
@@ -23,7 +23,7 @@ def test_top_k_keeps_the_k_largest_ties_to_the_smallest_place(vectors, key_of, d
     v = np.concatenate((vectors(d), rng.integers(-2, 3, (5, d)).astype(vectors(d).dtype), np.zeros((1, d))))
     v = v.astype(vectors(d).dtype)
     for k in sorted({1, 2, d // 2, d - 1, d} & set(range(1, d + 1))):
-        c = both(TopK(k=k), v, key_of(len(v)))
+        c = round_trip(TopK(k=k), v, key_of(len(v)))
         for row, out in zip(v, c, strict=True):
             expected = np.zeros_like(row)
             places = kept_by_sorting(row, k)
@@ -47,7 +47,7 @@ def test_places_that_no_encoder_writes_are_refused(backend, key_of):
     for places in (0, 1 << 3, 1 | 1 << 2 | 1 << 4):
         bad = good.copy()
         bad[0, 16] = places
-        with pytest.raises(TransportError, match="places"):
+        with pytest.raises(TransportError, match="indices"):
             TopK(k=2).decode(bad, 5, np.float64)
 
 
@@ -68,7 +68,7 @@ def test_error_feedback_moves_the_places_alone(backend, dtype, key_of, spec, ste
 @pytest.mark.parametrize("d, k", [(1, 1), (5, 2), (20, 5), (1000, 300)])
 def test_rand_k_keeps_k_entries_scaled_by_d_over_k(backend, dtype, key_of, d, k):
     v = (np.random.default_rng(d).standard_normal((50, d)) + 10).astype(dtype)
-    plain, scaled = both(RandK(k=k, contracted=True), v, key_of(50)), both(RandK(k=k), v, key_of(50))
+    plain, scaled = round_trip(RandK(k=k, contracted=True), v, key_of(50)), round_trip(RandK(k=k), v, key_of(50))
     kept = plain != 0
     assert (kept.sum(axis=1) == k).all() and (plain[kept] == v[kept]).all()
     np.testing.assert_array_equal(scaled, plain * dtype(d / k))
@@ -77,7 +77,7 @@ def test_rand_k_keeps_k_entries_scaled_by_d_over_k(backend, dtype, key_of, d, k)
 
 
 def test_rand_k_draws_every_entry_equally_often(key_of):
-    kept = both(RandK(k=3, contracted=True), np.ones((20_000, 12)), key_of(20_000)).sum(axis=0)
+    kept = round_trip(RandK(k=3, contracted=True), np.ones((20_000, 12)), key_of(20_000)).sum(axis=0)
     z = (kept - 5000) / np.sqrt(20_000 * 0.25 * 0.75)
     assert np.abs(z).max() < 6  # fails by chance 2e-8
 
@@ -98,10 +98,10 @@ def test_fraction_keeps_at_least_one():
 
 def test_signs(dtype, key_of):
     v = np.array([[3.0, -1.0, 0.0, -0.0, -4.0]], dtype)
-    np.testing.assert_array_equal(both(NormSign(), v, key_of(1)), np.array([[2, -2, 2, 2, -2]], dtype))
+    np.testing.assert_array_equal(round_trip(NormSign(), v, key_of(1)), np.array([[2, -2, 2, 2, -2]], dtype))
     signs = np.array([[1, -1, 1, 1, -1]], dtype)
-    np.testing.assert_array_equal(np.sign(both(ScaledSign(), v, key_of(1))), signs)
-    np.testing.assert_allclose(np.abs(both(ScaledSign(), v, key_of(1))), 8 / 5, rtol=1e-6)
+    np.testing.assert_array_equal(np.sign(round_trip(ScaledSign(), v, key_of(1))), signs)
+    np.testing.assert_allclose(np.abs(round_trip(ScaledSign(), v, key_of(1))), 8 / 5, rtol=1e-6)
     assert NormSign().nbytes(5, dtype) == 5 and ScaledSign().nbytes(17, dtype) == 7
     assert NormSign().ideal_bits(5, dtype) == 37
 
@@ -109,16 +109,16 @@ def test_signs(dtype, key_of):
 def test_errors_of_signs_are_those_of_the_papers(vectors, key_of):
     v = vectors(40)[:7].astype(np.float64)
     squared, one, largest = (v**2).sum(axis=1), np.abs(v).sum(axis=1), np.abs(v).max(axis=1)
-    error = ((both(ScaledSign(), v, key_of(7)) - v) ** 2).sum(axis=1)
+    error = ((round_trip(ScaledSign(), v, key_of(7)) - v) ** 2).sum(axis=1)
     np.testing.assert_allclose(error, squared - one**2 / 40, rtol=1e-5, atol=1e-6 * squared.max())
-    error = ((both(NormSign(), v, key_of(7)) / 20 - v) ** 2).sum(axis=1)
+    error = ((round_trip(NormSign(), v, key_of(7)) / 20 - v) ** 2).sum(axis=1)
     assert (error <= (squared - largest**2 / 40) * (1 + 1e-6)).all()
 
 
 def test_top_k_quantize_is_the_quantizer_of_the_survivors(backend, vectors, key_of):
     v = vectors(100)
     q = TopKQuantize(fraction=0.25)
-    c, top = both(q, v, key_of(len(v))), both(TopK(k=25), v, key_of(len(v)))
+    c, top = round_trip(q, v, key_of(len(v))), round_trip(TopK(k=25), v, key_of(len(v)))
     for out, row in zip(c, top, strict=True):
         assert (row[out != 0] != 0).all()
         np.testing.assert_allclose(out, row, atol=np.abs(row).max() / 127 * (1 + 1e-5))
@@ -137,7 +137,7 @@ def test_identity_is_exact(vectors, key_of):
 def test_low_bits_go_to_the_nearest_level(dtype, key_of, backend, bits):
     """±κm, ±3κm, …, with m the mean magnitude of 512 entries; for Gaussian ones the errors of Max's table II."""
     v = np.random.default_rng(bits).standard_normal((40, 700)).astype(dtype)
-    c = both(LowBit(bits), v, key_of(40))
+    c = round_trip(LowBit(bits), v, key_of(40))
     kappa = KAPPA[bits - 1]
     for block in (slice(0, 512), slice(512, 700)):
         m = np.abs(v[:, block].astype(np.float64)).mean(axis=1)[:, None, None]

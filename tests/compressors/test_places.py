@@ -1,4 +1,4 @@
-"""The code of places: what it says, how long it is, and that nothing else decodes."""
+"""The index code: its format, its length, and that invalid streams are rejected."""
 
 from itertools import combinations
 from math import lgamma, log
@@ -13,8 +13,8 @@ from decentral.errors import TransportError
 FAR = [2**31 - 1, 2**31 + 5, 2**32 - 1, 2**32 + 7, 2**40]
 
 
-def some(d, k, rows, seed=0):
-    """(rows, k) increasing places below d, the ends of the range among them."""
+def random_places(d, k, rows, seed=0):
+    """Return increasing indices below d, shape (rows, k). The first two rows are the ends of the range."""
     rng = np.random.default_rng((seed, d, k))
     out = [np.arange(k), np.arange(d - k, d)]
     while len(out) < rows:
@@ -47,14 +47,14 @@ def test_every_set_comes_back(backend, d):
     "d, k", [(100, 10), (1000, 1), (1000, 249), (1000, 250), (1000, 251), (1000, 999), (40_000, 3000)]
 )
 def test_places_come_back(backend, d, k):
-    places = some(d, k, 20)
+    places = random_places(d, k, 20)
     assert (Places(d, k).unpack(Places(d, k).pack(places)) == places).all()
 
 
 @pytest.mark.parametrize("d", FAR)
 @pytest.mark.parametrize("k", [1, 2, 77])
 def test_places_beyond_two_to_the_31(backend, d, k):
-    places = some(d, k, 9)
+    places = random_places(d, k, 9)
     assert (Places(d, k).unpack(Places(d, k).pack(places)) == places).all()
 
 
@@ -70,7 +70,7 @@ def sizes():
 @pytest.mark.parametrize("d, k", list(sizes()))
 def test_backends_agree(d, k, monkeypatch, use_numpy):
     """On the bytes of places, and on what arbitrary bytes say."""
-    code, places = Places(d, k), some(d, k, 12)
+    code, places = Places(d, k), random_places(d, k, 12)
     stream = code.pack(places)
     rng = np.random.default_rng(d)
     streams = [stream, *rng.integers(0, 256, (10, 1, code.nbytes), dtype=np.uint8)]
@@ -89,7 +89,7 @@ def test_backends_agree(d, k, monkeypatch, use_numpy):
 
 
 def verdict(code, stream):
-    """What is read, or None where it is refused."""
+    """Return the decoded indices, or None if the stream is rejected."""
     try:
         return code.unpack(stream).tolist()
     except TransportError:

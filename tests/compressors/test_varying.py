@@ -1,4 +1,4 @@
-"""Rows with as many entries as a rule keeps: which ones, and that only they are sent and counted."""
+"""Sparsifiers with a varying number of entries: which they keep, and that only those are sent and counted."""
 
 from itertools import product
 
@@ -14,7 +14,7 @@ from decentral.testing import check_algorithm
 from tests.cases import hood_of
 
 
-def both(compressor, v, key):
+def round_trip(compressor, v, key):
     return compressor.decode(compressor.encode(v, key), v.shape[1], v.dtype)
 
 
@@ -22,36 +22,36 @@ def both(compressor, v, key):
 def test_where_all_cost_the_same_cwmp_is_top_k(vectors, key_of, exponent):
     v = vectors(40)
     equal = CWMP(fraction=0.3, costs=(0.1, 0.1), exponent=exponent)
-    assert (both(equal, v, key_of(len(v))) == both(TopK(k=12), v, key_of(len(v)))).all()
+    assert (round_trip(equal, v, key_of(len(v))) == round_trip(TopK(k=12), v, key_of(len(v)))).all()
     assert (
         equal.delta(40) == TopK(k=12).delta(40)
-        and (both(CWMP(fraction=1.0, costs=(1.0, 7.0)), v, key_of(len(v))) == v).all()
+        and (round_trip(CWMP(fraction=1.0, costs=(1.0, 7.0)), v, key_of(len(v))) == v).all()
     )
 
 
 def test_cwmp_buys_what_is_worth_most(key_of):
-    """It stays in its budget, and with the largest entry that is left out it is worth as much as the best choice of all."""
+    """It stays within its budget, and adding the largest dropped entry would match the best possible selection."""
     v = np.random.default_rng(0).standard_normal((50, 9))
     c = CWMP(fraction=0.4, costs=(2.0, 6.0, 20.0), layers=(2, 4, 3))
-    kept, prices, masks = both(c, v, key_of(50)), c.prices(9), np.array(list(product((0, 1), repeat=9)))
+    kept, prices, masks = round_trip(c, v, key_of(50)), c.prices(9), np.array(list(product((0, 1), repeat=9)))
     assert prices.tolist() == [1, 1, 3, 3, 3, 3, 10, 10, 10] and c == CWMP(0.4, (2.0, 6.0, 20.0), (2, 4, 3))
     assert ((kept != 0) @ prices <= 0.4 * 44).all() and len({np.count_nonzero(row) for row in kept}) > 2
     best = ((v**2) @ masks[masks @ prices <= 0.4 * 44].T).max(axis=1)
     assert ((kept**2).sum(axis=1) + ((v - kept) ** 2).max(axis=1) >= best).all()
-    assert (both(CWMP(0.4, (1.0, 3.0, 10.0), (4, 8, 6)), v, key_of(50)) == kept).all()
+    assert (round_trip(CWMP(0.4, (1.0, 3.0, 10.0), (4, 8, 6)), v, key_of(50)) == kept).all()
 
 
 @pytest.mark.parametrize("exponent", [0, 1, 2])
 def test_a_message_spends_its_budget(exponent, key_of):
-    """All but the price of an entry; and without regard to prices it is top-k, as long as that one can pay."""
+    """Less than the cost of one entry is left over. With exponent 0, it is top-k until the budget is spent."""
     v = np.random.default_rng(0).standard_normal((50, 40))
     c = CWMP(fraction=0.3, costs=(1.0, 5.0), exponent=exponent)
-    kept = both(c, v, key_of(50))
+    kept = round_trip(c, v, key_of(50))
     spent = (kept != 0) @ c.prices(40)
     assert (spent <= 36).all() and (spent > 36 - 5).all()
     if exponent == 0:
         for row, sent in zip(v, kept, strict=True):
-            assert (sent == both(TopK(k=np.count_nonzero(sent)), row[None], key_of(1))).all()
+            assert (sent == round_trip(TopK(k=np.count_nonzero(sent)), row[None], key_of(1))).all()
 
 
 def test_a_mean_counts_what_is_sent():
