@@ -1,9 +1,10 @@
-"""Which code runs the inner loops: the compiled extensions where they were built, NumPy otherwise.
+"""Selects the implementation of the inner loops: the compiled extensions if they were built, and NumPy otherwise.
 
-Both give the same bits for draws, compressors, neighborhood sums and the exchange of pairs, and the same gradients and primal-dual
-passes to rounding.
-Set ``DECENTRAL_KERNELS=numpy`` to use NumPy although the extensions are there, and on a GPU plain CuPy operations in place of the CUDA
-kernels; "c" is the default, another value a ConfigError.
+Both give the same bits for random numbers, compressors, sums over neighbors and the exchange of pairs. Gradients and
+primal-dual passes agree up to rounding.
+
+``DECENTRAL_KERNELS=numpy`` disables the extensions, and on a GPU replaces the CUDA kernels by plain CuPy operations.
+The default is "c". Any other value raises ConfigError.
 """
 
 from __future__ import annotations
@@ -26,14 +27,14 @@ sparse: Any = None
 training: Any = None
 exchange: Any = None
 why = ""
-"""The modules ``_dense`` (as `c`), ``_sparse``, ``_training`` and ``_pairs`` (as `exchange`), or None for each; `why` says why."""
+"""The extensions `c`, `sparse`, `training` and `exchange` are None if they are not in use. `why` then holds the reason."""
 device: Any = None
-"""The `Device` of the run: the functions of these modules for arrays there, and the way to it; None on the CPU."""
+"""The `Device` of the run, which has the GPU versions of the extensions' functions, or None on the CPU."""
 
-_asked = os.environ.get("DECENTRAL_KERNELS") or "c"
-if _asked not in ("c", "numpy"):
-    raise ConfigError(f'DECENTRAL_KERNELS = "{_asked}": give numpy or c{nearest(_asked, ("numpy", "c"))}')
-disabled = _asked == "numpy"
+_requested = os.environ.get("DECENTRAL_KERNELS") or "c"
+if _requested not in ("c", "numpy"):
+    raise ConfigError(f'DECENTRAL_KERNELS = "{_requested}": give numpy or c{nearest(_requested, ("numpy", "c"))}')
+disabled = _requested == "numpy"
 if disabled:
     why = "DECENTRAL_KERNELS=numpy"
 else:
@@ -46,21 +47,24 @@ else:
 
 
 def in_words() -> str:
-    """`compiled`, or `numpy` and why."""
+    """Describe the kernels in use: "compiled", or "numpy" with the reason."""
     return "compiled" if c is not None else f"numpy ({why})"
 
 
 MOST_CLASSES = 100
-"""Up to which the compiled gradient of the softmax loss is quicker than NumPy's."""
+"""Up to this many classes, the compiled softmax gradient is faster than NumPy's."""
 MOST_THREADS = 64
 threads = 1
-"""Threads that the compiled kernels may use: see `use_threads`."""
+"""The number of threads that the compiled kernels may use, as set by `use_threads`."""
 
 
 def use_threads(count: int) -> None:
-    """From now on the compiled kernels use up to `count` threads where rows are so long that it pays; NumPy's code uses one.
+    """Let the compiled kernels use up to `count` threads on large arrays. Results do not depend on the number.
 
-    The bits are the same with any number. Raises ValueError where it is not from 1 to MOST_THREADS.
+    Without the compiled kernels this does nothing.
+
+    Raises:
+        ValueError: If `count` is not between 1 and MOST_THREADS.
     """
     global threads
     if c is None:
@@ -73,9 +77,9 @@ def use_threads(count: int) -> None:
 
 
 def each(work: Callable[[P], T], parts: Sequence[P]) -> Iterable[T]:
-    """What `work` returns for each part, in their order, by as many threads. For NumPy's code on arrays, which threads can share.
+    """Yield `work(part)` for each part in order, computed by up to `threads` threads.
 
-    There are no more results at a time than threads, as they may be large. Floating-point errors are treated as here.
+    Results may be large, so at most one per thread is held at a time. The threads inherit the caller's `np.errstate`.
     """
     if threads == 1 or len(parts) == 1:
         yield from map(work, parts)
@@ -86,22 +90,25 @@ def each(work: Callable[[P], T], parts: Sequence[P]) -> Iterable[T]:
 
 
 def device_of(v: Any) -> Any:
-    """The `Device` where v lies; None on the CPU."""
+    """Return the `Device` that holds the array v, or None if v is on the CPU."""
     return None if isinstance(v, np.ndarray) else device
 
 
 def namespace(v: Any) -> Any:
-    """The module that makes arrays where v lies: NumPy or CuPy."""
+    """Return the array module of v, NumPy or CuPy."""
     return np if device is None or isinstance(v, np.ndarray) else device.namespace
 
 
 def of(v: Any) -> Any:
-    """(what stands for `c` where v lies, or None for NumPy code; what makes new arrays there)."""
+    """Return the provider of the dense kernels for the array v, and the function `empty` of its device.
+
+    The provider is `c`, the `Device`, or None for the NumPy code.
+    """
     return (c, np.empty) if device is None or isinstance(v, np.ndarray) else (device, device.empty)
 
 
 def sparse_of(v: Any) -> Any:
-    """The same of `sparse`."""
+    """Like `of`, but with `sparse` as the provider on the CPU."""
     return (sparse, np.empty) if device is None or isinstance(v, np.ndarray) else (device, device.empty)
 
 

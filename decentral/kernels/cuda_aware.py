@@ -15,7 +15,7 @@ def supports_cuda(mpi: Any) -> bool:
     Open MPI 5.0 has no `mpi_memory_alloc_kinds`. It has `MPIX_Query_cuda_support`, as do MPICH and MVAPICH.
     """
     if "CRAY MPICH" in mpi.Get_library_version() and os.environ.get("MPICH_GPU_SUPPORT_ENABLED") != "1":
-        return False  # without this variable it takes every pointer for host memory
+        return False  # Without this variable, it treats every pointer as host memory.
     library = ctypes.CDLL(mpi.__file__)  # a lookup also searches the libraries that it is linked to
     if hasattr(library, "MPIX_Query_cuda_support"):
         return bool(library.MPIX_Query_cuda_support() == 1)

@@ -25,19 +25,19 @@ DEFINITION = re.compile(
 
 @cache
 def source() -> str:
-    """The text of all kernels. It is ASCII, because CuPy writes it to a file in the encoding of the locale."""
+    """Return the source of all kernels, as ASCII because CuPy writes it to a file in the encoding of the locale."""
     texts = ((Path(__file__).parent / "cuda" / name).read_text(encoding="utf-8") for name in FILES)
     lines = (line for text in texts for line in text.splitlines() if not line.startswith('#include "'))
     return "\n".join(lines).encode("ascii", "replace").decode()
 
 
 def symbol(name: str) -> str:
-    """The C name of a kernel in a `program`: `decentral_scatter_float_true` for `scatter<float, true>`."""
+    """Return the C name of a kernel in a `program`, such as `decentral_scatter_float_true` for `scatter<float, true>`."""
     return "_".join(["decentral", *re.findall(r"\w+", name)])
 
 
 def program(names: Iterable[str]) -> str:
-    """A text that defines these kernels and no others. A name is that of C++, with template arguments."""
+    """Return source code that defines only these kernels. The names are C++ names with template arguments."""
     return "\n".join([_parts()[0], *map(_instance, names), ""])
 
 

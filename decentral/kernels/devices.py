@@ -1,11 +1,11 @@
-"""A GPU on which the rows of a run lie, in the place of the CPU's memory: arrays of CuPy, and the CUDA kernels for them.
+"""Selects a GPU, moves arrays to and from it, and calls the CUDA kernels.
 
-Methods, problems and compressors are the same text for both: NumPy's functions work on CuPy's arrays, and
-`kernels.of(v)` is a `Device` for a v that lies there. The CPU draws batches and coins, evaluates metrics and writes files.
+Methods, problems and compressors run the same code on a CPU and a GPU, because NumPy's functions accept CuPy arrays and
+`kernels.of(v)` returns the `Device` for them. The CPU still draws batches, evaluates metrics and writes files.
 
-The CPU never waits for a kernel that finds something wrong. What it would have raised is noted in device memory, and
-`fetch` brings the notes along with the rows that it brings: when messages are sent to other processes, and when rows are
-recorded. Between two fetches a diverged run may go on for some rounds; its error names the last of them.
+Errors are deferred, so that the CPU need not wait for each kernel. A kernel flags invalid rows in device memory, and the
+next `Device.fetch` raises the error. That happens when messages go to other processes and when metrics are recorded. A
+diverged run may therefore continue for some rounds, and its error names the last of them.
 """
 
 from __future__ import annotations
@@ -21,27 +21,29 @@ from decentral.kernels import gpu
 
 Array = np.ndarray[Any, Any]
 SEARCHES = 16
-"""Streams of top-k whose last thresholds are kept."""
+"""The last top-k thresholds are cached for this many sequences of calls."""
 worker = 0
-"""The number of this process among the workers of a study on its machine. They take the GPUs in turn, as ranks do."""
+"""The index of this process among a study's workers on this machine. GPUs are assigned round-robin, as for ranks."""
 
 
 def check(name: str) -> None:
-    """Raise ConfigError for what is no device."""
+    """Raise ConfigError unless `name` is "cpu", "cuda" or "cuda:<number>"."""
     if name == "cpu":
         return
     kind, colon, number = name.partition(":")
     if kind != "cuda" or (colon and not number.isdigit()):
         raise ConfigError(
-            f'device = "{name}": give "cpu", "cuda" (each rank takes one of its machine\'s), or "cuda:0", "cuda:1", ...'
+            f'device = "{name}": give "cpu", "cuda" (assigns a GPU to each rank), or a specific GPU such as "cuda:0"'
         )
 
 
 def choose(name: str, local_rank: int = 0) -> Device | None:
-    """The device of a rank, which becomes that of `kernels`; None for "cpu".
+    """Select the device of a rank, store it in `kernels.device`, and return it. Return None for "cpu".
 
-    "cuda" gives the ranks or workers of a machine its visible GPUs in turn, so that several may share one.
-    Raises ConfigError without CuPy, a driver or such a device.
+    "cuda" assigns the visible GPUs round-robin to the ranks or workers of a machine, so several may share one.
+
+    Raises:
+        ConfigError: If CuPy, the driver or the requested GPU is missing.
     """
     check(name)
     kernels.device = None
@@ -51,7 +53,8 @@ def choose(name: str, local_rank: int = 0) -> Device | None:
     number = int(name.partition(":")[2] or (worker + local_rank) % max(count, 1))
     if number >= count:
         raise ConfigError(
-            f'device = "{name}": this machine has {count}, numbered from 0: use one of these, or device = "cpu"'
+            f'device = "{name}": the number of visible GPUs is {count}, and they are numbered from 0: '
+            'use one of them, or device = "cpu"'
         )
     gpu.cupy().cuda.Device(number).use()
     kernels.device = Device(number, gpu.cupy().cuda.runtime.getDeviceProperties(number)["name"].decode())
@@ -71,18 +74,18 @@ def count_gpus(name: str) -> int:
         raise ConfigError(f'device = "{name}" needs CuPy, which {problem}, or device = "cpu"') from None
     try:
         return int(runtime.getDeviceCount())
-    except Exception as error:  # of a class of CuPy's: no driver, no device
+    except Exception as error:  # CuPy raises its own classes if there is no driver or no device.
         reason = f"{error}{_likely_cause(str(error), runtime)}"
         raise ConfigError(f'device = "{name}": no GPU is available ({reason}): use device = "cpu"') from None
 
 
 def install_advice() -> str:
-    """The command that installs CuPy with the CUDA libraries. Two CuPy packages in one environment overwrite each other."""
+    """Return the command that installs CuPy with the CUDA libraries. Two CuPy packages would overwrite each other."""
     return f"{install_command('cupy-cuda13x[ctk]')} (cupy-cuda12x[ctk] for a V100, or if nvidia-smi shows CUDA 12)"
 
 
 def _likely_cause(error: str, runtime: Any) -> str:
-    """What to add to CUDA's error of finding no device."""
+    """Return a hint to append to CUDA's error when it finds no device, or ""."""
     if "Initialization" in error:
         return "; CUDA does not work in a fork of a process that has used it"
     # The error is the same for a missing driver, whose version is 0.
@@ -94,8 +97,8 @@ def _likely_cause(error: str, runtime: Any) -> str:
     return ""
 
 
-class _PassedOn:
-    """An attribute of a `Device`: the function of the same name in its `functions`, and on the class that of `gpu`."""
+class _Forwarded:
+    """A descriptor that forwards to the function of the same name in `Device.functions`, or on the class in `gpu`."""
 
     def __set_name__(self, owner: type, name: str) -> None:
         self.name = name
@@ -105,20 +108,24 @@ class _PassedOn:
 
 
 class Device:
-    """One GPU: rows to it and back, and the functions of `kernels.gpu` for rows there, which note and do not wait.
+    """One GPU. It copies arrays in both directions, and wraps the functions of `kernels.gpu` with deferred errors.
 
-    number, name : as CUDA has them;  round : the round of the last message
-    refused_of : how many rows the array had whose refused rows `fetch` raised
-    functions : the module `gpu`, or an object with its functions that checks them first (`self_check.gpu_kernels`)
+    Attributes:
+        number: CUDA's index of the GPU.
+        name: CUDA's name of the GPU.
+        round: The round of the last message.
+        refused_of: The number of rows of the array for which `fetch` last raised NonFiniteError.
+        functions: The module `gpu`, or a `self_check.gpu_kernels.Checked`, which verifies each kernel before its use.
     """
 
     def __init__(self, number: int, name: str):
         self.number, self.name = number, name
         self.round = self.refused_of = 0
         self.functions: Any = gpu
-        self._refused: dict[int, Any] = {}  # by the rows of an array: (rows,) int32, 1 for a row that must not be sent
-        self._damaged: dict[int, Any] = {}  # and for a row of bytes that no encoder makes
-        # of top-k, by the form of a call; the one used last is the last
+        # Error flags, one int32 per row, keyed by the number of rows of the checked array.
+        self._refused: dict[int, Any] = {}  # Rows that must not be sent.
+        self._damaged: dict[int, Any] = {}  # Received rows that are invalid.
+        # The search states of top-k, least recently used first.
         self._searches: dict[tuple[Any, ...], Any] = {}
 
     def __str__(self) -> str:
@@ -126,77 +133,71 @@ class Device:
 
     @property
     def namespace(self) -> Any:
-        """CuPy."""
+        """The module `cupy`."""
         return gpu.cupy()
 
     # --- to the device and back ---
 
     def give(self, a: Array) -> Array:
-        """A copy of an array of the CPU on the device; the CPU does not wait for the device's earlier work.
+        """Copy a host array to the device without waiting for earlier work.
 
-        Pinned memory, from `buffer` or `fetch`, is read when the device gets to it: do not write to it before the next `fetch`.
+        Pinned memory, from `buffer` or `fetch`, is read asynchronously. Do not write to it before the next `fetch`.
         """
         return gpu.cupy().asarray(a)
 
     def empty(self, shape: tuple[int, ...], dtype: Any) -> Array:
-        """A new array on the device."""
+        """Return an uninitialized array on the device."""
         return gpu.cupy().empty(shape, dtype)
 
     def fetch(self, *arrays: Array) -> list[Array]:
-        """Copies on the CPU, in pinned memory; the one place where the CPU waits for the device, and it does so once, also
-        where nothing is copied: what lies on the device is then complete.
+        """Copy arrays to pinned host memory, and wait once for the current stream, even if no array is given.
 
-        Raises NonFiniteError (rows of an array of `refused_of` rows) or TransportError for what was noted up to here.
+        Raises:
+            NonFiniteError: If an earlier kernel flagged rows that must not be sent. See also `refused_of`.
+            TransportError: If an earlier kernel flagged an invalid payload.
         """
-        marks = self._marks()
-        copies = [_to_pinned(a) for a in (*marks, *arrays)]
+        flags = [*self._refused.values(), *self._damaged.values()]
+        host_flags = _to_pinned(np.concatenate(flags)) if flags else None
+        copies = [_to_pinned(a) for a in arrays]
         gpu.cupy().cuda.get_current_stream().synchronize()
-        self._look(copies[: len(marks)])
-        return copies[len(marks) :]
+        if host_flags is not None and host_flags.any():
+            self._raise_deferred()
+        return copies
 
     def start_fetch(self, a: Array) -> Array:
         """Return a copy in pinned memory, which is complete once the current stream has done its work up to here."""
         return _to_pinned(a)
 
     def buffer(self, nbytes: int, here: bool) -> Array:
-        """Bytes that MPI reads and writes: `here` on the device, else in pinned memory."""
+        """Allocate a buffer for MPI, on the device if `here` is set, and otherwise in pinned host memory."""
         return self.empty((nbytes,), np.uint8) if here else _pinned(nbytes)
 
-    def _marks(self) -> list[Array]:
-        """What was noted, in one array if in any."""
-        marks = [*self._refused.values(), *self._damaged.values()]
-        return [np.concatenate(marks)] if marks else []
-
-    def _look(self, noted: list[Array]) -> None:
-        if any(marks.any() for marks in noted):
-            self._raise()
-
-    def _raise(self) -> None:
+    def _raise_deferred(self) -> None:
         refused = self._refused
         self._refused, self._damaged = {}, {}
-        for count, marks in refused.items():
-            if (rows := np.flatnonzero(marks.get())).size:
+        for count, flags in refused.items():
+            if (rows := np.flatnonzero(flags.get())).size:
                 self.refused_of = count
                 raise NonFiniteError(rows.tolist())
-        raise damaged(f"round {self.round}, a scale, a code, a place or a number is out of range")
+        raise damaged(f"a scale, code, index or value is out of range, detected in round {self.round}")
 
     # --- kernels ---
 
-    words, halves = _PassedOn(), _PassedOn()
-    total, disagreement = _PassedOn(), _PassedOn()
-    pack_places, scatter, sample_places = _PassedOn(), _PassedOn(), _PassedOn()
-    correct, gain, pull = _PassedOn(), _PassedOn(), _PassedOn()
-    pairs_propose, pairs_encode, pairs_verify = _PassedOn(), _PassedOn(), _PassedOn()
-    pairs_integers, pairs_widen, pairs_apply = _PassedOn(), _PassedOn(), _PassedOn()
+    words, halves = _Forwarded(), _Forwarded()
+    total, disagreement = _Forwarded(), _Forwarded()
+    pack_places, scatter, sample_places = _Forwarded(), _Forwarded(), _Forwarded()
+    correct, gain, pull = _Forwarded(), _Forwarded(), _Forwarded()
+    pairs_propose, pairs_encode, pairs_verify = _Forwarded(), _Forwarded(), _Forwarded()
+    pairs_integers, pairs_widen, pairs_apply = _Forwarded(), _Forwarded(), _Forwarded()
 
     def quantize_encode(self, seed: int, round: int, tag: int, ids: Array, *rest: Any) -> None:
-        self._refusing(ids, self.functions.quantize_encode, seed, round, tag, ids, *rest)
+        self._encode(ids, self.functions.quantize_encode, seed, round, tag, ids, *rest)
 
     def absolute_encode(self, seed: int, round: int, tag: int, ids: Array, *rest: Any) -> None:
-        self._refusing(ids, self.functions.absolute_encode, seed, round, tag, ids, *rest)
+        self._encode(ids, self.functions.absolute_encode, seed, round, tag, ids, *rest)
 
     def sign_encode(self, v: Array, *rest: Any) -> None:
-        self._refusing(v, self.functions.sign_encode, v, *rest)
+        self._encode(v, self.functions.sign_encode, v, *rest)
 
     def top_k(
         self,
@@ -209,20 +210,20 @@ class Device:
         values: Array | None,
         stream: int,
     ) -> None:
-        form = stream, v.shape, v.dtype.char, k, minus is None
-        search = self._searches.pop(form, None)
+        key = stream, v.shape, v.dtype.char, k, minus is None
+        search = self._searches.pop(key, None)
         if search is None:
             search = gpu.cupy().zeros((len(v), gpu.SEARCH), np.int64)
-        self._searches[form] = search
+        self._searches[key] = search
         if len(self._searches) > SEARCHES:
             del self._searches[next(iter(self._searches))]
-        self._refusing(v, self.functions.top_k, v, minus, payload, start, k, low, values, search)
+        self._encode(v, self.functions.top_k, v, minus, payload, start, k, low, values, search)
 
     def quantize_decode(self, payload: Array, *rest: Any) -> bool:
-        return self._noting(self.functions.quantize_decode, payload, *rest)
+        return self._decode(self.functions.quantize_decode, payload, *rest)
 
     def quantize_advance(self, payload: Array, *rest: Any) -> bool:
-        return self._noting(self.functions.quantize_advance, payload, *rest)
+        return self._decode(self.functions.quantize_advance, payload, *rest)
 
     def mix(
         self,
@@ -235,49 +236,48 @@ class Device:
         out: Array,
         *grid: Any,
     ) -> bool | None:
-        """As that of C: None, and nothing is done, for plain numbers, and too many rows."""
+        """Like `mix` of the C extension. Return None and do nothing if the rows are uncompressed or too many."""
         if not grid[0] or rows > gpu.most_mixed(out.dtype):
             return None
         payload = blocks[0][1] if len(blocks) == 1 else np.concatenate([part for _, part in blocks])
-        return self._noting(self.functions.quantize_mix, payload, u, ptr, head, weights, out, *grid)
+        return self._decode(self.functions.quantize_mix, payload, u, ptr, head, weights, out, *grid)
 
     def absolute_decode(self, payload: Array, *rest: Any) -> bool:
-        return self._noting(self.functions.absolute_decode, payload, *rest)
+        return self._decode(self.functions.absolute_decode, payload, *rest)
 
     def sign_decode(self, payload: Array, *rest: Any) -> bool:
-        return self._noting(self.functions.sign_decode, payload, *rest)
+        return self._decode(self.functions.sign_decode, payload, *rest)
 
     def unpack_places(self, stream: Array, *rest: Any) -> bool:
-        return self._noting(self.functions.unpack_places, stream, *rest)
+        return self._decode(self.functions.unpack_places, stream, *rest)
 
-    def _refusing(self, rows: Array, encode: Callable[..., Any], *args: Any) -> None:
-        encode(*args, _marks(self._refused, rows))
+    def _encode(self, rows: Array, encode: Callable[..., Any], *args: Any) -> None:
+        encode(*args, _flags(self._refused, rows))
 
-    def _noting(self, decode: Callable[..., Any], payload: Array, *rest: Any) -> bool:
-        decode(payload, *rest, _marks(self._damaged, payload))
+    def _decode(self, decode: Callable[..., Any], payload: Array, *rest: Any) -> bool:
+        decode(payload, *rest, _flags(self._damaged, payload))
         return True
 
     def all_finite(self, v: Array, to_send: bool = False) -> bool:
-        """True; rows of v (rows, d) with NaN or infinity are noted, as damaged or as rows that must not be sent."""
-        marks = _marks(self._refused if to_send else self._damaged, v)
-        marks |= ~np.isfinite(v).all(axis=1)
+        """Flag the rows of v that hold NaN or infinity for the next `fetch`, and return True."""
+        flags = _flags(self._refused if to_send else self._damaged, v)
+        flags |= ~np.isfinite(v).all(axis=1)
         return True
 
 
-def _marks(of: dict[int, Any], v: Array) -> Any:
-    """The notes for arrays with as many rows as v."""
-    if len(v) not in of:
-        of[len(v)] = gpu.cupy().zeros(len(v), np.int32)
-    return of[len(v)]
+def _flags(by_rows: dict[int, Any], v: Array) -> Any:
+    """Return the error flags for arrays with as many rows as v, creating them at first use."""
+    if len(v) not in by_rows:
+        by_rows[len(v)] = gpu.cupy().zeros(len(v), np.int32)
+    return by_rows[len(v)]
 
 
 def _to_pinned(a: Any) -> Array:
-    """A copy that is there when the stream is synchronized."""
+    """Start a copy to pinned host memory. It is complete once the stream has been synchronized."""
     copy = _pinned(a.nbytes).view(a.dtype).reshape(a.shape)
     a.get(out=copy, blocking=False)
     return copy
 
 
 def _pinned(nbytes: int) -> Array:
-    """Pinned memory."""
     return np.frombuffer(gpu.cupy().cuda.alloc_pinned_memory(max(1, nbytes)), np.uint8, nbytes)

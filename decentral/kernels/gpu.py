@@ -1,12 +1,15 @@
-"""The inner loops on a GPU: functions of the C extensions in ``kernels`` for CuPy arrays, by the CUDA kernels in cuda/.
+"""The functions of the C extensions for CuPy arrays, implemented by the CUDA kernels in cuda/.
 
-Same signatures, same bits; what the C extensions have not got says so. All rows of a call are served together, on CuPy's
-current stream. Nothing waits for the device, except a function that reports bad rows or damaged scales: it reads one
-number a row back. Give it ``bad``, zeros (rows,) int32 on the device, and it only marks these rows there, does not wait
-and returns None; who sends the payload looks at `bad` then.
+They have the signatures of the C functions and give the same bits, unless stated. Each call processes all rows at once,
+on CuPy's current stream.
 
-Arrays are C-contiguous. Shapes and types are checked, ValueError; what is in ptr, head and at is not. A kernel is compiled
-when it is first called, for one type and one width of code, in seconds; CuPy keeps it in ~/.cupy/kernel_cache.
+Only functions that report invalid rows wait for the device. Encoders return the list of rows that must not be sent, or
+None. Decoders return whether all rows are valid. To avoid the wait, pass ``bad``, an int32 array of zeros of shape
+(rows,) on the device. The function then flags the invalid rows there and returns None.
+
+Arrays must be C-contiguous. Wrong shapes and dtypes raise ValueError, but the contents of index arrays are not checked.
+Each kernel is compiled at its first call for one dtype and code width, which takes seconds. CuPy caches the result in
+~/.cupy/kernel_cache.
 """
 
 from __future__ import annotations
@@ -27,8 +30,9 @@ from decentral.kernels.primal_dual import BLOCK
 LANES, TILE, WARPS, THREADS = 32, 1024, 8, 256
 LARGEST, TWO_NORM, HALF_LARGEST, MEAN, GIVEN = range(5)
 DIGIT, BINS, SAMPLES, SCANNERS = 11, 2048, 32 * 256, 1024
-ROOM, ENOUGH = 1 << 15, 1024  # bytes of shared memory of `quantize_mix`; blocks that keep a device at work
-SEARCH = 6  # 64-bit numbers of a `Search`
+ROOM = 1 << 15  # bytes of shared memory in `quantize_mix`
+ENOUGH = 1024  # thread blocks that keep a device busy
+SEARCH = 6  # size of the struct `Search` in 64-bit words
 OPTIONS = ("-std=c++17", "--fmad=false")  # CuPy appends -ftz=true: see tile.cuh
 REALS = {"f": "float", "d": "double"}
 INTEGERS = "lq"  # int64
@@ -40,13 +44,13 @@ _records: list[list[str]] = []
 
 @cache
 def cupy() -> Any:
-    """CuPy; imported at the first call."""
+    """Import and return CuPy."""
     return import_module("cupy")
 
 
 @cache
 def kernel(name: str, device: int) -> Any:
-    """The compiled kernel, by its C++ name with template arguments."""
+    """Compile and return a kernel, given its C++ name with template arguments."""
     return cupy().RawModule(code=program([name]), options=OPTIONS).get_function(symbol(name))
 
 
@@ -71,37 +75,38 @@ def _ceil(a: int, b: int) -> int:
     return -(-a // b)
 
 
-def _require(truth: Any, what: str) -> None:
-    if not truth:
-        raise ValueError(what)
+def _require(condition: Any, message: str) -> None:
+    if not condition:
+        raise ValueError(message)
 
 
-def _take(name: str, a: Array, types: str, *shape: int) -> None:
-    """Raise ValueError unless the array is contiguous, of one of the types and of the shape."""
+def _check(name: str, a: Array, types: str, *shape: int) -> None:
+    """Raise ValueError unless the array is contiguous, has this shape, and has one of the dtype characters `types`."""
     if a.shape != shape or a.dtype.char not in types or not a.flags.c_contiguous:
+        allowed = " or ".join(dict.fromkeys(np.dtype(char).name for char in types))
         raise ValueError(
-            f"{name}: an array {a.shape} of {a.dtype} in place of a contiguous one {shape} of a type in {types!r}"
+            f"{name} must be a contiguous array of shape {shape} and type {allowed}, got shape {a.shape} and type {a.dtype}"
         )
 
 
 def _rows_of(v: Array, *others: Array | None) -> tuple[int, int]:
-    """The shape of v (rows, d). Raises ValueError unless the others are like it, or None."""
-    _take("v", v, "fd", len(v), v.shape[-1])
+    """Return the shape (rows, d) of v. Raise ValueError unless the others are None or have its shape and dtype."""
+    _check("v", v, "fd", len(v), v.shape[-1])
     for other in others:
         if other is not None:
-            _take("rows beside v", other, v.dtype.char, *v.shape)
+            _check("an array that accompanies v", other, v.dtype.char, *v.shape)
     rows, d = v.shape
     return rows, d
 
 
-def _rows_bad(bad: Array | None, rows: int) -> Array:
+def _error_flags(bad: Array | None, rows: int) -> Array:
     if bad is None:
         return cupy().zeros(rows, np.int32)
-    _take("bad", bad, "i", rows)
+    _check("bad", bad, "i", rows)
     return bad
 
 
-def _list(bad: Array) -> list[int] | None:
+def _flagged_rows(bad: Array) -> list[int] | None:
     return np.flatnonzero(cupy().asnumpy(bad)).tolist() or None
 
 
@@ -109,18 +114,18 @@ def _list(bad: Array) -> list[int] | None:
 
 
 def words(seed: int, round: int, tag: int, ids: Array, out: Array) -> None:
-    """out (rows, count) uint32; see `Key.words`."""
+    """Fill `out` (rows, count) with random uint32; see `Key.words`."""
     _draw("words", 4, seed, round, tag, ids, out, "I")
 
 
 def halves(seed: int, round: int, tag: int, ids: Array, out: Array) -> None:
-    """out (rows, count) uint16; see `Key.halves`."""
+    """Fill `out` (rows, count) with random uint16; see `Key.halves`."""
     _draw("halves", 8 * LANES, seed, round, tag, ids, out, "H")
 
 
 def _draw(name: str, each: int, seed: int, round: int, tag: int, ids: Array, out: Array, char: str) -> None:
-    _take("ids", ids, INTEGERS, len(ids))
-    _take("out", out, char, len(ids), out.shape[-1])
+    _check("ids", ids, INTEGERS, len(ids))
+    _check("out", out, char, len(ids), out.shape[-1])
     rows, count = out.shape
     threads = rows * _ceil(count, each) * (1 if each == 4 else LANES)
     _launch(name, _ceil(threads, THREADS), *_key(seed, round, tag), ids, out, np.int64(rows), np.int64(count))
@@ -149,25 +154,25 @@ def quantize_encode(
     reach: float,
     bad: Array | None = None,
 ) -> list[int] | None:
-    """payload (rows, row_bytes) of v (rows, d), or of v − minus; the rows that must be refused, or None."""
+    """Quantize `v` (rows, d), or `v - minus`, into `payload`; see `Grid`."""
     rows, d = _rows_of(v, minus)
-    _take("ids", ids, INTEGERS, rows)
+    _check("ids", ids, INTEGERS, rows)
     row_bytes = _row_bytes(payload, rows, d, top, width, block)
-    marks, norm = _rows_bad(bad, rows), TWO_NORM if two_norm else LARGEST
-    if reach or d > TILE and TILE % block:
+    marks, norm = _error_flags(bad, rows), TWO_NORM if two_norm else LARGEST
+    if reach or (d > TILE and TILE % block):
         _block_scales(v, minus, payload, block, MEAN if reach else norm, marks, reach)
         norm = GIVEN
     sizes = (np.int64(n) for n in (rows, d, block, row_bytes))
-    choices = np.uint32(_ends(block)), np.int32(top), np.int32(bool(dithered))
+    choices = np.uint32(_block_ends(block)), np.int32(top), np.int32(bool(dithered))
     name = f"quantize_encode<{REALS[v.dtype.char]}, {width}, {str(minus is not None).lower()}, {norm}>"
     blocks = _ceil(rows * _ceil(d, TILE), WARPS)
     _launch(name, blocks, *_key(seed, round, tag), ids, v, minus, payload, *sizes, *choices, marks)
-    return _list(marks) if bad is None else None
+    return _flagged_rows(marks) if bad is None else None
 
 
 @cache
-def _ends(block: int) -> int:
-    """Bit r: a block ends with row r of a tile, where blocks begin with the tile."""
+def _block_ends(block: int) -> int:
+    """Return a mask whose bit r is set if a block ends with row r of a tile. The first block starts with the tile."""
     each = _ceil(block, LANES)
     return sum(1 << r for r in range(LANES) if (r + 1) % each == 0)
 
@@ -192,18 +197,20 @@ def _finish_scales(
 
 
 def _row_bytes(payload: Array, rows: int, d: int, top: int, width: int, block: int) -> int:
-    """Bytes of a row of the payload. Raises ValueError where they are not those of the grid."""
-    _require(1 <= width <= 17 and 1 <= top < 1 << width, "top or width")
-    _require(1 <= d < 1 << 35 and block >= 1 and (block % LANES == 0 or block >= d), "d or block")
+    """Return the bytes per row of the payload. Raise ValueError if its shape does not match the grid."""
+    _require(1 <= width <= 17 and 1 <= top < 1 << width, f"top = {top} or width = {width} is out of range")
+    _require(
+        1 <= d < 1 << 35 and block >= 1 and (block % LANES == 0 or block >= d), f"d = {d} or block = {block} is invalid"
+    )
     row_bytes = 4 * _ceil(d, block) + _ceil(d * width, 8)
-    _take("payload", payload, "B", rows, row_bytes)
+    _check("payload", payload, "B", rows, row_bytes)
     return row_bytes
 
 
 def quantize_decode(
     payload: Array, out: Array, top: int, width: int, block: int, gain: float, bad: Array | None = None
 ) -> bool | None:
-    """out (rows, d) = gain C; are all scales in range?"""
+    """Write the decoded rows times `gain` to `out` (rows, d)."""
     return _decode(payload, None, out, top, width, block, gain, 0.0, bad)
 
 
@@ -218,7 +225,7 @@ def quantize_advance(
     eta: float,
     bad: Array | None = None,
 ) -> bool | None:
-    """With q = gain C: out = u + q where it is not None, then u ← u + eta q; are all scales in range?"""
+    """With q the decoded rows times `gain`, set out = u + q unless `out` is None, and then u ← u + eta q."""
     return _decode(payload, u, out, top, width, block, gain, eta, bad)
 
 
@@ -231,17 +238,17 @@ def _decode(
     block: int,
     gain: float,
     eta: float,
-    given: Array | None,
+    bad: Array | None,
 ) -> bool | None:
-    shown: Array = out if u is None else u
-    rows, d = _rows_of(shown, out)
+    like: Array = out if u is None else u
+    rows, d = _rows_of(like, out)
     row_bytes = _row_bytes(payload, rows, d, top, width, block)
-    bad, real = _rows_bad(given, rows), shown.dtype.type
-    name = f"quantize_decode<{REALS[shown.dtype.char]}, {width}, {str(u is not None).lower()}>"
+    marks, real = _error_flags(bad, rows), like.dtype.type
+    name = f"quantize_decode<{REALS[like.dtype.char]}, {width}, {str(u is not None).lower()}>"
     sizes = (np.int64(n) for n in (rows, d, block, row_bytes))
     blocks = _ceil(rows * _ceil(d, TILE), WARPS)
-    _launch(name, blocks, payload, u, out, real(eta), *sizes, np.int32(top), real(gain), bad)
-    return _list(bad) is None if given is None else None
+    _launch(name, blocks, payload, u, out, real(eta), *sizes, np.int32(top), real(gain), marks)
+    return _flagged_rows(marks) is None if bad is None else None
 
 
 def quantize_mix(
@@ -258,22 +265,23 @@ def quantize_mix(
     eta: float,
     bad: Array | None = None,
 ) -> bool | None:
-    """With q = gain C (rows, d) and û = u + q, or q without u: out = `disagreement` of û, then u ← u + eta q; are all scales in range?
+    """Decode at most `most_mixed` rows and write their `disagreement` to `out`, like `mix` of the C extension.
 
-    At most `most_mixed` rows. In C it is `mix`.
+    With q the decoded rows times `gain`, this is the disagreement of u + q, followed by u ← u + eta q. If `u` is None,
+    it is the disagreement of q.
     """
     (n, d), m, real = out.shape, len(head), out.dtype.type
     rows = len(payload)
-    _take("out", out, "fd", n, d)
+    _check("out", out, "fd", n, d)
     if u is not None:
-        _take("u", u, out.dtype.char, rows, d)
-    _take("ptr", ptr, INTEGERS, n + 1)
-    _take("head", head, INTEGERS, m)
+        _check("u", u, out.dtype.char, rows, d)
+    _check("ptr", ptr, INTEGERS, n + 1)
+    _check("head", head, INTEGERS, m)
     if weights is not None:
-        _take("weights", weights, out.dtype.char, m)
-    _require(n <= rows <= most_mixed(out.dtype), "rows")
+        _check("weights", weights, out.dtype.char, m)
+    _require(n <= rows <= most_mixed(out.dtype), f"the payload has {rows} rows, too few or too many to mix")
     row_bytes = _row_bytes(payload, rows, d, top, width, block)
-    marks, group = _rows_bad(bad, rows), LANES
+    marks, group = _error_flags(bad, rows), LANES
     while group > 1 and (
         group * rows > most_mixed(out.dtype) or (group * rows > 2 * WARPS and _ceil(d, LANES * group) < ENOUGH)
     ):
@@ -281,11 +289,11 @@ def quantize_mix(
     sizes = (np.int64(x) for x in (rows, n, d, block, row_bytes))
     name, grid = f"quantize_mix<{REALS[out.dtype.char]}, {width}>", (np.int32(group), np.int32(top), real(gain))
     _launch(name, _ceil(d, LANES * group), payload, u, real(eta), ptr, head, weights, out, *sizes, *grid, marks)
-    return _list(marks) is None if bad is None else None
+    return _flagged_rows(marks) is None if bad is None else None
 
 
 def most_mixed(dtype: Any) -> int:
-    """Rows that `quantize_mix` takes: their û must fit into the shared memory of a block."""
+    """Return the largest number of rows for `quantize_mix`, which holds them in a thread block's shared memory."""
     return ROOM // (LANES * np.dtype(dtype).itemsize)
 
 
@@ -305,34 +313,34 @@ def absolute_encode(
     dithered: bool,
     bad: Array | None = None,
 ) -> list[int] | None:
-    """payload of v (rows, d), see `Absolute`; the rows that must be refused, or None. Not in C."""
+    """Encode `v` (rows, d) into `payload`; see `Absolute`. There is no C version."""
     rows, d = _rows_of(v)
-    _take("ids", ids, INTEGERS, rows)
+    _check("ids", ids, INTEGERS, rows)
     row_bytes, real = _code_bytes(payload, rows, d, top, width), v.dtype.type
-    marks, sizes = _rows_bad(bad, rows), (np.int64(n) for n in (rows, d, row_bytes))
+    marks, sizes = _error_flags(bad, rows), (np.int64(n) for n in (rows, d, row_bytes))
     steps, choices = (real(step), real((top + 2) * step)), (np.int32(top), np.int32(width), np.int32(bool(dithered)))
     name = f"absolute_encode<{REALS[v.dtype.char]}>"
     blocks = _ceil(rows * _ceil(row_bytes, 4), THREADS)
     _launch(name, blocks, *_key(seed, round, tag), ids, v, payload, *steps, *sizes, *choices, marks)
-    return _list(marks) if bad is None else None
+    return _flagged_rows(marks) if bad is None else None
 
 
 def absolute_decode(
     payload: Array, out: Array, top: int, width: int, step: float, bad: Array | None = None
 ) -> bool | None:
-    """out (rows, d) from the payload of `absolute_encode`; are all codes in range? Not in C."""
+    """Decode the payload of `absolute_encode` into `out` (rows, d). There is no C version."""
     rows, d = _rows_of(out)
     row_bytes = _code_bytes(payload, rows, d, top, width)
-    marks, sizes = _rows_bad(bad, rows), (np.int64(n) for n in (rows, d, row_bytes))
+    marks, sizes = _error_flags(bad, rows), (np.int64(n) for n in (rows, d, row_bytes))
     name, grid = f"absolute_decode<{REALS[out.dtype.char]}>", (np.int32(top), np.int32(width))
     _launch(name, _ceil(rows * d, THREADS), payload, out, out.dtype.type(step), *sizes, *grid, marks)
-    return _list(marks) is None if bad is None else None
+    return _flagged_rows(marks) is None if bad is None else None
 
 
 def _code_bytes(payload: Array, rows: int, d: int, top: int, width: int) -> int:
-    """Bytes of a row of codes alone. Raises ValueError where they are not those of the payload."""
-    _require(1 <= width <= 16 and 1 <= top < 1 << width and 1 <= d < 1 << 35, "top, width or d")
-    _take("payload", payload, "B", rows, _ceil(d * width, 8))
+    """Return the bytes per row of a payload without scales. Raise ValueError if its shape does not match."""
+    _require(1 <= width <= 16 and 1 <= top < 1 << width and 1 <= d < 1 << 35, "top, width or d is out of range")
+    _check("payload", payload, "B", rows, _ceil(d * width, 8))
     return _ceil(d * width, 8)
 
 
@@ -342,13 +350,13 @@ def _code_bytes(payload: Array, rows: int, d: int, top: int, width: int) -> int:
 def sign_encode(
     v: Array, minus: Array | None, payload: Array, mean: bool, bad: Array | None = None
 ) -> list[int] | None:
-    """payload (rows, 4 + ceil(d/8)) of v (rows, d), or of v − minus; the rows that must be refused, or None.
+    """Encode the signs of `v` (rows, d), or of `v - minus`, into `payload` (rows, 4 + ceil(d/8)).
 
-    The scale is half the largest magnitude, or the mean of the magnitudes.
+    The scale is the mean magnitude if `mean` is set, and otherwise half the largest.
     """
     rows, d = _rows_of(v, minus)
-    _take("payload", payload, "B", rows, 4 + _ceil(d, 8))
-    marks, parts, norm = _rows_bad(bad, rows), _ceil(d, WARPS * TILE), MEAN if mean else HALF_LARGEST
+    _check("payload", payload, "B", rows, 4 + _ceil(d, 8))
+    marks, parts, norm = _error_flags(bad, rows), _ceil(d, WARPS * TILE), MEAN if mean else HALF_LARGEST
     largest = cupy().empty((rows, 1, parts), np.float64)
     sums = cupy().empty_like(largest) if mean else None
     sizes = (np.int64(n) for n in (d, parts, payload.shape[1]))
@@ -356,17 +364,17 @@ def sign_encode(
         f"sign_encode<{REALS[v.dtype.char]}>", rows * parts, v, minus, payload, largest, sums, *sizes, np.int32(norm)
     )
     _finish_scales(largest, sums, payload, norm, d, d, marks)
-    return _list(marks) if bad is None else None
+    return _flagged_rows(marks) if bad is None else None
 
 
 def sign_decode(payload: Array, out: Array, bad: Array | None = None) -> bool | None:
-    """out (rows, d) from the payload of `sign_encode`; are all scales in range?"""
+    """Decode the payload of `sign_encode` into `out` (rows, d)."""
     rows, d = out.shape
-    _take("out", out, "fd", rows, d)
-    _take("payload", payload, "B", rows, 4 + _ceil(d, 8))
-    marks, sizes = _rows_bad(bad, rows), (np.int64(n) for n in (rows, d, payload.shape[1]))
+    _check("out", out, "fd", rows, d)
+    _check("payload", payload, "B", rows, 4 + _ceil(d, 8))
+    marks, sizes = _error_flags(bad, rows), (np.int64(n) for n in (rows, d, payload.shape[1]))
     _launch(f"sign_decode<{REALS[out.dtype.char]}>", _ceil(rows * _ceil(d, TILE), WARPS), payload, out, *sizes, marks)
-    return _list(marks) is None if bad is None else None
+    return _flagged_rows(marks) is None if bad is None else None
 
 
 # --- top-k ---------------------------------------------------------------------------------------------------------------
@@ -383,36 +391,36 @@ def top_k(
     search: Array | None = None,
     bad: Array | None = None,
 ) -> list[int] | None:
-    """The k entries of largest magnitude of each row of v (rows, d), or of v − minus, ties to the smallest place, in order.
+    """Encode the k largest magnitudes of each row of `v`, or of `v - minus`. Ties go to the lowest index.
 
-    Their places go to payload[:, start:], coded as `Places` with this `low`; their values to `values` (rows, k), or where it
-    is None to payload[:, :start]. Returns the rows that hold NaN or infinity, or None.
+    The indices go to `payload[:, start:]`, coded as `Places` with this `low`. The values go to `values` (rows, k), or
+    to `payload[:, :start]` if it is None.
 
-    search (rows, SEARCH) int64, zeros at first: what the last call of such rows found, for the next one to be faster. It
-    changes no result. Not in C.
+    `search` is an int64 array of shape (rows, SEARCH), initially zero, that carries thresholds from one call to the
+    next. It speeds up the search and does not change the result. The C version does not have it.
     """
     rows, d = _rows_of(v, minus)
-    _require(1 <= k <= d < 1 << 35, "k or d")
-    _take("payload", payload, "B", rows, start + _place_bytes(d, k, low))
+    _require(1 <= k <= d < 1 << 35, f"k = {k} or d = {d} is out of range")
+    _check("payload", payload, "B", rows, start + _place_bytes(d, k, low))
     if values is None:
-        _require(start == k * v.dtype.itemsize, "start")
+        _require(start == k * v.dtype.itemsize, "start must be the number of bytes of k values")
         kept = cupy().empty((rows, k), v.dtype)
     else:
-        _take("values", values, v.dtype.char, rows, k)
+        _check("values", values, v.dtype.char, rows, k)
         kept = values
     if search is None or d <= SAMPLES:
         search = cupy().zeros((rows, SEARCH), np.int64)
-    _take("search", search, INTEGERS, rows, SEARCH)
-    places, marks = cupy().empty((rows, k), np.int64), _rows_bad(bad, rows)
+    _check("search", search, INTEGERS, rows, SEARCH)
+    places, marks = cupy().empty((rows, k), np.int64), _error_flags(bad, rows)
     _select(v, minus, kept, places, search, marks)
     if values is None:
         payload[:, :start] = kept.view(np.uint8)
     _pack_places(places, d, low, payload, start)
-    return _list(marks) if bad is None else None
+    return _flagged_rows(marks) if bad is None else None
 
 
 def _select(v: Array, u: Array | None, values: Array, places: Array, search: Array, bad: Array) -> None:
-    """`top_k` up to its values and places (rows, k)."""
+    """Write the values and indices (rows, k) of `top_k`, without coding them."""
     (rows, d), k = v.shape, places.shape[1]
     cp, real = cupy(), REALS[v.dtype.char]
     tiles, sampled = _ceil(d, TILE), min(d, SAMPLES)
@@ -427,7 +435,7 @@ def _select(v: Array, u: Array | None, values: Array, places: Array, search: Arr
     _launch(f"top_k_filter<{real}>", warps, v, u, search, *slots, above, ties, n, width, room, bad)
     scan = np.int64(tiles), np.int64(k), np.int64(3 * tiles * capacity // 4)
     _launch("top_k_scan", rows, search, above, ties, *before, *scan, np.int32(1), threads=SCANNERS)
-    if sampled < d:  # else the sample was the row, and every search is settled
+    if sampled < d:  # Otherwise the sample was the whole row, and the threshold is exact.
         bins, kept = cp.zeros((rows, BINS), np.uint32), cp.empty((2, rows, tiles), np.uint32)
         blocks, bits = min(_ceil(tiles, WARPS), 512), 31 if real == "float" else 63
         while bits:
@@ -443,8 +451,10 @@ def _select(v: Array, u: Array | None, values: Array, places: Array, search: Arr
 
 
 def _sample_plan(d: int, k: int) -> tuple[int, int]:
-    """(rank in the sample, slots of a tile): a threshold that four deviations put below the k-th largest, and room for what
-    passes it; neither decides what is kept."""
+    """Return the rank of the trial threshold in the sample, and the slots per tile for the entries that pass it.
+
+    The threshold lies four standard deviations below the k-th largest magnitude. Both numbers affect only the speed.
+    """
     if d <= SAMPLES:
         rank = k
     else:
@@ -460,19 +470,19 @@ def _sample_plan(d: int, k: int) -> tuple[int, int]:
 
 
 def _high_bits(d: int, k: int, low: int) -> int:
-    return d if low < 0 else k + (d - 1 >> low) - 1
+    return d if low < 0 else k + ((d - 1) >> low) - 1
 
 
 def _place_bytes(d: int, k: int, low: int) -> int:
-    _require(1 <= k <= d < 1 << 35 and -1 <= low <= 35, "k, d or low")
+    _require(1 <= k <= d < 1 << 35 and -1 <= low <= 35, f"k = {k}, d = {d} or low = {low} is out of range")
     return _ceil(k * max(low, 0) + _high_bits(d, k, low), 8)
 
 
 def pack_places(places: Array, d: int, low: int, out: Array) -> None:
-    """out (rows, bytes), the code of places (rows, k) that rise below d; see `Places.pack`."""
+    """Encode increasing indices (rows, k) below d into `out`; see `Places.pack`."""
     rows, k = places.shape
-    _take("places", places, INTEGERS, rows, k)
-    _take("out", out, "B", rows, _place_bytes(d, k, low))
+    _check("places", places, INTEGERS, rows, k)
+    _check("out", out, "B", rows, _place_bytes(d, k, low))
     _pack_places(places, d, low, out, 0)
 
 
@@ -484,19 +494,19 @@ def _pack_places(places: Array, d: int, low: int, payload: Array, start: int) ->
 
 
 def unpack_places(stream: Array, d: int, low: int, places: Array, bad: Array | None = None) -> bool | None:
-    """places (rows, k) of a stream (rows, bytes); are they k places that rise below d?"""
+    """Decode `stream` into `places` (rows, k). A row is valid if it holds k increasing indices below d."""
     rows, k = places.shape
-    _take("places", places, INTEGERS, rows, k)
-    _take("stream", stream, "B", rows, _place_bytes(d, k, low))
-    marks = _rows_bad(bad, rows)
+    _check("places", places, INTEGERS, rows, k)
+    _check("stream", stream, "B", rows, _place_bytes(d, k, low))
+    marks = _error_flags(bad, rows)
     _unpack_places(stream, d, low, places, marks)
     sizes = (np.int64(n) for n in (rows, k, d))
     _launch("check_places", _ceil(rows * k, THREADS), places, *sizes, marks)
-    return _list(marks) is None if bad is None else None
+    return _flagged_rows(marks) is None if bad is None else None
 
 
 def _unpack_places(stream: Array, d: int, low: int, places: Array, bad: Array) -> None:
-    """`unpack_places` of rows that may be longer than their code."""
+    """Decode like `unpack_places`, but allow rows that are longer than their code."""
     rows, k = places.shape
     tiles = _ceil(stream.shape[1], TILE // 8)
     counts, before = cupy().empty((rows, tiles), np.uint32), cupy().empty((rows, tiles), np.int64)
@@ -508,29 +518,29 @@ def _unpack_places(stream: Array, d: int, low: int, places: Array, bad: Array) -
 
 
 def sample_places(seed: int, round: int, tag: int, ids: Array, d: int, places: Array) -> None:
-    """places (rows, k) that rise below d: for each row those of `sample_batches`, sorted. Not in C.
+    """Fill `places` (rows, k) with the sorted indices that `sample_batches` draws. There is no C version.
 
-    All steps of Floyd's algorithm at once, by a table of d numbers: 4 d bytes a row while it runs, and the time to clear them.
+    All steps of Floyd's algorithm run in parallel, with a temporary table of 4 d bytes per row.
     """
     rows, k = places.shape
-    _require(1 <= k <= d < 1 << 32, "k or d")
-    _take("places", places, INTEGERS, rows, k)
+    _require(1 <= k <= d < 1 << 32, f"k = {k} or d = {d} is out of range")
+    _check("places", places, INTEGERS, rows, k)
     drawn, first = cupy().empty((rows, k), np.uint32), cupy().zeros((rows, d), np.uint32)
     bits = cupy().zeros((rows, _ceil(d, LANES)), np.uint32)
     words(seed, round, tag, ids, drawn)
     sizes = tuple(np.int64(n) for n in (rows, k, d))
     _launch("sample_first", _ceil(rows * k, THREADS), drawn, first, *sizes)
     _launch("sample_places", _ceil(rows * k, THREADS), drawn, first, bits, *sizes)
-    _unpack_places(bits.view(np.uint8), d, -1, places, _rows_bad(None, rows))
+    _unpack_places(bits.view(np.uint8), d, -1, places, _error_flags(None, rows))
 
 
 def scatter(places: Array, values: Array, out: Array, step: float | None) -> None:
-    """out (rows, d) = values (rows, k) at places (rows, k), zeros elsewhere; with a step, out += step values at the places."""
+    """See `compressors.sparse.scatter`."""
     rows, d = out.shape
     k = places.shape[1]
-    _take("out", out, "fd", rows, d)
-    _take("places", places, INTEGERS, rows, k)
-    _take("values", values, out.dtype.char, rows, k)
+    _check("out", out, "fd", rows, d)
+    _check("places", places, INTEGERS, rows, k)
+    _check("values", values, out.dtype.char, rows, k)
     if step is None:
         out[...] = 0
     sizes = (np.int64(n) for n in (rows, k, d))
@@ -542,29 +552,29 @@ def scatter(places: Array, values: Array, out: Array, step: float | None) -> Non
 
 
 def total(z: Array, ptr: Array, out: Array) -> None:
-    """out (n, d) = Σ z (m, d) over the arcs ptr[i]..ptr[i + 1] of each agent, in arc order."""
+    """Set out[i] to the sum of the rows `ptr[i] : ptr[i + 1]` of z, added in order."""
     n, d = out.shape
-    _take("out", out, "fd", n, d)
-    _take("z", z, out.dtype.char, len(z), d)
-    _take("ptr", ptr, INTEGERS, n + 1)
+    _check("out", out, "fd", n, d)
+    _check("z", z, out.dtype.char, len(z), d)
+    _check("ptr", ptr, INTEGERS, n + 1)
     _launch(f"total<{REALS[z.dtype.char]}>", _ceil(n * d, THREADS), z, ptr, out, np.int64(n), np.int64(d))
 
 
 def disagreement(x: Array, ptr: Array, head: Array, weights: Array | None, out: Array) -> None:
-    """out (n, d) = Σ_a weights[a] (x[i] − x[head[a]]), in arc order; x (known rows, d), weights None for ones."""
+    """Set out[i] = Σ_a weights[a] (x[i] − x[head[a]]) over the arcs of agent i, in order. Weights of None mean 1."""
     n, d = out.shape
-    _take("out", out, "fd", n, d)
-    _take("x", x, out.dtype.char, len(x), d)
-    _take("ptr", ptr, INTEGERS, n + 1)
-    _take("head", head, INTEGERS, len(head))
+    _check("out", out, "fd", n, d)
+    _check("x", x, out.dtype.char, len(x), d)
+    _check("ptr", ptr, INTEGERS, n + 1)
+    _check("head", head, INTEGERS, len(head))
     if weights is not None:
-        _take("weights", weights, out.dtype.char, len(head))
+        _check("weights", weights, out.dtype.char, len(head))
     sizes = np.int64(n), np.int64(d)
     _launch(f"disagreement<{REALS[x.dtype.char]}>", _ceil(n * d, THREADS), x, ptr, head, weights, out, *sizes)
 
 
 def all_finite(v: Array) -> bool:
-    """No NaN and no infinity in v."""
+    """Return whether v is free of NaN and infinity."""
     return bool(cupy().isfinite(v).all())
 
 
@@ -585,8 +595,8 @@ def correct(
     decay: float,
 ) -> None:
     """See `primal_dual.correct`."""
-    n, blocks = _piece(g=g, x=x, dual=dual, moment=moment)
-    _take("raw", raw, g.dtype.char, blocks)
+    n, blocks = _check_vectors(g=g, x=x, dual=dual, moment=moment)
+    _check("raw", raw, g.dtype.char, blocks)
     _require(moment is None or beta1, "moment must be None if beta1 is 0")
     shift = 0.0 if moment is None else (1 - beta1) / beta1
     numbers = map(g.dtype.type, (beta1, 1 - beta1, beta2, 1 - beta2, shift, unbias, shrink, sign, decay))
@@ -605,9 +615,9 @@ def correct(
 
 def gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:
     """See `primal_dual.gain`."""
-    n, blocks = _piece(second=second)
-    _take("raw", raw, second.dtype.char, blocks)
-    _take("out", out, "f", blocks)
+    n, blocks = _check_vectors(second=second)
+    _check("raw", raw, second.dtype.char, blocks)
+    _check("out", out, "f", blocks)
     numbers = map(second.dtype.type, (a, b))
     _launch(
         f"primal_dual_gain<{REALS[second.dtype.char]}>", _ceil(blocks, WARPS), second, raw, out, np.int64(n), *numbers
@@ -627,13 +637,13 @@ def pull(
     admm: bool,
 ) -> None:
     """See `primal_dual.pull`."""
-    n, blocks = _piece(x=x, dual=dual, moment=moment)
+    n, blocks = _check_vectors(x=x, dual=dual, moment=moment)
     char, degree = x.dtype.char, weights.size
-    _take("weights", weights, char, degree)
-    _take("known", known, char, 1 + degree, n)
-    _take("gains", gains, "f", 1 + degree, blocks)
+    _check("weights", weights, char, degree)
+    _check("known", known, char, 1 + degree, n)
+    _check("gains", gains, "f", 1 + degree, blocks)
     if ball is not None:
-        _take("ball", ball, "H" if char == "f" else "f", n)
+        _check("ball", ball, "H" if char == "f" else "f", n)
     numbers = np.int64(n), np.int64(degree), x.dtype.type(carry), x.dtype.type(mu), np.int32(bool(admm))
     _launch(
         f"primal_dual_pull<{REALS[char]}>", _ceil(n, THREADS), known, gains, weights, dual, ball, x, moment, *numbers
@@ -645,38 +655,38 @@ def pull(
 
 def pairs_propose(x: Array, reach: Array, unit: Array) -> None:
     """See `pairs.plain_propose`."""
-    n, blocks = _piece(x=x)
-    _take("reach", reach, "f", blocks)
-    _take("unit", unit, "H", blocks)
+    n, blocks = _check_vectors(x=x)
+    _check("reach", reach, "f", blocks)
+    _check("unit", unit, "H", blocks)
     _launch(f"pairs_propose<{REALS[x.dtype.char]}>", _ceil(blocks, WARPS), x, reach, unit, np.int64(n))
 
 
 def pairs_encode(x: Array, unit: Array, dither: Array, codes: Array, sums: Array) -> None:
     """See `pairs.plain_encode`."""
-    n, blocks = _piece(x=x)
-    _take("unit", unit, "H", blocks)
-    _take("dither", dither, "f", BLOCK)
-    _take_message(codes, sums, blocks)
+    n, blocks = _check_vectors(x=x)
+    _check("unit", unit, "H", blocks)
+    _check("dither", dither, "f", BLOCK)
+    _check_message(codes, sums, blocks)
     _launch(f"pairs_encode<{REALS[x.dtype.char]}>", _ceil(blocks, WARPS), x, unit, dither, codes, sums, np.int64(n))
 
 
 def pairs_verify(codes: Array, sums: Array, other_codes: Array, other_sums: Array, failed: Array) -> None:
     """See `pairs.plain_verify`."""
     blocks = len(codes)
-    _take_message(codes, sums, blocks)
-    _take_message(other_codes, other_sums, blocks)
-    _take("failed", failed, "B", blocks)
+    _check_message(codes, sums, blocks)
+    _check_message(other_codes, other_sums, blocks)
+    _check("failed", failed, "B", blocks)
     _launch("pairs_verify", _ceil(blocks, WARPS), codes, sums, other_codes, other_sums, failed, np.int64(blocks))
 
 
 def pairs_integers(x: Array, chosen: Array, unit: Array, dither: Array, out: Array) -> None:
     """See `pairs.plain_integers`."""
-    n, blocks = _piece(x=x)
+    n, blocks = _check_vectors(x=x)
     count = len(chosen)
-    _take("chosen", chosen, INTEGERS, count)
-    _take("unit", unit, "H", blocks)
-    _take("dither", dither, "f", BLOCK)
-    _take("out", out, "i", count, BLOCK)
+    _check("chosen", chosen, INTEGERS, count)
+    _check("unit", unit, "H", blocks)
+    _check("dither", dither, "f", BLOCK)
+    _check("out", out, "i", count, BLOCK)
     sizes = np.int64(n), np.int64(count)
     _launch(f"pairs_integers<{REALS[x.dtype.char]}>", _ceil(count, WARPS), x, chosen, unit, dither, out, *sizes)
 
@@ -694,13 +704,13 @@ def pairs_widen(
 ) -> None:
     """See `pairs.plain_widen`."""
     count, blocks = len(chosen), len(codes)
-    _take("chosen", chosen, INTEGERS, count)
-    _take("high", high, "B", count, BLOCK)
-    _take("other_high", other_high, "B", count, BLOCK)
-    _take_message(codes, sums, blocks)
-    _take_message(other_codes, other_sums, blocks)
-    _take("steps", steps, "i", count, BLOCK)
-    _take("failed", failed, "B", count)
+    _check("chosen", chosen, INTEGERS, count)
+    _check("high", high, "B", count, BLOCK)
+    _check("other_high", other_high, "B", count, BLOCK)
+    _check_message(codes, sums, blocks)
+    _check_message(other_codes, other_sums, blocks)
+    _check("steps", steps, "i", count, BLOCK)
+    _check("failed", failed, "B", count)
     arrays = chosen, high, codes, sums, other_high, other_codes, other_sums, steps, failed
     _launch("pairs_widen", _ceil(count, WARPS), *arrays, np.int64(count))
 
@@ -722,31 +732,31 @@ def pairs_apply(
     """See `pairs.plain_apply`."""
     like: Array = dual if x is None else x
     _require(like is not None, "x or dual must be given")
-    n, blocks = _piece(x=like, dual=dual, moment=moment)
-    _take("codes", codes, "B", blocks, BLOCK // 2)
-    _take("other_codes", other_codes, "B", blocks, BLOCK // 2)
-    _take("rows", rows, "i", blocks)
-    _take("repaired", repaired, "i", len(repaired), BLOCK)
-    _take("unit", unit, "H", blocks)
-    _take("gain", gain, "f", blocks)
+    n, blocks = _check_vectors(x=like, dual=dual, moment=moment)
+    _check("codes", codes, "B", blocks, BLOCK // 2)
+    _check("other_codes", other_codes, "B", blocks, BLOCK // 2)
+    _check("rows", rows, "i", blocks)
+    _check("repaired", repaired, "i", len(repaired), BLOCK)
+    _check("unit", unit, "H", blocks)
+    _check("gain", gain, "f", blocks)
     if reach is not None:
-        _take("reach", reach, "f", blocks)
+        _check("reach", reach, "f", blocks)
     repairs = (rows, repaired) if len(repaired) else (None, None)
     arrays = codes, other_codes, *repairs, unit, gain, x, reach, dual, moment
     numbers = np.int64(n), like.dtype.type(weight), like.dtype.type(carry)
     _launch(f"pairs_apply<{REALS[like.dtype.char]}>", _ceil(blocks, WARPS), *arrays, *numbers)
 
 
-def _take_message(codes: Array, sums: Array, blocks: int) -> None:
-    _take("codes", codes, "B", blocks, BLOCK // 2)
-    _take("sums", sums, "I", blocks)
+def _check_message(codes: Array, sums: Array, blocks: int) -> None:
+    _check("codes", codes, "B", blocks, BLOCK // 2)
+    _check("sums", sums, "I", blocks)
 
 
-def _piece(**arrays: Array) -> tuple[int, int]:
+def _check_vectors(**arrays: Array) -> tuple[int, int]:
     """Return the numbers of entries and of blocks. Raises ValueError unless the arrays are None or vectors of one length and type."""
     first, types = next(iter(arrays.values())), "fd"
     for name, a in arrays.items():
         if a is not None:
-            _take(name, a, types, first.size)
+            _check(name, a, types, first.size)
             types = a.dtype.char
     return first.size, _ceil(first.size, BLOCK)

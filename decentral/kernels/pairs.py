@@ -36,15 +36,15 @@ from decentral.kernels.primal_dual import BLOCK
 Array = Any  # of NumPy or CuPy
 
 MARGIN = 1.5 / 7
-"""Δ over r: seven steps of the grid cover one and a half times the last largest difference."""
+"""The ratio Δ/r. Seven grid steps cover 1.5 times the previous largest difference."""
 FORGET = 0.8
-"""The factor by which r falls in an exchange, at most."""
+"""In one exchange, r shrinks at most by this factor."""
 FIRST_GUESS = 2.0**-12
-"""Δ over the block's largest entry, before the first exchange."""
+"""The ratio of Δ to the block's largest magnitude before the first exchange."""
 FINEST = {"float32": 2.0**-22, "float64": 2.0**-29}
-"""Δ over the block's largest entry, at least. So a fits 32 bits."""
+"""The smallest ratio of Δ to the block's largest magnitude, so that the integers a fit in 32 bits."""
 SMALLEST, LARGEST = 2.0**-100, 2.0**120
-"""The least Δ and r, and the size of an entry from which its block is left out. No product is subnormal or overflows."""
+"""The smallest Δ and r, and the magnitude at which a block is skipped. They keep all products normal and finite."""
 INVALID = 0x7F80
 """The unit of a block with an entry that is NaN or too large. It is larger than any other."""
 MOST = 2**30 - 64

@@ -32,19 +32,21 @@ def correct(
     sign: float,
     decay: float,
 ) -> None:
-    """Before a step of Adam: replace the gradient g by H of (2), and shift Adam's first moment so that the step leaves m + λ in it.
+    """Before an Adam step, replace the gradient g by H of (2), and shift the first moment so that it becomes m + λ.
 
-    moment : Adam's first moment; None before its first step, and where beta1 is 0
-    raw (blocks,) : the running mean of the squared gradient, which is updated
-    unbias : 1 − beta1^t of the coming step t;  shrink : 1/√N
-    sign, decay : Adam will use sign · g + decay · x as its gradient. x is not read where decay is 0
+    Args:
+        moment: Adam's first moment. It is None before the first step, and if `beta1` is 0.
+        raw: The running mean of the squared gradient, shape (blocks,). It is updated in place.
+        unbias: The bias correction 1 − beta1^t of the coming step t.
+        shrink: 1/√N for N agents.
+        sign, decay: Adam will use sign · g + decay · x as its gradient. `x` is not read if `decay` is 0.
     """
     fused = _fused(g, x, dual, moment, raw)
     (fused.correct if fused else plain_correct)(g, x, dual, moment, raw, beta1, beta2, unbias, shrink, sign, decay)
 
 
 def plain_correct(g: Array, x: Array, dual: Array, moment: Array | None, raw: Array, *numbers: float) -> None:
-    """`correct` by array operations of NumPy or CuPy."""
+    """Implement `correct` with array operations of NumPy or CuPy."""
     beta1, beta2, unbias, shrink, sign, decay = numbers
     own = sign * g + decay * x if decay else sign * g
     raw[...] = beta2 * raw + (1 - beta2) * _block_means(own * own)
@@ -58,13 +60,13 @@ def plain_correct(g: Array, x: Array, dual: Array, moment: Array | None, raw: Ar
 
 
 def gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:
-    """(4): out (blocks,) float32 = min(a · mean of √second over the block, b · √raw)."""
+    """Compute (4) for each block: out = min(a · mean of √second, b · √raw), as float32 of shape (blocks,)."""
     fused = _fused(second, raw, out)
     (fused.gain if fused else plain_gain)(second, raw, out, a, b)
 
 
 def plain_gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:
-    """`gain` by array operations of NumPy or CuPy."""
+    """Implement `gain` with array operations of NumPy or CuPy."""
     out[...] = np.minimum(a * _block_means(np.sqrt(second)), b * np.sqrt(raw))
 
 
@@ -80,14 +82,17 @@ def pull(
     mu: float,
     admm: bool,
 ) -> None:
-    """(6) and (7), once the replicas have advanced. Writes dual, ball, x and moment.
+    """Apply (6) and (7) after the replicas have advanced. This updates `dual`, `ball`, `x` and `moment` in place.
 
-    known (1 + degree, n) : x̂ of this agent, then of its neighbors;  gains (1 + degree, blocks) float32 : their κP/(ηK)
-    weights (degree,) : w_ij
-    ball : b in half the width of x: uint16 with the bits of bfloat16, or float32. None where mu is 0 and admm is false
-    moment : the optimizer's momentum, which moves by `carry` times the change of the dual
-    admm : LT-ADMM-CC's correction. `dual` then holds λ plus its last increment, `ball` holds that increment, and x is mixed only
-        along the edges whose gain is 0
+    Args:
+        known: The replicas x̂ of this agent and then of its neighbors, shape (1 + degree, n).
+        gains: Their gains G in float32, shape (1 + degree, blocks).
+        weights: The mixing weights w_ij, shape (degree,).
+        ball: The heavy-ball momentum b at half the precision of x: bfloat16 bits in uint16, or float32. It is None if
+            `mu` is 0 and `admm` is False.
+        moment: The optimizer's momentum, which moves by `carry` times the change of the dual variable.
+        admm: Whether to use the correction of LT-ADMM-CC. `dual` then holds λ plus its last increment, `ball` holds
+            that increment, and x is mixed only along the edges whose gain is 0.
     """
     fused = _fused(x, known, gains, weights, dual, ball, moment)
     (fused.pull if fused else plain_pull)(known, gains, weights, dual, ball, x, moment, carry, mu, admm)
@@ -105,23 +110,23 @@ def plain_pull(
     mu: float,
     admm: bool,
 ) -> None:
-    """`pull` by array operations of NumPy or CuPy."""
+    """Implement `pull` with array operations of NumPy or CuPy."""
     block_of_entry = kernels.namespace(x).arange(len(x)) // BLOCK
-    change, apart = np.zeros_like(x), np.zeros_like(x)
+    change, disagreement = np.zeros_like(x), np.zeros_like(x)
     for j in range(1, len(weights) + 1):
         edge = np.minimum(gains[0], gains[j])[block_of_entry]
         difference = weights[j - 1] * (known[0] - known[j])
         change += edge * difference
-        apart += (edge == 0) * difference if admm else difference
+        disagreement += (edge == 0) * difference if admm else difference
     if ball is not None and admm:
         before = _widened(ball)
         _store(ball, change)
-        change += _widened(ball) - before  # as it was stored, so that rounding does not add up
+        change += _widened(ball) - before  # Use the stored value, so that rounding errors do not accumulate.
     elif ball is not None:
-        apart += mu * _widened(ball)
-        _store(ball, apart)
+        disagreement += mu * _widened(ball)
+        _store(ball, disagreement)
     dual += change
-    x -= apart
+    x -= disagreement
     if moment is not None:
         moment += carry * change
 
@@ -141,7 +146,7 @@ def _block_means(v: Array) -> Array:
 
 
 def _warp_sums(v: Array, blocks: int) -> Array:
-    """The sums of the blocks in the order of the CUDA kernels, so that a device has the same bits with and without them."""
+    """Sum each block in the order of the CUDA kernels, so that the fallback on a GPU gives the same bits."""
     padded = kernels.namespace(v).zeros(blocks * BLOCK, v.dtype)
     padded[: len(v)] = v
     rows = padded.reshape(blocks, BLOCK // 32, 32)

@@ -175,17 +175,19 @@ def total(z: Array, ptr: Array, out: Array) -> None:
 
 def disagreement(x: Array, ptr: Array, head: Array, weights: Array | None, out: Array) -> None:
     def terms(arcs: Array) -> Array:
-        apart = x[: len(out)] - np.take(x, head[arcs], axis=0)
-        return apart if weights is None else weights[arcs][:, None] * apart
+        difference = x[: len(out)] - np.take(x, head[arcs], axis=0)
+        return difference if weights is None else weights[arcs][:, None] * difference
 
     _sum_arcs(terms, ptr, len(head), out, from_zero=True)
 
 
 def _sum_arcs(terms: Callable[[Array], Array], ptr: Array, count: int, out: Array, from_zero: bool) -> None:
-    """Add the first arc of every agent, then the second, and so on.
+    """Sum each agent's terms in arc order: the first arc of every agent, then the second, and so on.
 
-    terms : the rows (n, d) of one arc of each agent;  count : the number of arcs
-    from_zero : add the first term to zero, which turns −0 into 0
+    Args:
+        terms: Returns the terms (n, d) for one arc index per agent.
+        count: The total number of arcs.
+        from_zero: Whether to add the first term to zero, which turns −0 into 0.
     """
     out[...] = 0
     degrees = ptr[1:] - ptr[:-1]

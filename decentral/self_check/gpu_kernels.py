@@ -27,7 +27,7 @@ from decentral.self_check.gpu_samples import Case
 
 log = logs.Logger(__name__, stderr=True)
 TO_ROUNDING = ("correct", "gain")
-"""The functions whose sums the CPU adds in another order. All others must give its bytes."""
+"""These functions sum in another order on the CPU, so they agree only up to rounding. All others must agree bitwise."""
 SEND = "Please send us the output of `decentral check --gpu`"
 
 
@@ -35,7 +35,9 @@ SEND = "Please send us the output of `decentral check --gpu`"
 class Verdict:
     """The result of a check.
 
-    launched : the C++ names of the kernels;  failure : which of them failed and how, or "" if they passed
+    Attributes:
+        launched: The C++ names of the kernels that were launched.
+        failure: Which of them failed and how, or "" if all passed.
     """
 
     launched: tuple[str, ...]
@@ -43,9 +45,13 @@ class Verdict:
 
 
 def choose(name: str, local_rank: int = 0, rank: int = 0, cublas: bool = False) -> devices.Device | None:
-    """`devices.choose`, for a device that checks its kernels. Raises ConfigError also if CuPy cannot compute on it.
+    """Select a device as `devices.choose` does, and make it check each kernel before its first use.
 
-    cublas : CuPy must also multiply matrices, as the gradients of a configured problem do
+    Args:
+        cublas: Whether to also check matrix products, which the gradients of a configured problem need.
+
+    Raises:
+        ConfigError: If the device is missing, or CuPy cannot compute on it.
     """
     device = devices.choose(name, local_rank)
     if device is not None:
@@ -79,7 +85,7 @@ def _advice() -> str:
 
 
 def first_error(error: BaseException) -> str:
-    """One line of an error: a compiler's first error, or else the first line. Paths are cut to their last part."""
+    """Summarize an error in one line: a compiler's first error, or else the first line, without directory names."""
     lines = [line.strip() for line in str(error).splitlines() if line.strip()] or [""]
     line = next((line for line in lines if re.search(r"\berror\b ?(#[\w-]+)?:", line)), lines[0])
     line = re.sub(r"(?<![\w.>])/[^ ]*/", "", line)
@@ -87,18 +93,19 @@ def first_error(error: BaseException) -> str:
 
 
 def check(case: Case, functions: Any = gpu) -> Verdict:
-    """Run a case on the current device and on the CPU, and compare all of its arrays. Waits for the device.
+    """Run a case on the current device and on the CPU, and compare all of its arrays. This waits for the device.
 
-    functions : `gpu` for the CUDA kernels, or `gpu_fallback`
+    Args:
+        functions: `gpu` for the CUDA kernels, or `gpu_fallback`.
     """
     name, cupy = case[0], gpu.cupy()
     with gpu.recording() as recorded:
         launched = recorded if functions is gpu else []  # the kernels that a fallback calls have their own checks
         for call in gpu_samples.arguments(case):
             try:
-                there = [cupy.asarray(a) if isinstance(a, np.ndarray) else a for a in call]
-                getattr(functions, name)(*there)
-                found = {i: cupy.asnumpy(there[i]) for i, a in enumerate(call) if isinstance(a, np.ndarray)}
+                on_device = [cupy.asarray(a) if isinstance(a, np.ndarray) else a for a in call]
+                getattr(functions, name)(*on_device)
+                found = {i: cupy.asnumpy(on_device[i]) for i, a in enumerate(call) if isinstance(a, np.ndarray)}
             except (MemoryError, ConfigError):
                 raise
             except Exception as error:  # CuPy's classes
@@ -119,7 +126,9 @@ def _distinct(names: list[str]) -> tuple[str, ...]:
 
 def _subject(function: str, launched: list[str]) -> str:
     names = _distinct(launched)
-    return names[0] if len(names) == 1 else f"{function} ({', '.join(names)})" if names else function
+    if len(names) > 1:
+        return f"{function} ({', '.join(names)})"
+    return names[0] if names else function
 
 
 def _mismatches(expected: Any, found: Any, to_rounding: bool) -> int:
@@ -132,9 +141,10 @@ def _mismatches(expected: Any, found: Any, to_rounding: bool) -> int:
 class Checked:
     """The functions of `kernels.gpu`. The first call of each case checks it, and selects the kernel or the fallback.
 
-    record : for run.json, and kept up to date. "passed" lists kernels, "failed" has the failures, and "fallback" lists the functions
-        that use plain CuPy operations
-    quiet : do not warn of failures; set after the first warning
+    Attributes:
+        record: The results so far, for run.json. "passed" lists kernels, "failed" lists the failures, and "fallback"
+            lists the functions that use plain CuPy operations.
+        quiet: Whether to suppress warnings about failures. It is set after the first warning.
     """
 
     def __init__(self, rank: int = 0):
@@ -145,7 +155,7 @@ class Checked:
             setattr(self, name, partial(self._call, name))
 
     def note(self, key: str, *entries: str) -> None:
-        """Add to the record what it lacks."""
+        """Add entries to a list of the record, without duplicates."""
         self.record[key][:] = dict.fromkeys([*self.record[key], *entries])
 
     def _call(self, name: str, *arguments: Any) -> None:
@@ -157,12 +167,12 @@ class Checked:
     def _select(self, case: Case) -> Any:
         """Return `gpu` or `gpu_fallback`. Raises ConfigError if neither works."""
         verdict = Verdict(()) if kernels.disabled else check(case)
-        if not (kernels.disabled or verdict.failure):
+        if not kernels.disabled and not verdict.failure:
             self.note("passed", *verdict.launched)
             return gpu
         if verdict.failure and (error := unusable()):
             raise ConfigError(
-                f"the CUDA kernel {verdict.failure}, and this process cannot use the GPU after that ({error}). Start again with "
+                f"the CUDA kernel {verdict.failure}, and this process cannot use the GPU after that ({error}). Restart with "
                 f"DECENTRAL_KERNELS=numpy, which uses plain CuPy operations. {SEND}"
             )
         if failure := check(case, gpu_fallback).failure:
@@ -175,15 +185,17 @@ class Checked:
         return gpu_fallback
 
     def _warn(self, failure: str) -> None:
-        if not self.quiet and self.rank:  # its log is muted
+        if self.quiet:
+            return
+        if self.rank:  # The log is muted on these ranks.
             logs.to_stderr(logging.WARNING, warning([f"{failure} on rank {self.rank}"]))
-        elif not self.quiet:
+        else:
             log.warning(warning([failure]))
         self.quiet = True
 
 
 def unusable() -> str:
-    """The error of a CUDA context that a failed kernel has ended, as an illegal address does; "" if it works."""
+    """Return the error of a CUDA context that a kernel has corrupted, as by an illegal address, or "" if it works."""
     try:
         gpu.cupy().cuda.get_current_stream().synchronize()
     except Exception as error:
@@ -192,7 +204,7 @@ def unusable() -> str:
 
 
 def warning(failures: list[str]) -> str:
-    """The one warning of a run for these failures."""
+    """Return the single warning that reports these failures."""
     more = f", and {len(failures) - 1} more failed (see gpu_kernels in run.json)" if failures[1:] else ""
     return (
         f"the CUDA kernel {failures[0]}{more}. The run continues with plain CuPy operations in place of each kernel that fails: "
@@ -201,23 +213,29 @@ def warning(failures: list[str]) -> str:
 
 
 def check_before_rounds(setup: Setup, ranks: Ranks) -> list[str]:
-    """Check the kernels of the run's compressor and of the sums over neighbors. Returns the warning, if there is one. COLLECTIVE.
+    """Check the kernels of the run's compressor and of the sums over neighbors. All ranks must call this.
 
-    Any other kernel is checked at its first call. Raises ConfigError on all ranks if one cannot use its GPU.
+    Any other kernel is checked at its first call.
+
+    Returns:
+        A list with one warning if a kernel failed, and otherwise an empty list.
+
+    Raises:
+        ConfigError: On all ranks, if one of them cannot use its GPU.
     """
     assert setup.hood.device is not None
     checked: Checked = setup.hood.device.functions
     checked.quiet = True
     ranks.together(partial(_rehearse, setup))
     records = [checked.record] if ranks.comm is None else ranks.comm.allgather(checked.record)
-    where: dict[str, list[int]] = {}
+    ranks_by_failure: dict[str, list[int]] = {}
     for rank, record in enumerate(records):
         for failure in record["failed"]:
-            where.setdefault(failure, []).append(rank)
+            ranks_by_failure.setdefault(failure, []).append(rank)
         checked.note("fallback", *record["fallback"])
     checked.record["failed"][:] = failures = [
-        failure if len(some) == ranks.size else f"{failure} on rank {', '.join(map(str, some))}"
-        for failure, some in where.items()
+        failure if len(failed_on) == ranks.size else f"{failure} on rank {', '.join(map(str, failed_on))}"
+        for failure, failed_on in ranks_by_failure.items()
     ]
     checked.quiet = bool(failures)
     return [warning(failures)] if failures else []

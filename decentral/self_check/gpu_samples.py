@@ -29,7 +29,7 @@ Case = tuple[Any, ...]
 
 ROWS = 3
 SHORT, LONG = 301, TILE + 77
-"""Entries of a row: a part of a tile, and more than a tile."""
+"""Row lengths below and above one tile."""
 KEY = Key(0x0123456789ABCDEF, Purpose.TEST, 7, np.array([5, 0, 4_000_000_000]), 3)
 PTR, HEAD = np.array([0, 2, 3, 4]), np.array([1, 2, 0, 0])
 """A star of three agents."""
@@ -43,7 +43,7 @@ def _real(a: Any) -> str:
 
 
 def _grid(a: Any, top: int, width: int, block: int) -> tuple[Any, ...]:
-    """The type, top, width, and a small d and block on which the scales are found as on the rows of a."""
+    """Return the dtype, top and width, and a small d and block that select the same kernels as the rows of `a`."""
     d = SHORT if a.shape[1] <= TILE else LONG
     return _real(a), top, width, d, d if block >= min(a.shape[1], d) else block
 
@@ -103,7 +103,7 @@ def arguments(case: Case) -> list[tuple[Any, ...]]:
 
 
 def _unwritten(shape: tuple[int, ...], dtype: Any) -> Array:
-    """An output whose entries show if they are not written."""
+    """Return an output array filled with a marker, which reveals entries that a kernel does not write."""
     return np.full(shape, 85, dtype)
 
 
@@ -236,22 +236,22 @@ class _Samples:
     def _piece(self, real: str, count: int) -> list[Array]:
         return [self.rng.standard_normal(SHORT).astype(real) for _ in range(count)]
 
-    def _of_blocks(self, real: str, *rows: int) -> Array:
+    def _per_block(self, real: str, *rows: int) -> Array:
         return self.rng.random((*rows, -(-SHORT // BLOCK))).astype(real)
 
     def correct(self, real: str) -> Calls:
-        yield *self._piece(real, 3), None, self._of_blocks(real), 0.0, 0.99, 1.0, 0.5, -1.0, 0.0
-        yield *self._piece(real, 4), self._of_blocks(real), 0.9, 0.99, 0.19, 0.5, 1.0, 0.01
+        yield *self._piece(real, 3), None, self._per_block(real), 0.0, 0.99, 1.0, 0.5, -1.0, 0.0
+        yield *self._piece(real, 4), self._per_block(real), 0.9, 0.99, 0.19, 0.5, 1.0, 0.01
 
     def gain(self, real: str) -> Calls:
         for a in 0.1, 10.0:  # each side of the minimum
-            yield self._piece(real, 1)[0] ** 2, self._of_blocks(real), self._of_blocks("f"), a, 1.1
+            yield self._piece(real, 1)[0] ** 2, self._per_block(real), self._per_block("f"), a, 1.1
 
     def pull(self, real: str) -> Calls:
         for mu, admm in (0.0, False), (0.5, False), (0.0, True):
             dual, x, moment, ball = self._piece(real, 4)
             ball = (ball.view(np.uint32) >> 16).astype(np.uint16) if real == "f" else ball.astype(np.float32)
-            known, gains = np.stack(self._piece(real, 3)), self._of_blocks("f", 3)
+            known, gains = np.stack(self._piece(real, 3)), self._per_block("f", 3)
             gains[1, 0] = 0
             rest = (ball, x, moment) if mu or admm else (None, x, None)
             yield known, gains, np.array([0.3, 0.2], real), dual, *rest, 0.7, mu, admm

@@ -1,4 +1,4 @@
-"""The same bytes with one thread and with three: rows so long, or so many, that the kernels start them."""
+"""The kernels give the same bytes with one thread and with three, on inputs large enough to start threads."""
 
 from functools import lru_cache
 
@@ -27,7 +27,7 @@ def key_of(count):
 
 
 def with_threads(body, counts=(1, 3)):
-    """What `body` returns, a tuple of arrays, is the same to the bit with so many threads; returned."""
+    """Assert that `body` returns bitwise equal arrays with each number of threads, and return them."""
     found = []
     try:
         for count in counts:
@@ -294,14 +294,14 @@ def test_received_rows_that_are_mixed_as_they_are_decoded(compressor, dtype):
 
 def test_mixed_rows_must_come_once_and_fit():
     payload, sums = np.zeros((2, 80), np.uint8), (np.array([0, 1]), np.array([1]), None)
-    for blocks, sentence in (
+    for blocks, message in (
         (((0, payload), (1, payload)), "does not fit"),
         (((0, payload[:1]), (0, payload[:1])), "comes twice"),
         (((0, payload[:, ::2].copy()),), "bytes of a row"),
         (((1, payload),), "does not fit"),
         ((payload,), "a block needs"),
     ):
-        with pytest.raises(ValueError, match=sentence):
+        with pytest.raises(ValueError, match=message):
             kernels.c.mix(blocks, 2, None, *sums, np.zeros((1, 10)), 0, 0, 0, 1.0, 1.0)
     with pytest.raises(ValueError, match="head"):
         kernels.c.mix(((0, payload),), 2, None, sums[0], np.array([2]), None, np.zeros((1, 10)), 0, 0, 0, 1.0, 1.0)

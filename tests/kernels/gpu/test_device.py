@@ -1,4 +1,4 @@
-"""Runs with device = "cuda" on a stand-in for CuPy: the numbers of the CPU, and the CPU waits where it says so and nowhere else."""
+"""Runs with device = "cuda" on a stand-in for CuPy match the CPU, and synchronize only where documented."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def on_device(where, dtype=np.float64, graph=None):
 
 
 def both(cuda, name):
-    """A neighborhood here and one there, on a ring, or on a line for a method that needs a tree."""
+    """Return a neighborhood on the CPU and one on the device. The graph is a ring, or a path if the method needs a tree."""
     graph = nx.path_graph(10) if hasattr(algorithms.load(name), "trees") else nx.cycle_graph(10)
     return hood_of(graph), on_device(cuda, graph=graph)
 
@@ -132,7 +132,7 @@ def arrays(run):
 
 @pytest.mark.parametrize("name, c", CASES)
 def test_every_method_has_the_bits_of_the_cpu(cuda, name, c):
-    """Where gradients are the same operations: quadratics. And nothing moves, and nobody waits, in a round."""
+    """Quadratics have bitwise equal gradients on both devices. A round neither copies data nor synchronizes."""
     one, other = (start(table_of(name, c), quadratic(), hood) for hood in both(cuda, name))
     advance(one, 5)
     strict.counts.clear()
@@ -310,7 +310,7 @@ def test_damaged_bytes_are_raised_with_the_next_rows(cuda, c):
 
 
 def test_a_stream_of_top_k_begins_where_it_ended(cuda, monkeypatch):
-    """Variables of one form are told apart by their draws' purpose; only so many are remembered."""
+    """Variables of equal shape are told apart by the purpose of their key, and the cache is bounded."""
     guessed, launch, rng = [], gpu._launch, np.random.default_rng(0)
 
     def watch(name, blocks, *args, **options):
@@ -353,7 +353,7 @@ def on_ranks(how, **others):
     ],
 )  # fmt: skip
 def test_ranks_have_the_bits_of_one_process(emulator, stand_in, name, c, how):
-    """And wait where they send alone: once a round, for what was noted and for two payloads."""
+    """They synchronize only to send: once per round, for the error flags and two payloads."""
     hood = on_ranks(how)
     hood.to_device(stand_in(emulator))
     counts = have_the_bits_of_one_process(hood, table_of(name, c) | ({"form": "A"} if name == "lt-admm-cc" else {}))
@@ -386,7 +386,7 @@ def have_the_bits_of_one_process(hood, table):
     [("lt-admm-cc", COMPRESSORS[1], "block"), ("dpdc2", COMPRESSORS[0], "cyclic"), ("lead", DRAWN, "block")],
 )
 def test_ranks_send_from_device_memory_where_mpi_reads_it(emulator, stand_in, name, c, how):
-    """It is told to only when the device is done; what is fetched are notes and headers."""
+    """MPI gets a buffer only after the device has finished, and only error flags and headers are fetched."""
     hood = on_ranks(how, device_buffers="yes")
     hood.to_device(stand_in(emulator))
     counts = have_the_bits_of_one_process(hood, table_of(name, c))
@@ -524,24 +524,24 @@ def test_a_run_that_diverges(cuda, tmp_path):
     assert outcome.status == "diverged" and "try a smaller step_size" in outcome.why
 
 
-# --- sentences -----------------------------------------------------------------------------------------------------------
+# --- error messages ------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    "table, sentence",
+    "table, message",
     [
         ({"device": "gpu"}, 'give "cpu", "cuda"'),
         ({"device": "cuda:x"}, 'give "cpu", "cuda"'),
         ({"transport": {"device_buffers": "maybe"}}, 'give one of "auto", "yes", "no"'),
     ],
 )  # fmt: skip
-def test_what_a_configuration_may_not_ask(tmp_path, table, sentence):
-    with pytest.raises(ConfigError, match=sentence):
+def test_what_a_configuration_may_not_ask(tmp_path, table, message):
+    with pytest.raises(ConfigError, match=message):
         experiment(tmp_path, **table)
 
 
 def test_devices_that_are_not_there(cuda, monkeypatch):
-    with pytest.raises(ConfigError, match="this machine has 2, numbered from 0"):
+    with pytest.raises(ConfigError, match="visible GPUs is 2, and they are numbered from 0"):
         devices.choose("cuda:2")
     assert devices.choose("cuda", local_rank=3).number == 1  # ranks share them in turn
 

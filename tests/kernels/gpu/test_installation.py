@@ -34,9 +34,11 @@ def test_a_cupy_that_cannot_be_imported_is_not_called_missing(cupy, monkeypatch)
     error = ImportError("\n=====\nFailed to import CuPy.\n\nOriginal error:\n=====\n")
     error.__cause__ = ModuleNotFoundError("No module named 'cuda.bindings'", name="cuda.bindings")
     monkeypatch.setattr(gpu, "cupy", MagicMock(side_effect=error))
-    with pytest.raises(ConfigError, match=r"cannot be imported \(No module named 'cuda.bindings'\): uninstall") as said:
+    with pytest.raises(
+        ConfigError, match=r"cannot be imported \(No module named 'cuda.bindings'\): uninstall"
+    ) as caught:
         devices.choose("cuda")
-    assert "\n" not in str(said.value)
+    assert "\n" not in str(caught.value)
 
 
 @pytest.mark.parametrize(

@@ -102,7 +102,7 @@ def test_a_pass_neither_copies_nor_waits(selected, name):
 @pytest.mark.parametrize("name", PASSES)
 def test_wrong_arguments_are_rejected(selected, name):
     for arguments in cases.wrong_arguments(cases.calls(np.float32)[name]):
-        with pytest.raises(ValueError, match="in place of"):
+        with pytest.raises(ValueError, match="must be a contiguous array"):
             getattr(pairs, name)(*(strict.there(a) for a in arguments))
 
 

@@ -70,18 +70,18 @@ def run(folder, device, c=QUANTIZE, name="choco-sgd", ranks=None, **keys):
         "rounds": 4, "out": str(folder), "device": device, "graph": {"topology": "star", "agents": 4},
         "problem": {"name": "quadratic", "d": 40}, "algorithm": {"name": name, "compressor": c, "step_size": 0.01},
     }  # fmt: skip
-    with warnings.catch_warnings(record=True) as said:
+    with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         outcome = decentral.run(parse(table | keys), ranks=ranks or Ranks())
     record = None if outcome.x is None else json.loads((outcome.folder / "run.json").read_text(encoding="utf-8"))
-    return outcome, record, [str(w.message) for w in said if "CUDA" in str(w.message)]
+    return outcome, record, [str(w.message) for w in caught if "CUDA" in str(w.message)]
 
 
 def test_a_run_checks_its_kernels_before_the_first_round_and_no_others(cupy, tmp_path, monkeypatch):
     module, early, check = cupy(), [], gpu_kernels.check_before_rounds
     monkeypatch.setattr(gpu_kernels, "check_before_rounds", lambda *a: (check(*a), early.extend(module.compiled))[0])
-    outcome, record, said = run(tmp_path, "cuda", dtype="float32")
-    assert outcome.x.tobytes() == run(tmp_path, "cpu", dtype="float32")[0].x.tobytes() and not said
+    outcome, record, warned = run(tmp_path, "cuda", dtype="float32")
+    assert outcome.x.tobytes() == run(tmp_path, "cpu", dtype="float32")[0].x.tobytes() and not warned
     passed = [
         "total<float>", "disagreement<float>", "quantize_encode<float, 7, false, 0>", "quantize_decode<float, 7, false>",
         "quantize_encode<float, 7, true, 0>", "quantize_decode<float, 7, true>", "quantize_mix<float, 7>",
@@ -100,11 +100,11 @@ def test_a_run_checks_its_kernels_before_the_first_round_and_no_others(cupy, tmp
 )  # fmt: skip
 def test_a_kernel_that_fails_is_named_once_and_replaced(cupy, tmp_path, fault, words):
     cupy({"quantize_encode": fault})
-    outcome, record, (said,) = run(tmp_path, "cuda")
+    outcome, record, (warned,) = run(tmp_path, "cuda")
     assert outcome.x.tobytes() == run(tmp_path, "cpu")[0].x.tobytes()
-    assert f"quantize_encode<double, 7, false, 0> {words}" in said and "and 1 more" in said
-    assert "plain CuPy operations" in said and "decentral check --gpu" in said
-    assert said in record["warnings"]
+    assert f"quantize_encode<double, 7, false, 0> {words}" in warned and "and 1 more" in warned
+    assert "plain CuPy operations" in warned and "decentral check --gpu" in warned
+    assert warned in record["warnings"]
     found = record["gpu_kernels"]
     assert found["fallback"] == ["quantize_encode"] and len(found["failed"]) == 2
     assert "quantize_mix<double, 7>" in found["passed"]
@@ -113,18 +113,18 @@ def test_a_kernel_that_fails_is_named_once_and_replaced(cupy, tmp_path, fault, w
 def test_a_kernel_of_the_method_is_checked_at_its_first_call(cupy, tmp_path, monkeypatch):
     monkeypatch.setattr(gpu_kernels, "_rehearse", lambda setup: None)
     cupy({"quantize": "compile"})
-    outcome, record, (said,) = run(tmp_path, "cuda")
+    outcome, record, (warned,) = run(tmp_path, "cuda")
     assert outcome.x.tobytes() == run(tmp_path, "cpu")[0].x.tobytes()
-    assert "does not compile" in said and "quantize_encode" in record["gpu_kernels"]["fallback"]
+    assert "does not compile" in warned and "quantize_encode" in record["gpu_kernels"]["fallback"]
 
 
 @each_compressor
 def test_a_run_without_kernels_has_the_bits_of_the_cpu(cupy, tmp_path, c):
     module = cupy(forced=True)
     name = "dyna-cold" if c["name"] == "absolute" else "choco-sgd"
-    outcome, record, said = run(tmp_path, "cuda", c, name)
+    outcome, record, warned = run(tmp_path, "cuda", c, name)
     assert outcome.x.tobytes() == run(tmp_path, "cpu", c, name)[0].x.tobytes() and outcome.x.any()
-    assert not said and not module.compiled and len(record["gpu_kernels"]["fallback"]) > 2
+    assert not warned and not module.compiled and len(record["gpu_kernels"]["fallback"]) > 2
 
 
 @each_compressor
@@ -138,9 +138,9 @@ def test_the_fallback_has_the_bytes_of_the_cpu_on_long_rows(cupy, c, dtype):
     found = codec.encode_difference(device.give(v), device.give(u), Key(1, Purpose.TEST, 2, device.give(ids)))
     assert found.get().tobytes() == payload.tobytes()
     assert codec.decode(found[1:2], d, dtype).get().tobytes() == codec.decode(payload[1:2], d, dtype).tobytes()
-    there = device.give(u)
-    assert codec.advance(found, there, 0.3).get().tobytes() == codec.advance(payload, u, 0.3).tobytes()
-    assert device.fetch(there)[0].tobytes() == u.tobytes()
+    on_device = device.give(u)
+    assert codec.advance(found, on_device, 0.3).get().tobytes() == codec.advance(payload, u, 0.3).tobytes()
+    assert device.fetch(on_device)[0].tobytes() == u.tobytes()
 
 
 @each_compressor
@@ -167,9 +167,9 @@ def test_the_primal_dual_fallback_has_the_bits_of_the_kernels(cupy, name, real):
     for call in gpu_samples.arguments((name, real)):
         results = []
         for functions in gpu, gpu_fallback:
-            there = [device.give(a) if isinstance(a, np.ndarray) else a for a in call]
-            getattr(functions, name)(*there)
-            results.append([a.get().tobytes() for a in there if isinstance(a, strict.ndarray)])
+            on_device = [device.give(a) if isinstance(a, np.ndarray) else a for a in call]
+            getattr(functions, name)(*on_device)
+            results.append([a.get().tobytes() for a in on_device if isinstance(a, strict.ndarray)])
         assert results[0] == results[1]
 
 
@@ -225,14 +225,14 @@ def test_ranks_that_decide_differently_agree(cupy, tmp_path):
     keys = {"graph": {"topology": "ring", "agents": 2 * ranks.size}}
     expected = run(tmp_path / str(ranks.rank), "cpu", **keys)[0]
     cupy({"quantize": "compile"} if ranks.rank == 1 else {})
-    outcome, record, said = run(tmp_path, "cuda", ranks=ranks, **keys)
+    outcome, record, warned = run(tmp_path, "cuda", ranks=ranks, **keys)
     cupy({"total": "poison"} if ranks.rank == 1 else {})
     with pytest.raises(ConfigError, match="rank 1: the CUDA kernel total<double>"):
         run(tmp_path / "poisoned", "cuda", ranks=ranks, **keys)
-    assert len(said) == (ranks.rank == 0)
+    assert len(warned) == (ranks.rank == 0)
     if ranks.rank == 0:
         assert outcome.x.tobytes() == expected.x.tobytes()
-        assert "on rank 1" in said[0] and "quantize_mix" in record["gpu_kernels"]["fallback"]
+        assert "on rank 1" in warned[0] and "quantize_mix" in record["gpu_kernels"]["fallback"]
 
 
 # --- decentral check --gpu -----------------------------------------------------------------------------------------------

@@ -57,7 +57,7 @@ def test_nan_and_zero(run, dtype):
 @pytest.mark.parametrize("name", OPTIONS)
 def test_wrong_arguments_are_rejected(run, name, dtype):
     for given in cases.wrong_arguments(name, dtype):
-        with pytest.raises(ValueError, match="in place of|must"):
+        with pytest.raises(ValueError, match="must"):
             run(name, given)
 
 
