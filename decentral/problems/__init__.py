@@ -1,4 +1,4 @@
-"""Local losses f_i of the agents, by name; see `base.Problem` for what one offers."""
+"""The registry of problems, which define the agents' local losses f_i. `base.Problem` defines their interface."""
 
 from __future__ import annotations
 
@@ -26,12 +26,16 @@ __getattr__ = _REGISTRY.attribute  # from decentral.problems import Logistic
 
 
 def load(name: str) -> Any:
-    """The class of a problem: a registered name, "package.module:Class", or "path/to/file.py:Class". Raises ConfigError."""
+    """Return the class for a registered name, "package.module:Class" or "path/to/file.py:Class", or raise ConfigError."""
     return _REGISTRY.load(name)
 
 
 def resolved(table: dict[str, Any]) -> dict[str, Any]:
-    """[problem] with its defaults, see `first_keys`. Raises ConfigError for an unknown problem or key, or a value that is not allowed."""
+    """Return the [problem] table with its defaults filled in, except those that `first_keys` drops.
+
+    Raises:
+        ConfigError: If the problem or a key is unknown, or a value is invalid.
+    """
     values = named(table, "problem")
     name = values.pop("name", "logistic")
     kind = load(name)
@@ -42,14 +46,14 @@ def resolved(table: dict[str, Any]) -> dict[str, Any]:
 
 
 def build(table: dict[str, Any], own: OwnData) -> Problem:
-    """The losses of the own agents from a [problem] table. Raises ConfigError or ProblemError."""
+    """Create the losses of the local agents from a [problem] table. This may raise ConfigError or ProblemError."""
     values = dict(table)
     kind = load(values.pop("name"))
     keys = keys_of(kind, values)
     if is_sparse(own.X):
         kind = _sparse_kinds().get(kind, kind)
-    made: Problem = kind.build(own, keys)
-    return made
+    problem: Problem = kind.build(own, keys)
+    return problem
 
 
 def takes_sparse(kind: Any) -> bool:
@@ -64,13 +68,16 @@ def _sparse_kinds() -> dict[Any, Any]:
 
 
 def keys_of(kind: Any, values: dict[str, Any]) -> Any:
-    """The keys of [problem] but its name, as the dataclass that the problem has for them, or as one of its own fields."""
+    """Validate the keys of [problem] other than `name`, and return them as a dataclass.
+
+    Its class is `kind.table`, or else one that is generated from the fields of the problem.
+    """
     return construct(kind.table or _table(kind), values, "problem")
 
 
-@functools.cache  # a run asks three times, and each takes milliseconds
+@functools.cache  # A run calls this repeatedly, and each call takes milliseconds.
 def _table(kind: Any) -> Any:
-    hints = get_type_hints(kind, localns={"Device": Any})  # which `Problem` imports for types alone
+    hints = get_type_hints(kind, localns={"Device": Any})  # `Device` is imported only for type checking.
     fields = [f for f in dataclasses.fields(kind) if f.init and f.name not in FILLED]
     return dataclasses.make_dataclass(
         kind.__name__,

@@ -22,12 +22,17 @@ if TYPE_CHECKING:
 
 
 class OwnData(Struct, frozen=True, eq=False):
-    """What the losses of the own agents are made from.
+    """The data from which the losses of the n local agents are built. A problem that generates its data gets no samples.
 
-    X (S, features), y (S,), ptr (n + 1,) : samples and targets, agent after agent; those of row r are ptr[r] : ptr[r + 1]
-    classes : of the whole data set; 0 where targets are numbers. Targets are ±1 for two classes, 0 … C−1 for more
-    agents (n,) : ids of the own agents, of `everybody`;  seed, dtype : of the run
-    A problem that makes its own data gets no samples.
+    Attributes:
+        agents: The ids of the local agents, shape (n,).
+        seed: The seed of the run.
+        dtype: The floating-point type of the run.
+        X: The S samples, stored consecutively by agent, shape (S, features).
+        y: Their targets, shape (S,). They are ±1 for two classes, and 0 … C−1 for C > 2 classes.
+        ptr: Offsets, shape (n + 1,). The samples of local agent i are `ptr[i]:ptr[i + 1]`.
+        classes: The number of classes in the whole data set, or 0 for regression.
+        everybody: The number of agents on all ranks.
     """
 
     agents: Array
@@ -41,7 +46,7 @@ class OwnData(Struct, frozen=True, eq=False):
 
 
 FILLED = ("X", "y", "ptr", "classes")
-"""Fields of a problem that its data fills. The others are the keys of [problem]."""
+"""The fields of a problem that are filled from its data. All others are keys of [problem]."""
 
 
 class Problem(Protocol):
@@ -61,7 +66,7 @@ class Problem(Protocol):
     convex: ClassVar[bool] = False
     """Whether F is convex. If so, F* is computed and the metric `gap` is available."""
     targets: ClassVar[str] = "any"
-    """The required targets: "signs" (±1), "classes" (0 … C−1) or "any". Other data is rejected."""
+    """The required targets: "signs" (±1), "classes" (0 … C−1), "numbers" or "any". Other data is rejected."""
     text: ClassVar[bool] = False
     """Whether the data is text. If so, X and y hold character indices, shape (S, block)."""
     accepts_sparse: ClassVar[bool] = False
@@ -108,21 +113,22 @@ class Problem(Protocol):
         """Return a copy whose arrays are on `device`. Raises ConfigError if the class names no `arrays`."""
         if not self.arrays:
             raise ConfigError(
-                f'{type(self).__name__} names no `arrays` to move to the GPU: set e.g. arrays = ("X", "y"), or use device = "cpu"'
+                f"{type(self).__name__} does not list the fields to move to the GPU: set its class attribute `arrays`, "
+                'e.g. arrays = ("X", "y"), or use device = "cpu"'
             )
-        there = copy(self)
-        there.device, there.empty = device, device.empty
+        moved = copy(self)
+        moved.device, moved.empty = device, device.empty
         for name in (*self.arrays, "ptr"):
-            setattr(there, name, device.give(getattr(self, name)))
-        there.public = self.public and (device.give(self.public[0]), device.give(self.public[1]))
-        there._counts = device.give(self.counts(getattr(self, self.arrays[0])))
-        there.constants = self.constants  # type: ignore[method-assign]  # made on the CPU
-        return there
+            setattr(moved, name, device.give(getattr(self, name)))
+        moved.public = self.public and (device.give(self.public[0]), device.give(self.public[1]))
+        moved._counts = device.give(self.counts(getattr(self, self.arrays[0])))
+        moved.constants = self.constants  # type: ignore[method-assign]  # They are computed on the CPU.
+        return moved
 
     def some(self, who: Array) -> Any:
         """Return the losses of the agents selected by a mask (n,), with a copy of their samples."""
-        of = np.repeat(who, self.sizes)
-        samples = {name: getattr(self, name)[of] for name in ("X", "y") if hasattr(self, name)}
+        selected = np.repeat(who, self.sizes)
+        samples = {name: getattr(self, name)[selected] for name in ("X", "y") if hasattr(self, name)}
         return dataclasses.replace(self, ptr=np.append(0, np.cumsum(self.sizes[who])), **samples)  # type: ignore[type-var]
 
     _counts: Array | None = None
@@ -279,7 +285,12 @@ class Problem(Protocol):
 
 
 def sizes_of(ptr: Array, l2: float) -> Array:
-    """(n,) samples of each own agent. Raises ProblemError where one has none, ConfigError for an l2 that is no weight."""
+    """Return the number of samples of each local agent, shape (n,).
+
+    Raises:
+        ProblemError: If an agent has no samples.
+        ConfigError: If `l2` is negative or not finite.
+    """
     sizes = np.diff(ptr)
     if (sizes == 0).any():
         raise ProblemError(f"local agent {int(np.argmin(sizes))} has no samples: use fewer agents or another split")
@@ -289,32 +300,32 @@ def sizes_of(ptr: Array, l2: float) -> Array:
 
 
 def gradient(problem: Problem, x: Agents) -> Agents:
-    """(n, d): full local gradients ∇f_i(x_i)."""
+    """Return the full local gradients ∇f_i(x_i), shape (n, d)."""
     return problem.estimate(x)
 
 
 def softmax(outputs: Array, temperature: float = 1.0) -> Array:
-    """(..., C): probabilities of the classes, softmax(outputs/τ)."""
-    found = outputs / temperature
-    found -= found.max(axis=-1, keepdims=True)
-    np.exp(found, out=found)
-    found /= found.sum(axis=-1, keepdims=True)
-    return found
+    """Return the class probabilities softmax(outputs/temperature) along the last axis."""
+    p = outputs / temperature
+    p -= p.max(axis=-1, keepdims=True)
+    np.exp(p, out=p)
+    p /= p.sum(axis=-1, keepdims=True)
+    return p
 
 
 def samples_of(ptr: Array, index: Array) -> Array:
-    """(n, B) rows in the concatenated samples for local sample numbers `index`."""
+    """Convert each agent's own sample indices (n, B) to indices into the concatenated samples."""
     return ptr[:-1, None] + index
 
 
 def eigenvalues(matrices: Array) -> Array:
-    """(..., d), ascending, of symmetric matrices (..., d, d). Raises ProblemError where entries are too large to have any."""
+    """Return the ascending eigenvalues of symmetric matrices (..., d, d). Raise ProblemError if they overflow."""
     with suppress(np.linalg.LinAlgError):
         if np.isfinite(matrices).all():
             return np.linalg.eigvalsh(matrices)
     raise ProblemError(
-        f'the curvature of the loss overflows {matrices.dtype}: scale the data, e.g. data.scale = "standard", or give '
-        "a smaller problem.L"
+        f'the curvature of the loss overflows {matrices.dtype}: scale the data, e.g. data.scale = "standard", or for '
+        "a quadratic problem give a smaller problem.L"
     )
 
 

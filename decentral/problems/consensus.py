@@ -1,4 +1,4 @@
-"""No losses: agents start at random numbers and agree on their mean."""
+"""Average consensus: the agents start at random vectors and must agree on their mean."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from decentral.state import Agents, Array
 
 @dataclass(frozen=True)
 class Numbers:
-    """d numbers of each agent, of variance 1. Raises ConfigError where there is none."""
+    """The keys of the [problem] table for average consensus. `d` is the length of each agent's vector."""
 
     d: int = 10
 
@@ -25,9 +25,9 @@ class Numbers:
 
 
 class Consensus(Problem):
-    """Average consensus: agents start at random numbers and have no losses, so that D-PSGD is x ← W x.
+    """Average consensus: agents start at random vectors and have no losses, so that D-PSGD is x ← W x.
 
-    start (n, d) : uniform with mean 0 and variance 1, from (seed, agent)
+    The entries of `start` (n, d) are uniform with mean 0 and variance 1, and depend only on the seed and the agent.
     """
 
     name: ClassVar[str] = "consensus"
@@ -40,7 +40,8 @@ class Consensus(Problem):
     small_coefficients: ClassVar[bool] = False
 
     def __init__(self, numbers: Array) -> None:
-        self.start, self.numbers, (self.n, self.d) = numbers, numbers, numbers.shape
+        self.start = self.numbers = numbers
+        self.n, self.d = numbers.shape
         self.sizes, self.ptr = np.zeros(self.n, np.int64), np.zeros(self.n + 1, np.int64)
 
     @classmethod
@@ -81,4 +82,4 @@ class Consensus(Problem):
         return np.zeros((self.d, self.d))
 
     def constants(self) -> tuple[Array, Array, Array]:
-        return np.ones(self.n), np.zeros(self.n), np.ones(self.n)  # any L is right
+        return np.ones(self.n), np.zeros(self.n), np.ones(self.n)  # Any L is valid for a zero loss.

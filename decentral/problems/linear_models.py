@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from decentral.kernels.devices import Device
 
 PART = 1 << 18
-"""Numbers of X in a part of the samples that stays in the cache while a metric or a Hessian is made of it."""
+"""Metrics and Hessians are computed in chunks of X with this many entries, which fit in the cache."""
 ROWS = 1024
-"""Samples that such a part has at least: each part has a gradient or a Hessian of its own, which must not take longer to write."""
+"""The minimum number of samples per chunk, so that writing a chunk's gradient or Hessian does not dominate."""
 FEW = 0.25
-"""Share of the columns up to which kernels read only the entries of samples that are not zero."""
+"""If no sample has more than this fraction of nonzero features, the kernels read only the nonzero entries."""
 
 
 @dataclass(eq=False)
@@ -63,13 +63,16 @@ class LinearModel(Problem):
         self.X, self.y = np.ascontiguousarray(self.X), np.ascontiguousarray(self.y, dtype=self.X.dtype)
         self.n, self.d = len(self.ptr) - 1, self.X.shape[1]
         self.sizes = sizes_of(self.ptr, self.l2)
-        self._stacked: Array | None = None  # on a device: X (n, samples, d), where all agents have as many
+        self._stacked: Array | None = None  # On a GPU, X as (n, samples, d) if all agents have equally many.
         in_kernels = {Logistic.derivative: True, LeastSquares.derivative: False}
-        self._logistic = in_kernels.get(type(self).derivative)  # None where φ' is another and stays in NumPy
+        self._logistic = in_kernels.get(type(self).derivative)  # None if the kernels do not implement φ'.
 
     @cached_property
     def _samples(self) -> tuple[Array, Array | None]:
-        """What the kernels read: X and None, or, where most of it is zero, the other entries and their columns, with the same bits."""
+        """The samples as the kernels read them: (X, None), or the nonzero entries and their columns if X is sparse enough.
+
+        Both forms give the same bits.
+        """
         most = int(self.d * FEW)
         if self.d < 32 or (width := kernels.c.glm_widest(self.X, most)) > most:
             return self.X, None
@@ -78,19 +81,19 @@ class LinearModel(Problem):
         return entries, places
 
     def to_device(self, device: Device) -> LinearModel:
-        there: LinearModel = super().to_device(device)
-        there._logistic = None
-        if (self.sizes == self.sizes[0]).all():  # else a call for each agent, as there is no kernel
-            there._stacked = there.X.reshape(self.n, -1, self.d)
-        return there
+        moved: LinearModel = super().to_device(device)
+        moved._logistic = None
+        if (self.sizes == self.sizes[0]).all():  # Otherwise each agent needs its own product.
+            moved._stacked = moved.X.reshape(self.n, -1, self.d)
+        return moved
 
     def some(self, who: Array) -> LinearModel:
-        there: LinearModel = super().some(who)
-        if kernels.c is not None:  # to find the entries again would take longer than a gradient
+        subset: LinearModel = super().some(who)
+        if kernels.c is not None:  # Finding the nonzero entries again would take longer than a gradient.
             entries, places = self._samples
-            of = np.repeat(who, self.sizes)
-            there._samples = (there.X, None) if places is None else (entries[of], places[of])
-        return there
+            selected = np.repeat(who, self.sizes)
+            subset._samples = (subset.X, None) if places is None else (entries[selected], places[selected])
+        return subset
 
     # φ(t, b), φ'(t, b), φ''(t, b) ≥ 0 and sup φ''
     def loss(self, t: Array, b: Array) -> Array:
@@ -100,7 +103,7 @@ class LinearModel(Problem):
         raise NotImplementedError
 
     def both(self, t: Array, b: Array) -> tuple[Array, Array]:
-        """φ and φ', new arrays."""
+        """Return the loss φ and its derivative φ' as new arrays."""
         return self.loss(t, b), self.derivative(t, b)
 
     def curvature(self, t: Array, b: Array) -> Array:
@@ -112,10 +115,12 @@ class LinearModel(Problem):
         y = self.y if index is None else self.y[samples_of(self.ptr, index)]
         if kernels.c is None or self.device is not None:
             return self.derivative(self._products(x, index), y)
-        (X, places), t, known = self._samples, np.empty(y.shape, x.dtype), self._logistic is not None
-        what = np.ascontiguousarray(x), self.y if known else None, bool(self._logistic)
-        kernels.c.glm_coefficients(X, self.ptr, index, *what, t.reshape(-1), places)
-        return t if known else self.derivative(t, y)
+        X, places = self._samples
+        t = np.empty(y.shape, x.dtype)
+        targets = None if self._logistic is None else self.y  # Without targets, the kernel returns only the products.
+        x = np.ascontiguousarray(x)
+        kernels.c.glm_coefficients(X, self.ptr, index, x, targets, bool(self._logistic), t.reshape(-1), places)
+        return self.derivative(t, y) if targets is None else t
 
     def estimate(
         self,
@@ -127,10 +132,11 @@ class LinearModel(Problem):
     ) -> Agents:
         if kernels.c is None or self._logistic is None:
             return super().estimate(x, index, table, mean, renew)
-        (X, places), g = self._samples, np.empty((self.n, self.d), self.X.dtype)
+        X, places = self._samples
+        g = np.empty((self.n, self.d), self.X.dtype)
         ridge = type(self).regularizer is LinearModel.regularizer
-        what = (np.ascontiguousarray(x), self.y, self._logistic, self.l2 if ridge else 0.0, table, mean, renew)
-        kernels.c.glm_estimate(X, self.ptr, index, *what, g, places)
+        arguments = (np.ascontiguousarray(x), self.y, self._logistic, self.l2 if ridge else 0.0, table, mean, renew)
+        kernels.c.glm_estimate(X, self.ptr, index, *arguments, g, places)
         if not ridge:
             g += self.regularizer(x)
         return g
@@ -150,7 +156,7 @@ class LinearModel(Problem):
         return out
 
     def _products(self, x: Agents, index: Array | None) -> Array:
-        """a_h·x_i of all samples (S,), or of the batch (n, B), without a kernel."""
+        """Return the products a_h·x_i without a kernel, shape (S,) for all samples or (n, B) for a batch."""
         if index is not None:
             return np.matmul(self.X[samples_of(self.ptr, index)], x[:, :, None])[:, :, 0]
         if self._stacked is not None:
@@ -171,28 +177,27 @@ class LinearModel(Problem):
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         weights, K = self._sample_weights(), len(points)
-        few, places = (
-            self._samples if kernels.c is not None and self._logistic and self.device is None else (self.X, None)
-        )
+        compiled = kernels.c is not None and self._logistic and self.device is None
+        entries, places = self._samples if compiled else (self.X, None)
 
-        def of(part: slice) -> tuple[Array, Array]:
+        def of_part(part: slice) -> tuple[Array, Array]:
             if places is not None:
                 lanes = 32 // points.itemsize
                 # Points, gradients and losses, padded to whole SIMD vectors.
-                found = np.zeros((2 * self.d + 1, -(-K // lanes) * lanes), points.dtype)
-                found[: self.d, :K] = points.T
-                X, b, w = (v[part].astype(points.dtype, copy=False) for v in (few, self.y, weights))
-                kernels.c.glm_evaluate(X, places[part], found[: self.d], b, w, found[-1], found[self.d : -1])
-                return found[-1, :K], found[self.d : -1, :K].T
+                buffer = np.zeros((2 * self.d + 1, -(-K // lanes) * lanes), points.dtype)
+                buffer[: self.d, :K] = points.T
+                X, b, w = (v[part].astype(points.dtype, copy=False) for v in (entries, self.y, weights))
+                kernels.c.glm_evaluate(X, places[part], buffer[: self.d], b, w, buffer[-1], buffer[self.d : -1])
+                return buffer[-1, :K], buffer[self.d : -1, :K].T
             X, b, w = self.X[part], self.y[part, None], weights[part, None]
             loss, slope = self.both(X @ points.T, b)
             slope *= w
             loss *= w
-            return loss.sum(axis=0), slope.T @ X  # a product w @ loss would depend on how many points there are
+            return loss.sum(axis=0), slope.T @ X  # The rounding of w @ loss would depend on the number of points.
 
         losses = self.n * self.penalty(points)
         gradients = np.zeros_like(points) + self.n * self.regularizer(points)
-        for loss, gradient in kernels.each(of, self._parts()):
+        for loss, gradient in kernels.each(of_part, self._parts()):
             losses += loss
             gradients += gradient
         return losses, gradients
@@ -209,10 +214,10 @@ class LinearModel(Problem):
     def hessian(self, point: Array) -> Array:
         weights = self._sample_weights()
 
-        def of(part: slice) -> Array:
-            return self._squares(part, weights[part] * self.curvature(self.X[part] @ point, self.y[part]))
+        def of_part(part: slice) -> Array:
+            return self._weighted_gram(part, weights[part] * self.curvature(self.X[part] @ point, self.y[part]))
 
-        return sum(kernels.each(of, self._parts()), self.n * self.penalty_hessian(point))
+        return sum(kernels.each(of_part, self._parts()), self.n * self.penalty_hessian(point))
 
     def penalty_hessian(self, point: Array) -> Array:
         return self.l2 * np.eye(self.d, dtype=self.X.dtype)
@@ -223,28 +228,28 @@ class LinearModel(Problem):
     def constants(self) -> tuple[Array, Array, Array]:
         grams = [self._gram(s) for s in self.slices()]
         smooth = np.array([self.largest_curvature * largest_eigenvalue(g) for g in grams]) + self.l2
-        each = np.einsum("sd,sd->s", self.X, self.X)
-        single = np.maximum.reduceat(each, self.ptr[:-1]) * self.largest_curvature + self.l2
+        squared_norms = np.einsum("sd,sd->s", self.X, self.X)
+        single = np.maximum.reduceat(squared_norms, self.ptr[:-1]) * self.largest_curvature + self.l2
         return smooth, np.full(self.n, self.l2), single
 
     def _gram(self, samples: slice) -> Array:
-        """Σ_h a_h a_hᵀ / m of these samples, or a smaller matrix with the same eigenvalues but for zeros."""
+        """Return Σ_h a_h a_hᵀ / m over these m samples, or a smaller matrix with the same nonzero eigenvalues."""
         X = self.X[samples]
-        return (X @ X.T if len(X) < self.d else self._squares(samples, np.ones(len(X), X.dtype))) / len(X)
+        return (X @ X.T if len(X) < self.d else self._weighted_gram(samples, np.ones(len(X), X.dtype))) / len(X)
 
-    def _squares(self, samples: slice, weights: Samples) -> Array:
-        """(d, d): Σ_h w_h a_h a_hᵀ of these samples, w_h ≥ 0."""
+    def _weighted_gram(self, samples: slice, weights: Samples) -> Array:
+        """Return Σ_h w_h a_h a_hᵀ over these samples, shape (d, d). The weights must not be negative."""
         entries, places = self._samples if kernels.c is not None and self.device is None else (self.X, None)
         # A pair of sparse entries costs more than a dense one in BLAS.
         if places is not None and entries.shape[1] <= FEW / 2 * self.d:
-            kind = np.result_type(entries, weights)
-            found = np.empty((self.d, self.d), kind)
+            dtype = np.result_type(entries, weights)
+            gram = np.empty((self.d, self.d), dtype)
             kernels.c.glm_gram(
-                entries[samples].astype(kind, copy=False), places[samples], weights.astype(kind, copy=False), found
+                entries[samples].astype(dtype, copy=False), places[samples], weights.astype(dtype, copy=False), gram
             )
-            return found
+            return gram
         A = np.sqrt(weights)[:, None] * self.X[samples]
-        return A.T @ A  # for which BLAS needs half the work of AᵀB
+        return A.T @ A  # BLAS needs half the work for a symmetric product.
 
 
 def sigmoid_of_minus(t: Array) -> Array:
@@ -301,8 +306,8 @@ class Logistic(LinearModel):
         return np.concatenate((-0.5 * t, 0.5 * t), axis=-1)
 
     def distill(self, x: Agents, X: Array, teacher: Array, temperature: float) -> Agents:
-        wrong = softmax(self.outputs(x, X), temperature)[..., 1] - teacher[..., 1]
-        return np.matmul(temperature / X.shape[1] * wrong[:, None], X)[:, 0]
+        residual = softmax(self.outputs(x, X), temperature)[..., 1] - teacher[..., 1]
+        return np.matmul(temperature / X.shape[1] * residual[:, None], X)[:, 0]
 
 
 class NonconvexLogistic(Logistic):

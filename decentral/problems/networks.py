@@ -1,6 +1,6 @@
-"""The networks that a configuration names: problem = { name = "torch", model = "gpt", params = { layers = 4, width = 128 } }.
+"""The built-in networks, as in problem = { name = "torch", model = "gpt", params = { layers = 4, width = 128 } }.
 
-Each is a function (features, outputs, **params) -> torch.nn.Module, as one of your own file is.
+Like a user-defined model, each is a function (features, outputs, **params) that returns a torch.nn.Module.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from torch.nn import functional as F
 
 
 def mlp(features: int, outputs: int, hidden: Sequence[int] = (200, 200)) -> nn.Module:
-    """Layers with ReLU between them, of these widths."""
+    """Return a multilayer perceptron with ReLU activations and hidden layers of these widths."""
     layers = [part for a, b in pairwise((features, *hidden)) for part in (nn.Linear(a, b), nn.ReLU())]
     return nn.Sequential(*layers, nn.Linear((features, *hidden)[-1], outputs))
 
 
 def cnn(features: int, outputs: int, width: int = 16, hidden: int = 128) -> nn.Module:
-    """Two convolutions, each with half as many pixels after it, and two layers, for small square images."""
+    """Return a network for small square images: two convolutions with 2 x 2 max pooling, then two linear layers."""
     colours, side = image(features)
     return nn.Sequential(
         Image(colours, side),
@@ -31,7 +31,7 @@ def cnn(features: int, outputs: int, width: int = 16, hidden: int = 128) -> nn.M
 
 
 def lenet(features: int, outputs: int) -> nn.Module:
-    """LeCun et al., Gradient-based learning applied to document recognition, 1998, with ReLU and the largest of four pixels."""
+    """Return LeNet with ReLU and max pooling (LeCun et al., Gradient-based learning applied to document recognition, 1998)."""
     colours, side = image(features)
     return nn.Sequential(
         Image(colours, side),
@@ -42,7 +42,10 @@ def lenet(features: int, outputs: int) -> nn.Module:
 
 
 def resnet18(features: int, outputs: int, width: int = 64) -> nn.Module:
-    """He et al., Deep residual learning for image recognition, 2015, for images of 32 x 32 pixels, with GroupNorm for BatchNorm."""
+    """Return ResNet-18 for 32 x 32 images, with GroupNorm instead of BatchNorm.
+
+    He et al., Deep residual learning for image recognition, 2015.
+    """
     colours, side = image(features)
     layers: list[nn.Module] = [Image(colours, side), *normed(colours, width, 3, 1), nn.ReLU()]
     for before, after, stride in ((1, 1, 1), (1, 2, 2), (2, 4, 2), (4, 8, 2)):
@@ -51,7 +54,7 @@ def resnet18(features: int, outputs: int, width: int = 64) -> nn.Module:
 
 
 def image(features: int) -> tuple[int, int]:
-    """Colours and side of a square image with so many numbers, one colour after the other."""
+    """Return the number of channels and the side length of a square image with this many features."""
     for colours in (1, 3):
         side = isqrt(features // colours)
         if colours * side**2 == features:
@@ -60,9 +63,9 @@ def image(features: int) -> tuple[int, int]:
 
 
 class Image(nn.Module):
-    """Rows (samples, colours · side²) as images (samples, colours, side, side), in memory with the colours of a pixel side by side.
+    """Reshapes flat samples to images (samples, channels, side, side) in channels-last memory format.
 
-    A CPU convolves and pools them so in up to a third less time.
+    In that format, convolution and pooling take up to a third less time on a CPU.
     """
 
     def __init__(self, colours: int, side: int):
@@ -74,7 +77,7 @@ class Image(nn.Module):
 
 
 def normed(before: int, after: int, size: int, stride: int) -> list[nn.Module]:
-    """A convolution, and the norm of groups of 16 of its channels."""
+    """Return a convolution and a GroupNorm with about 16 channels per group."""
     return [
         nn.Conv2d(before, after, size, stride, size // 2, bias=False),
         nn.GroupNorm(gcd(after, max(1, after // 16)), after),
@@ -92,9 +95,9 @@ class Residual(nn.Module):
 
 
 def gpt(features: int, outputs: int, layers: int = 2, width: int = 64, heads: int = 4) -> nn.Module:
-    """A causal transformer: rows of `features` characters by number -> scores (rows, features, outputs) of the one after each.
+    """Return a causal transformer that maps character indices (B, features) to next-character logits (B, features, outputs).
 
-    After Radford et al., Language models are unsupervised multitask learners, 2019, without biases.
+    It follows Radford et al., Language models are unsupervised multitask learners, 2019. Its linear layers have no biases.
     """
     if width % heads:
         raise ValueError(f"width = {width} is not a multiple of heads = {heads}")
@@ -109,7 +112,7 @@ class GPT(nn.Module):
         for embedding in (self.character, self.place):
             nn.init.normal_(embedding.weight, std=0.1)
         for name, p in self.layers.named_parameters():
-            # by its inputs, as 0.02 is far too little for a narrow network; so that the sum of all layers stays
+            # Scale by fan-in, since 0.02 is too small for a narrow network. Residual outputs are also scaled by depth.
             if p.ndim == 2:
                 nn.init.normal_(p, std=(p.shape[1] * (2 * layers if name.endswith("out.weight") else 1)) ** -0.5)
 
@@ -120,7 +123,7 @@ class GPT(nn.Module):
 
 
 def lstm(features: int, outputs: int, layers: int = 2, width: int = 64, embedding: int = 8) -> nn.Module:
-    """A recurrent network: rows of `features` characters by number -> scores (rows, features, outputs) of the one after each.
+    """Return an LSTM that maps character indices (B, features) to next-character logits (B, features, outputs).
 
     Hochreiter and Schmidhuber, Long short-term memory, 1997. With width = 256 it is that of McMahan et al., 2017, arXiv 1602.05629.
     """
@@ -140,7 +143,7 @@ class LSTM(nn.Module):
 
 
 class Layer(nn.Module):
-    """Attention to the characters before, then a network for each character; both add to their input."""
+    """A transformer block: causal self-attention and a feed-forward network, each with a residual connection."""
 
     def __init__(self, width: int, heads: int):
         super().__init__()
@@ -153,6 +156,6 @@ class Layer(nn.Module):
     def forward(self, x: Tensor) -> Tensor:
         rows, block, width = x.shape
         q, k, v = self.attention(self.norm(x)).view(rows, block, 3, self.heads, -1).permute(2, 0, 3, 1, 4)
-        seen = F.scaled_dot_product_attention(q, k, v, is_causal=True)
-        x = x + self.out(seen.transpose(1, 2).reshape(rows, block, width))
+        attended = F.scaled_dot_product_attention(q, k, v, is_causal=True)
+        x = x + self.out(attended.transpose(1, 2).reshape(rows, block, width))
         return x + self.wide_out(F.gelu(self.wide(self.norm_2(x))))

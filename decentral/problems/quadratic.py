@@ -1,6 +1,7 @@
-"""Quadratics f_i(x) = x·Q_i x/2 − c_i·x: the problem whose every answer is a formula.
+"""Quadratic losses f_i(x) = x·Q_i x/2 − c_i·x, whose optimum and constants are known in closed form.
 
-With noise each has samples f_ih(x) = f_i(x) − e_ih·x, whose e_ih sum to zero; else it is its only sample.
+With noise, agent i has the per-sample losses f_ih(x) = f_i(x) − e_ih·x, where the e_ih sum to zero over h. Without
+noise, f_i is its only sample.
 """
 
 from __future__ import annotations
@@ -18,12 +19,16 @@ from decentral.state import Agents, Array
 
 @dataclass(frozen=True)
 class QuadraticLoss:
-    """Random Q_i with eigenvalues in [mu, L] and random c_i, from (seed, agent). Raises ConfigError unless 0 < mu ≤ L.
+    """The keys of the [problem] table for random quadratics.
 
-    distance : ‖x*‖, from the start at zero to the optimum; 0: as the c_i happen to have it
-    heterogeneity : the mean over agents of ‖∇f_i(x*)‖², where there is a distance
-    alike : all Q_i are equal
-    noise : σ², the mean over the `samples` of an agent of ‖∇f_ih(x) − ∇f_i(x)‖², the same at every x
+    Attributes:
+        d: The dimension.
+        L, mu: The eigenvalues of each Q_i lie in [mu, L], where 0 < mu ≤ L.
+        distance: The norm of the optimum x*. With 0, it results from random c_i.
+        heterogeneity: The mean of ‖∇f_i(x*)‖² over the agents. It requires `distance`.
+        alike: Whether all Q_i are equal.
+        noise: The variance of a per-sample gradient, the mean of ‖∇f_ih(x) − ∇f_i(x)‖². It does not depend on x.
+        samples: The number of samples per agent, if there is noise.
     """
 
     d: int = 10
@@ -45,16 +50,20 @@ class QuadraticLoss:
             raise ConfigError("problem.heterogeneity also needs problem.distance, e.g. distance = 10")
         if not 2 <= self.samples < 1 << 24:
             raise ConfigError(
-                f"problem.samples = {self.samples}: give an integer of at least 2. It is used only if the problem has noise"
+                f"problem.samples = {self.samples}: give an integer from 2 to 2^24 - 1. It is used only if the problem has noise"
             )
 
 
 @dataclass(eq=False)
 class Quadratic(Problem):
-    """Random quadratics, one for each agent: every answer is a formula.
+    """Random quadratics, one for each agent, whose optimum is known in closed form.
 
-    Q (n, d, d) symmetric, c (n, d) for the own agents, e (S, d) of their samples, which has no rows where there is no noise.
-    A coefficient is the gradient itself.
+    The `coefficients` of this problem are full per-sample gradients.
+
+    Args:
+        Q: The symmetric matrices of the local agents, shape (n, d, d).
+        c: Their linear terms, shape (n, d).
+        e: The noise of their samples, shape (S, d). It has no rows if there is no noise.
     """
 
     Q: Array
@@ -75,8 +84,8 @@ class Quadratic(Problem):
         if self.Q.ndim != 3 or self.Q.shape[1:] != (self.c.shape[1],) * 2 or len(self.Q) != len(self.c):
             raise ProblemError(f"a quadratic needs Q (n, d, d) and c (n, d), not {self.Q.shape} and {self.c.shape}")
         self.n, self.d = self.c.shape
-        each = max(1, len(self.e) // self.n)
-        self.sizes, self.ptr = np.full(self.n, each), each * np.arange(self.n + 1)
+        samples = max(1, len(self.e) // self.n)
+        self.sizes, self.ptr = np.full(self.n, samples), samples * np.arange(self.n + 1)
 
     @classmethod
     def build(cls, own: OwnData, table: QuadraticLoss) -> Quadratic:
@@ -84,8 +93,9 @@ class Quadratic(Problem):
 
     @classmethod
     def size(cls, table: dict[str, Any], features: int, classes: int) -> tuple[int, int]:
-        # Q, and a copy for its eigenvalues
-        return table["d"], 2 * table["d"] ** 2 + table["d"] * table["samples"] * (table["noise"] > 0)
+        d = table["d"]
+        noise = d * table["samples"] if table["noise"] > 0 else 0
+        return d, 2 * d**2 + noise  # Q is copied to compute its eigenvalues.
 
     def some(self, who: Array) -> Quadratic:
         return Quadratic(self.Q[who], self.c[who], self.e[np.repeat(who, self.sizes)] if len(self.e) else self.e)
@@ -117,33 +127,36 @@ class Quadratic(Problem):
         return np.asarray(self.Q.sum(axis=0))
 
     def constants(self) -> tuple[Array, Array, Array]:
-        found = eigenvalues(self.Q)
-        return found[:, -1], np.maximum(found[:, 0], 0.0), found[:, -1]
+        spectrum = eigenvalues(self.Q)
+        return spectrum[:, -1], np.maximum(spectrum[:, 0], 0.0), spectrum[:, -1]
 
 
 def random_quadratic(table: QuadraticLoss, seed: int, own: Array, dtype: str, everybody: int = 0) -> Quadratic:
-    """Q_i = H diag(λ) H with λ uniform in [mu, L], both ends included where d > 1, and H a random reflection.
+    """Draw the quadratics of the agents `own`, out of `everybody` agents in total.
 
-    c_i is uniform, or Q_i x* − g_i with a random x* at the distance, and random ∇f_i(x*) = g_i of `everybody` whose sum is zero.
+    Q_i = H diag(λ) H for a random reflection H. The λ are uniform in [mu, L], and include both ends if d > 1.
+
+    Without a `distance`, c_i is uniform. Otherwise x* is a random point at that distance, and the gradients ∇f_i(x*)
+    are random and sum to zero over all agents.
     """
     d, n = table.d, len(own)
     drawn = np.zeros(n, np.int64) if table.alike else np.asarray(own, np.int64)
     draws = Key(seed, Purpose.SYNTHETIC, 0, drawn).uniform(3 * d).reshape(n, 3, d)
     Q = np.empty((n, d, d))
     for row in range(n):
-        eigenvalues = table.mu + (table.L - table.mu) * draws[row, 0]
+        spectrum = table.mu + (table.L - table.mu) * draws[row, 0]
         if d > 1:
-            eigenvalues[eigenvalues.argmin()], eigenvalues[eigenvalues.argmax()] = table.mu, table.L
+            spectrum[spectrum.argmin()], spectrum[spectrum.argmax()] = table.mu, table.L
         v = 2 * draws[row, 1] - 1
         H = np.eye(d) - 2 * np.outer(v, v) / (v @ v)
-        Q[row] = (H * eigenvalues) @ H
+        Q[row] = (H * spectrum) @ H
         Q[row] = (Q[row] + Q[row].T) / 2
     if table.alike:
         draws[:, 2] = Key(seed, Purpose.SYNTHETIC, 2, np.asarray(own, np.int64)).uniform(d)
     c = 2 * draws[:, 2] - 1
     if table.distance:
-        apart = Key(seed, Purpose.SYNTHETIC, 1, np.arange(everybody + 1)).uniform(d) - 0.5
-        optimum, g = apart[-1], apart[:-1] - apart[:-1].mean(axis=0)
+        offsets = Key(seed, Purpose.SYNTHETIC, 1, np.arange(everybody + 1)).uniform(d) - 0.5
+        optimum, g = offsets[-1], offsets[:-1] - offsets[:-1].mean(axis=0)
         size = np.sqrt((g**2).sum() / max(everybody, 1))
         g *= np.sqrt(table.heterogeneity) / size if size else 0.0
         c = Q @ (table.distance * optimum / np.linalg.norm(optimum)) + g[own]

@@ -1,6 +1,7 @@
-"""The optimum of F by a reference solver, to which `gap` refers: Newton and BFGS with a line search, L-BFGS where d is large.
+"""The reference solver, which finds the optimum of F for the metric `gap`.
 
-Sparse problems take Newton steps by conjugate gradients, without a Hessian.
+It takes Newton steps with BFGS updates and a line search, or uses L-BFGS if d is large. Sparse problems use Newton-CG,
+which never forms the Hessian.
 """
 
 from __future__ import annotations
@@ -18,21 +19,25 @@ if TYPE_CHECKING:
     from decentral.neighborhood import Neighborhood
 
 NEWTON_LIMIT = 2000
-"""Dimensions up to which the (d, d) Hessian is formed."""
+"""The largest dimension for which the Hessian is formed."""
 
 MAX_PRODUCTS = 20_000
 """Hessian-vector products after which the solver of sparse problems gives up."""
 
 KEPT = 0.1
-"""A Hessian serves the next step, too, where the gradient of the last one fell below this share."""
+"""The Hessian is updated by BFGS instead of recomputed if a step shrinks the gradient norm by at least this factor."""
 
 
 def optimum(
     problem: Problem, hood: Neighborhood, tolerance: float = 1e-13, start: Array | None = None
 ) -> tuple[Array, float]:
-    """The minimizer x* (d,) of a convex F and F(x*). COLLECTIVE; not counted as communication of a method.
+    """Return the minimizer x* of a convex F, shape (d,), and F(x*).
 
-    tolerance : of ‖∇F‖;  start (d,) : a point near x*, else 0
+    All ranks must call this. Its communication is not counted in the costs of the method.
+
+    Args:
+        tolerance: The gradient norm ‖∇F‖ at which Newton's method stops.
+        start: The starting point, shape (d,). Defaults to zero.
     """
     agents = float(hood.graph.n_agents)
 
@@ -55,7 +60,7 @@ def optimum(
         found = minimize(value, x, jac=True, method="L-BFGS-B", options={"maxiter": 5000, "ftol": 1e-16, "gtol": 1e-10})
         return found.x, float(found.fun)
     f, g = value(x)
-    H = None  # made anew only where the last one no longer helps; meanwhile BFGS learns from each step how it changes
+    H = None  # It is recomputed only when BFGS updates no longer give fast progress.
     for _ in range(100):
         if np.linalg.norm(g) <= tolerance:
             break
@@ -65,7 +70,8 @@ def optimum(
             step = np.linalg.solve(H, g)
         except np.linalg.LinAlgError:
             raise ProblemError(
-                f'F* of {problem.label} cannot be computed; leave "gap" out of record.metrics and target'
+                f"the optimal value F* of {problem.label} cannot be computed, because the Hessian is singular: "
+                'remove "gap" from record.metrics and target'
             ) from None
         slope, t = float(g @ step), 1.0
         while True:
@@ -74,7 +80,7 @@ def optimum(
                 break
             t /= 2
         if np.linalg.norm(g_new) >= np.linalg.norm(g) and abs(f_new - f) <= 1e-15 * max(1.0, abs(f)):
-            break  # rounding: no further decrease is to be had
+            break  # Rounding prevents any further decrease.
         s, y = -t * step, g_new - g
         if np.linalg.norm(g_new) > KEPT * np.linalg.norm(g) or s @ y <= 0:
             H = None
@@ -97,8 +103,8 @@ def _newton_cg(
     while (norm := float(np.linalg.norm(g))) > tolerance:
         if left <= 0:
             raise ProblemError(
-                f'F* was not found in {MAX_PRODUCTS:,} passes over the data: give a larger problem.l2, scale the data, or leave "gap" '
-                "out of record.metrics and target"
+                f"the optimal value F* was not found in {MAX_PRODUCTS:,} passes over the data: give a larger problem.l2, "
+                'scale the data, or remove "gap" from record.metrics and target'
             )
         level = max(min(0.1, (norm / first) ** 0.5) * norm, tolerance / 2)
         step, used = _conjugate_gradients(hessian_at(x), g, level, left)
@@ -109,14 +115,14 @@ def _newton_cg(
             if f_new <= f - 1e-4 * t * slope or t < 1e-8 or rounding:
                 break
             t /= 2
-        if not np.isfinite(f_new) or (rounding or t < 1e-8) and np.linalg.norm(g_new) > 0.5 * norm:
+        if not np.isfinite(f_new) or ((rounding or t < 1e-8) and np.linalg.norm(g_new) > 0.5 * norm):
             break
         x, f, g = x - t * step, f_new, g_new
     return x, f
 
 
 def _conjugate_gradients(times: Callable[[Array], Array], b: Array, level: float, most: int) -> tuple[Array, int]:
-    """A solution of H s = b with a residual of at most `level`, and the number of products with H, at most `most`."""
+    """Solve H s = b to a residual norm of `level`, in at most `most` products with H. Return s and their number."""
     s, residual, direction, square = np.zeros_like(b), b.copy(), b.copy(), b @ b
     for used in range(1, most + 1):
         product = times(direction)

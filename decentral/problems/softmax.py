@@ -17,19 +17,26 @@ if TYPE_CHECKING:
     from decentral.kernels.devices import Device
 
 WIDE = 8192
-"""Features beyond which the smaller of the two Gram matrices gives the smoothness."""
+"""Above this many features, the smoothness is computed from the smaller of the two Gram matrices."""
 
 
-def _each(rows: Array, agents: slice) -> Array:
-    """Rows (S, k) of agents with as many samples each, as (agents, samples, k)."""
+def _by_agent(rows: Array, agents: slice) -> Array:
+    """Reshape the rows (S, k) of agents with equally many samples to (agents, samples, k)."""
     return rows.reshape(agents.stop - agents.start, -1, rows.shape[1])
 
 
 @dataclass(eq=False)
 class Softmax(Problem):
-    """Softmax regression, for two classes and more.
+    """Softmax regression for two or more classes.
 
-    Samples X (S, p), integer classes y (S,) in 0..classes−1, ptr (n + 1,); d = classes · p. Coefficients: (S, classes).
+    With p features, d = classes · p. The coefficients of all samples have the shape (S, classes).
+
+    Args:
+        X: The features of the S samples, stored consecutively by agent, shape (S, p).
+        y: Their classes, from 0 to `classes` − 1, shape (S,).
+        ptr: Offsets, shape (n + 1,). The samples of local agent i are `ptr[i]:ptr[i + 1]`.
+        classes: The number of classes.
+        l2: The coefficient of the L2 regularizer.
     """
 
     X: Array
@@ -55,10 +62,10 @@ class Softmax(Problem):
         self.n, self.d = len(self.ptr) - 1, self.classes * self.X.shape[1]
         self.sizes = sizes_of(self.ptr, self.l2)
         self._labels = self.y.astype(self.X.dtype)  # as the kernels read them
-        self._one_hot: Array | None = None  # on a device: y as rows (S, classes) of zeros and a one
+        self._one_hot: Array | None = None  # Used only on a GPU.
         ends = [0, *(np.flatnonzero(np.diff(self.sizes)) + 1).tolist(), self.n]
         starts = np.append(0, np.cumsum(self.sizes))[ends].tolist()
-        # agents in a row that have as many samples, and their samples: one product for all
+        # Consecutive agents with equally many samples share one batched product. Each entry is (agents, samples).
         self._runs = [
             (slice(*a), slice(*s)) for a, s in zip(itertools.pairwise(ends), itertools.pairwise(starts), strict=True)
         ]
@@ -68,9 +75,9 @@ class Softmax(Problem):
         return features * classes, 0
 
     def to_device(self, device: Device) -> Softmax:
-        there: Softmax = super().to_device(device)
-        there._one_hot = device.give(np.eye(self.classes, dtype=self.X.dtype)[self.y])
-        return there
+        moved: Softmax = super().to_device(device)
+        moved._one_hot = device.give(np.eye(self.classes, dtype=self.X.dtype)[self.y])
+        return moved
 
     @property
     def _compiled(self) -> bool:
@@ -80,7 +87,7 @@ class Softmax(Problem):
         return x.reshape(*x.shape[:-1], self.classes, self.X.shape[1])
 
     def _error(self, t: Array, at: Any = slice(None)) -> Array:
-        """softmax(t) − one-hot(y), in place; t (..., classes) of the samples `at`."""
+        """Overwrite the logits t (..., classes) of the samples `at` with softmax(t) − one-hot(y), and return them."""
         if kernels.c is not None and self._one_hot is None:
             kernels.c.softmax_errors(
                 t.reshape(-1, self.classes), self._labels[at].astype(t.dtype, copy=False).reshape(-1)
@@ -109,7 +116,7 @@ class Softmax(Problem):
             return self._error(np.matmul(self.X[rows], W.transpose(0, 2, 1)), rows)
         t = self.empty((len(self.X), self.classes), x.dtype)
         for own, part in self._runs:
-            np.matmul(_each(self.X[part], own), W[own].transpose(0, 2, 1), out=_each(t[part], own))
+            np.matmul(_by_agent(self.X[part], own), W[own].transpose(0, 2, 1), out=_by_agent(t[part], own))
         return self._error(t)
 
     def estimate(
@@ -122,9 +129,10 @@ class Softmax(Problem):
     ) -> Agents:
         if not self._compiled:
             return super().estimate(x, index, table, mean, renew)
-        g, T = np.empty((self.n, self.d), self.X.dtype), None if table is None else table.reshape(-1)
-        what = (np.ascontiguousarray(x), self._labels, self.classes, self.l2, T, mean, renew)
-        kernels.c.glm_estimate(self.X, self.ptr, index, *what, g)
+        g = np.empty((self.n, self.d), self.X.dtype)
+        flat_table = None if table is None else table.reshape(-1)
+        arguments = (np.ascontiguousarray(x), self._labels, self.classes, self.l2, flat_table, mean, renew)
+        kernels.c.glm_estimate(self.X, self.ptr, index, *arguments, g)
         return g
 
     def combine(self, coefficients: Array, index: Array | None = None) -> Agents:
@@ -138,7 +146,9 @@ class Softmax(Problem):
         out = self.empty((self.n, self.d), self.X.dtype)
         for own, part in self._runs:
             np.matmul(
-                _each(coefficients[part], own).transpose(0, 2, 1), _each(self.X[part], own), out=self._matrix(out[own])
+                _by_agent(coefficients[part], own).transpose(0, 2, 1),
+                _by_agent(self.X[part], own),
+                out=self._matrix(out[own]),
             )
         return out
 
@@ -148,13 +158,13 @@ class Softmax(Problem):
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         weights = np.repeat(1.0 / self.sizes, self.sizes)
 
-        def of(W: Array) -> tuple[float, Array]:
+        def of_point(W: Array) -> tuple[float, Array]:
             t = self.X @ W.T
             t -= t.max(axis=1, keepdims=True)
             loss = weights @ (np.log(np.exp(t).sum(axis=1)) - t[np.arange(len(t)), self.y])
             return loss, (((weights[:, None] * self._error(t)).T) @ self.X).ravel()
 
-        losses, gradients = zip(*kernels.each(of, list(self._matrix(points))), strict=True)
+        losses, gradients = zip(*kernels.each(of_point, list(self._matrix(points))), strict=True)
         ridge = self.n * self.l2
         return 0.5 * ridge * np.einsum("kd,kd->k", points, points) + losses, ridge * points + gradients
 
@@ -163,20 +173,20 @@ class Softmax(Problem):
         return np.array([weights @ ((self.X @ W.T).argmax(axis=1) != self.y) for W in self._matrix(points)])
 
     def judge(self, points: Array, X: Array, y: Array) -> Array:
-        found = np.empty((len(points), 2))
+        totals = np.empty((len(points), 2))
         for k, W in enumerate(self._matrix(points)):
             t = X @ W.T
             t -= t.max(axis=1, keepdims=True)
             losses = np.log(np.exp(t).sum(axis=1)) - t[np.arange(len(t)), y]
-            found[k] = losses.sum(), (t.argmax(axis=1) != y).sum()
-        return found
+            totals[k] = losses.sum(), (t.argmax(axis=1) != y).sum()
+        return totals
 
     def outputs(self, x: Agents, X: Array) -> Array:
         return np.matmul(X, self._matrix(x).transpose(0, 2, 1))
 
     def distill(self, x: Agents, X: Array, teacher: Array, temperature: float) -> Agents:
-        wrong = softmax(self.outputs(x, X), temperature) - teacher
-        return np.matmul(temperature / X.shape[1] * wrong.transpose(0, 2, 1), X).reshape(self.n, self.d)
+        residual = softmax(self.outputs(x, X), temperature) - teacher
+        return np.matmul(temperature / X.shape[1] * residual.transpose(0, 2, 1), X).reshape(self.n, self.d)
 
     def hessian(self, point: Array) -> Array:
         p = self.X.shape[1]
@@ -185,13 +195,13 @@ class Softmax(Problem):
         prob[np.arange(len(prob)), self.y] += 1
         H = np.empty((self.classes, p, self.classes, p))
 
-        def of(pair: tuple[int, int]) -> None:
+        def fill_block(pair: tuple[int, int]) -> None:
             a, b = pair
             w = weights * prob[:, a] * ((a == b) - prob[:, b])
             H[a, :, b, :] = self.X.T @ (w[:, None] * self.X)
             H[b, :, a, :] = H[a, :, b, :]
 
-        list(kernels.each(of, [(a, b) for a in range(self.classes) for b in range(a + 1)]))
+        list(kernels.each(fill_block, [(a, b) for a in range(self.classes) for b in range(a + 1)]))
         return H.reshape(self.d, self.d) + self.n * self.l2 * np.eye(self.d)
 
     def constants(self) -> tuple[Array, Array, Array]:
@@ -199,5 +209,5 @@ class Softmax(Problem):
         parts = (self.X[own] for own in self.slices())
         grams = ((X @ X.T if X.shape[1] > max(len(X), WIDE) else X.T @ X) / len(X) for X in parts)
         smooth = np.array([0.5 * largest_eigenvalue(g) for g in grams]) + self.l2
-        each = 0.5 * np.einsum("sd,sd->s", self.X, self.X)
-        return smooth, np.full(self.n, self.l2), np.maximum.reduceat(each, self.ptr[:-1]) + self.l2
+        per_sample = 0.5 * np.einsum("sd,sd->s", self.X, self.X)
+        return smooth, np.full(self.n, self.l2), np.maximum.reduceat(per_sample, self.ptr[:-1]) + self.l2

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from decentral.kernels.devices import Device
 
 NARROW = 2000
-"""Features up to which the smallest eigenvalue of a least-squares loss is computed. Beyond them μ is `l2`."""
+"""Up to this many features, the smallest eigenvalue of a least-squares loss is computed. Otherwise μ is `l2`."""
 
 
 class SparseGradients:
@@ -33,19 +33,19 @@ class SparseGradients:
     rows: SparseRows
     regularizer: Callable[[Agents], Agents | float]
 
-    def _slopes(self, products: Array, at: Any) -> Array:
-        """The coefficients of the samples `at`, from their products (..., C)."""
+    def _coefficients_from(self, products: Array, at: Any) -> Array:
+        """Return the coefficients of the samples `at`, given their products (..., C) with the C model outputs."""
         raise NotImplementedError
 
     def _models(self, x: Agents) -> Array:
-        """A view (n, C, p)."""
+        """Return x as a view of shape (n, C, p), for C outputs and p features."""
         return x.reshape(len(x), self.d // self.X.shape[1], self.X.shape[1])
 
     def _at(self, index: Array | None) -> Any:
         return slice(None) if index is None else samples_of(self.ptr, index)
 
     def coefficients(self, x: Agents, index: Array | None = None) -> Array:
-        return self._slopes(self.rows.take(index).products(self._models(x)), self._at(index))
+        return self._coefficients_from(self.rows.take(index).products(self._models(x)), self._at(index))
 
     def combine(self, coefficients: Array, index: Array | None = None) -> Agents:
         out = np.zeros((self.n, self.d), self.X.dtype)
@@ -61,7 +61,7 @@ class SparseGradients:
         renew: bool = False,
     ) -> Agents:
         samples, at, dtype = self.rows.take(index), self._at(index), self.X.dtype
-        new = self._slopes(samples.products(self._models(x)), at)
+        new = self._coefficients_from(samples.products(self._models(x)), at)
         change = (new if table is None else new - table[at]).reshape(-1, self.d // self.X.shape[1])
         sizes = np.repeat(self.sizes, self.sizes if index is None else index.shape[1]).astype(dtype)[:, None]
         g = self.regularizer(x)  # the rest is added to it in place
@@ -77,7 +77,7 @@ class SparseGradients:
         return g
 
     def to_device(self, device: Device) -> NoReturn:
-        raise ConfigError('sparse samples stay on the CPU: set device = "cpu", or data.sparse = false')
+        raise ConfigError('sparse data cannot be used on a GPU: set device = "cpu", or data.sparse = false')
 
     def _weights(self) -> Array:
         return np.repeat(1.0 / self.sizes, self.sizes)
@@ -96,7 +96,7 @@ class SparseLinearModel(SparseGradients, LinearModel):  # type: ignore[misc]
         self.sizes, self.rows = sizes_of(self.ptr, self.l2), SparseRows(self.X, self.ptr)
         self._logistic = type(self).derivative is Logistic.derivative
 
-    def _slopes(self, products: Array, at: Any) -> Array:
+    def _coefficients_from(self, products: Array, at: Any) -> Array:
         return self.derivative(products[..., 0], self.y[at])
 
     def some(self, who: Array) -> Any:
@@ -113,7 +113,7 @@ class SparseLinearModel(SparseGradients, LinearModel):  # type: ignore[misc]
         return losses, gradients
 
     def hessian_operator(self, point: Array) -> Callable[[Array], Array]:
-        """v ↦ Σ_i ∇²f_i(point) v, with the l2 regularizer."""
+        """Return the function v ↦ Σ_i ∇²f_i(point) v, with the l2 regularizer."""
         weights = self._weights() * self.curvature(self.X @ point, self.y)
         return lambda v: self.X.T @ (weights * (self.X @ v)) + self.n * self.l2 * v
 
@@ -127,8 +127,8 @@ class SparseLinearModel(SparseGradients, LinearModel):  # type: ignore[misc]
 
     def constants(self) -> tuple[Array, Array, Array]:
         smooth, single = self.rows.largest_eigenvalues(), self.rows.largest_squares()
-        most = self.largest_curvature
-        return most * smooth + self.l2, np.full(self.n, self.l2), most * single + self.l2
+        curvature = self.largest_curvature
+        return curvature * smooth + self.l2, np.full(self.n, self.l2), curvature * single + self.l2
 
 
 class SparseLogistic(Logistic, SparseLinearModel):
@@ -158,21 +158,19 @@ class SparseSoftmax(SparseGradients, Softmax):  # type: ignore[misc]
     accepts_sparse: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
-        X, self.X = (
-            self.X,
-            np.empty((0, self.X.shape[1]), self.X.dtype),
-        )  # the dense class needs only its width and type
+        X = self.X
+        self.X = np.empty((0, X.shape[1]), X.dtype)  # The dense class needs only the width and the dtype.
         super().__post_init__()
         self.X, self.rows = X, SparseRows(X, self.ptr)
 
-    def _slopes(self, products: Array, at: Any) -> Array:
+    def _coefficients_from(self, products: Array, at: Any) -> Array:
         return self._error(products, at)
 
     def outputs(self, x: Agents, X: Any) -> Array:
         return np.stack([X @ W.T for W in self._matrix(x)]) if is_sparse(X) else super().outputs(x, X)
 
     def hessian_operator(self, point: Array) -> Callable[[Array], Array]:
-        """v ↦ Σ_i ∇²f_i(point) v."""
+        """Return the function v ↦ Σ_i ∇²f_i(point) v."""
         probabilities = self._error(np.ascontiguousarray(self.X @ self._matrix(point).T))
         probabilities[np.arange(len(self.y)), self.y] += 1
         weighted = self._weights()[:, None] * probabilities

@@ -17,7 +17,7 @@ from decentral.random import Key, Purpose
 from decentral.state import Array
 
 DIRECT = 128
-"""The order up to which a Gram matrix is formed."""
+"""Up to this order the Gram matrix is formed. Larger ones use the Lanczos method."""
 LANCZOS_STEPS, LANCZOS_TOLERANCE = 100, 1e-8
 
 
@@ -29,26 +29,26 @@ class SparseRows:
 
     @cached_property
     def blocks(self) -> list[tuple[slice, Sparse, Any]]:
-        """Of each agent: its rows, their matrix, and its transpose. All share the memory of X."""
+        """For each agent, the slice of its rows, their matrix, and its transpose. All share the memory of X."""
         from scipy.sparse import csc_array, csr_array
 
-        X, found = self.X, []
+        X, blocks = self.X, []
         for a, b in pairwise(self.ptr.tolist()):
             # The constructors would copy a small view of a large array.
             block, transpose = csr_array((b - a, X.shape[1])), csr_array((b - a, X.shape[1])).T
             assert isinstance(transpose, csc_array)
             entries, indptr = slice(X.indptr[a], X.indptr[b]), X.indptr[a : b + 1] - X.indptr[a]
-            for one in (block, transpose):
-                one.data, one.indices, one.indptr = X.data[entries], X.indices[entries], indptr
-            found.append((slice(a, b), block, transpose))
-        return found
+            for matrix in (block, transpose):
+                matrix.data, matrix.indices, matrix.indptr = X.data[entries], X.indices[entries], indptr
+            blocks.append((slice(a, b), block, transpose))
+        return blocks
 
     def take(self, index: Array | None) -> SparseRows | Batch:
-        """The samples `index` (n, B) of each agent, or all."""
+        """Return the batch `index` (n, B) of each agent, or all samples if it is None."""
         return self if index is None else Batch(self.X, samples_of(self.ptr, index))
 
     def products(self, models: Array) -> Array:
-        """(S, C): each sample times its agent's model."""
+        """Return the product of each sample with its agent's model, shape (S, C)."""
         out = np.empty((self.X.shape[0], models.shape[1]), models.dtype)
         for model, (rows, block, _) in zip(models, self.blocks, strict=True):
             out[rows] = block @ model.T
@@ -60,11 +60,11 @@ class SparseRows:
             total += (transpose @ weights[rows]).T
 
     def largest_squares(self) -> Array:
-        """(n,): the largest squared norm of a sample of each agent."""
+        """Return the largest squared norm of each agent's samples, shape (n,)."""
         return np.array([block.power(2).sum(axis=1).max() for _, block, _ in self.blocks], np.float64)
 
     def largest_eigenvalues(self) -> Array:
-        """(n,): the largest eigenvalue of Σ_h a_h a_hᵀ / m_i of each agent."""
+        """Return the largest eigenvalue of Σ_h a_h a_hᵀ / m_i over each agent's m_i samples a_h, shape (n,)."""
         return np.array([_squared_norm(block, transpose) / block.shape[0] for _, block, transpose in self.blocks])
 
 
@@ -80,14 +80,14 @@ class Batch:
         self.agent, self.column, self.value = self.sample // self.shape[1], X.indices[entries], X.data[entries]
 
     def products(self, models: Array) -> Array:
-        """(n, B, C)."""
+        """Return the product of each sample with its agent's model, shape (n, B, C)."""
         out = np.empty((self.shape[0] * self.shape[1], models.shape[1]), models.dtype)
         for c in range(models.shape[1]):
             out[:, c] = np.bincount(self.sample, self.value * models[self.agent, c, self.column], len(out))
         return out.reshape(*self.shape, models.shape[1])
 
     def add(self, weights: Array, out: Array) -> None:
-        """`weights` are (n, B, C)."""
+        """Add each agent's samples, with `weights` (n, B, C), to its part of `out` (n, C, p)."""
         _, outputs, width = out.shape
         weights = weights.reshape(-1, outputs)
         for c in range(outputs):

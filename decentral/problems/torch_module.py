@@ -182,8 +182,10 @@ class TorchModule(Problem):
         torch.set_num_threads(kernels.threads if self.n * self.d >= LARGE else 1)
         self.start: Array = torch.cat([p.reshape(-1) for p in trainable.values()]).numpy()
         self._dtype = self.start.dtype
-        self._at_once, self._most, self._each = True, SAMPLES, 0
-        self._tensors()
+        self._use_vmap = True
+        self._max_samples = SAMPLES
+        self._bytes_per_sample = 0
+        self._wrap_data()
         self._check(torch)
         self._groups = list(self._equal_sizes())
 
@@ -222,7 +224,9 @@ class TorchModule(Problem):
             raise ConfigError(
                 f'problem.model = "{table.model}" returned {type(module).__name__}: return a torch.nn.Module'
             )
-        targets = y.astype(X.dtype) if not classes else (y > 0 if classes == 2 else y).astype(np.int64)
+        if classes == 2:
+            y = y > 0  # Binary labels are stored as ±1.
+        targets = y.astype(np.int64 if classes else X.dtype)
         return cls(X, targets, own.ptr, module.to(getattr(torch, own.dtype)), loss, table.l2, classes)
 
     @classmethod
@@ -241,12 +245,12 @@ class TorchModule(Problem):
         """Return the position and shape of each layer's tensors in the parameter vector, as `layers_of` does."""
         return layers_of(self._shapes)
 
-    def _tensors(self) -> None:
+    def _wrap_data(self) -> None:
         self._X, self._y = tensor_of(self.X), tensor_of(self.y)
 
     def to_device(self, device: Device) -> TorchModule:
         moved: TorchModule = super().to_device(device)
-        moved._tensors()
+        moved._wrap_data()
         moved.module = deepcopy(self.module).to(moved._X.device)
         return moved
 
@@ -260,7 +264,7 @@ class TorchModule(Problem):
         subset.n = int(who.sum())
         subset.ptr = np.append(0, np.cumsum(subset.sizes))
         subset._groups = list(subset._equal_sizes())
-        subset._tensors()
+        subset._wrap_data()
         return subset
 
     def array_of(self, t: Tensor) -> Array:
@@ -277,7 +281,7 @@ class TorchModule(Problem):
         first = 0
         while first < self.n:
             size, last = int(self.sizes[first]), first + 1
-            while last < self.n and self.sizes[last] == size and (last + 1 - first) * size <= self._most:
+            while last < self.n and self.sizes[last] == size and (last + 1 - first) * size <= self._max_samples:
                 last += 1
             yield slice(first, last), slice(int(self.ptr[first]), int(self.ptr[last])), size
             first = last
@@ -302,10 +306,14 @@ class TorchModule(Problem):
         """
         import torch
 
-        by_one = self._convolves and self.device is None and (len(rows) == 1 or X.shape[1] * self._each > CONVOLVED)
-        if by_one or not self._at_once:
+        by_one = (
+            self._convolves
+            and self.device is None
+            and (len(rows) == 1 or X.shape[1] * self._bytes_per_sample > CONVOLVED)
+        )
+        if by_one or not self._use_vmap:
             return self._gradients_by_one(rows, X, y)
-        per_call = max(1, self._most // X.shape[1])
+        per_call = max(1, self._max_samples // X.shape[1])
         if len(rows) > per_call:
             parts = zip(rows.split(per_call), X.split(per_call), y.split(per_call), strict=True)
             return torch.cat([self._gradients(*part) for part in parts])
@@ -332,15 +340,15 @@ class TorchModule(Problem):
             p.data = data
         return out
 
-    def _full(self, rows: Tensor) -> Tensor:
+    def _full_gradients(self, rows: Tensor) -> Tensor:
         """Return each local agent's gradient over all its samples, shape (n, d)."""
         import torch
 
-        out = torch.zeros_like(rows) if len(self._groups) > 1 or self._groups[0][2] > self._most else None
+        out = torch.zeros_like(rows) if len(self._groups) > 1 or self._groups[0][2] > self._max_samples else None
         for agents, samples, size in self._groups:
             X, y = (t[samples].view(-1, size, *t.shape[1:]) for t in (self._X, self._y))
-            for a in range(0, size, self._most):
-                part = slice(a, min(a + self._most, size))
+            for a in range(0, size, self._max_samples):
+                part = slice(a, min(a + self._max_samples, size))
                 gradients = self._gradients(rows[agents], X[:, part], y[:, part])
                 if out is None:
                     return gradients
@@ -365,8 +373,8 @@ class TorchModule(Problem):
         out = torch.empty((len(agent), self.d), dtype=rows.dtype, device=rows.device)
         step = max(1, CHUNK // self.d)
         for a in range(0, len(agent), step):  # Each sample is treated as an agent with a batch of one.
-            few = sample[a : a + step]
-            out[a : a + step] = self._gradients(rows[agent[a : a + step]], self._X[few, None], self._y[few, None])
+            chunk = sample[a : a + step]
+            out[a : a + step] = self._gradients(rows[agent[a : a + step]], self._X[chunk, None], self._y[chunk, None])
         return self.array_of(out if index is None else out.view(*index.shape, self.d))
 
     def refuse_table(self) -> None:
@@ -374,7 +382,7 @@ class TorchModule(Problem):
         if held > TABLE:
             raise ProblemError(
                 f"the estimator would store {len(self.X):,} gradients of {self.d:,} entries on this rank ({held / 2**30:,.1f} GiB): "
-                'use estimator "svrg", "l-svrg" or "sgd", which keep none'
+                'use estimator "svrg", "l-svrg" or "sgd", which store no per-sample gradients'
             )
 
     def combine(self, coefficients: Array, index: Array | None = None) -> Agents:
@@ -397,7 +405,7 @@ class TorchModule(Problem):
             return super().estimate(x, index, table, mean, renew)
         rows = tensor_of(x)
         if index is None:
-            g = self.array_of(self._full(rows))
+            g = self.array_of(self._full_gradients(rows))
         else:
             at = tensor_of(samples_of(self.ptr, self.give(index)))
             # Indexing with t[at] would take twice as long.
@@ -412,11 +420,11 @@ class TorchModule(Problem):
     def regularizer(self, x: Agents) -> Agents | float:
         return self.l2 * x if self.l2 else 0.0
 
-    def _total(self, row: Tensor) -> Any:
+    def _loss_terms(self, row: Tensor) -> Any:
         """Yield terms that add up to the sum of the local agents' mean losses at the parameters `row`."""
         for _, samples, size in self._groups:
-            for a in range(samples.start, samples.stop, self._most):
-                part = slice(a, min(a + self._most, samples.stop))
+            for a in range(samples.start, samples.stop, self._max_samples):
+                part = slice(a, min(a + self._max_samples, samples.stop))
                 yield self._mean_loss(row, self._X[part], self._y[part]) * ((part.stop - a) / size)
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
@@ -426,7 +434,7 @@ class TorchModule(Problem):
         gradients = self.n * self.l2 * points
         for k, point in enumerate(points):
             row = tensor_of(point.astype(self._dtype)).requires_grad_()
-            for part in self._total(row):
+            for part in self._loss_terms(row):
                 gradients[k] += torch.autograd.grad(part, row)[0].numpy()
                 losses[k] += part.item()
         return losses, gradients
@@ -438,8 +446,8 @@ class TorchModule(Problem):
         with torch.no_grad():
             for k, point in enumerate(points):
                 row = tensor_of(point.astype(self._dtype))
-                for a in range(0, len(self.y), self._most):
-                    part = slice(a, a + self._most)
+                for a in range(0, len(self.y), self._max_samples):
+                    part = slice(a, a + self._max_samples)
                     differ = self._outputs(row, self._X[part]).argmax(dim=-1) != self._y[part]
                     wrong[k, part] = differ.double().view(len(differ), -1).mean(dim=1).numpy()
         return wrong @ weights
@@ -449,30 +457,28 @@ class TorchModule(Problem):
 
         if self.y.dtype.kind == "i":
             y = (y > 0 if y.dtype.kind == "f" else y).astype(np.int64)  # Binary labels are stored as ±1.
-        samples, targets, found = (
-            tensor_of(X),
-            tensor_of(y.astype(self.y.dtype, copy=False)),
-            np.zeros((len(points), 2)),
-        )
+        samples = tensor_of(X)
+        targets = tensor_of(y.astype(self.y.dtype, copy=False))
+        totals = np.zeros((len(points), 2))
         with torch.no_grad():
             for k, point in enumerate(points):
                 row = tensor_of(point.astype(self._dtype))
-                for inputs, b in zip(samples.split(self._most), targets.split(self._most), strict=True):
+                for inputs, b in zip(samples.split(self._max_samples), targets.split(self._max_samples), strict=True):
                     outputs = self._outputs(row, inputs)
-                    found[k, 0] += self.loss(outputs, b).item() * len(b)
+                    totals[k, 0] += self.loss(outputs, b).item() * len(b)
                     if self.classes:
-                        found[k, 1] += (outputs.argmax(dim=-1) != b).double().mean().item() * len(b)
-        return found
+                        totals[k, 1] += (outputs.argmax(dim=-1) != b).double().mean().item() * len(b)
+        return totals
 
     def outputs(self, x: Agents, X: Array) -> Array:
         import torch
 
         with torch.no_grad():
-            found = [
-                torch.cat([self._outputs(row, batch) for batch in tensor_of(X).split(self._most)])
+            logits = [
+                torch.cat([self._outputs(row, batch) for batch in tensor_of(X).split(self._max_samples)])
                 for row in tensor_of(x)
             ]
-            return self.array_of(torch.stack(found))
+            return self.array_of(torch.stack(logits))
 
     def distill(self, x: Agents, X: Array, teacher: Array, temperature: float) -> Agents:
         student = copy(self)
@@ -485,7 +491,7 @@ class TorchModule(Problem):
         import torch
 
         at = tensor_of(point.astype(self._dtype))
-        H: Array = torch.autograd.functional.hessian(lambda row: sum(self._total(row)), at).numpy()
+        H: Array = torch.autograd.functional.hessian(lambda row: sum(self._loss_terms(row)), at).numpy()
         return H + self.n * self.l2 * np.eye(self.d, dtype=H.dtype)
 
     def constants(self) -> tuple[Array, Array, Array]:
@@ -521,11 +527,13 @@ class TorchModule(Problem):
             again = self._mean_loss(row, X, y)
             shape = tuple(outputs.shape)
         except Exception as error:  # User code may raise anything.
-            raise ProblemError(f"the module or its loss fails on rows {tuple(X.shape)}: {in_words(error)}") from error
+            raise ProblemError(
+                f"the module or its loss fails on an input of shape {tuple(X.shape)}: {in_words(error)}"
+            ) from error
         if self.classes and shape != (*y.shape, self.classes):
             if self.loss is cross_entropy:
                 need = f"{self.classes} classes need {(*y.shape, self.classes)}"
-                raise ProblemError(f"the module returns outputs {shape} for {len(y)} samples, but {need}")
+                raise ProblemError(f"the module returns outputs of shape {shape} for {len(y)} samples, but {need}")
             self.classes = 0  # The predicted class cannot be read from such outputs.
         if loss.ndim or not loss.requires_grad:
             what = f"has shape {tuple(loss.shape)}" if loss.ndim else "does not depend on the parameters"
@@ -536,14 +544,14 @@ class TorchModule(Problem):
             )
         if not (torch.isfinite(loss) and torch.isfinite(torch.autograd.grad(loss, row)[0]).all()):
             raise ProblemError(
-                "the loss or its gradient is not finite at the start: look at the initialization and the scale of the data"
+                "the loss or its gradient is not finite at the start: check the initialization and the scale of the data"
             )
         if again.item() != loss.item():
             raise ProblemError(
                 "the loss differs between two calls on the same samples: remove random layers, such as dropout or noise"
             )
-        self._each = max(1, (held[-1] - held[0]) // max(1, len(y) - 1))
-        self._most = int(np.clip(HELD // self._each, 1, SAMPLES))
+        self._bytes_per_sample = max(1, (held[-1] - held[0]) // max(1, len(y) - 1))
+        self._max_samples = int(np.clip(HELD // self._bytes_per_sample, 1, SAMPLES))
         mean = sum(s.item() for s in single) / len(y)
         if not abs(mean - loss.item()) <= 1e-4 * max(abs(mean), abs(loss.item()), 1e-30):
             raise ProblemError(
@@ -554,17 +562,17 @@ class TorchModule(Problem):
             with warnings.catch_warnings(action="error"):  # vmap warns when it falls back to a loop.
                 self._gradients(row.detach().expand(2, -1), X.expand(2, *X.shape), y.expand(2, *y.shape))
         except (RuntimeError, ValueError, UserWarning):
-            self._at_once = False
+            self._use_vmap = False
 
 
 def layers_of(shapes: dict[str, torch.Size]) -> list[list[tuple[slice, tuple[int, ...]]]]:
     """Return, for each layer, the slice of the flat parameter vector and the shape of each of its tensors."""
-    found: dict[str, list[tuple[slice, tuple[int, ...]]]] = {}
+    layers: dict[str, list[tuple[slice, tuple[int, ...]]]] = {}
     end = 0
     for name, shape in shapes.items():
         begin, end = end, end + shape.numel()
-        found.setdefault(name.rpartition(".")[0], []).append((slice(begin, end), tuple(shape)))
-    return list(found.values())
+        layers.setdefault(name.rpartition(".")[0], []).append((slice(begin, end), tuple(shape)))
+    return list(layers.values())
 
 
 def refuse_by_kind(torch: Any, name: str, part: torch.nn.Module) -> None:
@@ -575,12 +583,12 @@ def refuse_by_kind(torch: Any, name: str, part: torch.nn.Module) -> None:
     if isinstance(part, torch.nn.modules.batchnorm._NormBase) and (part.track_running_stats or "Batch" in kind):
         raise ProblemError(
             f'layer "{name}" is {kind}, whose batch statistics would not be exchanged between agents: use GroupNorm or '
-            "LayerNorm (or .eval(), which keeps them as they are)"
+            "LayerNorm, or freeze the statistics with .eval()"
         )
     if getattr(part, "p", 0) and isinstance(part, torch.nn.modules.dropout._DropoutNd):
         raise ProblemError(
-            f'layer "{name}" is {kind}, whose random masks would not be reproducible: leave it out, or set p = 0; problem.l2 '
-            "regularizes"
+            f'layer "{name}" is {kind}, whose random masks would not be reproducible: remove it or set p = 0, and use '
+            "problem.l2 for regularization"
         )
 
 

@@ -56,8 +56,8 @@ def test_text_by_role(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, model: str, params: dict[str, Any], step: float
 ) -> None:
     """Each of six roles says its own words, again and again; agents have two of them."""
-    said = [(word * 200)[:900] for word in ("to be ", "or not ", "that is ", "the ques", "tion ay ", "words, ")]
-    text = np.frombuffer("".join(said).encode(), np.uint8)[:, None]
+    lines = [(word * 200)[:900] for word in ("to be ", "or not ", "that is ", "the ques", "tion ay ", "words, ")]
+    text = np.frombuffer("".join(lines).encode(), np.uint8)[:, None]
     monkeypatch.setattr(data, "obtain", lambda name: Raw(text, np.repeat(np.arange(6), 900), unit=0.0))
     table = {"name": "shakespeare", "block": 16, "split": "group"}
     chosen = configured(tmp_path, model, table, params=params, rounds=60, step_size=step)
@@ -71,16 +71,19 @@ def test_text_by_role(
 def test_a_network_is_evaluated_now_and_then() -> None:
     """Its [record] has defaults of its own, and more rounds keep the rows that there are."""
     cases = (DIGITS, 1000), ({"name": "digits"}, 3000), (DIGITS, 9)
-    made = [configured(Path("."), "mlp", table, rounds=rounds) for table, rounds in cases]
-    assert [e.record.every for e in made] == [16, 64, 1]
-    assert made[0].metrics == ("consensus", "test_loss", "test_error") and made[1].metrics == ("consensus", "loss")
+    experiments = [configured(Path("."), "mlp", table, rounds=rounds) for table, rounds in cases]
+    assert [e.record.every for e in experiments] == [16, 64, 1]
+    assert experiments[0].metrics == ("consensus", "test_loss", "test_error") and experiments[1].metrics == (
+        "consensus",
+        "loss",
+    )
     chosen = configured(Path("."), "mlp", DIGITS, record={"every": 7, "metrics": ["test_loss"]})
     assert chosen.record.every == 7 and chosen.metrics == ("test_loss",)
-    assert experiment.parse(made[0].table()) == made[0]
+    assert experiment.parse(experiments[0].table()) == experiments[0]
 
 
-def test_sentences(tmp_path: Path) -> None:
-    for model, table, sentence in (
+def test_error_messages(tmp_path: Path) -> None:
+    for model, table, message in (
         ("cn", DIGITS, 'give mlp, cnn, lenet, resnet18, gpt, lstm, "file.py:function".*did you mean "cnn"'),
         (
             "resnet18",
@@ -88,5 +91,5 @@ def test_sentences(tmp_path: Path) -> None:
             "samples of 30 features are not square images with one or three channels",
         ),
     ):
-        with pytest.raises(ConfigError, match=sentence):
+        with pytest.raises(ConfigError, match=message):
             decentral.run(configured(tmp_path, model, table))

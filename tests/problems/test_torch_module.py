@@ -1,4 +1,4 @@
-"""A PyTorch module as the loss: the numbers of the same loss by formula, in any layout, and what cannot be trained says so."""
+"""A PyTorch module as the loss: it matches the closed-form loss in any layout, and unsupported modules are rejected."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def data(ptr: Any = PTR, seed: int = 4) -> tuple[Any, Any, Any]:
     return rng.normal(size=(ptr[-1], 5)), rng.integers(0, 3, ptr[-1]), ptr
 
 
-def made(
+def problem_of(
     net: Any, dtype: str = "float64", l2: float = 0.1, ptr: Any = PTR, loss: Any = torch_module.cross_entropy
 ) -> Any:
     X, y, ptr = data(ptr)
@@ -63,7 +63,7 @@ INDEX = np.array([[0, 3, 6], [5, 1, 11], [2, 9, 0], [20, 8, 7]])
 
 
 def test_linear_with_cross_entropy_is_softmax() -> None:
-    problem, formula = made(linear), Softmax(*data(), classes=3, l2=0.1)
+    problem, formula = problem_of(linear), Softmax(*data(), classes=3, l2=0.1)
     x, tolerance = points(problem), {"rtol": 1e-12, "atol": 1e-14}
     np.testing.assert_allclose(gradient(problem, x), gradient(formula, x), **tolerance)
     np.testing.assert_allclose(problem.estimate(x, INDEX), formula.estimate(x, INDEX), **tolerance)
@@ -85,7 +85,7 @@ def test_linear_with_cross_entropy_is_softmax() -> None:
 def test_runs_are_those_of_softmax(name: str, e: str) -> None:
     """40 rounds with 4 bits: x to 1e-10. A difference of rounding flips a code with a probability of about 1e-13 an entry."""
     hood = hood_of(nx.cycle_graph(4))
-    problems = made(linear), Softmax(*data(), classes=3, l2=0.1)
+    problems = problem_of(linear), Softmax(*data(), classes=3, l2=0.1)
     table = {"name": name, "compressor": {"name": "quantize", "bits": 4}}
     method = algorithms.build(table).tuned(facts_of(hood, problems[1], e, 3))
     found = []
@@ -103,14 +103,14 @@ def test_runs_are_those_of_softmax(name: str, e: str) -> None:
 
 
 def test_agents_at_once_are_a_loop_over_agents(monkeypatch: pytest.MonkeyPatch) -> None:
-    problem = made(network)
-    assert problem._at_once and [g[2] for g in problem._groups] == [7, 12, 21]
+    problem = problem_of(network)
+    assert problem._use_vmap and [g[2] for g in problem._groups] == [7, 12, 21]
     x = points(problem)
     at_once = gradient(problem, x), problem.estimate(x, INDEX), problem.coefficients(x)
     for row in range(4):
         part = slice(PTR[row], PTR[row + 1])
         leaf = torch.from_numpy(x[row].copy()).requires_grad_()
-        module = made(network).module
+        module = problem_of(network).module
         torch.nn.utils.vector_to_parameters(leaf, module.parameters())
         X, y = torch.from_numpy(problem.X[part]), torch.from_numpy(problem.y[part])
         plain = torch.autograd.grad(nn.functional.cross_entropy(module(X), y), list(module.parameters()))
@@ -119,13 +119,13 @@ def test_agents_at_once_are_a_loop_over_agents(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(torch_module, "WIDE", 1)  # as for long rows
     for a, b in zip(at_once, (gradient(problem, x), problem.estimate(x, INDEX), problem.coefficients(x)), strict=True):
         np.testing.assert_allclose(a, b, rtol=1e-11, atol=1e-13)
-    problem._at_once = False
+    problem._use_vmap = False
     one_by_one = gradient(problem, x), problem.estimate(x, INDEX), problem.coefficients(x)
     for a, b in zip(at_once, one_by_one, strict=True):
         np.testing.assert_allclose(a, b, rtol=1e-11, atol=1e-13)
     monkeypatch.setattr(torch_module, "SAMPLES", 5)  # in pieces
     monkeypatch.setattr(torch_module, "CHUNK", 100)
-    pieces = made(network)
+    pieces = problem_of(network)
     for found, expected in ((gradient(pieces, x), at_once[0]), (pieces.coefficients(x), at_once[2])):
         np.testing.assert_allclose(found, expected, rtol=1e-11, atol=1e-13)
     for found, expected in zip(pieces.evaluate(x), problem.evaluate(x), strict=True):
@@ -134,7 +134,7 @@ def test_agents_at_once_are_a_loop_over_agents(monkeypatch: pytest.MonkeyPatch) 
 
 def test_convolutions_of_large_batches_go_agent_by_agent(monkeypatch: pytest.MonkeyPatch) -> None:
     """Their gradients are those of all agents as one, and the module keeps its parameters."""
-    problem = made(
+    problem = problem_of(
         lambda: nn.Sequential(nn.Unflatten(1, (1, 5)), nn.Conv1d(1, 4, 3), nn.Tanh(), nn.Flatten(), nn.Linear(12, 3))
     )
     x, before = points(problem), [p.clone() for p in problem.module.parameters()]
@@ -161,15 +161,15 @@ def test_long_rows_take_any_module_and_keep_their_bits(monkeypatch: pytest.Monke
             return self.all(self.each(rows.view(-1, 5, 1)).view(-1, 10))
 
     monkeypatch.setattr(torch_module, "WIDE", 1)
-    problem = made(Viewed)
-    assert problem._at_once
+    problem = problem_of(Viewed)
+    assert problem._use_vmap
     x = points(problem)
     alone = [problem.some(np.arange(4) == i).estimate(x[i : i + 1], INDEX[i : i + 1]) for i in range(4)]
     np.testing.assert_array_equal(problem.estimate(x, INDEX), np.concatenate(alone))
 
 
 def test_rows_and_tensors_share_memory() -> None:
-    problem = made(network)
+    problem = problem_of(network)
     x = points(problem)
     assert torch_module.tensor_of(x).data_ptr() == x.ctypes.data
     seen = []
@@ -194,10 +194,10 @@ class Branching(nn.Module):
 
 
 def test_what_vmap_cannot_take_is_looped() -> None:
-    problem = made(Branching)
-    assert not problem._at_once
+    problem = problem_of(Branching)
+    assert not problem._use_vmap
     x = points(problem)
-    problem_2 = made(lambda: nn.Sequential(nn.Linear(5, 3), Doubled()))
+    problem_2 = problem_of(lambda: nn.Sequential(nn.Linear(5, 3), Doubled()))
     np.testing.assert_allclose(gradient(problem, x), gradient(problem_2, x), rtol=1e-12, atol=1e-14)
 
 
@@ -210,14 +210,14 @@ def test_frozen_parameters_stay() -> None:
     net = network()
     net[0].requires_grad_(False)
     before = net[0].weight.clone()
-    problem = made(lambda: net)
+    problem = problem_of(lambda: net)
     assert problem.d == 8 + 8 + 27
     gradient(problem, points(problem))
     assert torch.equal(net[0].weight, before.double())
 
 
 def test_float32_is_float64_rounded() -> None:
-    wide, narrow = made(network), made(network, "float32")
+    wide, narrow = problem_of(network), problem_of(network, "float32")
     np.testing.assert_array_equal(narrow.start, wide.start.astype(np.float32))  # initialized in float32, both
     x = points(wide)
     g = gradient(narrow, x.astype(np.float32))
@@ -232,7 +232,7 @@ def test_a_given_step_size_is_all_that_a_method_needs_to_know(name: str) -> None
     hood, formula = hood_of(graph), Softmax(*data(), classes=3, l2=0.1)
     facts = dataclasses.replace(facts_of(hood, formula, "sgd", 3), L=math.nan, mu=math.nan, L_max=math.nan)
     for known in (facts, dataclasses.replace(facts, estimator="full")):
-        with pytest.raises(ConfigError, match='algorithm.step_size = nan of .*"auto" finds none where the smoothness'):
+        with pytest.raises(ConfigError, match='algorithm.step_size = nan of .*"auto" .* the smoothness'):
             algorithms.build({"name": name}).tuned(known)
         tuned = algorithms.build({"name": name, "step_size": 0.1}).tuned(known)
         numbers = [v for v in vars(tuned).values() if isinstance(v, float)]
@@ -257,7 +257,7 @@ def test_the_gpt_sees_no_character_that_comes_later() -> None:
     before, after = (problem._outputs(row, torch.from_numpy(X)) for X in (problem.X[:1], changed))
     assert torch.equal(before[0, :5], after[0, :5]) and not torch.equal(before[0, 5:], after[0, 5:])
     x = np.tile(problem.start, (2, 1))
-    whole, problem._most = gradient(problem, x), 20
+    whole, problem._max_samples = gradient(problem, x), 20
     np.testing.assert_allclose(gradient(problem, x), whole, rtol=1e-4, atol=1e-5)
 
 
@@ -272,15 +272,15 @@ BAD = {
         lambda: nn.Sequential(nn.Linear(5, 3), nn.BatchNorm1d(3, track_running_stats=False)),
         "GroupNorm",
     ),
-    "dropout": (lambda: nn.Sequential(nn.Dropout(), nn.Linear(5, 3)), 'layer "0" is Dropout.*leave it out'),
+    "dropout": (lambda: nn.Sequential(nn.Dropout(), nn.Linear(5, 3)), 'layer "0" is Dropout.*remove it'),
     "noise": (lambda: Own(lambda X: X + torch.rand_like(X)), "differs between two calls"),
     "state": (lambda: Own(lambda X: X, counts=True), 'changes its buffer "count"'),
     "batch": (lambda: Own(lambda X: X - X.mean(dim=0)), "do not depend on the other samples"),
     "frozen": (lambda: nn.Linear(5, 3).requires_grad_(False), "no trainable parameters"),
     "detached": (lambda: Own(lambda X: X.detach()), "does not depend on the parameters"),
-    "too few outputs": (lambda: nn.Linear(5, 2), r"outputs \(3, 2\).*need \(3, 3\)"),
+    "too few outputs": (lambda: nn.Linear(5, 2), r"outputs of shape \(3, 2\).*need \(3, 3\)"),
     "infinite": (lambda: Own(lambda X: X / 0), "not finite at the start"),
-    "wrong features": (lambda: nn.Linear(4, 3), r"fails on rows \(3, 5\): RuntimeError"),
+    "wrong features": (lambda: nn.Linear(4, 3), r"fails on an input of shape \(3, 5\): RuntimeError"),
 }
 
 
@@ -299,19 +299,19 @@ class Own(nn.Module):
 @pytest.mark.parametrize("bad", BAD)
 def test_a_module_that_cannot_be_trained_says_so(bad: str) -> None:
     with pytest.raises(ProblemError, match=BAD[bad][1]):
-        made(BAD[bad][0])
+        problem_of(BAD[bad][0])
 
 
 def test_a_frozen_BatchNorm_and_a_sum_for_a_mean() -> None:
-    made(lambda: nn.Sequential(nn.Linear(5, 3), nn.BatchNorm1d(3), nn.Dropout()).eval())
+    problem_of(lambda: nn.Sequential(nn.Linear(5, 3), nn.BatchNorm1d(3), nn.Dropout()).eval())
     with pytest.raises(ProblemError, match="give a mean over samples"):
-        made(linear, loss=nn.CrossEntropyLoss(reduction="sum"))
+        problem_of(linear, loss=nn.CrossEntropyLoss(reduction="sum"))
     with pytest.raises(ProblemError, match=r"has shape \(3,\)"):
-        made(linear, loss=nn.CrossEntropyLoss(reduction="none"))
+        problem_of(linear, loss=nn.CrossEntropyLoss(reduction="none"))
 
 
-def test_a_table_that_is_too_large_is_refused_before_it_is_made(monkeypatch: pytest.MonkeyPatch) -> None:
-    problem = made(linear)
+def test_a_table_that_is_too_large_is_refused_before_it_is_problem_of(monkeypatch: pytest.MonkeyPatch) -> None:
+    problem = problem_of(linear)
     monkeypatch.setattr(torch_module, "TABLE", problem.coefficients(points(problem)).nbytes - 1)
     with pytest.raises(ProblemError, match='use estimator "svrg"'):
         Oracle(problem, estimator({"name": "saga", "batch": 2}), np.arange(4))
@@ -406,7 +406,7 @@ def test_show_and_own_parts(config: Path, capfd: pytest.CaptureFixture[str]) -> 
     assert main(["report", *map(str, Path("results").glob("own-*"))]) == 0
 
 
-SENTENCES = [
+ERRORS = [
     (["problem.model="], "needs problem.model", "my_model.py:net"),
     (["problem.model=my_model.py"], 'problem.model = "my_model.py"', '"file.py:function"'),
     (["problem.model=my_model.py:nett"], 'no function "nett"', 'did you mean "net"?'),
@@ -425,7 +425,7 @@ SENTENCES = [
 ]
 
 
-@pytest.mark.parametrize(("overrides", "names", "helps"), SENTENCES, ids=[" ".join(case[0]) for case in SENTENCES])
+@pytest.mark.parametrize(("overrides", "names", "helps"), ERRORS, ids=[" ".join(case[0]) for case in ERRORS])
 def test_bad_values(
     config: Path, capfd: pytest.CaptureFixture[str], overrides: list[str], names: str, helps: str
 ) -> None:
