@@ -92,7 +92,7 @@ def default_folder(runs: Sequence[Run]) -> Path:
 
 
 def _claim(folder: Path, names: Sequence[str], mark: bytes) -> None:
-    """Make the folder. ConfigError if a file of one of these names has no mark: somebody else made it."""
+    """Create the folder. Raise ConfigError if one of these files exists without the `mark` that identifies a report's files."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
         for name in names:

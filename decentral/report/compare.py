@@ -34,7 +34,7 @@ NAME_WIDTH = 24  # longer names wrap
 
 
 def chosen_columns(names: Sequence[str]) -> list[str]:
-    """The `COLUMNS` of these names, where "bytes" stands for bytes per agent. Raises ConfigError for another name."""
+    """Return the keys of `COLUMNS` for these names, where "bytes" is bytes per agent. Raise ConfigError for an unknown name."""
     for name in names:
         if name not in (*COLUMNS, "bytes"):
             raise ConfigError(unknown("column", name, [*COLUMNS, "bytes"]))
@@ -44,6 +44,13 @@ def chosen_columns(names: Sequence[str]) -> list[str]:
 def cells_of(row: Row) -> dict[str, str]:
     """The text of each of the `COLUMNS`. A second line has the quartiles."""
     return dict(zip(COLUMNS, [*row_cells(row), scientific(row.best)], strict=True))
+
+
+def cell_value(row: Row, column: str) -> float | None:
+    """Return the number in one of the `COLUMNS`, or None if the row has none."""
+    if column == "ratio":
+        return row.ratio
+    return row.best if column == "best" else row.median(column)
 
 
 def show(
@@ -73,13 +80,13 @@ def show(
     notes = [*untold(rows), *sentences(rows, to)]
     for row in rows:
         if lost := max(sum(len(loss["agents"]) for loss in run.fact("lost", default=[])) for run in row.group.runs):
-            agents = f"{lost} agent{'s' * (lost > 1)}"
+            agents = "1 agent" if lost == 1 else f"{lost} agents"
             notes.append((row.group.label, f"lost {agents}, and continued towards the optimum of the remaining agents"))
     notes += [("Note:", caution) for caution in cautions(rows)]
-    for label, sentence in notes:
-        console.print(text.assemble((label, "bold"), f" {sentence}"))
-    if said := summary(rows, to, first):
-        console.print(text(said))
+    for label, note in notes:
+        console.print(text.assemble((label, "bold"), f" {note}"))
+    if verdict := summary(rows, to, first):
+        console.print(text(verdict))
     for reason in uneven([row.group for row in rows], to):
         console.print(text.assemble(("Uneven:", "bold"), f" {reason}."))
 
@@ -87,24 +94,28 @@ def show(
 def _grid(rows: Sequence[Row], to: Mapping[str, float], width: int, columns: Sequence[str], kept: str) -> Any:
     """The table as an object of rich."""
     text = need("rich.text", "the table").Text
-    repeated = any(row.costs[1:] for row in rows)
+    title = f"to reach {target_text(to)}"
+    if any(len(row.costs) > 1 for row in rows):
+        title += "; medians, with quartiles below; ratios paired by seed"
     grid = need("rich.table", "the table").Table(
         box=need("rich.box", "the table").SIMPLE_HEAD,
         padding=(0, 0, 0, 1),
         pad_edge=False,
-        title=text(f"to reach {target_text(to)}" + "; medians, with quartiles below; ratios paired by seed" * repeated),
+        title=text(title),
         title_justify="left",
         title_style="bold",
     )
     cells = [cells_of(row) for row in rows]
     if width < WIDE and not columns:
         cells = [
-            {key: cell if key == "rounds" else cell.partition("\n")[0] for key, cell in own.items()} for own in cells
+            {key: cell if key == "rounds" else cell.partition("\n")[0] for key, cell in texts.items()}
+            for texts in cells
         ]
-    names = max((len(name) for row in rows for name in (row.label, row.group.where)), default=0)
-    if len({row.group.gap for row in rows}) > 1:
-        names = max(names, len("spectral gap 0.001"))
-    columns = columns or _fitting(cells, width - min(names, NAME_WIDTH), kept, width >= WIDE)
+    name_width = max((len(name) for row in rows for name in (row.label, row.group.where)), default=0)
+    gaps_differ = len({row.group.gap for row in rows}) > 1
+    if gaps_differ:
+        name_width = max(name_width, len("spectral gap 0.001"))
+    columns = columns or _fitting(cells, width - min(name_width, NAME_WIDTH), kept, width >= WIDE)
     grid.add_column("method", overflow="fold")
     for column in columns:
         grid.add_column(COLUMNS[column], justify="right", overflow="fold")
@@ -113,10 +124,10 @@ def _grid(rows: Sequence[Row], to: Mapping[str, float], width: int, columns: Seq
             grid.add_section()
             grid.add_row(text(place, style="bold"))
             gap, *others = {row.group.gap for row, _ in together}  # others: graphs that are told apart by the labels
-            if gap and not others and len({row.group.gap for row in rows}) > 1:
+            if gap and not others and gaps_differ:
                 grid.add_row(text(f"spectral gap {gap:.2g}", style="dim"))
-        for row, own in together:
-            grid.add_row(text(row.label), *(text(own[column]) for column in columns))
+        for row, texts in together:
+            grid.add_row(text(row.label), *(text(texts[column]) for column in columns))
     return grid
 
 
@@ -134,7 +145,7 @@ def _fitting(cells: Sequence[Mapping[str, str]], room: int, kept: str, wide: boo
 
 
 def row_cells(row: Row) -> list[str]:
-    """What a group spent, for people, in the order of HEADINGS; a second line has the quartiles where runs differ."""
+    """Format the costs of a row in the order of `HEADINGS`. If its runs differ, a cell has the quartiles in a second line."""
     cells = []
     for cost in HEADINGS:
         if cost == "ratio":

@@ -1,4 +1,4 @@
-"""What it cost to reach the target, against what varies: graphs, agents, compressors."""
+"""Figures of the cost to reach the target against a setting that varies, such as the graph or the compressor."""
 
 from __future__ import annotations
 
@@ -41,15 +41,15 @@ Places = Mapping[str, Mapping[str, Row]]
 """Rows by their name on the x-axis and their label."""
 
 SPECTRAL = {"gap": "spectral gap", "effective_neighbors": "effective neighbors"}
-MOST = 24  # places on x; the page of a report draws more, as numbers on an axis
-NAMED = 8  # graphs whose names have room along an axis of their gaps
-SLOW = 0.1  # spectral gap below which the graph decides, and not the problem
-ROOM = 40  # points that stand beside each other in the width of a column
-LONG = 36  # letters of a name that has room in a column
+MOST = 24  # most categories on an x-axis; more graphs are drawn against their spectral gap
+NAMED = 8  # most graphs that are named along an axis of spectral gaps
+SLOW = 0.1  # spectral gap below which the graph, and not the problem, limits convergence
+ROOM = 40  # most markers side by side in a figure one column wide
+LONG = 36  # most characters of a label in such a figure
 
 
 def numbers(rows: Sequence[Row]) -> dict[str, list[float | None]]:
-    """Numbers that vary among the groups, one per row: settings of their configurations, then facts of their graphs (medians)."""
+    """Return the numeric settings and graph properties that vary among the rows, each with one value per row."""
     keys = dict.fromkeys(key for row in rows for key in (*row.group.place, *row.group.own))
     found = {key: [(row.group.place | row.group.own).get(key) for row in rows] for key in keys}
     for fact in GRAPH:
@@ -64,20 +64,25 @@ def numbers(rows: Sequence[Row]) -> dict[str, list[float | None]]:
 
 
 def caption(rows: Sequence[Row]) -> str:
-    """What a point stands for, e.g. "medians of 5 seeds, bars: quartiles; open: only some reached it"."""
-    said = medians([len(row.costs) for row in rows])
-    partly = any(0 < row.reached < len(row.costs) for row in rows)
-    return f"{said}, bars: quartiles" + "; open: only some reached it" * partly if said else "one run each"
+    """Describe what a point represents, e.g. "medians of 5 seeds, bars: quartiles"."""
+    seeds = medians([len(row.costs) for row in rows])
+    if not seeds:
+        return "one run each"
+    if any(0 < row.reached < len(row.costs) for row in rows):
+        return f"{seeds}, bars: quartiles; open: only some reached it"
+    return f"{seeds}, bars: quartiles"
 
 
 def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
-    """Bytes and rounds to the target; None where nobody reached it, nothing varies but the methods, or x would have more than MOST places.
+    """Draw the bytes and rounds to reach the target against one setting, with the methods side by side.
 
-    Along x stand the graphs by their spectral gap, or else what varies first, and at each of them the methods side by side. What else
-    varies of graph, problem and data has panels of its own. A run that did not reach the target counts as one that costs more than any
-    other, so that a median or a quartile may lie in the band "not reached".
+    Graphs are ordered by their spectral gap. Other settings of graph, problem and data get separate panels. A run that missed the
+    target counts as more costly than any other, so a median or a quartile may lie in the band "not reached".
+
+    Returns:
+        The figure, or None if no row reached the target, only the method varies, or the setting has more than `MOST` values.
     """
-    subject = _subject(rows)
+    subject = _x_component(rows)
     if subject is None or any(all(row.median(cost) is None for row in rows) for cost in ("bytes_per_agent", "rounds")):
         return None
     rows = sorted(rows, key=lambda row: list(looks).index(row.group.label))
@@ -87,46 +92,53 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
     looks = _point_looks(together)
     points = max(len(looks), 3) * sum(map(len, sets.values()))  # a name takes the room of three
     narrow = points <= ROOM and max(map(len, looks)) <= LONG
-    width, below = COLUMN if narrow else PAGE, points > 2 * ROOM  # are sets below each other?
-    most = 2 if below else 4
+    width = COLUMN if narrow else PAGE
+    stacked = points > 2 * ROOM
+    most = 2 if stacked else 4
     shown = [list(sets)[k * len(sets) // most] for k in range(most)] if len(sets) > most else list(sets)
     counts = [len(sets[title]) for title in shown]
-    room = (width - 1.4) / (max(counts) if below else sum(counts))  # inches for each place on x
+    room = (width - 1.4) / (max(counts) if stacked else sum(counts))  # inches for each place on x
     for look in looks.values():
         look["markersize"] = float(np.clip(60 * room / len(looks) - 0.8, 1.5, 3.8))
     with styled():
-        drawn = blank(width, 0.9 + 3.0 * (len(shown) if below else 1) + 0.155 * legend_rows(looks, width))
-        if below:
+        drawn = blank(width, 0.9 + 3.0 * (len(shown) if stacked else 1) + 0.155 * legend_rows(looks, width))
+        if stacked:
             panels = drawn.subplots(2 * len(shown), 1).reshape(-1, 2)
         else:
             panels = drawn.subplots(2, len(shown), squeeze=False, width_ratios=counts).T
         for (upper, lower), title in zip(panels, shown, strict=True):
             for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
                 _draw(panel, sets[title], looks, cost, _scale(panel, rows, cost))
-                _name(panel, sets[title], subject, room)
+                _label_x_axis(panel, sets[title], subject, room)
                 panel.set_ylabel(AXES[cost].replace("bytes ", "bytes\n"))
-                if not below and title != shown[0]:
+                if not stacked and title != shown[0]:
                     panel.tick_params(labelleft=False)
                     panel.set_ylabel("")
             upper.set_title(words_above(title).replace(", ", "\n"), pad=3)
             upper.tick_params(labelbottom=False)
             upper.set_xlabel("")
         drawn.align_xlabels(panels[:, 1])
-        some = f" ({len(shown)} of {len(sets)} settings)" if len(shown) < len(sets) else ""
-        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}{some}\n{caption(rows)}{_sent(rows, width)}", fontsize=7)
+        omitted = f" ({len(shown)} of {len(sets)} settings)" if len(shown) < len(sets) else ""
+        drawn.suptitle(
+            f"to reach {_target_label(to)}{_round_limit(rows)}{omitted}\n{caption(rows)}{_setting_lines(rows, width)}",
+            fontsize=7,
+        )
         legend(drawn, [panels[0, 0].plot([], [], **look)[0] for look in looks.values()], width, handlelength=1.0)
     return drawn
 
 
 def exponent(gaps: Sequence[float], rounds: Sequence[float]) -> float | None:
-    """p of rounds ~ gap^-p, by least squares over graphs whose gap is below `SLOW`; None for fewer than five."""
+    """Fit rounds ~ gap^-p by least squares to the gaps below `SLOW`. Return p, or None if there are fewer than five."""
     x, y = np.log([gaps, rounds])
     slow = x < np.log(SLOW)
     return -float(np.polyfit(x[slow], y[slow], 1)[0]) if slow.sum() >= 5 else None
 
 
 def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
-    """Bytes and rounds to the target over the spectral gap, with the powers of it that fit; None for no more than MOST graphs."""
+    """Draw the bytes and rounds to reach the target against the spectral gap of many graphs, with fitted exponents.
+
+    The result is None unless there are more than `MOST` different gaps and some row reached the target.
+    """
     placed = [(gap, row) for row in rows if (gap := row.group.gap)]
     if len({gap for gap, _ in placed}) <= MOST or all(row.median("rounds") is None for row in rows):
         return None
@@ -137,7 +149,10 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
         for panel, cost in zip(panels, ("bytes_per_agent", "rounds"), strict=True):
             _draw_over_gap(panel, rows, looks, cost)
             panel.yaxis.set_label_coords(-0.2, 0.45)  # "not reached" would push it to the other panel
-        drawn.suptitle(f"to reach {_target(to)}{_within(rows)}, on {graphs} graphs{_sent(rows, PAGE)}", fontsize=7)
+        drawn.suptitle(
+            f"to reach {_target_label(to)}{_round_limit(rows)}, on {graphs} graphs{_setting_lines(rows, PAGE)}",
+            fontsize=7,
+        )
         legend(drawn, panels[1].lines, PAGE, handlelength=1.0)
     return drawn
 
@@ -156,17 +171,17 @@ def _draw_over_gap(panel: Axes, rows: Sequence[Row], looks: Mapping[str, dict[st
             x, y, label=name, color=look["color"], marker=look["marker"], markersize=3.4, linestyle=""
         )
     panel.set_xscale("log")
-    panel.set_xlabel(_gap_of(rows))
+    panel.set_xlabel(_gap_label(rows))
     panel.set_ylabel(AXES[cost])
     return handles
 
 
 def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
-    """Bytes and rounds over the spectral gap of a few graphs, which are named above: a point for each method, panels for what else varies.
+    """Draw the bytes and rounds to reach the target against the spectral gap of a few graphs, which are named above the axes.
 
-    None unless each panel has from 3 to `NAMED` graphs with a gap, and there are at most three.
+    Other settings get separate panels. The result is None unless there are at most three of them, each with 3 to `NAMED` graphs.
     """
-    if _subject(rows) != "graph" or all(row.median("rounds") is None for row in rows):
+    if _x_component(rows) != "graph" or all(row.median("rounds") is None for row in rows):
         return None
     rows = sorted(rows, key=lambda row: list(looks).index(row.group.label))
     sets, together = _arranged(rows, "graph")
@@ -180,7 +195,7 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
         for (upper, lower), (title, places) in zip(panels.T, sets.items(), strict=True):
             for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
                 _draw_along_gap(panel, places, looks, cost, lanes(panel, rows, cost, [g.label for g in together]))
-                panel.set_xlabel(_gap_of(rows))
+                panel.set_xlabel(_gap_label(rows))
                 panel.label_outer()
             _name_graphs(upper, places, 0.02 * len(sets))
             upper.set_title(words_above(title))
@@ -228,13 +243,13 @@ def _draw_along_gap(
 
 def _name_graphs(panel: Axes, places: Places, share: float) -> None:
     names = panel.secondary_xaxis("top")
-    names.set_xticks(*_apart(_gaps(places), [*places], share), rotation=45, ha="left", rotation_mode="anchor")
+    names.set_xticks(*_merged_ticks(_gaps(places), [*places], share), rotation=45, ha="left", rotation_mode="anchor")
     names.minorticks_off()
 
 
 def panels_of(rows: Sequence[Row], cost: str, by_gap: bool) -> list[Panel]:
     """The panels of one cost in the figure "gap", or else in "properties". There are none if nothing varies."""
-    subject = _subject(rows)
+    subject = _x_component(rows)
     if subject is None or by_gap and subject != "graph":
         return []
     sets, together = _arranged(rows, subject)
@@ -248,10 +263,10 @@ def panels_of(rows: Sequence[Row], cost: str, by_gap: bool) -> list[Panel]:
         if by_gap:
             _draw_along_gap(panel, places, looks, cost, lanes(panel, rows, cost, [g.label for g in together]))
             _name_graphs(panel, places, 0.02)
-            panel.set_xlabel(_gap_of(rows))
+            panel.set_xlabel(_gap_label(rows))
         else:
             _draw(panel, places, looks, cost, _scale(panel, rows, cost))
-            _name(panel, places, subject, panel.bbox.width / panel.figure.dpi / len(places))
+            _label_x_axis(panel, places, subject, panel.bbox.width / panel.figure.dpi / len(places))
             panel.set_ylabel(AXES[cost])
         return [panel.plot([], [], **look)[0] for look in looks.values()]
 
@@ -260,11 +275,11 @@ def panels_of(rows: Sequence[Row], cost: str, by_gap: bool) -> list[Panel]:
 
 def heading(rows: Sequence[Row], to: Mapping[str, float], width: float) -> str:
     """The title of a figure of costs: the target, what a point stands for, and what all runs share."""
-    return f"to reach {_target(to)}{_within(rows)}\n{caption(rows)}{_sent(rows, width)}"
+    return f"to reach {_target_label(to)}{_round_limit(rows)}\n{caption(rows)}{_setting_lines(rows, width)}"
 
 
-def _apart(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[list[float], list[str]]:
-    """Ticks for rising gaps, and their names. Graphs within a share of the axis have one together."""
+def _merged_ticks(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[list[float], list[str]]:
+    """Return ticks and labels for ascending gaps. Graphs closer than a `share` of the axis, at least 4%, get one tick."""
     ticks, texts = [gaps[0]], [names[0]]
     for gap, name in zip(gaps[1:], names[1:], strict=True):
         if gap / ticks[-1] <= (gaps[-1] / gaps[0]) ** max(share, 0.04):
@@ -274,21 +289,21 @@ def _apart(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[l
     return ticks, [*map(for_matplotlib, texts)]
 
 
-def _sent(rows: Sequence[Row], width: float) -> str:
-    """What was trained, and `untold`, as lines of a title that is so many inches wide."""
-    said = [_trained(rows), "; ".join(f"{who} {what}" for who, what in untold(rows))]
-    lines = (line for words in said for line in textwrap.wrap(words, round(17 * width), break_on_hyphens=False))
+def _setting_lines(rows: Sequence[Row], width: float) -> str:
+    """Return the lines of a title, `width` inches wide, that name the problem and the settings of `untold`."""
+    texts = [_problem_text(rows), "; ".join(f"{who} {what}" for who, what in untold(rows))]
+    lines = (line for words in texts for line in textwrap.wrap(words, round(17 * width), break_on_hyphens=False))
     return "".join(f"\n{for_matplotlib(line)}" for line in lines)
 
 
 def _shared(rows: Sequence[Row], *keys: str) -> Any:
-    """A fact that is the same in all runs; else None."""
+    """Return an entry of run.json if it is the same in all runs, and otherwise None."""
     values = {run.fact(*keys) for row in rows for run in row.group.runs}
     return values.pop() if len(values) == 1 else None
 
 
-def _trained(rows: Sequence[Row]) -> str:
-    """The problem and the data in words, as far as all runs have the same."""
+def _problem_text(rows: Sequence[Row]) -> str:
+    """Describe the problem and the data, each only if all runs share it."""
     problem, data = _shared(rows, "problem", "description") or "", _shared(rows, "data", "name") or ""
     if data == "generated":  # its description lists every setting
         problem, data = problem.partition(",")[0], ""
@@ -298,51 +313,49 @@ def _trained(rows: Sequence[Row]) -> str:
     return ", on ".join(filter(None, (problem, data)))
 
 
-def _gap_of(rows: Sequence[Row]) -> str:
+def _gap_label(rows: Sequence[Row]) -> str:
     weights = _shared(rows, "graph", "weights")
-    return "spectral gap" + for_matplotlib(f" (weights: {weights})") * bool(weights)
+    return for_matplotlib(f"spectral gap (weights: {weights})") if weights else "spectral gap"
 
 
-def _within(rows: Sequence[Row]) -> str:
-    """The rounds that runs had which did not reach the target, where all had as many."""
-    had = {run.rounds for row in rows for run, spent in row.told if not spent and run.status == "finished"}
-    return f" within {had.pop():,} rounds" if len(had) == 1 else ""
+def _round_limit(rows: Sequence[Row]) -> str:
+    """Return " within N rounds" if all finished runs that missed the target had N rounds, and otherwise ""."""
+    limits = {run.rounds for row in rows for run, spent in row.told if not spent and run.status == "finished"}
+    return f" within {limits.pop():,} rounds" if len(limits) == 1 else ""
 
 
-def _target(to: Mapping[str, float]) -> str:
+def _target_label(to: Mapping[str, float]) -> str:
     power = need("matplotlib.ticker", "a figure").ScalarFormatter(useMathText=True).format_data
     return ", ".join(f"{metric_label(metric)} ≤ ${power(level)}$" for metric, level in to.items())
 
 
 def _arranged(rows: Sequence[Row], subject: str) -> tuple[dict[str, dict[str, dict[str, Row]]], list[Group]]:
-    """Rows by the title of their panels, their name on the x-axis and their label; and their groups with these labels."""
+    """Return the rows indexed by panel title, x-axis category and legend label, and their groups with these labels."""
     sets: dict[str, dict[str, dict[str, Row]]] = {}
     together = []
     for row in rows:
         settings = row.group.place | row.group.own
-        along = {key: value for key, value in settings.items() if _thing(key) == subject}
-        beside = {
-            key: value for key, value in settings.items() if key not in along and key.partition(".")[0] in SETTING
+        on_axis = {key: value for key, value in settings.items() if _component(key) == subject}
+        of_panel = {
+            key: value for key, value in settings.items() if key not in on_axis and key.partition(".")[0] in SETTING
         }
-        own = {key: value for key, value in row.group.own.items() if key not in along | beside}
+        own = {key: value for key, value in row.group.own.items() if key not in on_axis | of_panel}
         words = settings_text(own | {"folder.name": row.group.folder})
-        label = (
-            row.group.label
-            if own == row.group.own
-            else marks.short(row.group.method, shared_mark(rows, row, own), words)
-        )
+        label = row.group.label
+        if own != row.group.own:
+            label = marks.short(row.group.method, shared_mark(rows, row, own), words)
         together.append(replace(row.group, label=label))
-        place = settings_text(along)
-        if len(along) == 1:  # the axis has its name
+        place = settings_text(on_axis)
+        if len(on_axis) == 1:  # the axis has its name
             place = "".join(
                 f"{value:.3g}" if isinstance(value, float) else str(value)
-                for value in along.values()
+                for value in on_axis.values()
                 if value is not None
             )
-        sets.setdefault(settings_text(beside), {}).setdefault(place, {})[label] = row
-    return {
-        title: dict(sorted(places.items(), key=lambda item: _order(item[1], subject))) for title, places in sets.items()
-    }, together
+        sets.setdefault(settings_text(of_panel), {}).setdefault(place, {})[label] = row
+    for title, places in sets.items():
+        sets[title] = dict(sorted(places.items(), key=lambda item: _order(item[1], subject)))
+    return sets, together
 
 
 def shared_mark(rows: Sequence[Row], row: Row, own: Mapping[str, Any]) -> str:
@@ -351,18 +364,21 @@ def shared_mark(rows: Sequence[Row], row: Row, own: Mapping[str, Any]) -> str:
     return marks.mark(run.described for group in same for run in group.runs)
 
 
-def _thing(key: str) -> str:
-    """What a setting belongs to, e.g. algorithm.compressor. A graph is one thing, its size another."""
+def _component(key: str) -> str:
+    """Return the component that a key configures, e.g. algorithm.compressor. The graph and its size count as two."""
     return "graph" if key.startswith("graph.") and key != "graph.agents" else ".".join(key.split(".")[:2])
 
 
-def _subject(rows: Sequence[Row]) -> str | None:
-    """The thing along x: one that most rows have a value of, graphs before sizes before others. Tuned steps are no property."""
+def _x_component(rows: Sequence[Row]) -> str | None:
+    """Choose the component on the x-axis among those that vary in most rows: the graph, else its size, else the first other.
+
+    If some runs were tuned, the settings of the methods are not considered.
+    """
     found: Counter[str] = Counter()
     tuned = any(row.group.runs[0].name.endswith(TUNED) for row in rows)
     for row in rows:
         settings = row.group.place if tuned else row.group.place | row.group.own
-        found.update({_thing(key): 1 for key, value in settings.items() if value is not None})
+        found.update({_component(key): 1 for key, value in settings.items() if value is not None})
     most = [thing for thing, count in found.items() if count > len(rows) / 2]
     return min(most, key=lambda thing: (thing != "graph", thing != "graph.agents"), default=None)
 
@@ -372,7 +388,7 @@ def settings_text(settings: Mapping[str, Any]) -> str:
 
 
 def _of_graph(rows: Iterable[Row], fact: str) -> float | None:
-    """The median of a fact over the graphs of some rows; None where it is not known."""
+    """Return the median of a graph property over the runs of these rows, or None if it is not recorded."""
     known = [value for row in rows for run in row.group.runs if (value := run.fact("graph", fact)) is not None]
     return float(np.median(known)) if known else None
 
@@ -380,14 +396,14 @@ def _of_graph(rows: Iterable[Row], fact: str) -> float | None:
 def _order(here: Mapping[str, Row], subject: str) -> list[tuple[bool, float, str]]:
     """Sorts graphs by their spectral gap, numbers by size, and others by name."""
     row = next(iter(here.values()))
-    values = [value for key, value in (row.group.place | row.group.own).items() if _thing(key) == subject]
+    values = [value for key, value in (row.group.place | row.group.own).items() if _component(key) == subject]
     if subject == "graph":
         values.insert(0, _of_graph(here.values(), "gap"))
     return [(False, value, "") if isinstance(value, int | float) else (True, 0, str(value)) for value in values]
 
 
 def _scale(panel: Axes, rows: Sequence[Row], cost: str) -> float:
-    """The y-axis for the costs of some rows, with a band at its top for what was not reached; the middle of that band."""
+    """Set up the y-axis for a cost, with a band "not reached" at the top if needed. Return the middle of that band."""
     ticker = need("matplotlib.ticker", "a figure")
     spent = [value for row in rows for value in row.spread[cost]]
     ends = np.log10([max(value, 1) for value in spent if value is not None])
@@ -413,7 +429,7 @@ def _scale(panel: Axes, rows: Sequence[Row], cost: str) -> float:
 
 
 def lanes(panel: Axes, rows: Sequence[Row], cost: str, labels: Sequence[str]) -> dict[str, float]:
-    """`_scale` for methods that share their x: a height in the band for the label of each row, so that no miss hides another."""
+    """Set up the y-axis, and return a height in the band "not reached" for each label, so that these markers do not overlap."""
     middle = _scale(panel, rows, cost)
     missing = sorted({label for label, row in zip(labels, rows, strict=True) if row.median(cost) is None})
     half = panel.get_ylim()[1] / middle
@@ -441,8 +457,8 @@ def draw_point(panel: Axes, x: float, row: Row, look: Mapping[str, Any], cost: s
     panel.plot(x, middle, **look, markerfacecolor=look["color"] if alike else "white", zorder=3)
 
 
-def _name(panel: Axes, places: Places, subject: str, room: float) -> None:
-    """Names along x, which lean where they have not enough room (inches), and lines between them."""
+def _label_x_axis(panel: Axes, places: Places, subject: str, room: float) -> None:
+    """Label the categories on the x-axis. The labels are rotated if they are wider than `room` inches."""
     gaps = [_of_graph(here.values(), "gap") if subject == "graph" else None for here in places.values()]
     names = [
         [for_matplotlib(name) or "none"] + ([] if gap is None else [f"{gap:.2g}"])
@@ -455,7 +471,7 @@ def _name(panel: Axes, places: Places, subject: str, room: float) -> None:
         )
     panel.set_xlim(-0.5, len(names) - 0.5)
     group = next(row.group for here in places.values() for row in here.values())
-    keys = [key.removesuffix(".name") for key in group.place | group.own if _thing(key) == subject]
+    keys = [key.removesuffix(".name") for key in group.place | group.own if _component(key) == subject]
     words = (keys[0] if len(keys) == 1 else subject).split(".")  # e.g. "compressor: bits"
     panel.set_xlabel(
         "graph, and its\nspectral gap" if subject == "graph" else for_matplotlib(": ".join(words[1:] or words))

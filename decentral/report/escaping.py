@@ -29,7 +29,9 @@ def for_latex(text: str) -> str:
     """Text that LaTeX typesets as it is written in a cell of a table, on one line."""
     parts = re.split(r"(?<=-)(?=-)", " ".join(text.split()))  # two hyphens would become a dash
     cell = "{}".join(part.translate(LATEX) for part in parts)
-    return "{}" * cell.startswith(("[", "*")) + cell  # else an argument of the \\ or the rule before it
+    if cell.startswith(("[", "*")):  # LaTeX would read it as an argument of the preceding \\ or rule
+        return "{}" + cell
+    return cell
 
 
 def for_spreadsheet(cell: object) -> object:

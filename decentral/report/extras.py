@@ -1,4 +1,4 @@
-"""Libraries that a run does not need, imported when a picture, a page or a tuning is asked for."""
+"""Optional dependencies, imported only when a figure, a page or tuning needs them."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ DASHES = (  # one solid; each other has gaps through which a coinciding curve sh
 MARKERS = "os^DvP><X"
 USUAL = ("LT-ADMM-CC", "LEAD", "NIDS", "D-PSGD", "CHOCO-SGD", "ATC tracking", "CEDAS", "COLD", "DPDC")
 """The methods that have these colours and markers in every figure, so that the figures of a paper agree."""
-MANY = 36  # labels; a legend does not name more
+MANY = 36  # most labels in a legend; beyond that it names only the methods
 AXES = {
     "rounds": "rounds",
     "gradients": "component gradients per agent",
@@ -106,7 +106,7 @@ def metric_label(metric: str) -> str:
 
 
 def words_above(settings: str) -> str:
-    """Settings in words, as they stand above a panel."""
+    """Format settings as the title of a panel."""
     return for_matplotlib(re.sub(r"\bagents=(\d+)", r"\1 agents", settings))
 
 
@@ -164,7 +164,7 @@ def looks_of(together: Sequence[Group]) -> dict[str, dict[str, Any]]:
 
 
 def _hues(methods: Sequence[str]) -> list[int]:
-    """Another number for each curve. The first curve of a `USUAL` method has its place there, and the others take what is free."""
+    """Return a distinct color index for each curve. The first curve of a `USUAL` method gets that method's index."""
     own = {methods.index(name): hue for hue, name in enumerate(USUAL) if name in methods}
     free = (hue for hue in range(len(methods)) if hue not in own.values())
     return [own[k] if k in own else next(free) for k in range(len(methods))]
@@ -174,10 +174,10 @@ def legend(figure: Figure, handles: Iterable[Any], width: float, **look: Any) ->
     """A legend below the figure, with each label of the handles once."""
     named = {_wrapped(handle.get_label(), width): handle for handle in handles}
     columns = _legend_columns(named, width)
-    made = figure.legend(
+    box = figure.legend(
         named.values(), [""] * len(named), loc="outside lower center", ncols=columns, columnspacing=1.0, **look
     )
-    for text, name in zip(made.get_texts(), named, strict=True):  # matplotlib < 3.10 drops labels that start with "_"
+    for text, name in zip(box.get_texts(), named, strict=True):  # matplotlib < 3.10 drops labels that start with "_"
         text.set_text(name)
 
 

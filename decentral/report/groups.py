@@ -1,4 +1,4 @@
-"""Runs that differ in their seeds only are one group: one curve, one row."""
+"""Group the runs that differ only in their seeds. A group is one curve of a figure and one row of a table."""
 
 from __future__ import annotations
 
@@ -16,23 +16,26 @@ from decentral.report.runs import COMPRESSOR, LISTED, FloatArray, Run
 from decentral.report.tidy import varying
 
 TUNED = "-tuned"
-"""How the name of a run ends whose steps `decentral tune` has found."""
+"""The suffix of the name of a run whose step sizes come from `decentral tune`."""
 
-SETTING = ("graph", "problem", "data", "network")  # tables that say on what methods are compared
-SMALLEST, LARGEST = 1e-34, 1e60  # what is drawn: squares of float64 rounding errors end above the first
+SETTING = ("graph", "problem", "data", "network")  # the tables that define the setting of a comparison
+SMALLEST, LARGEST = 1e-34, 1e60  # range of plotted values; squared float64 rounding errors lie above SMALLEST
 
 
 @dataclass(frozen=True, eq=False)
 class Group:
-    """Runs with the same configuration but for their seeds.
+    """Runs whose configurations differ only in their seeds.
 
-    method : its label
-    label : the method, the symbols of its mark, and the settings in which namesakes differ. It has one colour
-    own : these settings, by key, e.g. algorithm.compressor.bits
-    place : settings of graph, problem and data, by key. Groups of one place are compared with each other
-    runs, seeds : one per seed
-    folder : tells it from another group with the same settings
-    mark : such as "variant: 5 local steps", of all runs with this label; "" for a published method
+    Attributes:
+        method: The name of the method, as `Run.label` gives it.
+        label: The name in tables and legends: the method, the symbols of its mark, and the settings that distinguish the
+            group from others of the same method.
+        own: The varied settings that are not in `place`, by key, such as "algorithm.compressor.bits".
+        place: The varied settings of graph, problem, data and network, by key. Groups with the same place are compared.
+        runs: One run per seed.
+        seeds: For each run, a tuple of its seeds.
+        folder: The folder that distinguishes the group from another with the same settings and seeds, or None.
+        mark: How the runs with this label depart from the published method, such as "variant: 5 local steps", or "".
     """
 
     method: str
@@ -46,7 +49,7 @@ class Group:
 
     @property
     def where(self) -> str:
-        """The place in words, e.g. "ring, agents=9"; "" where all runs have the same."""
+        """The place as text, such as "ring, agents=9", or "" if it does not vary."""
         given = {key: value for key, value in self.place.items() if value is not None}
         return ", ".join(in_words(key, value) for key, value in (given or self.place).items())
 
@@ -62,7 +65,13 @@ class Group:
         return sorted(self.runs, key=lambda run: run.rounds)[len(self.runs) // 2]
 
     def along(self, axis: str) -> FloatArray:
-        """(rows,) what was spent up to the rounds of `middle`: the median over the runs, where one that has ended would go on as before."""
+        """Return the median cost over the runs at each recorded round of `middle`.
+
+        The cost of a run that ended earlier is extrapolated at its mean cost per round.
+
+        Args:
+            axis: The cost, as in `Run.along`.
+        """
         rounds, own = self.middle.trace["round"], self.middle.along(axis)
         if len(self.runs) == 1 or not own.size or not np.isfinite(own).all():
             return own
@@ -74,14 +83,15 @@ class Group:
 
     @property
     def expected(self) -> float | None:
-        """The rounds in which the error was to fall ten digits: the median over the runs, None where no steps were tried."""
+        """The median of the predicted rounds for the error to fall by a factor of 1e10, or None without a prediction."""
         known = [value for run in self.runs if (value := run.fact("expected_rounds")) is not None]
         return float(np.median(known)) if known else None
 
     def quartiles(self, metric: str) -> FloatArray:
-        """(3, rows) quartiles of a metric over the runs, at the recorded rounds of `middle`; NaN where that has no value.
+        """Return the quartiles of a metric over the runs, as an array of shape (3, rows).
 
-        They are within `SMALLEST` and `LARGEST`. A run that has ended keeps its last value.
+        They are given at the recorded rounds of `middle`, and are NaN where that run has no value. Values are clipped to
+        [`SMALLEST`, `LARGEST`]. A run that ended earlier keeps its last value.
         """
         rounds, own = self.middle.trace["round"], self.middle.trace.get(metric)
         if own is None or not np.isfinite(own).any():
@@ -211,7 +221,7 @@ def method_titles(together: Sequence[Group]) -> dict[str, str]:
 
 
 def listed(labels: Iterable[str]) -> str:
-    """A, B and C; each once, and no more than four by name."""
+    """Join the distinct labels as in "A, B and C". Of more than four, name three and count the rest."""
     names = list(dict.fromkeys(labels))
     if len(names) > 4:
         names = [*names[:3], f"{len(names) - 3} more"]
@@ -221,11 +231,13 @@ def listed(labels: Iterable[str]) -> str:
 def medians(counts: Sequence[int]) -> str:
     """What a line or a point stands for, e.g. "medians of 5 seeds"; "" where no run was repeated."""
     few, many = min(counts), max(counts)
-    return "" if many == 1 else f"medians of {f'{few} to ' * (few < many)}{many} seeds"
+    if many == 1:
+        return ""
+    return f"medians of {few} to {many} seeds" if few < many else f"medians of {many} seeds"
 
 
 def _order(values: Sequence[Any]) -> dict[str, int]:
-    """The place of each value (its repr): numbers by size, others as they come."""
+    """Return the position of each value by its repr. Numbers are sorted, and other values keep their order."""
     different = {repr(value): value for value in values}
     if all(isinstance(value, int | float) for value in different.values()):
         different = dict(sorted(different.items(), key=lambda item: item[1]))
@@ -248,7 +260,7 @@ def _labels(
         varied: The value of each setting in each run.
         marked: The mark of each curve. A label does not repeat a setting that its mark states.
     """
-    # a method that ran once says where, if others ran elsewhere
+    # the label of a method with one curve names its setting if other methods ran in another
     place_keys = {
         key
         for key in keys
@@ -325,7 +337,7 @@ def _states(mark: str, key: str) -> bool:
 
 
 def in_words(key: str, value: object) -> str:
-    """A setting for people: the name of a graph or of a method as it is, others as "bits=8"."""
+    """Format a setting: the name of a graph or component alone, and any other value as in "bits=8"."""
     last = key.rpartition(".")[2]
     text = "default" if value is None else f"{value:.4g}" if isinstance(value, float) else str(value)
     return text if last in ("name", "topology") else f"{last}={text}"

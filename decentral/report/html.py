@@ -20,7 +20,7 @@ from decentral.report.uneven import uneven
 
 WIDE = ("overview", "properties", "gap", "agents")  # pictures as wide as the page, if they have the pixels
 TITLE = 60  # characters that fit one line
-SHOWN = 40  # groups with parameters, remarks: what a person may read
+SHOWN = 40  # most entries in the lists of parameters, remarks and commands to resume
 
 
 def page(runs: Sequence[Run], images: Sequence[tuple[str, str, bytes]], to: Mapping[str, float]) -> str:
@@ -108,8 +108,10 @@ def _summary(runs: Sequence[Run], names: Sequence[str]) -> str:
         text += f" The problem{'s are' if problems[1:] else ' is'} {_distinct_text(problems)}."
     if sizes := sorted({size for run in runs if (size := run.fact("graph", "agents"))}):
         graphs = _distinct(run.fact("graph", "name") for run in runs)
-        text += f" {'They are' if problems[1:] else 'It is'} shared by {f'{sizes[0]} to ' * (len(sizes) > 1)}{sizes[-1]} agents"
-        text += f" on the graph {graphs[0]}" if len(graphs) == 1 else f" on {len(graphs)} graphs" * bool(graphs)
+        agents = f"{sizes[0]} to {sizes[-1]}" if len(sizes) > 1 else sizes[0]
+        text += f" {'They are' if problems[1:] else 'It is'} shared by {agents} agents"
+        if graphs:
+            text += f" on the graph {graphs[0]}" if len(graphs) == 1 else f" on {len(graphs)} graphs"
         text += f" (split: {how})" if (how := _values(runs, "data", "split")) else ""
         text += "."
     where = _distinct_text(_executor(run) for run in runs)
@@ -161,11 +163,11 @@ def _facts(runs: Sequence[Run]) -> list[tuple[str, str]]:
 
 
 def _table(rows: Sequence[compare.Row]) -> list[dict[str, Any]]:
-    """Lines of the table of costs, with cells (lines of text, value to sort by, is it the least of its place)."""
+    """Return the lines of the table of costs. A cell is (lines of text, value to sort by, whether it is bold as the lowest)."""
     lines = []
     for where, together in itertools.groupby(rows, lambda row: row.group.where):
         place = list(together)
-        values = [[row.ratio if cost == "ratio" else row.median(cost) for cost in compare.HEADINGS] for row in place]
+        values = [[compare.cell_value(row, cost) for cost in compare.HEADINGS] for row in place]
         least = [
             min((value for value in column if value is not None), default=None) for column in zip(*values, strict=True)
         ]
@@ -198,7 +200,7 @@ def _method(group: Group) -> dict[str, Any]:
 
 
 def _remarks(together: Sequence[Group]) -> list[tuple[str, str, str]]:
-    """Label, kind and text of warnings and notes, each once, and how many runs have it."""
+    """Return (label, kind, text) for each distinct warning or note. The text counts the runs if there are several."""
     found: Counter[tuple[str, str, str]] = Counter()
     for group in together:
         for run in group.runs:
@@ -218,8 +220,10 @@ def _remarks(together: Sequence[Group]) -> list[tuple[str, str, str]]:
 def _next_commands(runs: Sequence[Run], to: Mapping[str, float]) -> list[tuple[str, str]]:
     """What to try next, each with the reason to."""
     parents = list(dict.fromkeys(run.folder.parent for run in runs))
-    together = len(parents) < len(runs) == sum(len(find_runs(parent)) for parent in parents)  # then the parents say it
-    folders = parents if together else [run.folder for run in runs]
+    use_parents = (
+        len(parents) < len(runs) == sum(len(find_runs(parent)) for parent in parents)
+    )  # no other runs are there
+    folders = parents if use_parents else [run.folder for run in runs]
     metric, level = next(iter(to.items()))
     commands = [
         ("compare at another target, sorted by bytes",
@@ -236,7 +240,7 @@ def _run_command(run: Run, *options: str) -> str:
 
 
 def _times(runs: Sequence[Run]) -> str:
-    """How the modelled time was made."""
+    """Describe how the modelled time was computed."""
     cost = runs[0].fact("cost", default={})
     if "network" in cost:
         return f"in seconds, on a network of {cost['network']}"

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from decentral.errors import ConfigError, unknown
-from decentral.report.compare import COLUMNS, cells_of, chosen_columns
+from decentral.report.compare import COLUMNS, cell_value, cells_of, chosen_columns
 from decentral.report.escaping import for_latex
 from decentral.report.notes import cautions, footnotes, sentences, untold
 from decentral.report.rows import Row
@@ -76,11 +76,15 @@ def latex(
         raise ConfigError(unknown("layout of the methods", methods, LAYOUTS))
     quartiles = "quartiles" in columns or methods == "rows" and not columns
     if methods == "rows":
-        usual = ["rounds", "gradients", "bytes_per_agent"] + ["best"] * any(not row.reached for row in rows)
+        usual = ["rounds", "gradients", "bytes_per_agent"]
+        if any(not row.reached for row in rows):
+            usual.append("best")
+        has_best = "best" in (costs or usual)
         sheet = _methods_as_rows(rows, costs or usual, limit, quartiles)
         if not columns and len(_parts(sheet, limit)) > 1:
             sheet, quartiles = _methods_as_rows(rows, usual, limit, False), False
     else:
+        has_best = False
         sheet = _methods_as_columns(rows, costs or ["rounds", "bytes_per_agent"], limit, quartiles)
         if not costs and _height(sheet, limit) > TALLEST:
             sheet = _methods_as_columns(rows, ["bytes_per_agent"], limit, quartiles)
@@ -98,7 +102,7 @@ def latex(
     for part in _parts(sheet, limit):
         lines += [*_tabular(sheet, part), r"\par\smallskip"]
     lines.append(r"\raggedright")
-    notes = (*_reading_aid(rows, sheet, quartiles), *footnotes(together), *cautions(rows, reasons=False))
+    notes = (*_reading_aid(rows, quartiles, has_best), *footnotes(together), *cautions(rows, reasons=False))
     lines += [for_latex(note) + r"\par" for note in notes]
     return "\n".join([*lines, r"\end{minipage}"])
 
@@ -114,7 +118,7 @@ def _limit(width: str | float) -> float:
 
 
 def _points(text: str) -> float:
-    """An estimate from above of the width of a line in Computer Modern at 8 pt."""
+    """Return an upper estimate of the width of a line, in points, in Computer Modern at 8 pt."""
     widths = ((" ,.:;il", 2.9), ("()-I", 3.4), ("MWmw%&@#∞", 8.8), ("=+<>", 6.7))
     return sum(next((w for kind, w in widths if c in kind), 6.7 if c.isupper() else 4.75) for c in text)
 
@@ -129,8 +133,10 @@ def _wrapped(text: str, points: float) -> str:
 
 
 def _number(row: Row, column: str, with_quartiles: bool) -> str:
+    if cell_value(row, column) is None:
+        return "–"
     median, _, quartiles = cells_of(row)[column].partition("\n")
-    return "–" if median == "-" else f"{median}\n({quartiles})" if quartiles and with_quartiles else median
+    return f"{median}\n({quartiles})" if quartiles and with_quartiles else median
 
 
 def _place_column(rows: Sequence[Row], points: float) -> Column:
@@ -227,15 +233,15 @@ def _cell(text: str, side: str, anchor: str) -> str:
     return rf"\begin{{tabular}}[{anchor}]{{@{{}}{side}@{{}}}}{lines}\end{{tabular}}" if "\n" in text else lines
 
 
-def _reading_aid(rows: Sequence[Row], sheet: Sheet, quartiles: bool) -> list[str]:
+def _reading_aid(rows: Sequence[Row], quartiles: bool, has_best: bool) -> list[str]:
     """One line that explains the notation in the cells, if there is any."""
-    said = []
+    parts = []
     if any(row.costs[1:] for row in rows):
-        said.append("Medians over seeds, with quartiles in parentheses." if quartiles else "Medians over seeds.")
+        parts.append("Medians over seeds, with quartiles in parentheses." if quartiles else "Medians over seeds.")
     if any(0 < row.reached < len(row.costs) for row in rows):
-        said.append("(k/n): k of n runs reached the target.")
+        parts.append("(k/n): k of n runs reached the target.")
     if any(row.median("rounds") is None for row in rows):
-        said.append("A dash: the target was not reached.")
-    if any(column.heading == "best" for column in sheet.numbers):
-        said.append("Best: the smallest recorded error.")
-    return [" ".join(said)] if said else []
+        parts.append("A dash: the target was not reached.")
+    if has_best:
+        parts.append("Best: the smallest recorded error.")
+    return [" ".join(parts)] if parts else []

@@ -1,11 +1,12 @@
-"""What a run would have taken elsewhere, after the fact: the modelled time of its trace is computed anew.
+"""Recompute the modelled time of a recorded run for other operation times, or for a network.
 
-    in units of one's own    gradients t_g + exchanges t_c + (exchanges of hub and server, one per cohort) t_server
-    on a network             gradients + exchanges latency + (what the busiest agent sends)/bandwidth, in seconds
+    in arbitrary units    gradients · t_g + exchanges · t_c + cohorts · t_server
+    on a network          gradients · t_g + exchanges · latency + bytes of the busiest agent / bandwidth, in seconds
 
-The busiest agent has the most neighbors. It sends them their messages one after the other, while theirs come. A round ends when
-all have theirs, so the star pays for its center. Gradients take t_g seconds each. Without t_g they take what the run took here,
-shared by its agents.
+t_g is the time of a component gradient, t_c that of an exchange, and t_server that of the exchange between hub and server in
+each cohort of a federated method. The busiest agent is the one with the most neighbors. It sends its messages one after the
+other, and a round ends when all have arrived. On a network without t_g, the gradients take the measured time of the run,
+multiplied by its ranks and divided by its agents.
 """
 
 from __future__ import annotations
@@ -27,7 +28,13 @@ TIMES = {"us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0}
 
 @dataclass(frozen=True)
 class Network:
-    """bandwidth (bytes/s) of what an agent sends, latency (s) of an exchange."""
+    """A model of a network.
+
+    Attributes:
+        text: The description that it was parsed from.
+        bandwidth: The bytes per second that an agent can send.
+        latency: The latency of an exchange in seconds.
+    """
 
     text: str
     bandwidth: float
@@ -35,7 +42,7 @@ class Network:
 
     @classmethod
     def parse(cls, text: str) -> Network:
-        """``200mbit,1ms``; ConfigError for anything else."""
+        """Parse a text such as "200mbit,1ms". Raise ConfigError if it is invalid."""
         found = re.fullmatch(r"(\d+\.?\d*)\s*([kmg]bit)(?:\s*,\s*(\d+\.?\d*)\s*(us|µs|ms|s))?", text.strip().lower())
         if found is None or not float(found[1]):
             raise ConfigError(f'network "{text}": give its bandwidth and latency, e.g. 200mbit,1ms')
@@ -43,7 +50,7 @@ class Network:
         return cls(text, rate, latency)
 
     def seconds(self, run: Run, t_g: float | None) -> FloatArray:
-        """(rows,) after which the recorded rounds would have ended."""
+        """Return the modelled time in seconds at each recorded round."""
         agents, edges, most = (run.fact("graph", name) for name in ("agents", "edges", "degree_max"))
         if (messages := run.fact("graph", "messages")) is not None:  # in a round of a graph that changes
             edges, most = messages / 2, run.fact("graph", "sends_max")
@@ -52,7 +59,7 @@ class Network:
         rounds, sent = run.column("round"), run.column("wire_bytes")
         ranks = run.fact("ranks", default=1)
         gradients = run.column("seconds") * ranks / agents if t_g is None else run.column("gradients") * t_g
-        # a mean is over clients, and has no arcs
+        # the bytes of a federated method are per client, and not per arc
         busiest = sent / agents if run.fact("down_bytes") else sent / max(2 * edges, 1) * most
         exchanges = np.minimum(run.trace.get("vectors", rounds), rounds)
         return gradients + exchanges * self.latency + busiest / self.bandwidth
@@ -65,7 +72,7 @@ def timed(
     network: Network | None = None,
     t_server: float | None = None,
 ) -> Run:
-    """The run with another modelled time, in units of one's own or in seconds on a network; itself where nothing is given."""
+    """Return the run with its modelled time recomputed, or unchanged if no time and no network is given."""
     for name, value in (("t_g", t_g), ("t_c", t_c), ("t_server", t_server)):
         if value is not None and not (np.isfinite(value) and value >= 0):
             raise ConfigError(f"{name} = {value}: the time of an operation must be finite and at least 0")
@@ -79,11 +86,8 @@ def timed(
     elif t_g is None and t_c is None and t_server is None:
         return run
     else:
-        own = (cost.get("t_g"), cost.get("t_c"))
-        gradient, exchange = (
-            next(value for value in row if value is not None)
-            for row in ((t_g, own[0], DEFAULT_T_G), (t_c, own[1], DEFAULT_T_C))
-        )
+        gradient = next(value for value in (t_g, cost.get("t_g"), DEFAULT_T_G) if value is not None)
+        exchange = next(value for value in (t_c, cost.get("t_c"), DEFAULT_T_C) if value is not None)
         vectors = run.trace.get("vectors")
         if vectors is None:  # an older trace
             vectors = run.column("round") * float(cost.get("exchanges_per_round", 1))
@@ -91,7 +95,7 @@ def timed(
         cost |= {"t_g": gradient, "t_c": exchange}
         if t_server is not None:
             cost["t_server"] = t_server
-        # an older record has no cohort_rounds; only a federated method has bytes that come down
+        # an older record has no cohort_rounds; only a federated method has down_bytes
         older = run.fact("parameters", "cohort_rounds", default=1) if run.fact("down_bytes") else 0
         if cost.get("t_server") and (cohort_rounds := cost.get("cohort_rounds", older)):
             times = times + np.ceil(vectors / cohort_rounds) * cost["t_server"]

@@ -14,7 +14,7 @@ from decentral.report.runs import Run
 from decentral.report.targets import finite, grown, stays, why_not
 from decentral.report.twins import twins
 
-FEW = 12  # labels whose failures are told one by one
+FEW = 12  # most labels that get separate notes on missed targets
 NAMED_VARIANTS = 3  # variants of one method that a footnote explains one by one
 
 
@@ -34,7 +34,7 @@ def footnotes(together: Sequence[Group]) -> list[str]:
 
 
 def cautions(rows: Sequence[Row], reasons: bool = True) -> list[str]:
-    """Sentences about results that would mislead: twin methods, runs that sent nothing, and crashes.
+    """Return notes on results that could mislead: methods that coincide, runs that sent nothing, and crashes.
 
     Args:
         rows: The rows of the table or figure.
@@ -69,17 +69,24 @@ def _crashes(rows: Sequence[Row], reasons: bool) -> Iterator[str]:
 
 
 def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
-    """What decides the costs, and is in no label because it does not vary: e.g. ``LT-ADMM-CC``, ``takes 5 local steps per round``."""
-    said: dict[tuple[str, str, str], list[str]] = {}
+    """Describe the compressors and local steps that no label shows, because they are the same in all runs of a method.
+
+    Returns:
+        Pairs such as ("LT-ADMM-CC", "takes 5 local steps per round").
+    """
+    methods_by_phrase: dict[tuple[str, str, str], list[str]] = {}
     for method in dict.fromkeys(row.group.method for row in rows):
         runs = [run for row in rows if row.group.method == method for run in row.group.runs]
         compressors = {run.compressor for run in runs}
         steps = {run.fact("parameters", "local_steps", default=1) for run in runs}
         if len(compressors) == 1 and (compressor := compressors.pop()) not in ("", "auto"):
-            said.setdefault(("compresses", "compress", f"with {compressor}"), []).append(method)
+            methods_by_phrase.setdefault(("compresses", "compress", f"with {compressor}"), []).append(method)
         if len(steps) == 1 and isinstance(count := steps.pop(), int) and count > 1:
-            said.setdefault(("takes", "take", f"{count} local steps per round"), []).append(method)
-    return [(listed(methods), f"{many if methods[1:] else one} {what}") for (one, many, what), methods in said.items()]
+            methods_by_phrase.setdefault(("takes", "take", f"{count} local steps per round"), []).append(method)
+    return [
+        (listed(methods), f"{plural if methods[1:] else singular} {what}")
+        for (singular, plural, what), methods in methods_by_phrase.items()
+    ]
 
 
 def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, str]]:
@@ -93,7 +100,7 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
     found: dict[tuple[str, bool], list[Row]] = {}
     for row in missed:
         found.setdefault((row.group.method if many else row.group.label, row.reached > 0), []).append(row)
-    said = []
+    notes = []
     for (name, partly), (row, *others) in found.items():
         runs = [run for run, spent in zip(row.group.runs, row.costs, strict=True) if not spent]
         runs.sort(key=lambda run: finite(run, next(iter(to))).min(initial=np.inf))
@@ -103,8 +110,8 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
         if partly:
             text = f"{row.reached} of {len(row.costs)} reached the target {place}".rstrip() + "; a run that missed it: "
         text += why_not(run, to)
-        level = run.status != "failed" and not any(grown(run, metric) for metric in to)
-        if level and run.fact("exact") is False and run.fact("floor_reason"):
+        stable = run.status != "failed" and not any(grown(run, metric) for metric in to)
+        if stable and run.fact("exact") is False and run.fact("floor_reason"):
             text += f" ({run.fact('floor_reason')})"
         if run.search_failed:
             text += (
@@ -112,36 +119,38 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
             )
         if others:
             places = [other.group.where for other in others]
-            few = all(places) and len(places) < 3
-            named = f"on {' and on '.join(places)}" if few else f"in {len(places)} more row{'s' * (len(places) > 1)}"
+            named = "in 1 more row" if len(places) == 1 else f"in {len(places)} more rows"
+            if all(places) and len(places) < 3:
+                named = f"on {' and on '.join(places)}"
             text += f"; some seeds also missed it {named}" if partly else f"; also missed {named}"
-        said.append((name, text))
-    return said + _after_the_target(rows, to)
+        notes.append((name, text))
+    return notes + _after_the_target(rows, to)
 
 
 def _after_the_target(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, str]]:
     """Notes on runs that reached the target and then failed or left it, and on step sizes that distort the costs."""
-    said = []
+    notes = []
     for row in rows:
         reached = [run for run, spent in zip(row.group.runs, row.costs, strict=True) if spent]
-        label, then = row.group.label, f"on {row.group.where}: " * bool(row.group.where) + "reached the target, then"
+        label, where = row.group.label, row.group.where
+        then = f"on {where}: reached the target, then" if where else "reached the target, then"
         if failed := [run for run in reached if run.status == "failed"]:
             why = failed[0].fact("why", default="no reason was recorded")
-            said.append((label, f"{then} failed in {len(failed)} of {len(row.costs)} runs (still counted): {why}"))
+            notes.append((label, f"{then} failed in {len(failed)} of {len(row.costs)} runs (still counted): {why}"))
         if later := [run.rounds for run in reached if run.status == "diverged"]:
-            said.append((label, f"{then} diverged after {min(later):,} rounds"))
+            notes.append((label, f"{then} diverged after {min(later):,} rounds"))
         elif left := sum(any(grown(run, metric) for metric in to) and not stays(run, to) for run in reached):
-            said.append((label, f"{then} left it again in {left} of {len(row.costs)} runs"))
+            notes.append((label, f"{then} left it again in {left} of {len(row.costs)} runs"))
     if restarted := [row.group.label for row in rows for run in row.group.runs if run.began_again]:
-        count = f"{len(restarted)} run{'s' * (len(restarted) > 1)}"
-        said.append((listed(restarted), f"restarted with other step sizes in {count}; costs count from the restart"))
-    if other := [row.group.label for row in rows if any(_for_another(run, to) for run in row.group.runs)]:
-        said.append((listed(other), "used step sizes chosen for another target; a run with this target may be faster"))
-    return said
+        count = "1 run" if len(restarted) == 1 else f"{len(restarted)} runs"
+        notes.append((listed(restarted), f"restarted with other step sizes in {count}; costs count from the restart"))
+    if other := [row.group.label for row in rows if any(_chose_for_stricter_target(run, to) for run in row.group.runs)]:
+        notes.append((listed(other), "used step sizes chosen for another target; a run with this target may be faster"))
+    return notes
 
 
-def _for_another(run: Run, to: Mapping[str, float]) -> bool:
-    """Were steps of a method with a bias chosen for a closer target? They are shorter than this one needs."""
+def _chose_for_stricter_target(run: Run, to: Mapping[str, float]) -> bool:
+    """Whether a method with an error floor chose its step sizes for a stricter target, and so smaller than `to` needs."""
     own = run.fact("target", default=None) or {}
     closer = any(float(own.get(metric, math.inf)) < level for metric, level in to.items())
     return run.fact("exact") is False and bool(run.fact("expected_rounds", default=None)) and closer

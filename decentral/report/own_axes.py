@@ -59,13 +59,14 @@ def draw(
     found = read_runs(runs) if isinstance(runs, str | os.PathLike) else list(runs)
     target, axes = chosen(found, to), list(np.ravel(np.array(ax, dtype=object)))
     if figure in ("graph", "split"):
-        panels, said = [Panel("", lambda panel: _draw_setting(figure, panel, found[0]))], []
+        panels = [Panel("", lambda panel: _draw_setting(figure, panel, found[0]))]
+        caption_notes = []
     else:
         rows = in_the_verdict(table(found, target))
         panels = (
             _cost_panels(figure, rows, cost, target) if figure in OF_COSTS else _curves(figure, found, rows, target)
         )
-        said = [*notes.footnotes([row.group for row in rows]), *notes.cautions(rows, reasons=False)]
+        caption_notes = [*notes.footnotes([row.group for row in rows]), *notes.cautions(rows, reasons=False)]
     if len(axes) != len(panels):
         titles = "; ".join(panel.title for panel in panels if panel.title)
         raise ConfigError(
@@ -73,16 +74,16 @@ def draw(
             f"but got {len(axes)}: give one for each panel, or fewer runs"
         )
     handles: dict[str, Any] = {}
-    for panel, own in zip(panels, axes, strict=True):
-        handles |= {handle.get_label(): handle for handle in panel.draw(own)}
+    for panel, panel_axes in zip(panels, axes, strict=True):
+        handles |= {handle.get_label(): handle for handle in panel.draw(panel_axes)}
         if panel.title:
-            own.set_title(words_above(panel.title))
+            panel_axes.set_title(words_above(panel.title))
     if legend and handles:
         beside: dict[str, Any] = {"loc": "upper left", "bbox_to_anchor": (1, 1)} if len(handles) > INSIDE else {}
-        made = axes[-1].legend(handles.values(), [""] * len(handles), fontsize="small", **beside)
-        for text, name in zip(made.get_texts(), handles, strict=True):  # older matplotlib drops labels such as "_a"
+        box = axes[-1].legend(handles.values(), [""] * len(handles), fontsize="small", **beside)
+        for text, name in zip(box.get_texts(), handles, strict=True):  # older matplotlib drops labels such as "_a"
             text.set_text(name)
-    return said
+    return caption_notes
 
 
 def _curves(figure: str, runs: Sequence[Run], rows: Sequence[Row], to: Mapping[str, float]) -> list[Panel]:

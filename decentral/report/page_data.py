@@ -1,4 +1,4 @@
-"""What the page shows by itself, as data for report.js: curves, costs, and what varies."""
+"""The data of the interactive plots of a report, which report.js reads."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ LETTERS |= {"grad_norm_sq_worst": "maxᵢ ‖∇F(xᵢ)‖²", "gap_worst": "max
 
 
 def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> str:
-    """JSON that can stand in a page; `looks` are those of the figures.
+    """Return the data as JSON that can be embedded in HTML. `looks` is the result of `looks_of`.
 
-    target : its metrics and levels;  axes, metrics : what can be chosen, and what it is called;  looks : of each label
-    groups : label, method, where, rounds, x (per axis: positions, or a number per round), y (per metric: quartiles, or the only
-        curve, as 1000 log10), cost (per axis: quartiles), set (what varies), reached, expected rounds
+    Each entry of "groups" has the quartiles of its costs, its varied settings, and its curves. "x" has, for each cost, either its
+    value at each of the "rounds" or a single cost per round. "y" has, for each metric, the three quartiles or the only curve, as
+    the integers nearest to 1000 log10 of the values.
     """
     groups = [row.group for row in rows]
     metrics = [
@@ -93,7 +93,7 @@ def _curves(group: Group, metrics: Sequence[str], metric: str, points: int) -> d
     return {
         "rounds": rounds[kept].astype(int).tolist(),
         "x": x,
-        "y": {name: [_whole(1000 * line[kept]) for line in values[lines]] for name, values in found.items()},
+        "y": {name: [_integers(1000 * line[kept]) for line in values[lines]] for name, values in found.items()},
     }
 
 
@@ -102,5 +102,5 @@ def _short(values: FloatArray) -> list[float | None]:
     return [float(f"{value:.4g}") if np.isfinite(value) else None for value in values]
 
 
-def _whole(values: FloatArray) -> list[int | None]:
+def _integers(values: FloatArray) -> list[int | None]:
     return [round(value) if np.isfinite(value) else None for value in values.tolist()]

@@ -45,9 +45,9 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 OVERVIEW = ("rounds", "bytes_per_agent", "modelled", "seconds")
-PANELS = 12  # of a figure, for as many places
-FEW = 4  # labels, beside which the expected rates are drawn
-GRAPHS = 4  # that are drawn, each in a figure
+PANELS = 12  # most panels of a figure, one for each graph and problem
+FEW = 4  # most labels for which the expected rates are drawn too
+GRAPHS = 4  # most graphs and data partitions that get a figure
 EXPECTED = (*WORST, *WORST.values())  # metrics for which the step-size search predicts a rate
 POINTS = 4000  # of a curve; longer ones are thinned
 WIDE = 12.0  # an axis of cost is logarithmic where the methods' needs differ by more than this factor
@@ -62,26 +62,39 @@ def pictures(runs: Sequence[Run], to: Mapping[str, float] | None = None) -> list
     runs = list(runs)
     if not any(run.rows for run in runs):
         raise ConfigError("nothing to draw: no run has recorded a round yet")
-    target, together = dict(to or {}), groups(runs)
+    target, all_groups = dict(to or {}), groups(runs)
     rows, aim = in_the_verdict(table(runs, target)), chosen(runs, target)
     shown = {row.group.runs: row for row in rows}
-    together = [group for group in together if group.runs in shown]
+    together = [group for group in all_groups if group.runs in shown]
     looks = looks_of(together)
     places = len({group.where for group in together})
     # a row's label counts the runs that reached the target: "LEAD (3/5)"
     curves = [replace(group, label=shown[group.runs].label) for group in together] if places == 1 else together
-    made = [*_progress_pictures(curves, target), *_cost_pictures(rows, looks, aim)]
+    drawings = [*_progress_pictures(curves, target), *_cost_pictures(rows, looks, aim)]
     if any((run.trace.get("consensus", np.empty(0)) > 0).any() for run in runs):
         figure = convergence(curves, "rounds", "consensus", to=target)
         caption = "Consensus error: mean squared distance of the agents from their average."
-        made.append(Picture("consensus", figure, caption + _seeds_note(curves) + _panels_note(places)))
-    tuned = {run.label for run in runs if run.name.endswith(TUNED)}
-    if tuned == {run.label for run in runs} and any("tuned" not in group.label for group in together):
-        _remark(made, "all methods were tuned; untuned runs are drawn where they cost less, or the target was missed")
+        drawings.append(Picture("consensus", figure, caption + _seeds_note(curves) + _panels_note(places)))
+    if _tuning_needs_remark(all_groups, together):
+        _remark(
+            drawings, "all methods were tuned; untuned runs are drawn where they cost less, or the target was missed"
+        )
     footnotes = [*notes.footnotes(together), *notes.cautions(rows, reasons=False)]
-    for picture in made:
+    for picture in drawings:
         add_footnotes(picture.figure, footnotes)
-    return made + _setting_pictures(runs)
+    return drawings + _setting_pictures(runs)
+
+
+def _tuning_needs_remark(all_groups: Sequence[Group], shown: Sequence[Group]) -> bool:
+    """Whether every method was tuned, but not every label in the figures says so.
+
+    A label says "tuned" only if its method also has an untuned group.
+    """
+    tuned = [group for group in all_groups if any(run.name.endswith(TUNED) for run in group.runs)]
+    if {group.method for group in tuned} != {group.method for group in all_groups}:
+        return False
+    also_untuned = {group.method for group in all_groups if group not in tuned}
+    return any(group not in tuned or group.method not in also_untuned for group in shown)
 
 
 def _progress_pictures(curves: Sequence[Group], target: Mapping[str, float]) -> list[Picture]:
@@ -96,15 +109,15 @@ def _progress_pictures(curves: Sequence[Group], target: Mapping[str, float]) -> 
     panels_note = _panels_note(places)
     figure = overview(curves, metric, to=target)
     over = "four costs" if places == 1 else AXES["bytes_per_agent"]
-    made = [Picture("overview", figure, f"Progress ({what}) against {over}.{seeds_note}{panels_note}")]
+    drawings = [Picture("overview", figure, f"Progress ({what}) against {over}.{seeds_note}{panels_note}")]
     for axis, label in AXES.items():
         if places > 1 and axis.startswith("bytes"):  # the overview has it
             continue
         caption = f"Progress against {label}.{seeds_note}"
         if _expects(curves, axis, metric):
             caption += " Thin dashed lines: rates predicted by the step-size search."
-        made.append(Picture(axis, convergence(curves, axis, metric, to=target), caption + panels_note))
-    return made
+        drawings.append(Picture(axis, convergence(curves, axis, metric, to=target), caption + panels_note))
+    return drawings
 
 
 def _seeds_note(curves: Sequence[Group]) -> str:
@@ -120,35 +133,37 @@ def _panels_note(places: int) -> str:
 
 def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], target: Mapping[str, float]) -> list[Picture]:
     """Draw the cost to reach the target against the settings that vary."""
-    made = []
+    drawings = []
     cost = f"Cost to reach {target_text(target)}"
     if (drawn := size_plots.figure(rows, target)) is not None:
-        made.append(Picture("agents", drawn, f"{cost} against the number of agents: {cost_plots.caption(rows)}."))
+        drawings.append(Picture("agents", drawn, f"{cost} against the number of agents: {cost_plots.caption(rows)}."))
     if (drawn := cost_plots.over_gap(rows, looks, target)) is not None:
-        made.append(Picture("gap", drawn, f"{cost} against the spectral gap. Power laws are fitted to gaps below 0.1."))
+        drawings.append(
+            Picture("gap", drawn, f"{cost} against the spectral gap. Power laws are fitted to gaps below 0.1.")
+        )
     elif (drawn := cost_plots.along_gap(rows, looks, target)) is not None:
-        made.append(Picture("gap", drawn, f"{cost} against the spectral gap: {cost_plots.caption(rows)}."))
+        drawings.append(Picture("gap", drawn, f"{cost} against the spectral gap: {cost_plots.caption(rows)}."))
     elif (drawn := cost_plots.figure(rows, looks, target)) is not None:
-        made.append(Picture("properties", drawn, f"{cost}: {cost_plots.caption(rows)}."))
-    return made
+        drawings.append(Picture("properties", drawn, f"{cost}: {cost_plots.caption(rows)}."))
+    return drawings
 
 
 def _setting_pictures(runs: Sequence[Run]) -> list[Picture]:
     """Draw the distinct graphs and data partitions of the runs, at most `GRAPHS` of each."""
-    made = []
+    drawings = []
     for name, draw, facts, describe in (
         ("graph", setting_plots.graph, setting_plots.graph_facts, setting_plots.graph_caption),
         ("split", setting_plots.split, setting_plots.split_facts, setting_plots.split_caption),
     ):
         different = {repr(facts(run)): run for run in reversed(runs) if facts(run)}
         for k, run in enumerate(list(reversed(different.values()))[:GRAPHS], start=1):
-            made.append(Picture(name if k == 1 else f"{name}-{k}", draw(run), describe(run)))
-    return made
+            drawings.append(Picture(name if k == 1 else f"{name}-{k}", draw(run), describe(run)))
+    return drawings
 
 
-def _remark(made: Sequence[Picture], words: str) -> None:
+def _remark(drawings: Sequence[Picture], words: str) -> None:
     """Add words above the legend of each figure."""
-    for picture in made:
+    for picture in drawings:
         for below in picture.figure.legends:
             lines = [below.get_title().get_text(), *textwrap.wrap(words, round(17 * picture.figure.get_figwidth()))]
             below.set_title("\n".join(filter(None, lines)))
@@ -162,13 +177,13 @@ def convergence(
     *,
     to: Mapping[str, float] | None = None,
 ) -> Figure:
-    """A metric over an axis of cost: a panel one column wide with its legend below, or a small panel for each place."""
+    """Draw a metric against a cost: in one panel a column wide, or in a small panel for each graph and problem."""
     if axis not in AXES:
         raise ConfigError(unknown("axis", axis, AXES))
     # a single agent sends nothing
     drawn = [group for group in together if group.middle.rows and (group.along(axis) > 0).any()] or together
     places = [list(found) for _, found in itertools.groupby(drawn, lambda group: group.where)]
-    if len(places) > PANELS:  # some of all
+    if len(places) > PANELS:  # an evenly spaced selection
         places = [places[k * len(places) // PANELS] for k in range(PANELS)]
     looks = looks_of(together)
     places, columns = _grid(places)
@@ -199,23 +214,25 @@ def convergence(
 
 
 def _grid(places: list[list[Group]]) -> tuple[list[list[Group]], int]:
-    """Places in the order of their panels, and the columns. All pairs of two settings have one in rows and one in columns."""
+    """Return the places in the order of their panels, and the number of columns. Two crossed settings form rows and columns."""
     keys = list(places[0][0].place)
     values = [list(dict.fromkeys(repr(place[0].place[key]) for place in places)) for key in keys]
     if len(keys) == 2 and math.prod(map(len, values)) == len(places):
         for across in sorted((0, 1), key=lambda k: -len(values[k])):
             if 1 < len(values[across]) <= 4:
                 order = (1 - across, across)
-                return sorted(places, key=lambda at: [values[k].index(repr(at[0].place[keys[k]])) for k in order]), len(
-                    values[across]
-                )
-    return places, 1 if len(places) == 1 else 2 if len(places) in (2, 4) else 3
+                ordered = sorted(places, key=lambda at: [values[k].index(repr(at[0].place[keys[k]])) for k in order])
+                return ordered, len(values[across])
+    return places, {1: 1, 2: 2, 4: 2}.get(len(places), 3)
 
 
 def overview(
     together: Sequence[Group], metric: str = "grad_norm_sq", *, to: Mapping[str, float] | None = None
 ) -> Figure:
-    """Four panels, a page wide, that share one legend: rounds, bytes, modelled time, seconds. With several places, bytes in each."""
+    """Draw a metric against rounds, bytes, modelled time and seconds, in four panels a page wide.
+
+    With several graphs or problems, each gets one panel against bytes instead.
+    """
     if len({group.where for group in together}) > 1:
         return convergence(together, "bytes_per_agent", metric, to=to)
     looks = looks_of(together)
@@ -246,9 +263,9 @@ def panels_of(together: Sequence[Group], axis: str, metric: str, to: Mapping[str
 
 
 def _of_seeds(together: Sequence[Group]) -> str | None:
-    """What lines and bands are, where runs were repeated."""
-    said = medians([len(group.runs) for group in together])
-    return f"{said}, bands: quartiles" if said else None
+    """Return the title of a legend that explains lines and bands, or None if each group has one run."""
+    seeds = medians([len(group.runs) for group in together])
+    return f"{seeds}, bands: quartiles" if seeds else None
 
 
 def thin(values: FloatArray, points: int = POINTS) -> NDArray[np.int64]:
@@ -278,13 +295,13 @@ def _draw(
     to: Mapping[str, float],
     wide: bool = False,
 ) -> list[Any]:
-    """The curves `found` of one panel, its target, its limits; a handle per group, also for one without a curve.
+    """Draw the curves `found` and the target, and return a legend handle for each group, even one without a curve.
 
-    wide : the axis of cost is logarithmic, as in other panels of the figure, even if this panel does not need it
+    With `wide`, the x-axis is logarithmic to match other panels, even if these curves do not need it.
     """
     right, logarithmic = _extent(together, found, to, metric)
     logarithmic |= wide
-    share = "error" in metric  # of samples, which does not fall by decades
+    share = "error" in metric  # an error rate does not fall by orders of magnitude
     panel.set_yscale("linear" if share else "log")
     if logarithmic:
         panel.set_xscale("log")
@@ -349,7 +366,10 @@ def _format_x_axis(panel: Axes, costs: Sequence[FloatArray], axis: str, right: f
 
 
 def _marked(x: FloatArray, right: float, logarithmic: bool, first: float, apart: float) -> list[int]:
-    """Where a curve has markers: evenly along what is shown of its x, from a share on. Even steps along a noisy curve would be blobs."""
+    """Return the indices of a curve's markers. `first` and `apart` are fractions of its visible x-range.
+
+    Markers that are evenly spaced along the path would cluster on a noisy curve.
+    """
     if not len(x):
         return []
     places = (np.geomspace if logarithmic else np.linspace)(x[0], max(x[0], min(x[-1], right)), 101)
@@ -359,13 +379,13 @@ def _marked(x: FloatArray, right: float, logarithmic: bool, first: float, apart:
 
 
 def _expects(together: Sequence[Group], axis: str, metric: str) -> bool:
-    """Are expected rates drawn beside the curves?"""
+    """Whether the expected rates are drawn beside the curves."""
     few = len({group.label for group in together}) <= FEW
     return axis == "rounds" and metric in EXPECTED and few and any(group.expected for group in together)
 
 
 def _draw_expected(panel: Axes, place: Sequence[Group], looks: Mapping[str, dict[str, Any]], metric: str) -> list[Any]:
-    """Thin dashed lines that fall ten digits in the rounds in which the search of step sizes expected it; what a legend shows."""
+    """Draw the rates that the step-size search predicted as thin dashed lines, and return their legend handle."""
     thin: dict[str, Any] = {"linewidth": 0.7, "dashes": (6, 4), "alpha": 0.7, "zorder": 1.7}
     for group in place:
         x, y = _curve(group, "rounds", metric)
@@ -390,10 +410,10 @@ def _curve(group: Group, axis: str, metric: str) -> tuple[FloatArray, FloatArray
 def _extent(
     together: Sequence[Group], found: Sequence[tuple[FloatArray, FloatArray]], to: Mapping[str, float], metric: str
 ) -> tuple[float, bool]:
-    """How far to the right a panel goes, and whether that axis is logarithmic.
+    """Return the right limit of the x-axis, and whether that axis is logarithmic.
 
-    It ends a little after the slowest of the methods that reach the target has come down to it and to within a
-    factor of ten of its best: a method that never gets there would otherwise squeeze all others into a corner.
+    The axis ends shortly after the slowest successful method has reached the target and is within a factor of ten of its best
+    value. Otherwise a method that misses the target would squeeze the others into a corner.
     """
     curves, level = [(x, y[1]) for x, y in found], to.get(metric)
     ends = [

@@ -1,10 +1,10 @@
-// The live part of a report: curves over any cost, cost against what varies, a table that sorts. Data: see live.py.
+// The interactive parts of a report: curves, costs against varied settings, and a sortable table. page_data.py writes the data.
 "use strict";
 const data = JSON.parse(document.getElementById("data").textContent);
 const find = id => document.getElementById(id);
 const units = ["", "k", "M", "G", "T"];
 
-/** A number for people; bytes get a unit. */
+/** Format a number, with a unit for bytes. */
 function text(value, axis = "") {
   if (value == null) return "–";
   if (axis.startsWith("bytes")) {
@@ -27,7 +27,7 @@ function decades(low, high) {
     .flatMap(power => each.map(part => +(part * power).toPrecision(1))).filter(v => v >= low && v <= high);
 }
 
-/** A plot in a box, in place of the one before. `series` has label, and what uPlot takes; live: values under the mouse. */
+/** Replace the plot in a box. `series` are options of uPlot. With `live`, the legend shows the values under the cursor. */
 function plot(box, x, y, values, series, hooks, live) {
   box.plot?.destroy();
   const axis = (scale, size) => ({
@@ -50,7 +50,7 @@ function plot(box, x, y, values, series, hooks, live) {
 const positions = (group, axis) => axis === "rounds" ? group.rounds
   : typeof group.x[axis] === "number" ? group.rounds.map(k => k * group.x[axis]) : group.x[axis];
 
-/** The values of a line (1000 log10) at the places of a grid, null outside of it. */
+/** Interpolate a curve, stored as 1000 log10 of its values, at the points of a grid. It is null outside its range. */
 function along(x, line, grid) {
   let k = 0;
   return grid.map(at => {
@@ -72,7 +72,7 @@ function drawCurves() {
   const lines = shown.map(group => group.y[metric].map(line => along(positions(group, axis), line, grid)));
   const level = data.target[metric];
   const ends = shown.map(group => level && group.cost[axis][1]).filter(Boolean);
-  const right = ends.length ? Math.min(last, 1.25 * Math.max(...ends)) : last; // what stalls does not squeeze the others
+  const right = ends.length ? Math.min(last, 1.25 * Math.max(...ends)) : last; // a method that stalls must not stretch the axis
   const start = Math.max(...lines.map(line => line[line.length >> 1].find(y => y != null) ?? 0));
 
   function path(u, x, y, more) {
@@ -144,7 +144,7 @@ function drawCosts() {
     const k = far.indexOf(Math.min(...far)), group = points[k];
     find("point").textContent = far[k] < 30
       ? `${group.label}${group.where && `, ${group.where}`}: ${text(group.cost[cost][1], cost)}, quartiles ${text(group.cost[cost][0], cost)} to ${text(group.cost[cost][2], cost)}`
-      : "Point at a mark to see what it is.";
+      : "Hover over a marker for details.";
   };
   const wide = x[0] > 0 && x[x.length - 1] > 4 * x[0];
   const room = (u, a, b) => wide ? [a / 1.15, b * 1.15] : [a - 0.05 * (b - a || 1), b + 0.05 * (b - a || 1)];

@@ -1,4 +1,4 @@
-"""The rows of a comparison: what each group of runs spent until it reached a target."""
+"""The rows of a comparison: the costs of each group of runs to reach a target."""
 
 from __future__ import annotations
 
@@ -22,35 +22,44 @@ MORE = 1e200  # stands for the cost of a run that did not reach the target: more
 
 @dataclass(frozen=True)
 class Row:
-    """A line of the table: a group of runs, and what they spent until the target."""
+    """A row of the comparison: a group of runs and their costs to reach the target.
+
+    Attributes:
+        group: The runs.
+        costs: For each run, its costs by name, such as "rounds" and "bytes_per_agent". It is empty if the run missed the target.
+        best: The median over the runs of the smallest recorded value of the target's first metric, or None.
+        ratio: The bytes relative to the cheapest row with the same `Group.place`, as a median over the seeds. It is None if
+            the row sent nothing, or missed the target with at least half of the seeds for which any row reached it.
+    """
 
     group: Group
-    costs: tuple[dict[str, Any], ...]  # COSTS of each run; {} where it did not reach the target
-    best: float | None  # median of the smallest recorded values of the (first) metric of the target
-    ratio: float | None = None  # of bytes, to the cheapest of its place; median over the seeds
+    costs: tuple[dict[str, Any], ...]
+    best: float | None
+    ratio: float | None = None
 
     @property
     def reached(self) -> int:
-        """How many runs reached the target."""
+        """The number of runs that reached the target."""
         return sum(map(bool, self.costs))
 
     @property
     def label(self) -> str:
-        """That of the group, with "(3/5)" where only some of its runs reached the target."""
-        partly = 0 < self.reached < len(self.costs)
-        return self.group.label + f" ({self.reached}/{len(self.costs)})" * partly
+        """The label of the group, followed by a count such as "(3/5)" if only some of its runs reached the target."""
+        if 0 < self.reached < len(self.costs):
+            return f"{self.group.label} ({self.reached}/{len(self.costs)})"
+        return self.group.label
 
     @property
     def told(self) -> list[tuple[Run, dict[str, Any]]]:
-        """The runs that reached the target or had the time to, and what they spent."""
+        """The pairs of a run and its costs, without runs that are interrupted or still running before the target."""
         pairs = zip(self.group.runs, self.costs, strict=True)
         return [(run, spent) for run, spent in pairs if spent or run.status not in ("interrupted", "running")]
 
     @cached_property
     def spread(self) -> dict[str, tuple[float | None, ...]]:
-        """First quartile, median and third quartile of each cost; None where it lies among runs that did not reach the target.
+        """The first quartile, median and third quartile of each cost over the runs in `told`.
 
-        Runs that were stopped before they did are left out.
+        A run that missed the target counts as more costly than any other. A quartile that depends on such a run is None.
         """
         found = {}
         for cost in COSTS:
@@ -61,6 +70,7 @@ class Row:
         return found
 
     def median(self, cost: str) -> float | None:
+        """Return the median of a cost in `spread`."""
         return self.spread[cost][1]
 
 
@@ -104,7 +114,10 @@ def table(runs: Sequence[Run], to: Mapping[str, float] | None = None, *, sort: s
 
 
 def paired_costs(rows: Sequence[Row], cost: str) -> dict[str, dict[Any, float]]:
-    """label: (place, seed): cost. Places and seeds with which nobody reaches the target are left out, then labels that mostly fail."""
+    """Return one cost of each run, indexed by label and then by (place, seed). A run that missed the target costs `MORE`.
+
+    Pairs (place, seed) for which no label reached the target are omitted, and then the labels that missed it in half of the rest.
+    """
     found: dict[str, dict[Any, float]] = {}
     for row in rows:
         seeds = dict(zip(row.group.runs, row.group.seeds, strict=True))
@@ -123,12 +136,12 @@ def paired_costs(rows: Sequence[Row], cost: str) -> dict[str, dict[Any, float]]:
 
 
 def cost_ratio(costs: Mapping[Any, float], others: Mapping[Any, float]) -> float:
-    """How many times larger some costs are than others: the median over what both have, else the ratio of medians."""
+    """Return the median of `paired_ratios`, or the ratio of the medians if there is no pair."""
     return float(
         np.median(paired_ratios(costs, others) or np.median([*costs.values()]) / np.median([*others.values()]))
     )
 
 
 def paired_ratios(costs: Mapping[Any, float], others: Mapping[Any, float]) -> list[float]:
-    """Of the same place and seed, where one of the two reached the target."""
+    """Return the ratios of costs with the same place and seed, where at least one of the two runs reached the target."""
     return [cost / others[pair] for pair, cost in costs.items() if pair in others and min(cost, others[pair]) < MORE]

@@ -29,8 +29,8 @@ COSTS = ("rounds", "gradients", "bytes_per_agent", "bytes_per_arc", "modelled", 
 SEARCH_DEPTH = 4  # folders below the one asked for in which runs are looked for
 COMPRESSOR = "algorithm.compressor.name"
 SIZES = tuple(f"algorithm.compressor.{key}" for key in ("bits", "levels", "k", "fraction"))
-"""Keys without which the name of a compressor says little."""
-LISTED = "runs.txt"  # in the folder of a study: its runs, in the order of its file. An earlier version of it may have left others
+"""The keys that set how strongly a compressor compresses."""
+LISTED = "runs.txt"  # lists the current runs of a study in order; its folder may also hold runs of an earlier version
 STUDY = "study.json"  # beside it: the format of the study, and the version that last ran it
 
 
@@ -68,7 +68,7 @@ class Run:
             raise ConfigError(f"{path} cannot be read as a run folder: {error}") from error
 
     def fact(self, *keys: str, default: Any = None) -> Any:
-        """record[key][key]..., or the default where a key is missing or its value is null."""
+        """Return the entry of run.json under these nested keys, or the default if it is missing or null."""
         value: Any = self.record
         for key in keys:
             value = value.get(key) if isinstance(value, Mapping) else None
@@ -76,9 +76,9 @@ class Run:
 
     @cached_property
     def settings(self) -> dict[str, Any]:
-        """config.toml with dotted keys, e.g. graph.agents; {} where it cannot be read.
+        """The configuration with dotted keys, such as "graph.agents", or {} if it cannot be parsed.
 
-        algorithm.file is the digest of the file that a method is from, which may have changed since.
+        For a method from a user's file, "algorithm.file" is the digest that the file had at the time of the run.
         """
         try:
             files = {f"{table}.file": digest for table, digest in self.fact("files", default={}).items()}
@@ -100,7 +100,7 @@ class Run:
 
     @cached_property
     def _method(self) -> Any:
-        """The built-in method with the numbers that ran, or None; for what older releases did not record."""
+        """The built-in method with the recorded parameters, or None. It supplies what older releases did not record."""
         try:
             table = tomllib.loads(self.config).get("algorithm", {})
         except tomllib.TOMLDecodeError:
@@ -115,7 +115,7 @@ class Run:
 
     @property
     def origin(self) -> str:
-        """Of the method: "paper", "reading" or "ours"; "" for a user's."""
+        """The origin of the method: "paper", "reading" (reconstructed) or "ours". It is "" for a user-defined method."""
         return self.described["origin"]
 
     @property
@@ -139,7 +139,7 @@ class Run:
 
     @property
     def compressor(self) -> str:
-        """Its name and size, e.g. "top-k, k=3"; "" where messages are not compressed."""
+        """The name and size of the compressor, such as "top-k, k=3", or "" without compression."""
         settings = self.settings
         sizes = [f"{key.rpartition('.')[2]}={settings[key]}" for key in SIZES if settings.get(key)]
         return "" if settings.get(COMPRESSOR, "identity") == "identity" else ", ".join([settings[COMPRESSOR], *sizes])
@@ -172,33 +172,34 @@ class Run:
         return int(self.trace["round"][-1]) if self.rows else 0
 
     def column(self, name: str) -> FloatArray:
-        """A column of the trace; ConfigError when there is none of that name."""
+        """Return a column of the trace. Raise ConfigError if there is none of that name."""
         if name not in self.trace:
             raise ConfigError(unknown("trace column", name, self.trace, f"{self.folder / 'trace.csv'}"))
         return self.trace[name]
 
     def along(self, axis: str) -> FloatArray:
-        """(rows,) positions of the recorded rounds on an axis of COSTS.
+        """Return a cumulative cost at each recorded round.
 
-        Gradients are component gradients per agent; bytes are wire bytes, NaN where run.json does not know the
-        graph; seconds are wall-clock; for the modelled time see `modelled_time`.
+        Args:
+            axis: "rounds", "gradients" (component gradients per agent), "bytes_per_agent" or "bytes_per_arc" (wire bytes, NaN if
+                run.json does not describe the graph), "modelled" (the modelled time), or "seconds" (wall-clock time).
         """
         match axis:
             case "rounds":
                 return self.column("round")
             case "bytes_per_agent" | "bytes_per_arc":
-                left = self.fact("graph", "agents", default=np.nan)
-                shares = left
-                if axis == "bytes_per_arc":  # of a round, where the graph changes
-                    shares = self.fact("graph", "messages", default=2 * self.fact("graph", "edges", default=np.nan))
+                agents = self.fact("graph", "agents", default=np.nan)
+                divisor = agents
+                if axis == "bytes_per_arc":  # on a time-varying graph, the messages of one round
+                    divisor = self.fact("graph", "messages", default=2 * self.fact("graph", "edges", default=np.nan))
                 rounds, wire = self.column("round"), self.column("wire_bytes")
                 found = np.zeros(len(rounds))
                 for loss in reversed(self.fact("lost", default=[])):  # before it there were more agents, and other arcs
                     before = np.interp(np.minimum(rounds, loss["round"]), rounds, wire)
-                    found, wire = found + (wire - before) / (shares or 1), before
-                    left += len(loss["agents"])
-                    shares = left if axis == "bytes_per_agent" else 2 * loss["edges"]
-                return found + wire / (shares or 1)
+                    found, wire = found + (wire - before) / (divisor or 1), before
+                    agents += len(loss["agents"])
+                    divisor = agents if axis == "bytes_per_agent" else 2 * loss["edges"]
+                return found + wire / (divisor or 1)
             case "modelled":
                 return self.column("modelled_seconds")
             case "gradients" | "seconds":
@@ -242,11 +243,14 @@ def read_runs(*places: str | os.PathLike[str]) -> list[Run]:
             runs.setdefault(run.folder.resolve(), run)
     if places and not runs:
         raise ConfigError(_no_run_folder(Path(places[0])))
-    return _once(runs)
+    return _without_duplicates(runs)
 
 
-def _once(runs: Mapping[Path, Run]) -> list[Run]:
-    """One of the runs that studies share, a finished one first. All, where any two finished with other numbers, as two versions may."""
+def _without_duplicates(runs: Mapping[Path, Run]) -> list[Run]:
+    """Keep one copy of each run that several studies share, preferring a finished one.
+
+    All runs are kept if any two copies ended with different values, as may happen with different releases.
+    """
     twins: dict[Any, list[Run]] = {}
     for folder, run in runs.items():
         twins.setdefault(folder.name if (folder.parent / LISTED).is_file() else folder, []).append(run)
@@ -276,7 +280,7 @@ def other_versions(runs: Sequence[Run]) -> list[str]:
 
 
 def progress_of(study: Path) -> tuple[int, int]:
-    """How many runs of the folder of a study have begun, and how many it is to have; 0 and 0 for another folder."""
+    """Return the numbers of started and of planned runs of a study. Both are 0 if the folder is not a study's."""
     if not (study / LISTED).is_file():
         return 0, 0
     names = [name for name in (study / LISTED).read_text(encoding="utf-8").split("\n") if name]

@@ -1,4 +1,4 @@
-"""Figures of the setting: the graph, and who holds which samples."""
+"""Figures of the graph and of the data partition."""
 
 from __future__ import annotations
 
@@ -130,13 +130,13 @@ def graph_facts(run: Run) -> tuple[int, list[list[int]], list[float]] | None:
 
 
 def split_facts(run: Run) -> list[Any] | None:
-    """What each agent holds; None where the run does not say."""
+    """Return the recorded numbers of samples and classes of each agent, or None."""
     return run.fact("data", "agents") or None
 
 
 def graph_caption(run: Run) -> str:
     edges, diameter = run.fact("graph", "edges"), run.fact("graph", "diameter")
-    facts = [f"{run.fact('graph', 'agents')} agents", f"{edges} edge{'s' * (edges != 1)}"]
+    facts = [f"{run.fact('graph', 'agents')} agents", "1 edge" if edges == 1 else f"{edges} edges"]
     facts += [f"diameter {diameter}"] if diameter is not None else []
     return f"The graph {run.fact('graph', 'name', default='')}: {', '.join(facts)}."
 
@@ -147,7 +147,7 @@ def split_caption(run: Run) -> str:
 
 
 def _positions(agents: int, edges: Sequence[Sequence[int]]) -> FloatArray:
-    """(agents, 2) places in the plane: a circle for rings, complete graphs and the like, else springs."""
+    """Return coordinates of shape (agents, 2): a circle for rings and dense regular graphs, otherwise a force-directed layout."""
     networkx = need("networkx", "a figure of the graph")
     drawn = networkx.Graph()
     drawn.add_nodes_from(range(agents))

@@ -35,7 +35,11 @@ def parse_target(text: str) -> dict[str, float]:
 
 
 def chosen(runs: Sequence[Run], to: Mapping[str, float] | None) -> dict[str, float]:
-    """The target that is asked for, or the runs' own. ConfigError: no run, or none has recorded a metric of it."""
+    """Return the target `to`, or else that of the runs.
+
+    Raises:
+        ConfigError: If there is no run, or no run recorded one of the target's metrics.
+    """
     if not runs:
         raise ConfigError("no run to compare; give run folders, e.g. decentral compare results/*")
     target = dict(to or common_target(runs))
@@ -62,7 +66,7 @@ def common_target(runs: Sequence[Run]) -> dict[str, float]:
 
 def _reached_by_all(runs: Sequence[Run]) -> dict[str, float]:
     for metric in (*DEFAULT_TARGET, *OTHER_METRICS):
-        found = [values[values > 0] for run in runs for values in [finite(run, metric)]]
+        found = [values[values > 0] for values in (finite(run, metric) for run in runs)]
         if metric in DEFAULT_TARGET and any(map(len, found)):
             break
         if found and all(map(len, found)):
@@ -88,13 +92,16 @@ def first_row(run: Run, target: Mapping[str, float]) -> int | None:
 
 
 def stays(run: Run, target: Mapping[str, float]) -> bool:
-    """Does a run that was at the target stay near it? A metric may lose a digit again, or half of those by which it had fallen."""
-    there = first_row(run, target)
-    if run.status == "diverged" or there is None:
+    """Whether a run reached the target and stayed near it.
+
+    A metric may rise again to ten times its level, or halfway back to its earlier maximum on a logarithmic scale.
+    """
+    row = first_row(run, target)
+    if run.status == "diverged" or row is None:
         return False
     for metric, level in target.items():
         digits = np.log10(np.maximum(run.trace[metric], level))  # rounding may take a gap to 0 and below
-        before, later = np.nanmax(digits[: there + 1]), np.nanmax(digits[there:])
+        before, later = np.nanmax(digits[: row + 1]), np.nanmax(digits[row:])
         if later > max((before + np.log10(level)) / 2, np.log10(level) + 1):
             return False
     return True
@@ -110,7 +117,8 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
     """Explain why a run did not reach the target. Of several metrics, it names the one that ends farthest from its level."""
     last = {metric: float(finite(run, metric)[-1:].min(initial=np.inf)) for metric in target}
     worst = max(target, key=lambda metric: last[metric] / max(target[metric], 1e-200))
-    values, named = finite(run, worst), f" of {worst}" * (len(target) > 1)
+    values = finite(run, worst)
+    named = f" of {worst}" if len(target) > 1 else ""
     missing = [metric for metric in target if metric not in run.trace]
     if missing:
         return f"{missing[0]} was not recorded"
@@ -120,7 +128,7 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
         return "no round recorded" if not run.rows else f"{worst} was never finite"
     # with several metrics the minimum misleads: consensus is best in round 0 if all agents start alike
     best = f"{worst} ends at {values[-1]:.2g}" if named else f"best {values.min():.2g}"
-    rounds = f"{run.rounds:,} round" + "s" * (run.rounds != 1)
+    rounds = "1 round" if run.rounds == 1 else f"{run.rounds:,} rounds"
     match run.status:
         case "diverged" | "failed":
             return f"{run.status} after {rounds}: {run.fact('why', default=best)}"
@@ -135,14 +143,17 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
         return f"not reached in {rounds}: {worst} rose again to {values[-1]:.2g}; the step size may be too large"
     if run.fact("exact") is False:
         floor, before = _last_tenths(values)
-        if floor > 0.95 * before:  # level: not a method that was merely stopped on its way down
+        if floor > 0.95 * before:  # the error has stopped falling
             return f"not reached: error floor {floor:.2g}{named}"
         return f"not reached in {rounds}: {best}, still decreasing towards an error floor"
     return f"not reached in {rounds}: {best}"
 
 
 def grown(run: Run, metric: str) -> bool:
-    """Does a metric end `GROWN` times as high as in some earlier tenth of the rounds? Medians count: x̄ may pass the optimum."""
+    """Whether the median of a metric over the last tenth of the trace exceeds `GROWN` times that of an earlier tenth.
+
+    Medians are used because a metric dips briefly when the average model passes the optimum.
+    """
     values = finite(run, metric)
     tenths = [float(np.median(part)) for part in np.array_split(values, 10)] if len(values) >= 30 else [0.0]
     return tenths[-1] > GROWN * max(min(tenths), 1e-12 * float(values[0] if len(values) else 0.0))

@@ -26,18 +26,19 @@ OMITTED = {"published": False, "network.loss": 0.0, "network.burst": 0.0, "netwo
 
 
 def tidy(runs: Sequence[Run], to: Mapping[str, float] | None = None) -> dict[str, list[Any]]:
-    """Columns of equal length, a row per run in the order given; what is not known or was not reached is None.
+    """Return a table with one row per run, as columns by name. Unknown values and costs of missed targets are None.
 
-    method : its label
-    KEY : for each key of the configurations that varies (`varying`), e.g. graph.agents
-    status, why, reached : how the run ended, and why it did not reach the target
-    COSTS : spent until the target. Gradients are per agent, bytes are those on the wire
-    best : the smallest value of the target's first metric
-    expected_rounds : in which the error was to fall ten digits, where step sizes were tried and the method has no bias
-    chosen.FIELD : what "auto" made of a field of the method, e.g. chosen.step_size
-    GRAPH : facts of the graph; spectral_gap is that of the mixing matrix, effective_neighbors its n_W(0.99), see `effective`
-    folder : of the run
-    origin, variant, title : "paper", "reading" or "ours"; where the run departs from the paper; the label with its mark
+    The columns are:
+
+    - method: `Run.label`.
+    - One for each configuration key that varies, such as graph.agents.
+    - status, why, reached: how the run ended, why it missed the target, and whether it reached it.
+    - Those of `COSTS`: the costs to reach the target, as in `Run.along`.
+    - best: the smallest value of the target's first metric.
+    - expected_rounds: the predicted rounds for the error to fall by a factor of 1e10.
+    - chosen.FIELD: the value that "auto" chose for a field of the method, such as chosen.step_size.
+    - Those of `GRAPH`: properties of the graph. Its "gap" is named spectral_gap.
+    - folder, origin, variant, title: these attributes of `Run`.
     """
     columns: dict[str, list[Any]] = {
         **_outcome_columns(runs, chosen(runs, to)),
@@ -76,7 +77,7 @@ def _auto_columns(runs: Sequence[Run]) -> dict[str, list[Any]]:
 
 
 def _on_auto(run: Run) -> dict[str, Any]:
-    """The values that a run took for the fields of its method on "auto"; for a compressor, none."""
+    """Return the values that "auto" chose for the fields of the method, except for the compressor."""
     taken = run.fact("parameters", default={})
     return {
         name: value
@@ -86,10 +87,10 @@ def _on_auto(run: Run) -> dict[str, Any]:
 
 
 def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
-    """The keys of the configurations that vary, with their value in each run, or None; the seed always.
+    """Return the seed and each configuration key that varies, with its value in each run, or None where it is missing.
 
-    A key varies where it differs among runs with the same names of what it belongs to: "bits" among those of one compressor
-    and method. Others follow from a name, as a step size does that only one method has. `SIZES` vary with the compressor.
+    A key varies if it differs among runs with the same components: "bits", for example, among runs of one method and compressor.
+    A step size that only one method has therefore does not vary. The keys of `SIZES` also vary if the compressor does.
     """
     settings = [run.settings for run in runs]
     if not all(settings):  # a configuration cannot be read
@@ -108,18 +109,18 @@ def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
 
 
 def _names(key: str, run: Run, setting: Mapping[str, Any]) -> tuple[str, ...]:
-    """The names of what a key belongs to: those of the tables around it, and the method unless it is about the setting."""
+    """Return the names of the components that a key belongs to. They include the method, unless the key is part of the setting."""
     parts = key.split(".")
     tables = [".".join(parts[:k]) for k in range(1, len(parts))]
     names = [
         name for table in tables for name in (f"{table}.name", f"{table}.topology", f"{table}.path") if name != key
     ]
-    about = parts[0] in ("graph", "problem", "data", "network")
-    return ("" if about else run.label, *(str(setting.get(name)) for name in names))
+    of_setting = parts[0] in ("graph", "problem", "data", "network")
+    return ("" if of_setting else run.label, *(str(setting.get(name)) for name in names))
 
 
 def spent(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
-    """COSTS of a run until it reached a target, None where one is not known; {} where it did not."""
+    """Return the `COSTS` of a run to reach the target, with None for unknown ones, or {} if it missed the target."""
     k = first_row(run, target)
     if k is None:
         return {}

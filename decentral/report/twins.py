@@ -19,7 +19,7 @@ LEAST_ROWS = 5
 
 
 def twins(together: Sequence[Group]) -> list[str]:
-    """A sentence for each set of methods that are the same recursion, or whose recorded curves coincide."""
+    """Return a note for each set of methods that are the same recursion, or whose recorded curves coincide."""
     settings: dict[str, list[list[Group]]] = {}
     for group in (group for group in together if group.middle.rows):
         own = {key: value for key, value in group.own.items() if not key.startswith(("algorithm.", "published"))}
@@ -33,10 +33,10 @@ def twins(together: Sequence[Group]) -> list[str]:
     for family in (family for families in settings.values() for family in families):
         if len({group.method for group in family}) > 1:
             found.setdefault(tuple(sorted({group.method for group in family})), []).append(family)
-    return [_sentence(families, together) for families in found.values()]
+    return [_note(families, together) for families in found.values()]
 
 
-def _sentence(families: Sequence[Sequence[Group]], together: Sequence[Group]) -> str:
+def _note(families: Sequence[Sequence[Group]], together: Sequence[Group]) -> str:
     """Describe the families of twins that consist of the same methods."""
     members = [group for family in families for group in family]
     methods = dict.fromkeys(group.method for group in members)
@@ -50,8 +50,8 @@ def _sentence(families: Sequence[Sequence[Group]], together: Sequence[Group]) ->
         return f"{who} have the same curve at these settings."
     differences = [
         words
-        for words, of in (("step sizes", _steps), ("warm start", _warm_start))
-        if any(len({of(group.runs[0]) for group in family}) > 1 for family in families)
+        for words, value_of in (("step sizes", _steps), ("warm start", _warm_start))
+        if any(len({value_of(group.runs[0]) for group in family}) > 1 for family in families)
     ]
     apart = f", apart from {' and '.join(differences)}" if differences else ""
     return f"{who} are the same recursion at these settings{apart}."

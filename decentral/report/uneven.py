@@ -1,6 +1,6 @@
-"""Why a comparison is uneven: other samples per round, a freedom that only some methods had, or agents that disagree.
+"""Find what makes a comparison uneven, such as different samples per round, or momentum in only some methods.
 
-Methods are compared with all their rows in one place. A grid that gives each method the same choices is even.
+Each method is judged by all of its runs on one graph and problem, so a grid that gives each method the same choices is even.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ Methods = Mapping[str, Sequence[Run]]
 
 
 def uneven(together: Sequence[Group], to: Mapping[str, float]) -> list[str]:
-    """A short sentence for each reason, e.g. "only LEAD used momentum"; none for an even comparison."""
+    """Return a note for each reason, such as "only LEAD used momentum". The list is empty for an even comparison."""
     places: dict[str, dict[str, list[Run]]] = {}
     for group in together:
         begun = [run for run in group.runs if run.rows]
         if begun:
             places.setdefault(group.where, {}).setdefault(group.method, []).extend(begun)
-    said: dict[str, str] = {}
+    notes: dict[str, str] = {}
     for methods in places.values():
         for reason, text in (*_samples(methods), *_freedoms(methods), *_compression(methods, to)):
-            said.setdefault(reason, text)
-    return [*said.values(), *_disagreement(together, to)]
+            notes.setdefault(reason, text)
+    return [*notes.values(), *_disagreement(together, to)]
 
 
 def _samples(methods: Methods) -> Iterator[tuple[str, str]]:
@@ -79,7 +79,7 @@ def _freedoms(methods: Methods) -> Iterator[tuple[str, str]]:
         declined = {
             run.label for runs in known.values() for run in runs if freedom in run.fact("open_freedoms", default=())
         }
-        if known.keys() - {*names, *declined}:  # a method whose search did not take a freedom has had it
+        if known.keys() - {*names, *declined}:  # a method whose search declined the option counts as having it
             used.setdefault(tuple(names), []).append(freedom)
     for who, what in used.items():
         yield repr(what), f"only {listed(who)} used {listed(what)}"
@@ -106,8 +106,11 @@ def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterato
         return
     metric = next((metric for metric in to if metric in WORST), None)
     advice = f"use the target {WORST[metric]}={to[metric]:g}" if metric else "add consensus to the target"
-    measures = [(_behind, BEHIND, "the worst agent was at least {:,.0f} times above it")] * bool(metric)
-    for measure, limit, words in [*measures, (_apart, APART, "the agents' distance from it was {:.0%} of its norm")]:
+    measures = [(_worst_over_level, BEHIND, "the worst agent was at least {:,.0f} times above it")] if metric else []
+    for measure, limit, words in [
+        *measures,
+        (_relative_disagreement, APART, "the agents' distance from it was {:.0%} of its norm"),
+    ]:
         found = [(_median(measure(run, to) for run in group.runs), group) for group in together]
         if far := [(value, group) for value, group in found if value > limit]:
             least = min(value for value, _ in far)
@@ -120,11 +123,11 @@ def _median(values: Iterable[float | None]) -> float:
     return float(np.median([value for value in values if value is not None and np.isfinite(value)] or 0.0))
 
 
-def _behind(run: Run, to: Mapping[str, float]) -> float | None:
-    """The metric of the worst agent over the level of the target, in the round in which the average model reached it.
+def _worst_over_level(run: Run, to: Mapping[str, float]) -> float | None:
+    """Return the worst agent's metric divided by the target's level, in the round in which the average model reached it.
 
-    A run measures it at its own target. Elsewhere, if it was not recorded, μ-strong convexity bounds it from below
-    by the consensus error c: max_i F(x_i) − F* ≥ μc/2 and max_i ‖∇F(x_i)‖² ≥ μ²c.
+    A run measures that metric at its own target. If it is not recorded, the result is a lower bound from μ-strong convexity
+    and the consensus error c: max_i F(x_i) − F* ≥ μc/2 and max_i ‖∇F(x_i)‖² ≥ μ²c.
     """
     metric, row = next(metric for metric in to if metric in WORST), first_row(run, to)
     if row is None or not to[metric] > 0:
@@ -139,8 +142,8 @@ def _behind(run: Run, to: Mapping[str, float]) -> float | None:
     return float(run.trace["consensus"][row] * (mu / 2 if metric == "gap" else mu**2) / to[metric])
 
 
-def _apart(run: Run, to: Mapping[str, float]) -> float | None:
-    """The root of the consensus error over ‖x̄‖, of a run that ended at this target."""
+def _relative_disagreement(run: Run, to: Mapping[str, float]) -> float | None:
+    """Return the square root of the consensus error divided by ‖x̄‖, or None unless the run ended at this target."""
     if not run.fact("model_norm") or "consensus" not in run.trace or first_row(run, to) != run.rows - 1:
         return None
     return float(run.trace["consensus"][-1] ** 0.5 / run.fact("model_norm"))

@@ -60,7 +60,7 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     rows = [row for row in rows if row.group.label not in stopped]
     claims = _claims(rows, tuned, first)
     if not claims:
-        return _only_arrival(rows) if ended and not stopped else ""
+        return _sole_success(rows) if ended and not stopped else ""
     (ranking, lead), *others = claims
     remarks = [*_own_standing(rows, ranking, lead), *(_own_misses(rows) if ended else ())]
     remarks = remarks[:1] + [claim.text for _, claim in others] + remarks[1:]
@@ -159,8 +159,8 @@ def _own_standing(rows: Sequence[Row], ranking: Ranking, lead: Claim) -> Iterato
 
 
 def _own_misses(rows: Sequence[Row]) -> list[str]:
-    arrived = {row.group.method for row in rows if row.reached}
-    missing = dict.fromkeys(row.group.method for row in _own_rows(rows) if row.group.method not in arrived)
+    successful = {row.group.method for row in rows if row.reached}
+    missing = dict.fromkeys(row.group.method for row in _own_rows(rows) if row.group.method not in successful)
     return [f"{method} does not reach the target" for method in missing]
 
 
@@ -170,25 +170,26 @@ def _missed_seeds(rows: Sequence[Row], named: set[str]) -> Iterator[str]:
             yield f"{row.group.label} missed the target with {missed} of {len(row.told)} seeds"
 
 
-def _only_arrival(rows: Sequence[Row]) -> str:
-    """The sentence for one of several methods that alone reaches the target, or ""."""
-    arrived = method_titles([row.group for row in rows if row.reached])
-    if len(arrived) != 1 or len({row.group.method for row in rows}) < 2:
+def _sole_success(rows: Sequence[Row]) -> str:
+    """Return the summary for the case that only one of several methods reaches the target, and otherwise ""."""
+    successful = method_titles([row.group for row in rows if row.reached])
+    if len(successful) != 1 or len({row.group.method for row in rows}) < 2:
         return ""
-    ((method, title),) = arrived.items()
+    ((method, title),) = successful.items()
     costs = [spent for row in rows if row.group.method == method for spent in row.costs]
-    some = "" if all(costs) else f", in {sum(map(bool, costs))} of {len(costs)} runs"
-    return f"Only {title} reaches the target{some}."
+    count = "" if all(costs) else f", in {sum(map(bool, costs))} of {len(costs)} runs"
+    return f"Only {title} reaches the target{count}."
 
 
 def _against(costs: Mapping[Any, float], others: Mapping[Any, float], noun: str, other: str) -> str:
     """E.g. "1.3 times fewer bytes than LEAD, but more in 1 of 5"."""
     times, ratios = cost_ratio(costs, others), paired_ratios(costs, others)
-    if 1 / 1.05 < times < 1.05:
+    if 1 / (1 + TIE) < times < 1 + TIE:
         return f"about as many {noun} as {other}"
-    said = f"{times:.2g} times as many {noun} as" if times > 1 else f"{1 / times:.2g} times fewer {noun} than"
-    against = sum(ratio < 1 if times > 1 else ratio > 1 for ratio in ratios)
-    return f"{said} {other}" + f", but {'fewer' if times > 1 else 'more'} in {against} of {len(ratios)}" * bool(against)
+    text = f"{times:.2g} times as many {noun} as" if times > 1 else f"{1 / times:.2g} times fewer {noun} than"
+    if exceptions := sum(ratio < 1 if times > 1 else ratio > 1 for ratio in ratios):
+        return f"{text} {other}, but {'fewer' if times > 1 else 'more'} in {exceptions} of {len(ratios)}"
+    return f"{text} {other}"
 
 
 def _tuned(row: Row) -> bool:
@@ -196,15 +197,15 @@ def _tuned(row: Row) -> bool:
 
 
 def in_the_verdict(rows: Sequence[Row]) -> list[Row]:
-    """Without the rows of a tuned method that `summary` counts in no cost: either its untuned steps, or its tuned ones.
+    """Return the rows without those of a tuned method, tuned or untuned, that `summary` uses for no cost.
 
-    Both stay where those that count miss the target with some seeds.
+    A method keeps all of its rows if those that are used miss the target with some seeds.
     """
     tuned, methods = [row for row in rows if _tuned(row)], {row.group.label: row.group.method for row in rows}
     if len({row.group.label for row in tuned}) < 2:
         return list(rows)
     counted: dict[str, dict[Any, float]] = {}
-    for cost in ("bytes_per_agent", "rounds", "gradients"):
+    for cost in NOUNS.values():
         counted |= _at_their_best(paired_costs(rows, cost), tuned, methods)
     decided = {methods[label] for label, costs in counted.items() if MORE not in costs.values()}
     return [row for row in rows if row.group.label in counted or row.group.method not in decided]
@@ -213,12 +214,12 @@ def in_the_verdict(rows: Sequence[Row]) -> list[Row]:
 def _at_their_best(
     spending: dict[str, dict[Any, float]], tuned: Sequence[Row], methods: Mapping[str, str]
 ) -> dict[str, dict[Any, float]]:
-    """Of `paired_costs`: each tuned label, or in its place the untuned one of its method that spends least with the same seeds."""
+    """Select from `paired_costs` each tuned label, or instead the cheapest untuned label of its method with the same seeds."""
     labels, found = dict.fromkeys(row.group.label for row in tuned if row.group.label in methods), {}
     for label in labels:
         own = spending.get(label)
         untuned = [other for other in spending if other not in labels and methods[other] == methods[label]]
-        rivals = [label] * bool(own) + [other for other in untuned if not own or own.keys() == spending[other].keys()]
+        rivals = [label, *(other for other in untuned if own.keys() == spending[other].keys())] if own else untuned
         if rivals:
             least = min(rivals, key=lambda other: cost_ratio(spending[other], spending[rivals[0]]))
             found[least] = spending[least]

@@ -69,7 +69,8 @@ def test_all_metrics_of_a_target_must_be_reached_in_the_same_row(write_run, tmp_
 )
 def test_the_outcome_says_why_not(write_run, tmp_path, values, edit, outcome):
     (row,) = table([trace(write_run(tmp_path / "a", edit={"floor_reason": "a bias"} | edit), values)], TO)
-    assert sentences([row], TO) == [("LEAD", outcome + " (a bias)" * (edit.get("exact") is False))]
+    note = f"{outcome} (a bias)" if edit.get("exact") is False else outcome
+    assert sentences([row], TO) == [("LEAD", note)]
     assert not row.reached and row.median("rounds") is row.median("seconds") is None
 
 
@@ -83,7 +84,7 @@ def test_a_run_that_failed_after_reaching_the_target_is_counted_with_a_note(writ
     assert note in out.getvalue() and note in latex(rows, TO)
 
 
-def test_steps_that_were_chosen_for_a_closer_target_are_told(write_run, tmp_path):
+def test_step_sizes_for_a_stricter_target_get_a_note(write_run, tmp_path):
     edit = {"exact": False, "expected_rounds": 9.0, "target": {"grad_norm_sq": 1e-10}}
     (row,) = table([trace(write_run(tmp_path / "a", "D-PSGD", edit=edit), [1, 1e-3, 1e-11])], TO)
     assert not sentences([row], TO)
@@ -91,7 +92,7 @@ def test_steps_that_were_chosen_for_a_closer_target_are_told(write_run, tmp_path
     assert label == "D-PSGD" and sentence.startswith("used step sizes chosen for another target")
 
 
-def test_who_never_reached_the_target_is_told_with_the_graph(write_run, tmp_path):
+def test_the_note_on_a_missed_target_names_the_graph(write_run, tmp_path):
     runs = []
     for graph, labels in {"ring": ("LEAD", "NIDS"), "star": ("LEAD", "D-PSGD"), "path": ("LEAD", "D-PSGD")}.items():
         for label in labels:
@@ -146,7 +147,7 @@ def test_without_a_target_it_is_what_all_runs_reach_of_what_they_recorded(write_
     assert common_target(runs) == TO
 
 
-def test_wrong_questions_get_a_sentence(nine):
+def test_invalid_arguments_get_an_error_message(nine):
     runs = read_runs(nine)
     with pytest.raises(ConfigError, match=r'unknown metric "grad_norm".*did you mean "grad_norm_sq"'):
         table(runs, {"grad_norm": 1.0})

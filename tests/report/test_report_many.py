@@ -95,7 +95,7 @@ def test_results_are_a_frame(study: list[Run]) -> None:
     assert len(frame) == len(study) and frame.groupby("method")["rounds"].median().notna().any()
 
 
-def test_without_pandas_one_sentence_says_what_to_do(study: list[Run], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_pandas_the_error_says_what_to_do(study: list[Run], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pandas", None)
     with pytest.raises(ConfigError, match=r"pip install pandas.*study\.csv"):
         decentral.results(Path(study[0].folder).parent)
@@ -174,7 +174,7 @@ def test_rounds_over_the_gap_of_many_graphs() -> None:
 
 
 def fabricate(rounds: dict[str, list[int | None]]) -> list[Row]:
-    """Rows of methods that need so many rounds with each seed, and ten bytes a round; None: never."""
+    """Return rows of methods that need these rounds with each seed, at ten bytes per round. None is a missed target."""
     return [
         Row(
             Group(label, label, {}, {}, tuple(Run(Path(label), "", {"status": "finished"}, {}) for _ in needed), tuple(range(len(needed)))),
@@ -209,7 +209,7 @@ def test_a_method_of_ones_own_is_always_named() -> None:
     assert "than B. Mine does not reach the target; B needs" in summary(rows)
 
 
-def test_the_table_and_the_sentence_below_have_one_ratio(study: list[Run]) -> None:
+def test_the_table_and_the_summary_have_the_same_ratio(study: list[Run]) -> None:
     """The median over the seeds, which is not the ratio of the medians."""
     first, second, *_ = table([run for run in study if run.settings["graph.topology"] == "ring"])
     least, most = sorted([first, second], key=lambda row: row.ratio or np.inf)
@@ -270,7 +270,7 @@ def test_a_page_of_600_runs_is_small(study: list[Run]) -> None:
     assert len(groups(runs)) == 600 and len(text) < 3e6
 
 
-def test_who_reaches_the_target_and_diverges_later_is_named(study: list[Run]) -> None:
+def test_a_run_that_diverges_after_the_target_gets_a_note(study: list[Run]) -> None:
     later = [
         replace(run, record=run.record | {"status": "diverged"} if run is study[0] else run.record) for run in study
     ]
@@ -307,6 +307,11 @@ def test_tuned_steps_are_compared_for_their_own_target_with_tuned_ones(study: li
     for runs, said in ((tuned, True), (study, False)):  # no label says "tuned" in either
         assert ("were tuned" in pictures(runs)[0].figure.legends[0].get_title().get_text()) == said
     assert summary(rows, {"gap": 1e-2}).startswith("Step sizes were tuned for gap ≤ 0.001, so this table does not rank")
+
+
+def test_the_remark_on_tuning_does_not_depend_on_the_text_of_a_label(study: list[Run]) -> None:
+    run = replace(study[0], record=study[0].record | {"name": "x-tuned", "label": "Fine-tuned"})
+    assert "were tuned" in pictures([run])[0].figure.legends[0].get_title().get_text()
 
 
 def test_a_few_graphs_stand_at_their_spectral_gap() -> None:
@@ -348,7 +353,7 @@ def test_a_baseline_does_not_lose_by_its_tuning(tuned: tuple[int, ...], named: s
     assert f"than {named}" in summary(rows)
 
 
-def test_a_method_has_its_colour_whoever_stands_beside_it() -> None:
+def test_a_method_has_the_same_color_in_every_figure() -> None:
     one, two = (
         looks_of([made_up(name, name, (1,)).group for name in names])
         for names in (["LEAD", "NIDS"], ["A", "B", "NIDS", "LEAD"])
@@ -357,7 +362,7 @@ def test_a_method_has_its_colour_whoever_stands_beside_it() -> None:
     assert len({look["color"] for look in two.values()}) == 4
 
 
-def test_agents_that_disagree_at_the_target_are_told_of(tmp_path: Path) -> None:
+def test_agents_that_disagree_at_the_target_get_a_note(tmp_path: Path) -> None:
     def said(graph: str, **more: float) -> str:
         keys = {"problem": "quadratic", "rounds": 200, "target": {"grad_norm_sq": 1e-2, **more}, "out": str(tmp_path)}
         run = Run.read(decentral.run(decentral.configure(algorithm="atc", step_size=0.2, graph=graph, **keys)).folder)
@@ -460,7 +465,7 @@ def test_a_method_of_ones_own_is_held_against_each_baseline() -> None:
 
 
 def test_the_expected_rate_falls_on_a_logarithmic_axis_too(study: list[Run]) -> None:
-    """A line of two points from round 0 would be level there."""
+    """A line with only two points, the first at round 0, would be horizontal on such an axis."""
     figure = convergence(groups(study), to={"grad_norm_sq": 1e-8})
     dashed = [
         line

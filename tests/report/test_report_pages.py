@@ -1,4 +1,4 @@
-"""Figures and the page: whole, self-contained, harmless to what lies beside them."""
+"""The figures and the page are complete and self-contained, and do not overwrite other files."""
 
 import base64
 import re
@@ -135,7 +135,7 @@ def test_files_of_others_are_not_overwritten(write_run, tmp_path):
         report(runs, tmp_path / "file" / "out")
 
 
-def test_runs_of_every_fate_are_drawn(write_run, tmp_path, monkeypatch):
+def test_diverged_empty_and_incomplete_runs_are_drawn(write_run, tmp_path, monkeypatch):
     runs = few(write_run, tmp_path, ["LEAD", "NIDS", "COLD", "DPDC", "CEDAS"], rounds=600)
     runs[0].trace["grad_norm_sq"][:] = np.geomspace(1, 1e300, runs[0].rows)  # diverges
     runs[0].trace["consensus"][5:] = np.nan
@@ -176,7 +176,7 @@ def test_a_run_that_starts_at_consensus_is_drawn_from_where_it_leaves_it(write_r
 
 
 def test_an_agent_that_is_alone_sends_nothing(write_run, tmp_path):
-    """All-reduce is computed in this way, and compared with agents on a graph."""
+    """A single agent stands in for all-reduce in comparisons with agents on a graph."""
     alone = write_run(tmp_path / "alone", edit={"graph": {"name": "ring:1", "agents": 1, "edges": 0}})
     (alone / "config.toml").write_text((alone / "config.toml").read_text() + "[graph]\nagents = 1\n")
     lines = [line.split(",") for line in (alone / "trace.csv").read_text().splitlines()]
@@ -191,7 +191,7 @@ def test_an_agent_that_is_alone_sends_nothing(write_run, tmp_path):
     assert [len(plots.convergence(together, axis).axes) for axis in ("bytes_per_agent", "rounds")] == [1, 2]
 
 
-def test_shares_of_samples_are_drawn_from_zero(write_run, tmp_path):
+def test_error_rates_have_a_linear_axis_from_zero(write_run, tmp_path):
     runs = few(write_run, tmp_path)
     for run in runs:
         run.trace["test_error"] = np.linspace(0.9, 0.4, len(run.trace["round"]))
@@ -251,7 +251,7 @@ def test_splits_of_any_size_stack_up_to_all_samples(write_run, tmp_path, agents,
     assert len(figure.legends) == (classes == 2)
 
 
-def test_wrong_questions_get_a_sentence(write_run, tmp_path):
+def test_invalid_arguments_get_an_error_message(write_run, tmp_path):
     runs = few(write_run, tmp_path, ["LEAD"])
     with pytest.raises(ConfigError, match=r'unknown axis "round".*did you mean "rounds"'):
         plots.convergence(groups(runs), "round")

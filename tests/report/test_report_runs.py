@@ -1,4 +1,4 @@
-"""Run folders are read as they lie, whole or not, and found where a person would look."""
+"""Run folders are found and read, including incomplete ones."""
 
 import json
 
@@ -178,7 +178,7 @@ def test_facts_that_are_null_are_missing(write_run, tmp_path):
     assert json.loads((folder / "run.json").read_text())["label"] is None
     run = Run.read(folder)
     assert run.label == "lead"
-    assert np.isnan(run.along("bytes_per_arc")).all()  # of all arcs together they would be taken for those of one
+    assert np.isnan(run.along("bytes_per_arc")).all()  # the total would be mistaken for the bytes of one arc
     run.record["graph"] = {"agents": 1, "edges": 0}
     assert np.isfinite(run.along("bytes_per_arc")).all()
 
