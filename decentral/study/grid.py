@@ -1,17 +1,17 @@
-"""A study: runs that differ in what one file varies.
+"""Studies: grids of runs that one TOML file describes.
 
     [study]
     base  = "ring-a9a.toml"                       # a configuration, beside this file; other tables of this file override it
-    seeds = 5                                     # that many from the base's seed on, or a list
-    samples_per_round = 40                        # optional: each method gets the batch that makes so many with its local steps
+    seeds = 5                                     # consecutive seeds from that of the base, or a list
+    samples_per_round = 40                        # optional: sets each run's batch so that local steps x batch = 40
     [study.vary]                                  # every combination
     graph.topology = ["ring", "torus"]
     algorithm.name = ["lead", "lt-admm-cc"]
     [[study.cases]]                               # each with every combination above
     algorithm.compressor = { name = "quantize", bits = 4 }
 
-A run whose method, graph or data is another than the base's starts from the defaults of that one, as with `--set`.
-The runs are ordinary ones. Their folders lie below OUT/NAME of the study, and what is finished there is not run again.
+A run that changes the method, graph or data of the base starts from the defaults of the new one, as with `--set`.
+The runs have ordinary run folders below OUT/NAME of the study. Finished runs are not repeated.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class StudyTable(Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Planned:
-    """A run of a study: what it varies, and all of its configuration."""
+    """A run of a study, with the values of its varied keys and its complete configuration."""
 
     varied: dict[str, Any]
     experiment: Experiment
@@ -74,14 +74,27 @@ class Planned:
 
 @dataclass(frozen=True)
 class Study:
-    """The runs of a file, those that share graph, data and problem one after the other; the folder that all of them are in."""
+    """The runs that a study file describes.
+
+    Attributes:
+        folder: The folder that contains the run folders.
+        runs: The runs. Those that share graph, data and problem are consecutive.
+    """
 
     folder: Path
     runs: list[Planned]
 
 
 def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
-    """The study of a file. Overrides of study.… change what varies, and all others its base. ConfigError for what no run of it could be."""
+    """Read a study file.
+
+    Args:
+        path: The TOML file, which has a table [study].
+        overrides: Overrides as for `--set`. Keys that start with "study." change that table, and others the base configuration.
+
+    Raises:
+        ConfigError: If the table [study] or the configuration of a run is invalid.
+    """
     path, tables = Path(path), read(path)
     of_study = [one for one in overrides if (one if isinstance(one, str) else one[0]).startswith("study.")]
     overrides = [one for one in overrides if one not in of_study]
@@ -92,12 +105,12 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
         raise ConfigError(f'{path} has no table [study]; to run a single configuration, use "{single}"')
     study = construct(StudyTable, table, "study")
     base = read(path.parent / study.base) if study.base else tables
-    own = list(_leaves(tables)) if study.base else []
+    file_overrides = list(_leaves(tables)) if study.base else []
     given = {key: values[0] for key, values in _leaves(study.vary) if isinstance(values, list) and values}
     given |= dict(_leaves(study.cases[0])) if study.cases else {}
     missing = given.keys() - dict(_leaves(base)).keys()
     needed = [(key, given[key]) for key in ("rounds", "algorithm", "algorithm.name") if key in missing]
-    first = parse(base, [*needed, *own, ("name", study.name or tables.get("name") or path.stem), *overrides])
+    first = parse(base, [*needed, *file_overrides, ("name", study.name or tables.get("name") or path.stem), *overrides])
     if isinstance(study.seeds, int) and study.seeds < 1 or not study.seeds:
         raise ConfigError(f"study.seeds = {study.seeds}: give a count of at least 1, or a list of seeds")
     seeds = list(range(first.seed, first.seed + study.seeds)) if isinstance(study.seeds, int) else study.seeds
@@ -106,13 +119,14 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
     _check_samples(study.samples_per_round, combinations)
     for seed, varied in itertools.product(seeds, combinations):
         varied = {"seed": seed, **varied}
-        all_of_it = [*own, *overrides, *varied.items()]
-        made = parse(base, all_of_it, first.name)
+        experiment = parse(base, [*file_overrides, *overrides, *varied.items()], first.name)
         if study.samples_per_round:
-            made = with_samples(made, study.samples_per_round, "study.samples_per_round")
-        name = varied.pop("name", str(made.algorithm["name"]).rpartition(":")[2])
-        made = replace(made, name=name, out=str(first.folder.parent / first.name))
-        runs.setdefault(made.digest, Planned(varied, made))  # an uncompressed method is the same for all bits
+            experiment = with_samples(experiment, study.samples_per_round, "study.samples_per_round")
+        name = varied.pop("name", str(experiment.algorithm["name"]).rpartition(":")[2])
+        experiment = replace(experiment, name=name, out=str(first.folder.parent / first.name))
+        runs.setdefault(
+            experiment.digest, Planned(varied, experiment)
+        )  # an uncompressed method is the same for all bits
     for run in runs.values():  # report a misspelled name before any run starts
         topologies.refuse_unknown(run.experiment.graph.topology)
         if name := run.experiment.data.get("name"):
@@ -146,8 +160,8 @@ def _labeled_key(vary: Mapping[str, list[Any]]) -> str:
 
 
 def _products(vary: Mapping[str, list[Any]], base: Experiment) -> Iterator[dict[str, Any]]:
-    """Every combination of the values. Labels are no factor: each goes with the value at its place in another list."""
-    parameter = "label" in base.algorithm and base.label is None  # of a user's method
+    """Yield every combination of the values. Labels are not combined: each goes with the value at its index in another list."""
+    parameter = "label" in base.algorithm and base.label is None  # a user-defined method has a field named label
     labeled = _labeled_key(vary) if "algorithm.label" in vary and not parameter else None
     factors = [key for key in vary if not (labeled and key == "algorithm.label")]
     for indices in itertools.product(*(range(len(vary[key])) for key in factors)):
@@ -170,8 +184,9 @@ def _check_samples(samples: int, combinations: Sequence[Mapping[str, Any]]) -> N
 
 
 def _combinations(study: StudyTable, base: Experiment) -> list[dict[str, Any]]:
-    """What each run of a seed varies: dotted key -> value. A key of a method or compressor goes to those that have it."""
-    vary, made = dict(_leaves(study.vary)), []
+    """Return the varied keys and values of each run of one seed. A key applies only to methods and compressors that have it."""
+    vary = dict(_leaves(study.vary))
+    combinations = []
     used: set[str] = set()
     for key, values in vary.items():
         if not isinstance(values, list) or not values:
@@ -182,17 +197,17 @@ def _combinations(study: StudyTable, base: Experiment) -> list[dict[str, Any]]:
             raise ConfigError(f"{key} is in both study.vary and study.cases: remove it from one of them")
         for values in _products(vary, base):
             varied = case | values
-            taken = {key: value for key, value in varied.items() if _takes(key, varied, base)}
+            taken = {key: value for key, value in varied.items() if _applies(key, varied, base)}
             used |= taken.keys()
-            made.append(taken)
-    for key in {**vary, **{key: 0 for case in cases for key in case}}.keys() - used:
+            combinations.append(taken)
+    for key in set(vary).union(*cases) - used:
         known = {"name", "estimator", "label"} | {f.name for f in fields(algorithms.load(str(base.algorithm["name"])))}
         raise ConfigError(f"{key}: no method of this study has such a key{nearest(key.split('.')[1], known)}")
-    return made
+    return combinations
 
 
-def _takes(key: str, varied: Mapping[str, Any], base: Experiment) -> bool:
-    """Does the method of a run have this key of [algorithm], and its compressor this one of its own?"""
+def _applies(key: str, varied: Mapping[str, Any], base: Experiment) -> bool:
+    """Whether a key applies to a run. It does not if the run's method or compressor lacks that field."""
     parts = key.split(".")
     if parts[0] != "algorithm" or len(parts) < 2 or parts[1] in ("name", "estimator", "label"):
         return True
@@ -207,7 +222,7 @@ def _takes(key: str, varied: Mapping[str, Any], base: Experiment) -> bool:
 
 
 def _leaves(table: Mapping[str, Any], above: str = "") -> Iterator[tuple[str, Any]]:
-    """Dotted keys with their values, which are no tables; algorithm = "lead" is algorithm.name."""
+    """Flatten a table into dotted keys and values. A short form such as algorithm = "lead" becomes algorithm.name."""
     for key, value in table.items():
         values = value if isinstance(value, list) else [value]
         if not above and key in SHORT and all(isinstance(one, str) for one in values):
@@ -221,15 +236,15 @@ def _leaves(table: Mapping[str, Any], above: str = "") -> Iterator[tuple[str, An
 
 
 def part(runs: Sequence[Planned], only: str) -> list[Planned]:
-    """The runs of "3/16": every sixteenth from the third on, so that parts take about as long."""
-    k, slash, n = only.partition("/")
+    """Return part K of N for `only` = "K/N": every N-th run from the K-th on, so that the parts take about equally long."""
+    k, _, n = only.partition("/")
     if not (k.isdecimal() and n.isdecimal() and 1 <= int(k) <= int(n)):
         raise ConfigError(f"--only {only}: give K/N, the K-th of N parts, e.g. 3/16")
     return list(runs[int(k) - 1 :: int(n)])
 
 
 def begin(study: Study) -> int:
-    """List the runs in the folder of the study, and update their labels. Returns how many others lie there, which it no longer has."""
+    """Write the list of runs into the study's folder and update their labels. Return the number of other runs in that folder."""
     check_study(study.folder)
     for run in study.runs:
         read_record(run.experiment.folder)  # refuses a newer format before any worker meets it
@@ -266,12 +281,15 @@ def summary(study: Study) -> Counter[str]:
     return notes
 
 
-# --- what it would take ----------------------------------------------------------------------------------------------------
-
-
 @dataclass(frozen=True)
 class Estimate:
-    """Seconds, with the choice of step sizes, and bytes of all rounds. A run may reach its target before. `why`: it cannot be run."""
+    """The estimated cost of a run that uses all of its rounds.
+
+    Attributes:
+        seconds: The time, including the step-size search.
+        bytes: The bytes that all agents send.
+        why: The error message if the run cannot start, or "".
+    """
 
     seconds: float
     bytes: float
@@ -279,7 +297,7 @@ class Estimate:
 
 
 def estimates(runs: Iterable[Planned], tried: float = 0.05) -> Iterator[tuple[Planned, Estimate]]:
-    """What runs would take, from their first rounds, of which each takes `tried` seconds. One of several seeds stands for all."""
+    """Estimate the cost of each run from its first rounds, timed for `tried` seconds. Seeds share one estimate."""
     known: dict[str, Estimate] = {}
     for run in runs:
         key = json.dumps({**run.varied, "seed": 0}, default=str)
@@ -289,21 +307,21 @@ def estimates(runs: Iterable[Planned], tried: float = 0.05) -> Iterator[tuple[Pl
 
 
 def _estimate(e: Experiment, tried: float) -> Estimate:
-    begin = time.process_time()  # others may keep the cores busy now
+    begin = time.process_time()  # CPU time, which other processes do not distort
     try:
-        made = setup(e, ranks=Ranks(), formulas=True)
+        prepared = setup(e, ranks=Ranks(), formulas=True)
         start, sent = time.process_time(), [0, 0]  # bytes after each round
-        for ran, _ in rounds(made, e.rounds):
-            if ran == 1:  # it loads what the others find
+        for ran, _ in rounds(prepared, e.rounds):
+            if ran == 1:  # the first round includes one-time costs
                 start = time.process_time()
-            sent.append(made.hood.wire_bytes)
+            sent.append(prepared.hood.wire_bytes)
             if ran == e.rounds or ran > 1 and time.process_time() > start + tried:
                 break
     except Exception as error:  # including errors in a user's method
         return Estimate(0, 0, str(error) if isinstance(error, DecentralError) else import_failure(error, ""))
     seconds = start - begin + (time.process_time() - start) * (e.rounds - 1) / max(ran - 1, 1)
-    made.method = e.method()[0]  # with its "auto"
-    if made.facts and not step_sizes.why_not(made, made.facts, e.target):
-        seconds += step_sizes.seconds(made.facts.agents) * (1 + 2 * len(open_choices(made.method)))
+    prepared.method = e.method()[0]  # with "auto" still unresolved
+    if prepared.facts and not step_sizes.why_not(prepared, prepared.facts, e.target):
+        seconds += step_sizes.seconds(prepared.facts.agents) * (1 + 2 * len(open_choices(prepared.method)))
     # the first message of some methods is longer than the others
     return Estimate(seconds, sent[-1] + (sent[-1] - sent[-2]) * (e.rounds - ran))

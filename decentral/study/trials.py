@@ -1,10 +1,11 @@
-"""The trials of one method: what is tuned, what was tried, and what comes next.
+"""The trials that tune one method.
 
-A trial is a run with a folder of its own. The first has the steps of "auto". The others move one step size at a time away from those of
-the best so far, by a factor that shrinks when none is better (a pattern search). Where more than steps is varied, half of the trials
-vary that, each with the steps of "auto", as Optuna proposes; where that half suffices, each listed combination has one trial.
-Optuna's journal lies beside the run folders, so that any number of processes on any machines share the trials. Who has the lock of a
-trial runs it. The lock of a killed process is free, and its trial goes on from its last checkpoint.
+Each trial is a run with its own folder. The first uses the configured step sizes. The others form a pattern search: they multiply
+or divide one step size of the best trial by a factor, which shrinks when no trial improves. If other keys are varied too, up to
+half of the trials go to them, with "auto" step sizes. Their combinations are enumerated if they fit, and else Optuna proposes them.
+
+Processes on any number of machines share the trials through Optuna's journal, which lies beside the run folders. The process that
+holds the lock of a trial runs it. If it is killed, the lock is released and the trial resumes from its last checkpoint.
 """
 
 from __future__ import annotations
@@ -41,24 +42,28 @@ from decentral.runner.prepare import setup
 from decentral.study.workers import continued
 
 NEAR, FAR = 1.5, 4.0
-"""The first factor between step sizes: where "auto" has tried the method, and where it has not."""
+"""The initial factor of the pattern search, if the step-size search of "auto" has a prediction and if it has none."""
 SAME = 1.01
-"""The factor below which nothing new is to be found."""
+"""The factor below which the pattern search may repeat a trial."""
 BEYOND, LEAST = 4, 2000
-"""For how many times the rounds to its target the best trial must not diverge, and for how many at least; no more than a run has."""
+"""The best trial is validated for BEYOND times its rounds to the target, at least LEAST, and at most the configured rounds."""
 OTHER_SEEDS = range(6, 11)
-"""What is added to the seed to confirm the best trial. 1 to 5 are left for the comparison at the end, which must not choose."""
+"""The seed offsets that validate the best trial. Offsets 1 to 5 are reserved for the final, independent comparison."""
 DIVERGED = 1e30
-"""The cost of a trial that diverged: worse than any other, and a number."""
+"""The cost of a diverged trial: finite, but larger than any other."""
 OPTION = "--samples-per-round"
 
 Trial = dict[str, Any]
-"""As the journal has it: trial, Optuna's number where it proposed;  set, path -> value;  rounds, at most. At its end also folder, cost,
-reached, value, the last of the metric, steps, path -> the numbers that ran, and rounds, until the target."""
+"""A trial as the journal stores it.
+
+"set" has its overrides by key, "rounds" its limit of rounds, and "trial" Optuna's number if Optuna proposed it. A finished trial
+also has "folder", "cost", "reached", "value" (the last value of the metric) and "steps" (the step sizes used, by key), and
+"rounds" is then the number that it needed.
+"""
 
 
 class Turn:
-    """Whose turn it is to write. Optuna has a lock of its own, but it outlives a process that is killed, and the others wait for ever."""
+    """A lock with Optuna's interface. Optuna's own lock outlives a killed process, and then blocks the others forever."""
 
     def __init__(self, folder: Path):
         self.lock = Lock(folder)
@@ -88,7 +93,7 @@ class Tuning:
                     f"tuning for {goal} requires a target: add e.g. --set target.loss=0.1, or use --for loss"
                 )
             table["target"] = DEFAULT_TARGET
-        if not alone:  # a core is for one trial
+        if not alone:  # each trial gets one core
             table["transport"] |= {"threads": 1}
         self.base = parse(table, [f"algorithm.name={json.dumps(method)}"])
         self.varied: dict[str, str] = {}
@@ -98,9 +103,14 @@ class Tuning:
         """The samples per round of every trial, or 0 if the batch stays as it is configured."""
 
     def vary(self, text: str) -> str:
-        """Tune a key as well, "path=1,2,5" or "path=8..128"; returns why not where this method has no such key.
+        """Add a key to the search space.
 
-        algorithm.local_steps stands for the key that sets the local steps of this method: see `local_steps_key`.
+        Args:
+            text: The key and its values, as in "path=1,2,5" or "path=8..128". algorithm.local_steps stands for whichever key
+                sets the local steps of this method.
+
+        Returns:
+            The reason why this method cannot vary the key, or "" on success.
         """
         path, _, values = text.partition("=")
         if not values:
@@ -133,7 +143,7 @@ class Tuning:
         return next((text for text in found if text and text != method.departure), "")
 
     def hold_samples(self, samples: int) -> None:
-        """Give every trial the batch that makes so many samples per round. Raises ConfigError unless all trials can have it."""
+        """Set the batch of each trial so that a round uses this many samples. Raise ConfigError if some trial cannot."""
         if "algorithm.estimator.batch" in self.varied:
             raise ConfigError(f"{OPTION} sets the batch of each trial: do not vary algorithm.estimator.batch with it")
         self.samples = samples
@@ -152,13 +162,15 @@ class Tuning:
         """Open the journal. The first process to do so records the keys to tune and their ranges."""
         self.optuna = need("optuna", "decentral tune", "tune")
         self.optuna.logging.set_verbosity(self.optuna.logging.ERROR)
-        what = [self.base.digest, self.goal, self.varied, *[self.samples] * bool(self.samples)]
-        self.key = f"{self.name}-{crc32(json.dumps(what).encode()):08x}"
+        identity: list[object] = [self.base.digest, self.goal, self.varied]
+        if self.samples:
+            identity.append(self.samples)
+        self.key = f"{self.name}-{crc32(json.dumps(identity).encode()):08x}"
         lock = Lock(self.folder / ".locks" / self.key)
         try:
             lock.take(math.inf)
             turn = Turn(self.folder / ".locks" / "journal")
-            self._mend(turn)
+            self._repair_journal(turn)
             journal = self.optuna.storages.journal.JournalFileBackend(str(self.folder / "journal.log"), turn)
             storage = self.optuna.storages.JournalStorage(journal)
             self.study = self.optuna.create_study(storage=storage, study_name=self.key, load_if_exists=True)
@@ -176,8 +188,8 @@ class Tuning:
             algorithm["label"] = self.base.label
         self.base = parse(self.base.table() | {"algorithm": algorithm})
 
-    def _mend(self, turn: Turn) -> None:
-        """Take away a last line of the journal that a process was killed in the middle of."""
+    def _repair_journal(self, turn: Turn) -> None:
+        """Remove an incomplete last line that a killed process left in the journal."""
         journal = self.folder / "journal.log"
         turn.acquire()
         try:
@@ -189,32 +201,32 @@ class Tuning:
     def _start(self) -> dict[str, Any]:
         """Return the journal's first entry: the initial step sizes, the search space, and the method's table."""
         # on the CPU, because workers are forked later, and CUDA fails in the fork of a process that has used it
-        made = setup(replace(self.base, device="cpu"), ranks=Ranks(), optimum=False)
-        numbers = made.parameters
-        steps = self._step_sizes(made)
-        own = flat(self.base.table()) | {f"algorithm.{k}": v for k, v in numbers.items()}
-        space = {path: _range(self.optuna.distributions, path, text, own) for path, text in self.varied.items()}
+        prepared = setup(replace(self.base, device="cpu"), ranks=Ranks(), optimum=False)
+        numbers = prepared.parameters
+        steps = self._step_sizes(prepared)
+        configured = flat(self.base.table()) | {f"algorithm.{k}": v for k, v in numbers.items()}
+        space = {path: _range(self.optuna.distributions, path, text, configured) for path, text in self.varied.items()}
         if not steps and not space:
             ranges = [f"{k}={v / 10:g}..{v * 10:g}" for k, v in numbers.items() if isinstance(v, float) and v > 0]
             remedy = f"choose what to tune, e.g. --vary algorithm.{ranges[0]}" if ranges else "there is nothing to tune"
             raise ConfigError(f"{self.name} has no step_size: {remedy}")
         floats = [f"algorithm.{k}" for k, v in numbers.items() if isinstance(v, float)]
-        chosen = {k: v for k, v in numbers.items() if k in ("compressor", *made.method.auto_choices)}
+        chosen = {k: v for k, v in numbers.items() if k in ("compressor", *prepared.method.auto_choices)}
         return {
             "steps": steps,
-            "factor": FAR if made.expected is None else NEAR,
-            "own": {path: own[path] for path in space if path in own},
+            "factor": FAR if prepared.expected is None else NEAR,
+            "own": {path: configured[path] for path in space if path in configured},
             "space": {path: self.optuna.distributions.distribution_to_json(kind) for path, kind in space.items()},
             "algorithm": self.base.algorithm | chosen,
             "left": [path for path in floats if path not in steps | space],
         }
 
-    def _step_sizes(self, made: Setup) -> dict[str, float]:
+    def _step_sizes(self, prepared: Setup) -> dict[str, float]:
         """Return the initial value of each step size that the pattern search moves, by its key."""
         names = ["step_size", *(name for name in SINGLE if self.base.algorithm.get(name) == "auto")]
-        if self.base.published and not getattr(made.method, "relaxed", True):
+        if self.base.published and not getattr(prepared.method, "relaxed", True):
             names = [name for name in names if name != "relaxation"]
-        steps = {f"algorithm.{name}": made.parameters.get(name) for name in names}
+        steps = {f"algorithm.{name}": prepared.parameters.get(name) for name in names}
         return {path: value for path, value in steps.items() if value is not None and path not in self.varied}
 
     def done(self) -> dict[int, Trial]:
@@ -245,15 +257,15 @@ class Tuning:
             return not stays(run, self.base.target)
 
         def worse(trial: Trial, untuned: Trial) -> bool:
-            more = 0.0
+            extra_cost = 0.0
             for k in OTHER_SEEDS:
                 keys: dict[str, Any] = {"rounds": self.base.rounds, "seed": self.base.seed + k}
                 runs = [ran(replace(self.configured(one), **keys)) for one in (trial, untuned)]
                 mine, other = (judged(run, self.goal, self.base.target) for run in runs)
                 if other["reached"] and not mine["reached"]:
                     return True
-                more += mine["cost"] - other["cost"]
-            return more > 0
+                extra_cost += mine["cost"] - other["cost"]
+            return extra_cost > 0
 
         def lucky(trial: Trial, untuned: Trial) -> bool:
             if trial["reached"] and unstable(trial):
@@ -268,8 +280,8 @@ class Tuning:
                 cut = [n for n, one in known.items() if self._cut_short(one) and (one == best or best.get("lucky"))]
                 if cut:
                     n = min(cut, key=lambda n: known[n]["cost"])
-                    whole = judged(ran(self.configured(known[n])), self.goal, self.base.target)
-                    self.study.set_user_attr(str(n), known[n] | whole | {"whole": True})
+                    result = judged(ran(self.configured(known[n])), self.goal, self.base.target)
+                    self.study.set_user_attr(str(n), known[n] | result | {"whole": True})
                 elif "lucky" in best:
                     return
                 else:
@@ -280,7 +292,7 @@ class Tuning:
             turn.release()
 
     def _cut_short(self, trial: Trial) -> bool:
-        """Was it ended where the best before it had arrived?"""
+        """Whether a trial was stopped before the target, at the number of rounds that an earlier trial had needed."""
         unfinished = not (trial["reached"] or "whole" in trial)
         return unfinished and trial["rounds"] < self.base.rounds and trial["cost"] < DIVERGED
 
@@ -354,12 +366,12 @@ class Tuning:
             return False
         try:
             turn = Turn(self.folder / ".locks" / self.key)
-            turn.acquire()  # else two processes choose the same
+            turn.acquire()  # otherwise two processes could propose the same values
             try:
-                trial = self.study.user_attrs.get(str(n)) or self._ask(n)
+                trial = self.study.user_attrs.get(str(n)) or self._propose(n)
             finally:
                 turn.release()
-            if "cost" in trial:  # since a moment ago
+            if "cost" in trial:  # another process has just finished it
                 return True
             e = replace(self.configured(trial), rounds=trial["rounds"])
             try:
@@ -378,8 +390,8 @@ class Tuning:
         finally:
             lock.release()
 
-    def _ask(self, n: int) -> Trial:
-        """What trial n is to set: nothing in the first."""
+    def _propose(self, n: int) -> Trial:
+        """Choose the overrides and the limit of rounds of trial n, and store them. Trial 0 has no overrides."""
         start, trial = self.study.user_attrs["start"], Trial()
         listed, left = self._combinations()
         # few combinations are enumerated: random draws would repeat some and miss others
@@ -395,25 +407,29 @@ class Tuning:
                     self.study.sampler = samplers.PartialFixedSampler(start["own"], self.study.sampler)
                 asked = self.study.ask({path: kinds.json_to_distribution(one) for path, one in start["space"].items()})
             trial = {"trial": asked.number, "set": asked.params}
-        trial |= {"set": {} if n == 0 else trial.get("set") or self._beside(start), "rounds": self.base.rounds}
-        if not self.varied and self.goal not in METRICS:  # who needs more than the best is not better
+        if n == 0:
+            trial["set"] = {}
+        elif not trial.get("set"):
+            trial["set"] = self._next_step_sizes(start)
+        trial["rounds"] = self.base.rounds
+        if not self.varied and self.goal not in METRICS:  # a trial that needs more rounds than the best cannot win
             needed = [other["rounds"] for other in self.done().values() if other["reached"]]
             trial["rounds"] = min(needed, default=self.base.rounds)
         self.study.set_user_attr(str(n), trial)
         return trial
 
     def _combinations(self) -> tuple[int, list[dict[str, Any]]]:
-        """How many the lists of `vary` have, and those that no trial has had; none where one is a range."""
+        """Return the number of combinations of the varied values, and the untried ones. There are none if a key has a range."""
         start = self.study.user_attrs["start"]
         kinds = {path: self.optuna.distributions.json_to_distribution(text) for path, text in start["space"].items()}
         product = itertools.product(*(getattr(kind, "choices", ()) for kind in kinds.values()))
         every = [dict(zip(kinds, one, strict=True)) for one in product]
         sets = [{}, *(trial["set"] for n, trial in self.study.user_attrs.items() if n.isdecimal())]
         untried = [one for one in every if not any(one.items() <= (start["own"] | other).items() for other in sets)]
-        return len(every) * bool(kinds), untried
+        return (len(every) if kinds else 0), untried
 
-    def _beside(self, start: dict[str, Any]) -> dict[str, Any]:
-        """The best trial so far with one of its step sizes larger or smaller, as no trial has had it."""
+    def _next_step_sizes(self, start: dict[str, Any]) -> dict[str, Any]:
+        """Return the next point of the pattern search: the best trial's values with one step size multiplied or divided."""
         best = self.best if self.done() else {"set": {}, "steps": start["steps"]}
         tried = [trial["set"] for n, trial in self.study.user_attrs.items() if n.isdecimal()]
         factor = start["factor"]
@@ -432,7 +448,7 @@ class Tuning:
             return False
         try:
             return bool(self.configured({"set": chosen}))
-        except ConfigError:  # some steps end at 1
+        except ConfigError:  # some step sizes must not exceed 1
             return False
 
 
@@ -447,7 +463,10 @@ def ran(e: Experiment) -> Run:
 
 
 def judged(run: Run, goal: str, target: Mapping[str, float]) -> Trial:
-    """What a run cost, or would have cost, and whether it reached the target; its last value of the metric."""
+    """Return the result of a run as the fields of a `Trial`.
+
+    If the run missed the target, its cost is extrapolated from its progress on a logarithmic scale.
+    """
     metric = goal if goal in METRICS else next(iter(target))
     trial = {"folder": str(run.folder), "rounds": run.rounds, "reached": False, "value": float(run.trace[metric][-1])}
     if run.status == "diverged":
@@ -473,7 +492,7 @@ def _reciprocals(text: str) -> str:
 
 
 def _range(kinds: Any, path: str, text: str, own: dict[str, Any]) -> Any:
-    """What "1,2,5" or "8..128" stands for. The value that the configuration has is in it, unless that is a table, or none."""
+    """Return Optuna's distribution for "1,2,5" or "8..128", extended to include the key's configured value in `own`."""
     low, dots, high = text.partition("..")
     values = [value_of(part) for part in ((low, high) if dots else text.split(","))]
     if own.get(path, values[0]) not in values:

@@ -1,7 +1,7 @@
-"""Many runs at once: each worker is a process that takes one run after the other.
+"""Execute many runs in parallel worker processes.
 
-Workers need no common list. Each goes over all runs, from a place of its own, and leaves out what is finished and what another
-one is at, which it sees by the locks of the run folders. So those of several machines and jobs share the runs, too.
+There is no central queue. Each worker goes through all runs from its own starting point, and skips those that are finished or
+whose folder is locked. Workers on other machines and in other jobs can therefore share the same runs.
 """
 
 from __future__ import annotations
@@ -36,51 +36,57 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.runner.resume import done
 
 LOOK = 0.25
-"""Seconds between two looks at what is finished."""
+"""Seconds between two checks for finished runs."""
 LEFT = -1
-"""In place of the run that a worker is at, when it has ended without dying."""
+"""Replaces the index of a worker's current run when the worker exits in an orderly way."""
 QUICK = 60.0
-"""Seconds of a run whose last state is not worth its place: it is soon made again. One that missed its target keeps it, for more rounds."""
+"""A run shorter than this many seconds loses its checkpoint to save space, unless it missed its target and may be extended."""
 
 
 def work_off(
     runs: Sequence[Experiment], workers: int, part: tuple[int, int], told: Callable[[Counter[str], int], None]
 ) -> tuple[int, Counter[str]]:
-    """Run all that is not finished, and wait until every run is over, also those that others are at.
+    """Execute the unfinished runs, and wait until all have ended, including those that other processes execute.
 
-    part : this is the k-th of n such calls that share the runs, from (0, 1) on; each begins elsewhere
-    told : gets how many runs ended in which way, and how many there are, again and again
-    Returns the signal that stopped it, else 0, and the last of these counts. A run that fails has its reason in run.json,
-    and does not stop the others.
+    A run that fails records its reason in run.json, and does not stop the others.
+
+    Args:
+        runs: The configurations.
+        workers: The number of processes to start.
+        part: (k, n) if this is call k, counted from 0, of n calls that share the runs. Each starts at another run.
+        told: Called periodically with the counts of ended runs by status, and the total number of runs.
+
+    Returns:
+        The signal that stopped the work, or 0, and the final counts by status.
     """
     begun = now()
-    at = multiprocessing.get_context("fork").Array("i", workers, lock=False)
+    current_run = multiprocessing.get_context("fork").Array("i", workers, lock=False)
     stopped: list[int] = []
 
     def start(w: int) -> Any:
         first = len(runs) * (part[0] * workers + w) // (part[1] * workers)
-        return worker(_work, [*range(first, len(runs)), *range(first)], runs, at, w, begun, place=(w, workers))
+        return worker(_work, [*range(first, len(runs)), *range(first)], runs, current_run, w, begun, place=(w, workers))
 
     def stop(number: int, frame: Any) -> None:
         stopped.append(number)
-        for process in crew:
+        for process in processes:
             if process.is_alive():
-                process.terminate()  # a run that is left writes a checkpoint
+                process.terminate()  # an interrupted run writes a checkpoint
 
-    crew = [start(w) for w in range(workers)]
-    before = {number: signal.signal(number, stop) for number in (signal.SIGINT, signal.SIGTERM)}
+    processes = [start(w) for w in range(workers)]
+    handlers = {number: signal.signal(number, stop) for number in (signal.SIGINT, signal.SIGTERM)}
     left = dict(enumerate(runs))
     before_pass = len(runs) + 1
     ended: Counter[str] = Counter()
     try:
         while True:
-            for w, process in enumerate(crew):
-                if process.exitcode is not None and at[w] != LEFT and not stopped:
-                    if not over(runs[at[w]], begun):
-                        fail(runs[at[w]], _death(process.exitcode))
-                    if over(runs[at[w]], begun):  # else a new worker would die of the same run
-                        crew[w] = start(w)
-            alive = any(process.is_alive() for process in crew)
+            for w, process in enumerate(processes):
+                if process.exitcode is not None and current_run[w] != LEFT and not stopped:
+                    if not over(runs[current_run[w]], begun):
+                        fail(runs[current_run[w]], _death(process.exitcode))
+                    if over(runs[current_run[w]], begun):  # else a new worker would die of the same run
+                        processes[w] = start(w)
+            alive = any(process.is_alive() for process in processes)
             for i, e in list(left.items()):
                 if status := over(e, begun):
                     ended[status] += 1
@@ -89,16 +95,16 @@ def work_off(
             if not alive and (stopped or not any(busy(e.folder) for e in left.values())):
                 if stopped or not left or len(left) >= before_pass:
                     return stopped[0] if stopped else 0, ended
-                before_pass = len(left)  # somebody else had begun these, and was stopped
-                crew = [start(w) for w in range(workers)]
+                before_pass = len(left)  # another process started these runs and was stopped
+                processes = [start(w) for w in range(workers)]
             time.sleep(LOOK)
     finally:
-        for number, handler in before.items():
+        for number, handler in handlers.items():
             signal.signal(number, handler)
 
 
 def _death(status: int) -> str:
-    """What a worker with this exit status died of."""
+    """Describe why a worker with this exit status died."""
     if status >= 0:  # compiled libraries exit where Python would raise
         return f"its process exited with status {status}"
     hint = ", possibly for lack of memory" if status == -signal.SIGKILL else ""
@@ -106,14 +112,21 @@ def _death(status: int) -> str:
 
 
 def over(e: Experiment, begun: str) -> str:
-    """How a run ended; "" where it has to run: it did not end, or before `begun` it failed, or had other data than it is to have."""
+    """Return the final status of a run, or "" if it must be executed.
+
+    A run must be executed if it has not ended, or if it ended before the time `begun` and had failed, used fallback data, or
+    has damaged files.
+    """
     record = read_record(e.folder) or {}
-    status, lately = str(record.get("status", "")), str(record.get("end") or "") >= begun
-    return status if status in DONE and (lately or done(e)) or status == "failed" and lately else ""
+    status = str(record.get("status", ""))
+    ended_since = str(record.get("end") or "") >= begun
+    if status == "failed" and ended_since:
+        return status
+    return status if status in DONE and (ended_since or done(e)) else ""
 
 
 def fail(e: Experiment, why: str) -> None:
-    """Write down why a run could not be made, as the record of it, unless another worker is at it now."""
+    """Record in run.json that a run failed and why, unless another worker holds its lock."""
     lock = Lock(e.folder)
     with suppress(ConfigError, OSError):
         lock.take()
@@ -130,14 +143,14 @@ def continued(e: Experiment) -> runner.Outcome:
     """
     own = bool(checkpoints(e.folder))
     if not own and checkpoints(Path(e.out), "*/"):
-        with suppress(ConfigError):  # that of another run, which keeps it
+        with suppress(ConfigError):  # the checkpoints of other runs may not fit
             return runner.run(e, resume=True, ranks=Ranks(), watch=runner.Silent())
     return runner.run(e, resume=own, ranks=Ranks(), watch=runner.Silent())
 
 
 @contextmanager
 def take_turn(number: int, count: int) -> Iterator[None]:
-    """Runs inside take the GPU of worker `number` of `count`. Each rank of a launcher on this machine has as many workers."""
+    """Make runs in this context use the GPU of worker `number`, where each rank on this machine has `count` workers."""
     before, devices.worker = devices.worker, local_rank() * count + number
     try:
         yield
@@ -146,17 +159,17 @@ def take_turn(number: int, count: int) -> Iterator[None]:
 
 
 def worker(work: Callable[..., None], *arguments: Any, place: tuple[int, int] = (0, 1)) -> Any:
-    """Start a process that does this work on one core. It is a fork of this one, so it has imported everything.
+    """Fork a single-threaded process that calls `work`, and return it.
 
-    place : see `take_turn`. CUDA does not work in the fork of a process that has used it.
+    `place` has the arguments of `take_turn`. CUDA does not work in the fork of a process that has used it.
     """
-    process = multiprocessing.get_context("fork").Process(target=_live, args=(work, arguments))
+    process = multiprocessing.get_context("fork").Process(target=_worker_main, args=(work, arguments))
     with take_turn(*place):
         process.start()
     return process
 
 
-def _live(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
+def _worker_main(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
     os.setpgrp()  # Ctrl-C is for the parent, which tells the workers
     with suppress(AttributeError):  # not Linux
         ctypes.CDLL(None).prctl(1, signal.SIGTERM)  # PR_SET_PDEATHSIG: stop if the parent is killed
@@ -171,27 +184,27 @@ def _live(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
         os._exit(130)
 
 
-def _work(order: Sequence[int], runs: Sequence[Experiment], at: Any, w: int, begun: str) -> None:
-    """Run what is left, until the parent ends."""
+def _work(order: Sequence[int], runs: Sequence[Experiment], current_run: Any, w: int, begun: str) -> None:
+    """Execute the unfinished runs in this order while the parent lives. `current_run[w]` tells it which run is active."""
     parent = os.getppid()
     try:
         for i in order:
             if os.getppid() != parent:
                 return
-            at[w] = i
+            current_run[w] = i
             if not over(runs[i], begun) and not busy(runs[i].folder):
-                _one(runs[i], begun)
+                _execute(runs[i], begun)
     finally:
-        at[w] = LEFT
+        current_run[w] = LEFT
 
 
-def _one(e: Experiment, begun: str) -> None:
+def _execute(e: Experiment, begun: str) -> None:
     try:
         if replace(e).digest != e.digest:
             raise ConfigError("a file in its configuration has changed since the study started: start the study again")
         outcome = continued(e)
     except (Exception, SystemExit) as error:
-        if not over(e, begun) and not busy(e.folder):  # else another one was quicker
+        if not over(e, begun) and not busy(e.folder):  # otherwise another worker took it first
             fail(e, str(error) if isinstance(error, DecentralError) else import_failure(error, ""))
         return
     if outcome.status == "interrupted":

@@ -1,4 +1,4 @@
-"""decentral study: which runs a file means, and that each is done once, whoever does it and whatever ends it."""
+"""`decentral study`: a file defines its runs, and each is executed once, also with several processes and interruptions."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def states(folder: Path) -> dict[str, str]:
 
 
 def test_runs_of_a_file(file: Path) -> None:
-    """Every combination once: D-PSGD sends no compressed rows, so bits say nothing of it."""
+    """Each combination occurs once. D-PSGD does not compress, so the bits do not multiply its runs."""
     found = study.load(file)
     methods = [run.experiment.algorithm["name"] for run in found.runs]
     assert methods.count("lead") == 2 * 2 * 2 and methods.count("d-psgd") == 2 * 2
@@ -183,7 +183,7 @@ def test_methods_of_one_name_are_tuned_by_themselves(tmp_path: Path) -> None:
 
 
 def test_what_could_not_be_done_is_tried_again(file: Path, command: Command) -> None:
-    """A run that failed without an end, one on other data than it is to have, and a method that ends its process."""
+    """Failed, interrupted and damaged runs are repeated, and a method that exits its process counts as failed."""
     file.write_text(file.read_text().replace("seeds = 2", "seeds = 1"))
     assert command("study", file, "--workers", 1).status == 0
     first, second, *_ = (run.experiment.folder for run in study.load(file).runs)
@@ -276,7 +276,7 @@ def test_ranks_share_the_runs(file: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "sentence"),
+    ("change", "message"),
     [
         ("seeds = 2->seeds = 0", "study.seeds = 0: give a count"),
         ("seeds->seed", 'did you mean "seeds"'),
@@ -289,12 +289,12 @@ def test_ranks_share_the_runs(file: Path) -> None:
         ('seeds = 2->cases = [{ algorithm.name = "nids" }]', "algorithm.name is in both study.vary and study.cases"),
     ],
 )
-def test_sentences(file: Path, change: str, sentence: str) -> None:
+def test_error_messages(file: Path, change: str, message: str) -> None:
     before, after = change.split("->")
     file.write_text(file.read_text().replace(before, after))
     with pytest.raises(DecentralError) as caught:
         study.load(file)
-    assert sentence in str(caught.value)
+    assert message in str(caught.value)
 
 
 def test_list(file: Path, command: Command) -> None:

@@ -65,7 +65,7 @@ def test_every_method_starts_from_auto_and_has_the_same_trials(config: Path) -> 
         assert list(done) == [0, 1, 2] and len({trial["folder"] for trial in done.values()}) == 3
         assert done[0]["set"] == {} and tuning.best["cost"] <= done[0]["cost"]
     assert decentral.run(decentral.load(config, ["algorithm.name=lead"])).rounds == tunings[1].done()[0]["cost"]
-    biased = tunings[2].done().values()  # none of its trials can get there, and each says by how much
+    biased = tunings[2].done().values()  # no trial can reach the target, so each cost is extrapolated
     assert not any(trial["reached"] for trial in biased) and all(trial["cost"] > 1000 for trial in biased)
 
 
@@ -105,7 +105,7 @@ def test_steps_that_suit_one_seed_alone_are_not_the_best(config: Path, monkeypat
 
 
 def test_steps_that_diverge_beyond_a_loose_target_are_not_the_best(config: Path) -> None:
-    """With a step_size of 1.5 this method is there after 3 rounds and not 4, and grows from round 20 on."""
+    """With step_size = 1.5 this method reaches the target in 3 rounds instead of 4, and diverges after round 20."""
     config.with_name("late.py").write_text(LATE)
     loose = {
         "target.grad_norm_sq": 0.01,
@@ -144,7 +144,7 @@ def test_untuned_steps_that_diverge_beyond_the_target_are_not_the_best_either(
 
 
 def test_a_trial_that_was_cut_short_is_judged_whole_before_it_is_the_best(config: Path) -> None:
-    """The first steps are too short to arrive, and those of 1.6 grow later."""
+    """The first trial misses the target, and the step size 1.6 diverges after reaching it."""
     config.with_name("late.py").write_text(LATE)
     loose = {
         "target.grad_norm_sq": 0.01,
@@ -181,16 +181,14 @@ def test_steps_hold_where_the_metric_of_the_target_is_not_recorded_otherwise(con
         ([1, 1e-2, 1e-9, 1e-9], [0, 9, 1e-9, 1], False), ([1, 1e-2], [0, 0], False),
     ],
 )  # fmt: skip
-def test_who_stays_at_the_target(gap: list[float], consensus: list[float], stays: bool) -> None:
+def test_whether_a_run_stays_at_the_target(gap: list[float], consensus: list[float], stays: bool) -> None:
     run = SimpleNamespace(
         trace={"gap": np.array(gap), "consensus": np.array(consensus)}, status="finished", rows=len(gap)
     )
     assert trials.stays(run, {"gap": 1e-8, "consensus": 1e-8}) == stays  # type: ignore[arg-type]
 
 
-def test_who_is_stopped_while_the_best_is_confirmed_judges_nothing(
-    config: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_interrupted_validation_rejects_no_trial(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def stopped(e: Any, **how: Any) -> Any:
         outcome = run(e, **how)
         return outcome if e.target and e.seed == 0 else replace_outcome(outcome, status="interrupted", signal=2)
@@ -279,12 +277,12 @@ def test_a_wrong_listed_value_is_refused_before_any_trial(config: Path) -> None:
     assert not Path("results/small-tune/journal.log").exists()
 
 
-def test_again_goes_on(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_tuning_resumes(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[Any] = []
 
     def spied(experiment: Any, **how: Any) -> Any:
-        # others confirm the best
-        begun.extend([experiment.algorithm["step_size"]] * (experiment.seed == 0 and bool(experiment.target)))
+        if experiment.seed == 0 and experiment.target:  # the other runs validate the best trial
+            begun.append(experiment.algorithm["step_size"])
         if len(begun) == 3:
             raise KeyboardInterrupt
         return run(experiment, **how)
@@ -298,7 +296,7 @@ def test_again_goes_on(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(tuning.done()) == 5
 
 
-def test_another_target_starts_anew(config: Path, command: Command) -> None:
+def test_another_target_starts_new_trials(config: Path, command: Command) -> None:
     """Although the checkpoints of the same steps lie beside it."""
     easy = ("--set", "target=", "--set", "target.loss=9")
     for target, cost in ((), "609 rounds"), (easy, "  0 rounds"):
@@ -374,7 +372,7 @@ def test_other_keys(config: Path) -> None:
     (["--vary", "algorithm.step_size"], '--vary "algorithm.step_size"', "PATH=VALUES"),
     (["--set", "target=", "--set", "record.metrics=['loss']"], "requires a target", "--for loss"),
 ])  # fmt: skip
-def test_sentences(config: Path, command: Command, arguments: list[str], said: str, remedy: str) -> None:
+def test_error_messages(config: Path, command: Command, arguments: list[str], said: str, remedy: str) -> None:
     found = command("tune", config, *arguments)
     assert found.status == 2 and said in found.err and remedy in found.err and found.err.count("\n") == 1
     assert not Path("results").exists()
@@ -414,7 +412,7 @@ def test_untuned_runs_do_not_inherit_tuned_steps(config: Path) -> None:
 
 
 @pytest.mark.parametrize(("values", "said"), [("0.1,0.3", True), ("0.3,50.0", False)])
-def test_a_best_value_at_the_end_of_its_range_is_told_of(
+def test_a_best_value_at_the_end_of_its_range_gets_a_note(
     config: Path, command: Command, values: str, said: bool
 ) -> None:
     found = command("tune", config, "--trials", 8, "--workers", 1, "--vary", f"algorithm.step_size={values}")
