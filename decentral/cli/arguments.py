@@ -21,7 +21,7 @@ def _set_hint(message: str) -> str:
 
     known = flag[1].partition(".")[0] in {*Experiment.__struct_fields__, *homes({}, {})}
     override = shlex.quote(f"{flag[1]}={flag[2] or '...'}")
-    return f": set configuration keys with --set {override}" * known
+    return f": set configuration keys with --set {override}" if known else ""
 
 
 class Parser(argparse.ArgumentParser):

@@ -21,7 +21,8 @@ def entries_of(name: str) -> list[str]:
     if name.endswith(".toml"):
         experiments = [run.experiment for run in grid.load(name).runs] if "study" in read(name) else [load(name)]
         return [entry for experiment in experiments for entry in _of_experiment(experiment)]
-    if keys := [name] if name in references() else algorithms.load(name).cite:
+    keys = [name] if name in references() else algorithms.load(name).cite
+    if keys:
         return bibtex(keys)
     raise ConfigError(f'"{name}" has no references: its class does not set `cite`')
 

@@ -119,7 +119,9 @@ def study(options: Namespace) -> int:
             raise unwritable(plan.folder, error) from None
         status.report(status.Status(status.Event.ENDED, str(plan.folder)))
         tables.print_study(plan.folder, ended, len(runs), notes, stale)
-    return 128 + signal if signal else int(rank == 0 and (ended["failed"] > 0 or ended.total() < len(runs)))
+    if signal:
+        return 128 + signal
+    return int(rank == 0 and (ended["failed"] > 0 or ended.total() < len(runs)))
 
 
 def tune(options: Namespace) -> None:
@@ -348,8 +350,10 @@ def check(options: Namespace) -> int:
     if options.graph and options.graph not in topologies.FAMILIES | topologies.CHANGING:
         topologies.build(options.graph)  # refuses a wrong one before a job waits in a queue
     passed = installation.check()
-    words = [str(options.config)] * bool(options.config) + [f"--set={text}" for text in options.set]
-    words += ["--graph", options.graph] * bool(options.graph)
+    words = [str(options.config)] if options.config else []
+    words += [f"--set={text}" for text in options.set]
+    if options.graph:
+        words += ["--graph", options.graph]
     on_ranks = shell.command("launch", "-n", "4", "check", *words)
     print(f"on ranks      to check hosts, folders and network: {on_ranks}")
     job = shlex.join(["sbatch", "--nodes=2", "job.sh", "check", *words])

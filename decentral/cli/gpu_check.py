@@ -129,7 +129,7 @@ def _print_times(device: Device, torch_top_k: bench.Body | str) -> int:
     try:
         for name, body in bench.bodies(device, SIZE, WIDTHS[len(WIDTHS) // 2]):
             measure(name, body)
-        device.fetch()  # raises what the kernels have marked
+        device.fetch()  # raises the errors that the kernels have flagged
     except MemoryError:
         say("The GPU has too little free memory, so the remaining timings are skipped.")
         return 0

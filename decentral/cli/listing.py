@@ -43,8 +43,10 @@ def _compressors() -> Iterator[tuple[str, str]]:
     for name in compressors.NAMES:
         kind = compressors.load(name)
         keys = ", ".join(f.name for f in fields(kind) if f.init)
-        reading = " Reconstructed without the full text of its paper." * (origin_of(kind) == "reading")
-        yield name, _summary(kind) + reading + f" Keys: {keys}." * bool(keys)
+        text = _summary(kind)
+        if origin_of(kind) == "reading":
+            text += " Reconstructed without the full text of its paper."
+        yield name, f"{text} Keys: {keys}." if keys else text
     yield 'set in [algorithm], e.g. compressor = { name = "top-k", fraction = 0.1 }', ""
 
 

@@ -108,7 +108,7 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add("--data", choices=["a9a", "breast-cancer", "synthetic"], help=text)
             add("--methods", metavar="A,B,...", help="run only these, e.g. lt-admm-cc,lead (default: all seven)")
             add("--out", type=Path, help="output folder (default: results/demo for a9a, otherwise results/demo-DATA)")
-            add("--force", action="store_true", help="run again what has finished")
+            add("--force", action="store_true", help="repeat runs that have already finished")
             for flag in ("--resume", "--quiet"):  # of `run`, which launch/demo.sh accepts
                 add(flag, action="store_true", help=argparse.SUPPRESS)
         case "init":
@@ -137,7 +137,7 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add("--for", dest="goal", default="rounds", metavar="GOAL", help=text)
             text = "also tune this key, e.g. algorithm.local_steps=1,2,5 or algorithm.estimator.batch=8..128"
             add("--vary", action="append", default=[], metavar="PATH=VALUES", help=text)
-            text = "give every trial the batch that makes this many samples per round with its local steps"
+            text = "set the batch of each trial so that local steps x batch is this number"
             add("--samples-per-round", type=int, default=0, metavar="S", help=text)
         case "prune":
             add("folder", type=Path, help="folder of a finished run of a PyTorch module")
@@ -185,7 +185,7 @@ def _add_comparison_arguments(command: str, parser: argparse.ArgumentParser) -> 
             text = "columns of the table: rounds, gradients, bytes, bytes_per_arc, ratio, modelled, seconds, best"
             add("--columns", metavar="A,B,...", help=text + "; with --latex also quartiles")
             text = (
-                "with --latex: where the methods stand (default: columns if the graph, problem, data or network varies)"
+                "with --latex: layout of the methods (default: columns if the graph, problem, data or network varies)"
             )
             add("--methods-as", choices=["rows", "columns"], help=text)
             add("--width", help="with --latex: the width to fit, as column (default), page, or a number of points")
@@ -199,7 +199,7 @@ def _add_comparison_arguments(command: str, parser: argparse.ArgumentParser) -> 
     add("--network", metavar="RATE,LATENCY", help="model the time in seconds on a network, e.g. 200mbit,1ms")
     add("--t-g", type=float, help="modelled time of the gradient of one sample")
     add("--t-c", type=float, help="modelled time of exchanging one vector")
-    add("--t-server", type=float, help="the same between hub and server, once per cohort of a federated method")
+    add("--t-server", type=float, help="modelled time of the hub-server exchange in each cohort of a federated method")
 
 
 def _add_shared_arguments(command: str, parser: argparse.ArgumentParser) -> None:

@@ -105,10 +105,11 @@ def header(record: dict[str, Any]) -> list[str]:
     if record["executor"] == "mpi":
         where = f"{record['ranks']} MPI ranks, {record['mpi_library']}; {record['transport']}"
     edges = f"{graph['messages']:.4g} messages per round" if "messages" in graph else f"{graph['edges']} edges"
+    lines = [f"problem   {constants(problem)}"]
+    if data["rows"] > 0:
+        lines.append(f"data      {data['name']}, {data['rows']} rows, split {data['split']}, {each} per agent")
     return [
-        f"problem   {constants(problem)}",
-        *[f"data      {data['name']}, {data['rows']} rows, split {data['split']}, {each} per agent"]
-        * (data["rows"] > 0),
+        *lines,
         f"graph     {graph['name']}: {graph['agents']} agents, {edges}, spectral gap {graph['gap']:.3g}",
         f"executor  {where}; {_backend(record)}",
         f"method    {title(record)}: {', '.join(parameters(record['parameters']))}",
@@ -124,7 +125,8 @@ def _backend(record: dict[str, Any]) -> str:
     """The device, or the kernels and threads."""
     if record["device"] != "cpu":
         return str(record["device"])
-    return f"{record['kernels'].split()[0]} kernels, {record['threads']} thread" + "s" * (record["threads"] > 1)
+    threads = "threads" if record["threads"] > 1 else "thread"
+    return f"{record['kernels'].split()[0]} kernels, {record['threads']} {threads}"
 
 
 def parameters(table: dict[str, Any]) -> list[str]:
@@ -169,10 +171,11 @@ def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
     if row and row["round"] == outcome.rounds:  # a stopped run may be between two records
         metrics = ", ".join(f"{m} {row[m]:.3e}" for m in chosen.metrics if m in row)
         graph = outcome.record["graph"]
-        arcs = graph.get("messages", 2 * graph["edges"]) * (not lost)
+        arcs = 0 if lost else graph.get("messages", 2 * graph["edges"])
         per_arc = f"{row['wire_bytes'] / arcs:,.0f} bytes per arc, " if arcs else ""
-        own = bool(lost) and not chosen.data.get("adopt")
-        print(f"          {metrics}" + f", on the data of the {graph['agents']} remaining agents" * own)
+        if lost and not chosen.data.get("adopt"):
+            metrics += f", on the data of the {graph['agents']} remaining agents"
+        print(f"          {metrics}")
         spent = f"modelled time {row['modelled_seconds']:,.6g}, {row['seconds']:.3g} s"
         print(f"          {row['gradients']:,.0f} gradients per agent, {per_arc}{spent}")
     print(f"folder    {outcome.folder}")

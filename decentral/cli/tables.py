@@ -76,7 +76,12 @@ def print_plan(planned: Sequence[Planned], workers: int) -> None:
 def print_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str], others: int) -> None:
     """Print the outcome of a study.
 
-    ended : runs by status;  why : notes, and how many runs each applies to;  others : stale runs in the folder
+    Args:
+        folder: The folder of the study.
+        ended: The number of ended runs by status.
+        runs: The number of planned runs.
+        why: Notes, each with the number of runs that it applies to.
+        others: The number of runs in the folder that the study no longer has.
     """
     words = {"target": "reached the target", "finished": "ran all rounds", "diverged": "diverged", "failed": "failed"}
     counts = [f"{ended[status]} {text}" for status, text in words.items() if ended[status]]
@@ -127,7 +132,8 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
     print("The best trial may be overfitted to its seed. Compare tuned and untuned runs on five other seeds:")
     level = max(tuning.best["value"] for tuning in tunings)  # all methods reached it with this seed
     options = ["--to", f"{goal}={1.05 * level:.3g}"] if goal not in COSTS and level > 0 else []
-    options += ["--sort", goal] * (goal in COSTS[1:])
+    if goal in COSTS[1:]:
+        options += ["--sort", goal]
     print(f"next      {shell.command('study', study_file)}")
     print(f"          {shell.command('compare', study_folder, *options)}")
     print(f"          {shell.command('report', study_folder)}")

@@ -26,7 +26,7 @@ from rich.console import Console
 from rich.table import Table
 from threadpoolctl import threadpool_limits
 
-from decentral import kernels as inner  # bench.kernels is another
+from decentral import kernels as inner  # `kernels` is also a module of this package
 from decentral.cli.arguments import Parser
 from decentral.errors import ConfigError, install_command
 from decentral.host import keep_freed_memory
@@ -34,7 +34,7 @@ from decentral.neighborhood import launched
 
 WHAT = ("rounds", "target", "kernels", "auto", "steps", "exchange", "ddp")
 LEAST = 1000
-"""Entries of `bench kernels`, of which top-k keeps a thousandth."""
+"""The smallest --size. The sparsest top-k of `bench kernels` keeps a thousandth of the entries."""
 SECONDS, STEPS = 0.5, 15
 """The defaults of --seconds and --steps."""
 
@@ -83,7 +83,7 @@ def main(arguments: list[str]) -> int:
 
 
 def rows(what: str, seconds: float, size: int) -> list[dict[str, Any]]:
-    """The rows of a bench; [] on all ranks but the first. Raises ConfigError where it needs ranks, or refuses them."""
+    """Run a benchmark and return its rows, which only rank 0 gets. Raise ConfigError if the number of ranks does not suit it."""
     if what == "exchange" and launched() < 2:
         raise ConfigError("bench exchange needs 2 ranks or more: run decentral launch -n 8 bench exchange")
     if what != "exchange" and launched() > 1:
@@ -119,7 +119,7 @@ def machine() -> str:
             cpu = next(line.split(":", 1)[1].strip() for line in file if line.startswith("model name"))
     except (OSError, StopIteration):
         pass
-    torch = sys.modules.get("torch")  # there if it was compared with
+    torch = sys.modules.get("torch")  # imported only if the benchmark used it
     packages = f"NumPy {np.__version__}" + (f", PyTorch {torch.__version__}" if torch else "")
     return f"{cpu}, {os.cpu_count()} cores, Python {platform.python_version()}, {packages}, kernels {inner.in_words()}"
 

@@ -1,14 +1,14 @@
-"""Is `compressor = "auto"` right? Its choice against what is then measured, on networks of several speeds.
+"""Compare the choice of `compressor = "auto"` with measured times, on emulated networks of several speeds.
 
     decentral bench auto
 
-Eight agents on a ring run LEAD and LT-ADMM-CC in process; the network is emulated: an exchange ends when its bytes would have
-arrived. The prediction is made without that network, from its latency and bandwidth, for a run of 2000 rounds. "right" means:
-compress, or do not compress, as the faster of the measured times to 1e-4 of the first error does, ‖∇F(x̄)‖² + (L²/N) Σ_i ‖x_i − x̄‖²;
-"either", where these two differ by so little that the parts of the measurement do not all agree.
+Eight agents on a ring run LEAD and LT-ADMM-CC in one process. The choice is made for a run of 2000 rounds, from the latency and
+bandwidth alone. The measure is the time until ‖∇F(x̄)‖² + (L²/N) Σ_i ‖x_i − x̄‖² falls to 1e-4 of its initial value, for N agents and
+the smoothness constant L. The column "right" says whether the decision to compress or not was the faster one. It is "either" if
+the decision was the slower one, but the parts of the measurement disagree.
 
-The measured times are seconds a round on that network times rounds with other draws than those of the prediction. Gradients,
-the same work in all rounds, are most of them and drift with the machine: the least of all stands for each.
+A measured time is the time per round on the emulated network, multiplied by the rounds needed with another seed than that of the
+prediction. The gradients are the same work for all compressors, so their shortest time is used for all, which removes drift.
 """
 
 from __future__ import annotations
@@ -42,9 +42,11 @@ MOST, AGENTS, PARTS, RUN = 1000, 8, 5, 2000
 
 
 class Emulated(InProcess):
-    """A network of a given speed: an exchange ends when its messages would have arrived.
+    """An emulated network, on which an exchange ends when its messages would have arrived.
 
-    latency : seconds of a message;  bandwidth : bytes a second from an agent, one message after the other; None: no limit
+    Attributes:
+        latency: The latency of a message in seconds.
+        bandwidth: The bytes per second that an agent can send, or None for no limit.
     """
 
     def __init__(self, *args: Any, latency: float = 0.0, bandwidth: float | None = None):
@@ -83,9 +85,9 @@ def rows(seconds: float) -> list[dict[str, Any]]:
             for name, (latency, bandwidth) in NETWORKS.items():
                 hood = InProcess(graph, weights)
                 start = time.perf_counter()
-                made = Setup(tuned[0], hood, Oracle(problem, Full(), hood.agents), rounds=RUN)
+                prepared = Setup(tuned[0], hood, Oracle(problem, Full(), hood.agents), rounds=RUN)
                 auto = Auto(latency=latency, bandwidth=bandwidth)
-                predicted, _ = predict(made, tables, tuned, auto, facts)
+                predicted, _ = predict(prepared, tables, tuned, auto, facts)
                 chosen, spent = choose(predicted).table, time.perf_counter() - start
                 slow = Emulated(graph, weights, latency=latency or 0.0, bandwidth=bandwidth)
                 parts = np.multiply(_seconds(tuned, slow, problem, seconds), needed)
@@ -94,13 +96,12 @@ def rows(seconds: float) -> list[dict[str, Any]]:
                 plain, compressed = measured[0], min(measured[1:])
                 compress = chosen["name"] != "identity"
                 ratios = parts[:, 0] / parts[:, 1:].min(axis=1)
-                right = (
-                    "yes"
-                    if compress == (compressed < plain)
-                    else "either"
-                    if (ratios < 1).any() and (ratios > 1).any()
-                    else "no"
-                )
+                if compress == (compressed < plain):
+                    right = "yes"
+                elif (ratios < 1).any() and (ratios > 1).any():
+                    right = "either"
+                else:
+                    right = "no"
                 table.append({
                     "method": label, "d": d, "network": name, "auto": _name(chosen), "fastest": _name(tables[best]),
                     "plain, s": plain, "plain / compressed": plain / compressed,
@@ -115,7 +116,7 @@ def _name(table: dict[str, Any]) -> str:
 
 
 def _rounds(method: Any, hood: InProcess, problem: Any, L: float) -> float:
-    """Rounds until the error is 1e-4 of what it was, counted on the real problem; inf after MOST."""
+    """Return the rounds until the error falls to 1e-4 of its initial value, or inf if that takes more than `MOST`."""
     first = 0.0
     for k, state in rounds(Setup(method, hood, Oracle(problem, Full(), hood.agents)), MOST):
         mean = state.x.mean(axis=0)
@@ -128,7 +129,7 @@ def _rounds(method: Any, hood: InProcess, problem: Any, L: float) -> float:
 
 
 def _seconds(methods: list[Any], hood: Emulated, problem: Any, seconds: float) -> Array:
-    """(PARTS, methods) seconds a round of each, in turns; the fastest in each part of the time."""
+    """Time the methods in turns. Return the shortest round of each in each part of the time, with shape (PARTS, methods)."""
     oracle = TimedOracle(problem, Full(), hood.agents)
     under_way = [rounds(Setup(method, hood, oracle)) for method in methods]
     for each in under_way:

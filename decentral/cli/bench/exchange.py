@@ -1,7 +1,7 @@
-"""Rounds of methods between ranks, an agent each on a ring, against the same recursion by hand on mpi4py and NumPy.
+"""Time the rounds of D-PSGD on a ring with one agent per rank, against the same recursion written with mpi4py and NumPy.
 
-By hand means persistent sends and receives of the vector, and the gradient in NumPy. Both sides take turns, and the
-fastest window of each counts. LEAD sends 4 bits an entry; nobody writes that by hand.
+The baseline uses persistent sends and receives. The variants take turns, and the fastest time window of each counts.
+LEAD with 4 bits per entry is timed too, without a baseline.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ def by_hand(hood: MPINeighborhood, problem: Logistic) -> Callable[[int], None]:
 
 
 def race(comm: MPI.Comm, seconds: float, **bodies: Callable[[int], None]) -> dict[str, float]:
-    """Seconds a call of each, the fastest of interleaved windows, the slowest rank. COLLECTIVE."""
+    """Return the seconds per call of each body: the best of interleaved windows, each timed on the slowest rank. COLLECTIVE."""
 
     def window(body: Callable[[int], None], count: int) -> float:
         comm.Barrier()

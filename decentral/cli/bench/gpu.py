@@ -73,12 +73,12 @@ def torch_top_k(device: Device, n: int) -> tuple[str, Body | str]:
     if not torch.cuda.is_available():
         return version, "this PyTorch cannot use the GPU"
     x = torch.from_numpy(np.random.default_rng(0).standard_normal(n, np.float32))
-    there: list[Any] = []
+    on_device: list[Any] = []
 
     def body() -> None:
-        if not there:
-            there.append(x.to(f"cuda:{device.number}"))
-        torch.topk(there[0].abs(), max(1, round(n / 100)), sorted=False)
+        if not on_device:
+            on_device.append(x.to(f"cuda:{device.number}"))
+        torch.topk(on_device[0].abs(), max(1, round(n / 100)), sorted=False)
         torch.cuda.synchronize(device.number)
 
     return version, body

@@ -1,15 +1,15 @@
-"""Compressors against a copy of the same array and against the stock alternatives, interleaved; on one thread, or on two.
+"""Time the compressors against an array copy and against library implementations, interleaved, on one or two threads.
 
     decentral bench kernels [--size 10000000]
 
-A ratio is a time over that of `numpy.copyto` of the same float32 array in the same run. "stock" is what one would
-write without this project: NumPy for the quantizer (the plain text of the same function), `numpy.argpartition` of the
-magnitudes for top-k, `numpy.packbits` for signs; for a kernel that does two things, the two that do one of them; and,
-where it is installed, PyTorch on one thread: `torch.topk` of the magnitudes, unsorted, and the quantizer in eager
-operations. What is freed is kept for the next array, as in a run (`allocation`). That helps whoever makes large
-temporaries, as eager PyTorch does: "PyTorch eager" runs in an ordinary process beside this one, in turn with the others, as
-one would meet it; "PyTorch eager, memory kept" in this one. "/ ideal": bytes over b bits an entry, without scales (blocks of
-1024 here; the default of 512 has twice as many); for top-k over 32 bits a value and the entropy of the places.
+x copy   The time divided by that of `numpy.copyto` of the same float32 array.
+stock    The baseline: the NumPy version of the quantizer, `numpy.argpartition` for top-k, `numpy.packbits` for signs, or two
+         separate passes for a fused kernel. If PyTorch is installed, also unsorted `torch.topk` and an eager quantizer, on one thread.
+/ ideal  The bytes divided by the ideal size: b bits per entry without scales for a b-bit quantizer, and for top-k 32 bits per value
+         plus the entropy of the indices. Blocks have 1024 entries here; the default of 512 needs twice as many scales.
+
+This process keeps freed memory for reuse, as a run does, which favors code with large temporaries. "PyTorch eager" therefore runs
+in a separate process with the default allocator settings, and "PyTorch eager, memory kept" in this one.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ BLOCK = 1024
 """Entries under one scale."""
 
 ROWS = 3
-"""Known rows in the rows "a round" and "mix": the own and two neighbors'."""
+"""The reference rows in the benchmarks "a round" and "mix": those of an agent and of its two neighbors."""
 
 
 def best_of(seconds: float, bodies: dict[str, Callable[[], Any]]) -> dict[str, float]:
-    """The fastest call of each, in turn until the time is over; three calls at least."""
+    """Call the bodies in turn for this many seconds, at least three times each. Return the shortest time of each."""
     best = dict.fromkeys(bodies, np.inf)
     end, turn = time.perf_counter() + seconds, 0
     while turn < 3 or time.perf_counter() < end:
@@ -60,7 +60,7 @@ def on_two_threads(body: Callable[[], Any]) -> Callable[[], Any]:
 
 
 class numpy_only:
-    """Within it, the NumPy text of every kernel runs."""
+    """A context in which the NumPy versions of the kernels run."""
 
     def __enter__(self) -> None:
         self.kept = kernels.c, kernels.sparse
@@ -239,9 +239,9 @@ def _torch() -> Any:
 
 
 class OrdinaryProcess:
-    """A process that has set nothing up, in which eager PyTorch quantizes n entries. Raises RuntimeError where it fails.
+    """A subprocess with default allocator settings, in which eager PyTorch quantizes n entries.
 
-    To switch the allocator to and fro in this process would not do: whatever comes next would find its pages given back.
+    Switching the settings in this process instead would release the pages that the next benchmark reuses.
     """
 
     def __init__(self, n: int) -> None:
@@ -253,7 +253,7 @@ class OrdinaryProcess:
         self._wait()
 
     def quantize(self, bits: int) -> None:
-        """To 4 or 8 bits; asking costs some 0.1 ms."""
+        """Quantize to 4 or 8 bits, with an overhead of about 0.1 ms. Raise RuntimeError if the subprocess has exited."""
         print(bits, file=self.process.stdin, flush=True)
         self._wait()
 
@@ -266,7 +266,7 @@ class OrdinaryProcess:
 
 
 def serve(n: int) -> None:
-    """In that process: a line when ready, then one for every line that asks, until the input ends."""
+    """Run the subprocess of `OrdinaryProcess`. It prints an empty line when it is ready, and after each request."""
     x, torch = np.random.default_rng(0).standard_normal((1, n), dtype=np.float32), _torch()
     bodies = {bits: _torch_quantize(torch, x, bits) for bits in (4, 8)}
     print(flush=True)
@@ -291,7 +291,7 @@ def _torch_quantize(torch: Any, x: Array, bits: int) -> Callable[[], list[tuple[
     def encode(blocks: Any) -> tuple[Any, Any]:
         scale = blocks.abs().amax(dim=1, keepdim=True).clamp_(min=2.0**-110)
         levels = torch.rand(blocks.shape).add_(top / 2).addcmul_(blocks, top / 2 / scale)
-        codes = levels.to(torch.uint8).clamp_(max=top)  # cut towards 0: floor, as none is below 0 but by rounding
+        codes = levels.to(torch.uint8).clamp_(max=top)  # truncation is floor, as levels are nonnegative
         if bits == 4:
             codes = codes[:, BLOCK // 2 :].bitwise_left_shift(4).bitwise_or_(codes[:, : BLOCK // 2])
         return scale, codes

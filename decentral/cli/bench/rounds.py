@@ -84,8 +84,8 @@ def race(bodies: list[Callable[[], Any]], seconds: float, windows: int = 5) -> l
 class AgentByAgent:
     """The same rounds as a plain program on a ring: a Python loop over agents, NumPy on the row of each.
 
-    A message is a byte an entry and a scale, packed once and unpacked where the method reads it; gradients and batches
-    cost what they cost the method. LT-ADMM-CC in form A with reference_step = 1. tests/cli/bench compares the iterates.
+    A compressed message has one byte per entry and a scale. It is packed once, and unpacked wherever it is read. LT-ADMM-CC
+    has form A and reference_step = 1. tests/cli/bench checks that the iterates match those of the library.
     """
 
     def __init__(self, method: Any, estimator: Any, problem: Logistic):
@@ -202,7 +202,7 @@ def rows(seconds: float) -> list[dict[str, Any]]:
 
 
 def bench_method(name: str, bits: int = 8) -> tuple[Any, Estimator]:
-    """A method of the bench and its estimator: SAGA of batch 8 for LT-ADMM-CC, else full gradients; 0 bits: no compression."""
+    """Return a method and its estimator: SAGA with batch 8 for LT-ADMM-CC, else full gradients. 0 bits means no compression."""
     p: dict[str, Any] = {"step_size": 0.1, **STEPS.get(name, {})}
     if bits and hasattr(load(name), "compressor"):
         p["compressor"] = Quantize(bits=bits)
@@ -210,11 +210,11 @@ def bench_method(name: str, bits: int = 8) -> tuple[Any, Estimator]:
 
 
 def shares(method: Any, estimator: Any, problem: Logistic, seconds: float) -> dict[str, str]:
-    """Where the time of a round goes, in percent: gradients, messages (encoded, exchanged, decoded, summed by `then`), the rest."""
+    """Return the percentages of a round's time spent on gradients, on messages (encoding to summation), and on the rest."""
     graph = ring(problem.n)
     hood = InProcess(graph, mixing(graph))
     oracle, clock = TimedOracle(problem, estimator, hood.agents), Clock()
-    for verb in ("_encode", "start", "finish"):  # long rows are encoded in the last
+    for verb in ("_encode", "start", "finish"):  # `finish` encodes long rows
         clock.wrap(hood, verb, "messages")
     under_way = loop.rounds(Setup(method, hood, oracle))
     next(under_way)

@@ -70,21 +70,21 @@ def cell(number: int) -> experiment.Experiment:
     """A configuration, drawn at random."""
     rng = np.random.default_rng([1, number])
 
-    def one(of: Sequence[Any]) -> Any:
-        return of[int(rng.integers(len(of)))]
+    def draw(choices: Sequence[Any]) -> Any:
+        return choices[int(rng.integers(len(choices)))]
 
-    name, data = one(METHODS), one([*PROBLEMS])
-    algorithm = {"name": name, "estimator": one(ESTIMATORS)}
+    name, data = draw(METHODS), draw([*PROBLEMS])
+    algorithm = {"name": name, "estimator": draw(ESTIMATORS)}
     if hasattr(load(name), "compressor"):
-        algorithm["compressor"] = one(COMPRESSORS)
+        algorithm["compressor"] = draw(COMPRESSORS)
     if name == "lt-admm-cc":
-        algorithm["form"] = one("AEE")
-    level = one([1e-4, 1e-6] if load(name).floor else [None, 1e-6, 1e-10])
-    split = "iid" if data == "diabetes" else one(["sorted", "iid", {"name": "dirichlet", "alpha": 0.3}])
+        algorithm["form"] = draw("AEE")
+    level = draw([1e-4, 1e-6] if load(name).floor else [None, 1e-6, 1e-10])
+    split = "iid" if data == "diabetes" else draw(["sorted", "iid", {"name": "dirichlet", "alpha": 0.3}])
     return experiment.parse({
         "seed": number, "rounds": 3 * ROUNDS, "target": {"grad_norm_sq": level} if level else {}, "algorithm": algorithm,
-        "graph": {"topology": one(GRAPHS)}, "data": {"name": data, "split": split},
-        "problem": {"name": PROBLEMS[data], "l2": one([0.1, 0.1, 0.01, 0.01, 1e-3, 1e-4])},
+        "graph": {"topology": draw(GRAPHS)}, "data": {"name": data, "split": split},
+        "problem": {"name": PROBLEMS[data], "l2": draw([0.1, 0.1, 0.01, 0.01, 1e-3, 1e-4])},
     })  # fmt: skip
 
 
@@ -103,7 +103,10 @@ def rounds_to(made: Setup, method: Any, target: float | None, most: float) -> fl
                 elif found == math.inf:
                     found = max(1.0, crossing([before, (k, value)], level)) if k else 1.0
                 before = k, value
-                if k >= (most if found == math.inf else 1.3 * found + 20 if target else 0) or not value < 1e6:
+                last = most
+                if found != math.inf:  # continue for a while, to see that it stays at the target
+                    last = 1.3 * found + 20 if target else 0
+                if k >= last or not value < 1e6:
                     break
     except (DecentralError, ArithmeticError, ValueError):  # it diverged
         return math.inf
@@ -111,9 +114,10 @@ def rounds_to(made: Setup, method: Any, target: float | None, most: float) -> fl
 
 
 def best_of(made: Setup, e: experiment.Experiment, best: float) -> float:
-    """The fewest rounds among `best` and random choices.
+    """Return the fewest rounds among `best` and `TRIALS` random choices of step sizes.
 
-    Choices lie around the formulas. With biased compression these say little, so any share of the uncompressed mixing is drawn.
+    The choices are drawn around the method's formulas. With biased compression those are a poor guide, so the choices are drawn
+    as random fractions of the values without compression.
     """
     facts, raw, rng = made.facts, e.method()[0], np.random.default_rng(e.seed)
     assert facts is not None
@@ -149,18 +153,19 @@ def row(number: int) -> dict[str, Any]:
     e = cell(number)
     by_formula = setup(e, optimum=False, formulas=True).method  # the data stay for the next set-up
     begin = time.process_time()
-    made = setup(e, optimum=False)
+    prepared = setup(e, optimum=False)
     spent, target = time.process_time() - begin, e.target.get("grad_norm_sq")
-    chosen, formula = (rounds_to(made, method, target, e.rounds) for method in (made.method, by_formula))
-    best = best_of(made, e, min(chosen, formula))
-    compressor, over = e.algorithm.get("compressor", {}), best if best <= ROUNDS or best < chosen else math.nan
+    chosen, formula = (rounds_to(prepared, method, target, e.rounds) for method in (prepared.method, by_formula))
+    best = best_of(prepared, e, min(chosen, formula))
+    compressor = e.algorithm.get("compressor", {})
+    baseline = best if best <= ROUNDS or best < chosen else math.nan
     sends = f"{compressor['bits']} bits" if "bits" in compressor else compressor.get("name")
-    how = e.algorithm["name"], e.algorithm.get("form"), sends, made.oracle.estimator.name
+    how = e.algorithm["name"], e.algorithm.get("form"), sends, prepared.oracle.estimator.name
     return {
         "method": " ".join(word for word in how if word not in (None, "identity", "full")),
         "where": f"{e.graph.topology}:{e.graph.agents}, {e.data['name']}, l2 {e.problem['l2']:g}",
-        "formula": formula, "chosen": chosen, "best": best, "formula / best": formula / over, "chosen / best": chosen / over,
-        "a run": rounds_of_a_run(made, e) if chosen / over == math.inf else math.nan, "search, s": spent,
+        "formula": formula, "chosen": chosen, "best": best, "formula / best": formula / baseline, "chosen / best": chosen / baseline,
+        "a run": rounds_of_a_run(prepared, e) if chosen / baseline == math.inf else math.nan, "search, s": spent,
     }  # fmt: skip
 
 
@@ -175,6 +180,6 @@ def rows(seconds: float) -> list[dict[str, Any]]:
     }
     return table + [
         {"method": what, "where": f"{len(table)} cells"}
-        | {name: of[math.ceil(share * len(of)) - 1] for name, of in columns.items()}
+        | {name: values[math.ceil(share * len(values)) - 1] for name, values in columns.items()}
         for what, share in (("median", 0.5), ("90 %", 0.9), ("largest", 1.0))
     ]

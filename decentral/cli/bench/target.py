@@ -2,7 +2,7 @@
 
     decentral bench target
 
-Also what stands around the rounds: the start of a run, and the metrics of 1000 recorded rounds of ten agents.
+It also times two overheads: the start of a run, and the metrics of 1000 recorded rounds of ten agents.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ def rows(seconds: float) -> list[dict[str, Any]]:
     table = []
     for label, name, parameters, estimator in cases:
         hood = InProcess(graph, weights)
-        made = Setup(load(name)(**parameters), hood, Oracle(problem, estimator, hood.agents))
+        prepared = Setup(load(name)(**parameters), hood, Oracle(problem, estimator, hood.agents))
         best, reached, sent = np.inf, 0, 0.0
         end = time.perf_counter() + seconds
         while reached == 0 or (reached > 0 and time.perf_counter() < end):
-            spent, reached, sent = _to_tolerance(made)
+            spent, reached, sent = _to_tolerance(prepared)
             best = min(best, spent)
         table.append({
             "what": label, "rounds": float(reached) if reached > 0 else np.nan, "seconds": best,
@@ -62,17 +62,17 @@ def rows(seconds: float) -> list[dict[str, Any]]:
     return [*table, *around()]
 
 
-def _to_tolerance(made: Setup) -> tuple[float, int, float]:
-    """Seconds in rounds, rounds (-1: not reached), bytes an agent sent. Iterates are looked at outside of the clock."""
-    spent, agents = 0.0, made.hood.n
-    under_way = rounds(made, MOST)
+def _to_tolerance(prepared: Setup) -> tuple[float, int, float]:
+    """Return the seconds, rounds (-1 if not reached) and bytes per agent to reach `TOLERANCE`. The check is not timed."""
+    spent, agents = 0.0, prepared.hood.n
+    under_way = rounds(prepared, MOST)
     next(under_way)
     start = time.perf_counter()
     for k, state in under_way:
         spent += time.perf_counter() - start
-        g = made.problem.evaluate(state.x.mean(axis=0)[None])[1][0] / agents
+        g = prepared.problem.evaluate(state.x.mean(axis=0)[None])[1][0] / agents
         if g @ g <= TOLERANCE:
-            return spent, k, made.hood.wire_bytes / agents
+            return spent, k, prepared.hood.wire_bytes / agents
         start = time.perf_counter()
     return spent, -1, np.nan
 

@@ -1,4 +1,4 @@
-"""The work on which tools for decentralized training were compared: ring, logistic regression, d = 100, 1000 samples each."""
+"""The problem and the graph that the benchmarks share."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TOLERANCE = 1e-6
 
 
 def workload(own: Array, d: int = 100, samples: int = 1000, seed: int = 1, dtype: str = "float64") -> Logistic:
-    """Logistic regression, l2 = 0.01, agents with their own means and their own true model; ‖∇F(0)‖² = 0.12."""
+    """Return logistic regression with l2 = 0.01 for the agents `own`. Each has its own feature mean and true model."""
     w = np.random.default_rng(seed).normal(size=d) / np.sqrt(d)
     X, y = [], []
     for agent in own:
@@ -36,7 +36,7 @@ def ring(agents: int) -> Graph:
 
 
 class TimedOracle(Oracle):
-    """spent : seconds that its gradients took"""
+    """An oracle that adds the seconds of each call to `spent`."""
 
     spent = 0.0
 

@@ -73,7 +73,7 @@ def check(ranks: Ranks, config: Path | None, overrides: list[str], graph: str | 
 
 
 def check_gpus(ranks: Ranks) -> bool:
-    """Check one GPU of each host, and print the reports on rank 0. They name no host, because users pass them on. COLLECTIVE."""
+    """Check one GPU of each host, and print the reports on rank 0. They omit host names, so that users can share them. COLLECTIVE."""
     from decentral.cli.gpu_check import check_gpu
 
     first_here = ranks.local_rank() == 0
@@ -135,10 +135,10 @@ def _self_test(report: Report, ranks: Ranks, hosts: list[str]) -> None:
     }  # fmt: skip
 
     def models(on: Ranks) -> Array | None:
-        made = setup(parse(table), ranks=on, optimum=False, formulas=True)
-        *_, (_, state) = rounds(made)
-        x = made.hood.collect("agents", state.x)
-        made.hood.close()
+        prepared = setup(parse(table), ranks=on, optimum=False, formulas=True)
+        *_, (_, state) = rounds(prepared)
+        x = prepared.hood.collect("agents", state.x)
+        prepared.hood.close()
         return x
 
     first_here = hosts.index(hosts[ranks.rank]) == ranks.rank

@@ -19,13 +19,18 @@ from decentral.cli.cluster.report import Report, some
 from decentral.neighborhood.ranks import Ranks
 
 PATIENCE, PAUSE = 3.0, 0.1
-"""Seconds for which a token is looked for, because a network file system may show it late, and between two looks."""
+"""Seconds to wait for a token, which a network file system may show late, and seconds between two checks."""
 
 
 class Folder(NamedTuple):
-    """A folder as this rank finds it, which need not exist yet.
+    """A folder that the ranks should share. It need not exist yet.
 
-    if_private, if_read_only : the consequence and the remedy;  needed : whether a run fails if rank 0 cannot write there
+    Attributes:
+        label: Its name in the report.
+        path: Its path on this rank.
+        if_private: The consequence and the remedy if it is not shared.
+        if_read_only: The consequence and the remedy if it is not writable, or "" if that is harmless.
+        needed: Whether a run fails if rank 0 cannot write there.
     """
 
     label: str
@@ -40,21 +45,21 @@ def report_folders(report: Report, ranks: Ranks, folders: Sequence[Folder]) -> N
     paths, hosts = [Path(os.path.abspath(folder.path)) for folder in folders], ranks.hosts()
     with _exit_on_sigterm(), ExitStack() as cleanup:
         marks = ranks.share(lambda: {"marks": [_mark(path, cleanup) for path in paths]})["marks"]
-        blind, end = np.zeros((len(paths), ranks.size + 1)), time.monotonic() + PATIENCE
+        unseen, end = np.zeros((len(paths), ranks.size + 1)), time.monotonic() + PATIENCE
         while True:
-            blind[:, ranks.rank] = [not _sees(path, mark) for path, mark in zip(paths, marks, strict=True)]
-            blind[:, -1] = time.monotonic() > end
-            total = ranks.sum(blind)
+            unseen[:, ranks.rank] = [not _sees(path, mark) for path, mark in zip(paths, marks, strict=True)]
+            unseen[:, -1] = time.monotonic() > end
+            total = ranks.sum(unseen)
             if total[0, -1] or not total.any():
                 break
             time.sleep(PAUSE)
     locked = np.zeros((len(paths), ranks.size))
     locked[:, ranks.rank] = [not os.access(_existing(path)[0], os.W_OK) for path in paths]
     locked = ranks.sum(locked)
-    for folder, path, mark, others, cannot in zip(folders, paths, marks, total[:, :-1], locked, strict=True):
+    for folder, path, mark, not_shared, unwritable in zip(folders, paths, marks, total[:, :-1], locked, strict=True):
         state = "the same on all ranks" if mark["token"] else "looks the same on all ranks"
-        if others.any():
-            where = some(hosts[rank] for rank in np.flatnonzero(others))
+        if not_shared.any():
+            where = some(hosts[rank] for rank in np.flatnonzero(not_shared))
             state = f"NOT the same on {where}"
             report.warnings.append(f"ranks on {where} do not share the folder {path} with rank 0. {folder.if_private}")
         if mark["error"]:
@@ -62,7 +67,7 @@ def report_folders(report: Report, ranks: Ranks, folders: Sequence[Folder]) -> N
             if folder.if_read_only:
                 problems = report.errors if folder.needed else report.warnings
                 problems.append(f"cannot write to {path} ({mark['error']}). {folder.if_read_only}")
-        elif folder.needed and (read_only := np.flatnonzero((cannot > 0) & (others == 0))).size:
+        elif folder.needed and (read_only := np.flatnonzero((unwritable > 0) & (not_shared == 0))).size:
             where = some(hosts[rank] for rank in read_only)
             state += f"; not writable on {where}"
             report.warnings.append(f"ranks on {where} cannot write to {path}. {folder.if_private}")
@@ -75,7 +80,7 @@ def _existing(path: Path) -> tuple[Path, int]:
 
 
 def _mark(path: Path, cleanup: ExitStack) -> dict[str, Any]:
-    """Write a token where the folder is or would be made. If that fails, its listing must do."""
+    """Write a token into the folder or its nearest existing parent. If that fails, record a digest of its listing instead."""
     folder, up = _existing(path)
     token = folder / f".decentral-check-{secrets.token_hex(8)}"
     cleanup.callback(_remove, token)

@@ -16,15 +16,15 @@ from decentral.neighborhood.watchdog import watch
 Pair = tuple[int, int]
 TAG = 31004
 TURNS = 12
-"""Turns at most, within hosts and again between hosts, so that the time does not grow with the graph."""
+"""The most turns of measurements within hosts, and again between hosts, so that the time does not grow with the graph."""
 PINGS, PING_SECONDS = 30, 0.03
-"""Round trips of a link at most, and the seconds after which three are enough."""
+"""A latency is measured with at most PINGS round trips. After three, it stops once they total PING_SECONDS."""
 SHORTEST, LONGEST, TRANSFER_SECONDS = 1 << 14, 1 << 24, 0.06
-"""A message grows from the first to the second number of bytes, until it takes so many seconds."""
+"""A test message grows from SHORTEST to at most LONGEST bytes, until it takes TRANSFER_SECONDS."""
 TRANSFERS = 5
 """Messages of that size at most."""
 OUTLIER = 4.0
-"""A link is reported if the median of its kind has this multiple of its bandwidth."""
+"""The factor by which a link's bandwidth or latency must stand out to be reported."""
 
 
 class Link(NamedTuple):
@@ -36,9 +36,9 @@ class Link(NamedTuple):
 
 
 def schedule(pairs: Iterable[Pair], hosts: Sequence[str]) -> list[list[Pair]]:
-    """The pairs to measure in each turn. A host has one pair per turn, which then has its network and its memory alone.
+    """Return the pairs of ranks to measure in each turn. A host is in at most one pair per turn, so that they do not interfere.
 
-    Each pair of hosts comes once before any comes again.
+    Each pair of hosts is measured once before any is repeated.
     """
     seen: Counter[frozenset[str]] = Counter()
     ordered = []
@@ -65,7 +65,8 @@ def measure(ranks: Ranks, pairs: Sequence[Pair], hosts: Sequence[str]) -> list[L
                 peer, leads = a + b - ranks.rank, ranks.rank == a
                 latency = _latency(ranks.comm, peer, leads)
                 bandwidth = min(_bandwidth(ranks.comm, peer, sends, latency) for sends in (leads, not leads))
-                own += [Link((a, b), latency, bandwidth)] * leads
+                if leads:
+                    own.append(Link((a, b), latency, bandwidth))
         idle_barrier(ranks)
     return [link for links in ranks.comm.allgather(own) for link in links]
 
@@ -122,12 +123,13 @@ def _bandwidth(comm: Any, peer: int, sends: bool, latency: float) -> float:
 
 
 def report_links(report: Report, links: Sequence[Link], hosts: Sequence[str], graph: str, pairs: int) -> None:
-    """The links within and between hosts, and the slowest. pairs : how many the graph has"""
+    """Report the links within and between hosts, and the slowest one. `pairs` is the number of links that the graph has."""
 
     def named(link: Link) -> str:
         return " and ".join(f"rank {rank} on {hosts[rank]}" for rank in link.ranks)
 
-    lines = [f"{graph}: {counted(pairs, 'link')} between ranks" + f", {len(links):,} measured" * (len(links) < pairs)]
+    measured = f", {len(links):,} measured" if len(links) < pairs else ""
+    lines = [f"{graph}: {counted(pairs, 'link')} between ranks{measured}"]
     for kind, apart in ("within hosts", False), ("between hosts", True):
         if not (found := [link for link in links if (hosts[link.ranks[0]] != hosts[link.ranks[1]]) == apart]):
             continue
@@ -148,7 +150,7 @@ def report_links(report: Report, links: Sequence[Link], hosts: Sequence[str], gr
 
 
 def rate(bandwidth: float) -> str:
-    """Bytes per second, in bits."""
+    """Format a bandwidth, given in bytes per second, in bits per second."""
     return _scaled(8 * bandwidth, {"Gbit/s": 1e9, "Mbit/s": 1e6, "kbit/s": 1e3})
 
 

@@ -17,13 +17,17 @@ MUST_AGREE = {
     "decentral": "install the same version on all hosts, or use a shared environment",
     "kernels": "reinstall decentral with a C compiler on all hosts, or set DECENTRAL_KERNELS=numpy on all hosts",
 }
-"""What a run refuses to start without, and the remedy."""
+"""The software that must be the same on all ranks for a run to start, with the remedy for a mismatch."""
 
 
 class Process(NamedTuple):
-    """What a rank says about itself.
+    """What a rank reports about itself.
 
-    online : cores of its machine;  threads : of the compiled kernels;  software : versions by name
+    Attributes:
+        seat: Its host, cores and CPU quota.
+        online: The number of cores of its machine.
+        threads: The number of threads of its compiled kernels.
+        software: Versions by name.
     """
 
     seat: host.Seat
@@ -57,7 +61,9 @@ def report_hosts(report: Report, processes: Sequence[Process], launcher: str) ->
     crowding = {name: host.crowding([seats[rank] for rank in ranks]) for name, ranks in hosts.items()}
     if crowded := [name for name, (ranks, _) in crowding.items() if ranks]:
         ranks, cores = crowding[crowded[0]]
-        also = f", and cores are also oversubscribed on {counted(len(crowded) - 1, 'other host')}" * (len(crowded) > 1)
+        also = ""
+        if len(crowded) > 1:
+            also = f", and cores are also oversubscribed on {counted(len(crowded) - 1, 'other host')}"
         report.warnings.append(
             f"{ranks} ranks compete for {counted(cores, 'core')} on {crowded[0]}{also}. Start fewer ranks, with more agents "
             "each, or give them more cores (srun --cpus-per-task, mpirun --bind-to)"
@@ -71,7 +77,7 @@ def report_software(report: Report, processes: Sequence[Process]) -> None:
     differing = [name for name in first if len(variants[name]) > 1]
     report.line("MPI", f"{first['MPI']}, thread level {first['thread level']}")
     versions = ", ".join(f"{name} {first[name]}" for name in ("decentral", "Python", "NumPy", "kernels"))
-    report.line("software", f"{versions}: {'NOT ' * bool(differing)}the same on all ranks")
+    report.line("software", f"{versions}: {'NOT ' if differing else ''}the same on all ranks")
     for name in differing:
         where = [
             f"{value} on {some(processes[rank].seat.host for rank in ranks)} ({counted(len(ranks), 'rank')})"

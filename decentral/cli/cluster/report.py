@@ -11,9 +11,12 @@ NAMED = 4
 
 
 class Report:
-    """Rank 0 prints each line at once, so that the last one shows where a check got stuck.
+    """The output of the check. Each line is printed at once, so that the last one shows where a check hangs.
 
-    errors : what would break a run;  warnings : what would slow it, or break only some uses. Each has its remedy
+    Attributes:
+        prints: Whether this rank prints.
+        errors: Problems that would break a run, each with its remedy.
+        warnings: Problems that would slow a run or break only some uses, each with its remedy.
     """
 
     def __init__(self, prints: bool = True):
@@ -37,7 +40,7 @@ class Report:
 
 def counted(count: int, noun: str) -> str:
     """Such as "1 rank" or "1,000 ranks"."""
-    return f"{count:,} {noun}{'s' * (count != 1)}"
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def some(items: Iterable[object], between: str = ", ") -> str:

@@ -23,10 +23,15 @@ from decentral.launcher import launched
 
 
 def launch(arguments: Sequence[str], venv: Path | None = None, use_slurm: bool = False) -> int:
-    """Start the ranks. This process becomes mpirun, unless the job must be supervised; then its exit status is returned.
+    """Start the ranks. This process is replaced by mpirun, unless the job must be supervised.
 
-    venv : the environment of launch/mpirun.sh, whose commands are passed on as they are. By default, that of this Python.
-    use_slurm : use srun even outside a job, where it asks for an allocation
+    Args:
+        arguments: The arguments of `decentral launch`.
+        venv: The environment of launch/mpirun.sh, whose command is passed on unchanged. By default it is that of this Python.
+        use_slurm: Whether to use srun even outside a job, where it requests an allocation.
+
+    Returns:
+        The exit status.
     """
     use_slurm |= venv is None and slurm.in_job()
     request = parse(arguments, slurm.tasks() if use_slurm else None)

@@ -15,9 +15,9 @@ PROBE_SECONDS = 20
 
 
 def on_answering_hosts(mpirun: Mpirun, request: Request, scratch: Path) -> tuple[Request, list[str]]:
-    """The request for the hosts that answer, with at most as many ranks as they have slots, and the names of the others.
+    """Return the request restricted to the hosts that answer and to their slots, and the names of the other hosts.
 
-    scratch : a folder for the shortened hostfile
+    A shortened hostfile is written into the folder `scratch`.
     """
     option, value = request.hosts or ("--hostfile", next(filter(None, map(os.environ.get, HOSTFILES)), ""))
     is_file = option.endswith(("file", "-f"))

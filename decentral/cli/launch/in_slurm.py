@@ -62,9 +62,9 @@ def launcher(request: Request, path: str) -> Mpirun:
 
 
 def _protocol(open_mpi: int) -> str | None:
-    """The value for `srun --mpi`; "" to leave it to srun, and None if srun cannot start this MPI.
+    """Return the value for `srun --mpi`, "" to use srun's default, or None if srun cannot start this MPI.
 
-    open_mpi : the major version of Open MPI, or 0 for another MPI
+    `open_mpi` is the major version of Open MPI, or 0 for another MPI.
     """
     if given := os.environ.get("SLURM_MPI_TYPE"):
         return given

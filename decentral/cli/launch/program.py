@@ -24,17 +24,13 @@ def own_command() -> tuple[str, ...]:
 
 
 def complete(request: Request, path: str) -> tuple[str, ...]:
-    """Expand `config.toml`, `run config.toml`, `train.py` and `python ...` to commands of this Python.
-
-    path : the PATH of the ranks
-    """
+    """Expand `config.toml`, `run config.toml`, `train.py` and `python ...` to commands of this Python. `path` is the ranks' PATH."""
     first, *rest = request.command
     if request.ranks < 1:
         raise ConfigError(f"-n {request.ranks}: give at least 1 rank")
     suffix = Path(first).suffix.lower()
-    found_elsewhere = request.hosts or {"wd", "wdir", "path"} & {
-        word.lstrip("-").split("=")[0] for word in request.options
-    }
+    given = {word.lstrip("-").split("=")[0] for word in request.options}
+    found_elsewhere = request.hosts or given & {"wd", "wdir", "path"}
     is_program = shutil.which(first, path=path) is not None
     if first == "decentral":
         return (*own_command(), *rest)

@@ -17,10 +17,7 @@ SHEBANG_BYTES = 256
 
 
 def wrapped(command: tuple[str, ...], path: str) -> tuple[str, ...]:
-    """The command with the wrapper. The commands of decentral and of other programs are returned as they are.
-
-    path : the PATH of the ranks
-    """
+    """Insert the wrapper into a command of this Python, unless it runs decentral. `path` is the ranks' PATH."""
     python, *arguments = _with_interpreter(command, path)
     if not _is_this_python(python, path):
         return command

@@ -1,4 +1,4 @@
-"""Watch mpirun, and start a run that was lost again.
+"""Supervise mpirun, and restart a run whose ranks were lost.
 
 The exit status of mpirun does not say whether a run has ended: it may be 0 after a host or all ranks were lost. The records
 of `cli.status` do.
@@ -95,7 +95,7 @@ def supervise(mpirun: Mpirun, request: Request, stop: StopSignals) -> int:
                     )
                 return job.status or 1
             restarts -= 1
-            if job.begun:  # before that, what --force is to replace is still there
+            if job.begun:  # until then the old run still exists, so --force must stay
                 request = request.resumed()
             current, missing = on_answering_hosts(mpirun, request, Path(scratch))
             fewer = f", with {current.ranks} of {request.ranks} ranks: no answer from {', '.join(missing)}"

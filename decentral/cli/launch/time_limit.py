@@ -27,10 +27,10 @@ RETRY = 30
 
 
 def margin(seconds_left: int) -> int:
-    """How many seconds before the limit to stop ranks that start with so many left."""
+    """Return how many seconds before the time limit to stop the ranks, given the seconds left at their start."""
     given = os.environ.get(MARGIN, "")
     if given and not given.isdecimal():
-        raise ConfigError(f'{MARGIN}="{given}": give an integer of seconds, or 0 to run until the time limit')
+        raise ConfigError(f'{MARGIN}="{given}": give an integer number of seconds, or 0 to run until the time limit')
     if given and 0 < seconds_left <= int(given):
         raise ConfigError(f"{MARGIN}={given}: give fewer seconds than the {seconds_left} that this job has left")
     return int(given) if given else _default_margin(seconds_left)
@@ -48,9 +48,10 @@ def wait_if_preempted() -> None:
 
 
 class JobSignals(StopSignals):
-    """A context in which the ranks get SIGTERM when the time limit is near, or when this process gets it or SIGINT.
+    """A context in which the ranks get SIGTERM when the time limit is near, or when this process gets SIGTERM or SIGINT.
 
-    signal_steps : whether the steps of the child may be signalled. They may not if they have daemons that would kill their ranks
+    Args:
+        signal_steps: Whether the child's job steps may be signalled. That is unsafe if their daemons would kill the ranks.
     """
 
     def __init__(self, signal_steps: bool) -> None:
