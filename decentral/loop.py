@@ -54,6 +54,8 @@ class Setup:
         first: Rounds completed before agents were lost. The method restarts, and k continues from this number.
         warnings: Settings that the convergence theory of the method does not cover.
         search_failed: Whether the step-size search found nothing that converges, so that formulas are used.
+        forecast: The prediction of the step-size search in words, such as "120 rounds for gap = 1e-08", or "".
+        compressor_report: If the compressor was "auto", a line for each candidate with its measured cost.
         others_arrive: Always None. It exists for programs written against version 0.1.0.
     """
 
@@ -72,6 +74,8 @@ class Setup:
     first: int = 0
     warnings: list[str] = field(init=False, default_factory=list)
     search_failed: bool = field(init=False, default=False)
+    forecast: str = field(init=False, default="")
+    compressor_report: list[str] = field(init=False, default_factory=list)
     others_arrive: Callable[[], bool] | None = field(init=False, default=None, repr=False)
 
     def __post_init__(self) -> None:

@@ -46,6 +46,7 @@ class Links:
         ordered: Whether the nodes are numbered in the order in which they are listed.
         notes: The reader's other decisions. They go into `Graph.reading`, which is compared when a run resumes.
         warning: What the user should check.
+        ignores_weights: Whether the warning is that the file looks like a mixing matrix, whose weights are not used.
         positions: The coordinates of the nodes, if the file has them.
         matrix: The entries, dense or sparse, if the file is a matrix.
         labeled: Whether that matrix names its rows.
@@ -60,6 +61,7 @@ class Links:
     ordered: bool = False
     notes: list[str] = field(default_factory=list)
     warning: str = ""
+    ignores_weights: bool = False
     positions: list[Any] | None = None
     matrix: Any = None
     labeled: bool = False
@@ -162,6 +164,7 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
             "names in natural order (2 before 10)" if graph.order == "natural" else "names in text order (10 before 2)"
         )
     graph.reading, graph.note = "; ".join(notes), links.warning
+    graph.ignores_weights = links.ignores_weights
     return graph
 
 
@@ -187,6 +190,7 @@ def of_matrix(a: Any, file: Path | str, options: Options, names: list[str] | Non
     links.matrix, links.labeled = a, names is not None
     if np.diag(a).any() and mixes:
         links.warning = f'{file} looks like a mixing matrix, and only its edges are used: graph.weights = "{file}" takes its weights, too'
+        links.ignores_weights = True
     if np.diag(a).any():
         links.notes.append("diagonal ignored")
     if (a[joined] != 1).any():

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from decentral import compressors, logs
-from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices
+from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices, with_defaults
 from decentral.algorithms.cohorts import vector_price
 from decentral.algorithms.facts import Facts
 from decentral.autotune import compression, step_sizes
@@ -46,8 +46,11 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     if stated.estimator in LOCAL and is_auto(searches.setup.method, "step_size"):
         searches = _with(searches, step_size=1.0)
     table = stored.get("compressor")
+    compressor_report: list[str] = []
     if table is None and compressor_of(searches.setup.method).name == "auto":
-        table = _compressor(searches.setup, stated, ranks)
+        table, compressor_report = _choose_compressor(searches.setup, stated, ranks)
+    for line in compressor_report:
+        log.info(f"compressor auto: {line}")
     if table is not None:
         searches = _with(searches, compressor=compressors.build(table))
     if not stored and np.isnan(stated.L) and is_auto(searches.setup.method, "step_size"):
@@ -60,11 +63,13 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     numbers = ranks.share(lambda: _formulas(method, searches.facts, str(searches.setup.hood.dtype)))
     warnings = _theory_warnings(replace(method, **numbers), searches.facts)  # step sizes from a search need no theory
     chosen, first, failed = FORMULAS, None, dict[str, Any]()
+    forecast = ""
     if checkpoint is not None and stored:
         chosen = Candidate(stored_numbers, checkpoint.expected)
         failed = checkpoint.attempts[0]["parameters"] if checkpoint.attempts else {}
     elif not formulas and (first := searches.first()) is not None:
-        warnings += _report(searches, first)
+        forecast, search_warnings = _report(searches, first)
+        warnings += search_warnings
         *_, chosen = islice(candidates(searches, first), restart + 1)
         failed = first.numbers
     numbers |= chosen.numbers
@@ -74,7 +79,16 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     method = replace(method, **numbers)
     setup = replace(searches.setup, method=method, parameters=parameters, facts=stated, expected=chosen.expected)
     setup.warnings, setup.search_failed = warnings, first is not None and first.expected is None
+    setup.forecast = forecast
+    setup.compressor_report = compressor_report
     return setup
+
+
+def by_formulas(method: Any, facts: Facts, ranks: Ranks, dtype: str) -> tuple[Any, list[str]]:
+    """Return the method with the values of its formulas for "auto", and its warnings. It needs no losses. COLLECTIVE."""
+    method = replace(method, **open_choices(method))
+    method = replace(method, **ranks.share(lambda: _formulas(method, facts, dtype)))
+    return with_defaults(method), _theory_warnings(method, facts)
 
 
 def _with(searches: Searches, **values: Any) -> Searches:
@@ -102,8 +116,8 @@ def _theory_warnings(method: Any, facts: Facts) -> list[str]:
     return warnings
 
 
-def _report(searches: Searches, chosen: Candidate) -> list[str]:
-    """Log the result of the first search, and return warnings about it."""
+def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
+    """Log the result of the first search. Return its prediction in words, or "" if it has none, and warnings about it."""
     e, method = searches.experiment, searches.setup.method
     unscaled = searches.setup.data is not None and searches.facts.L > 100 and e.data.get("scale") is None
     scaling = '. Features of very different magnitudes can cause this: data.scale = "standard" standardizes them'
@@ -115,7 +129,7 @@ def _report(searches: Searches, chosen: Candidate) -> list[str]:
             tried = (
                 f"other step sizes that were tried with step_size = {given:g}, so it uses its default formulas for them"
             )
-        return [f"the method {reached} with none of the {tried}: better ones may exist{hint}"]
+        return "", [f"the method {reached} with none of the {tried}: better ones may exist{hint}"]
     goal, rounds = "an error reduction of 1e10", chosen.expected
     if chosen.to_target is not None:
         aims = [name for mean, worst in WORST.items() for name in (worst, mean) if name in e.target]
@@ -123,9 +137,12 @@ def _report(searches: Searches, chosen: Candidate) -> list[str]:
         goal, rounds = ", ".join(f"{name} = {e.target[name]:g}" for name in metrics), chosen.to_target
     if method.floor and rounds >= e.rounds:
         log.info(f"step sizes chosen in {chosen.seconds:.1f} s: those that come nearest to {goal}")
-        return [f"{e.rounds:,} rounds are too few for {goal}{hint}"] * unscaled
-    log.info(f"step sizes chosen in {chosen.seconds:.1f} s: expects {rounds:.0f} rounds for {goal}")
-    return [f"{goal} would take {rounds:,.0f} rounds{hint}"] * (unscaled and rounds > MANY_ROUNDS)
+        return "", [f"{e.rounds:,} rounds are too few for {goal}{hint}"] if unscaled else []
+    forecast = f"{rounds:.0f} rounds for {goal}"
+    log.info(f"step sizes chosen in {chosen.seconds:.1f} s: expects {forecast}")
+    if unscaled and rounds > MANY_ROUNDS:
+        return forecast, [f"{goal} would take {rounds:,.0f} rounds{hint}"]
+    return forecast, []
 
 
 def _with_learning_rate(searches: Searches) -> Facts:
@@ -173,19 +190,18 @@ def _cheapest(searches: Searches, names: list[str]) -> Searches:
     return best
 
 
-def _compressor(setup: Setup, facts: Facts, ranks: Ranks) -> dict[str, Any]:
-    """The configuration table of the compressor that "auto" stands for, by measurement. COLLECTIVE."""
+def _choose_compressor(setup: Setup, facts: Facts, ranks: Ranks) -> tuple[dict[str, Any], list[str]]:
+    """Measure the candidates for compressor "auto". Return the table of the best, and a report on all. COLLECTIVE."""
     method: Any = setup.method
     tables, methods, excluded = compression.candidates(method, facts)
-    for message in excluded:
-        log.info(f"compressor auto: {message}")
+    report = list(excluded)
     if len(tables) == 1:
-        log.info("compressor auto: identity <- chosen, because all other candidates were left out")
-        return dict(tables[0])
+        report.append("identity <- chosen, because all other candidates were left out")
+        return dict(tables[0]), report
     predictions, caveat = compression.predict(setup, tables, methods, method.compressor, facts)
     if caveat:
-        log.info(f"compressor auto: {caveat}; 8-bit quantization is taken to need as many rounds as no compression")
+        report.append(f"{caveat}; 8-bit quantization is assumed to need as many rounds as no compression")
     best = ranks.share(lambda: compression.choose(predictions).table)
     for prediction in predictions:
-        log.info(f"compressor auto: {prediction}" + (" <- chosen" if prediction.table == best else ""))
-    return best
+        report.append(f"{prediction} <- chosen" if prediction.table == best else str(prediction))
+    return best, report

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -66,13 +65,14 @@ def skew(holdings: Sequence[Mapping[str, Any]], weights: MixingMatrix) -> tuple[
     return tuple(np.abs(shares - together).sum(axis=1) / 2 for shares in (own, weights.apply(own)))  # type: ignore[return-value]
 
 
-def _plan(experiment: Experiment, what: str, messages: Sequence[str]) -> list[str]:
-    """The lines that say what runs, when it stops, and what the step-size search predicts in its `messages`."""
+def _plan(experiment: Experiment, what: str, forecast: str) -> list[str]:
+    """Return the lines that say what runs, when it stops, and what the step-size search predicts."""
     levels = " and ".join(f"{metric} ≤ {level:g}" for metric, level in experiment.target.items())
     stops = f"at {levels}, or after" if levels else "after"
-    forecasts = [text.partition(": expects ")[2] for text in messages if ": expects " in text]
     lines = [f"runs       {what}", f"stops      {stops} {experiment.rounds} rounds"]
-    return lines + [f"expects    {text}" for text in forecasts]
+    if forecast:
+        lines.append(f"expects    {forecast}")
+    return lines
 
 
 @dataclasses.dataclass(frozen=True)
@@ -173,15 +173,14 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
 
     Rounds are computed until one communicates. Nothing is written.
     """
-    messages: list[str] = []
     here = Ranks()
     alone = replace(experiment, transport=TransportTable())  # the placement may be for `ranks` ranks
-    with logs.listening(lambda level, text: messages.append(text) if level == logging.INFO else None):
+    with logs.listening(mute=True):
         made = setup(alone, ranks=here, optimum=False)
     method: Any = made.method
     typical = {"fixed_steps": True, "alone": 0}  # otherwise the measured round may be unusually short or long
     typical = {name: value for name, value in typical.items() if hasattr(method, name)}
-    warnings = made.warnings
+    warnings, forecast, compressor_report = made.warnings, made.forecast, made.compressor_report
     made = dataclasses.replace(made, method=dataclasses.replace(method, **typical))
     graph = made.graph
     placement = place(graph.n_agents, ranks, experiment.transport.placement, experiment.seed)
@@ -190,12 +189,12 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
     lines = [card(graph, [made.weights]), "", f"problem    {constants(record['problem'])}"]
     lines += _data_lines(made, record["data"])
     lines += [f"method     {title(record)}", *(f"             {line}" for line in parameters(record["parameters"]))]
-    if "compressor" in made.parameters:  # it was "auto"
-        messages = [text for text in messages if not text.startswith(f"{graph.name} read as")]  # the card has it
-        lines += [*messages, "           measured here, in one process; a run measures again on its ranks and network"]
+    if compressor_report:
+        lines += [f"compressor auto: {line}" for line in compressor_report]
+        lines.append("           measured here, in one process; a run measures again on its ranks and network")
     lines += _rank_lines(made, placement, ranks)
     summary = [
-        *_plan(experiment, f"{title(record)} on {graph.name}, {graph.n_agents} agents", messages),
+        *_plan(experiment, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
         *costs,
         _memory_line(experiment, made, ranks),
         *(f"warning    {text}" for text in warnings),

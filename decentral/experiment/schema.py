@@ -346,6 +346,15 @@ class Experiment(Top, frozen=True, dict=True):
         return algorithms.build(table), estimators.build(named(estimator, "algorithm.estimator"))
 
 
+def copy_digest(source: Experiment, target: Experiment) -> None:
+    """Let `target` use the digest of `source`, which is the same configuration with its files already hashed.
+
+    `target.folder` then opens no file, which matters on a host that has only some of the agents' files.
+    """
+    for name in ("essence", "digest", "setting"):  # the cached properties that depend on the content of files
+        target.__dict__[name] = getattr(source, name)
+
+
 def _check_faults(faults: list[Fault]) -> None:
     lost = [agent for fault in faults for agent in fault.agents]
     if twice := [agent for agent in lost if lost.count(agent) > 1]:

@@ -60,6 +60,8 @@ class Graph:
 
     note = ""
     """A remark about the source of the graph, shown as a warning."""
+    ignores_weights = False
+    """Whether the source has edge weights that are not used. `note` then says so."""
     names: tuple[str, ...] | None = None
     """The node name of each agent, or None if the nodes are called 0 … N−1. After `without` it still has the names of
     all agents, so that agent i is called ``names[ids[i]]``."""
@@ -168,6 +170,7 @@ class Graph:
         result.set_names([str(node) for node in nodes])
         if any(np.any(weight != 1) for *_, weight in graph.edges(data="weight", default=1)):
             result.note = f'the edge weights of "{name}" are ignored: graph.weights sets the mixing matrix'
+            result.ignores_weights = True
         return result
 
     def set_names(self, names: Sequence[str]) -> None:

@@ -104,8 +104,7 @@ def check_faults(e: Experiment, graph: Graph, placement: Array, ranks: int) -> N
 
 def check_problem(e: Experiment, method: Algorithm, problem: Problem, data: Data | None, hood: Neighborhood) -> None:
     """The problem must suit the compressor, the metrics and the method, and start alike on all ranks. COLLECTIVE."""
-    if getattr(compressor_of(method), "varying", False):
-        _check_variable_length(e, method, problem.d)
+    check_variable_length(e, method, problem.d)
     if problem.start is not None and e.x0 != "random":
         digest = float(crc32(problem.start.tobytes()))
         if hood.max(np.array([digest, -digest])).sum():
@@ -151,8 +150,11 @@ def _check_distillation(e: Experiment, method: Algorithm, problem: Problem) -> N
         )
 
 
-def _check_variable_length(e: Experiment, method: Algorithm, d: int) -> None:
+def check_variable_length(e: Experiment, method: Algorithm, d: int) -> None:
+    """A compressor whose messages vary in length needs a federated method, the CPU, and layers that add up to `d` entries."""
     compressor = compressor_of(method)
+    if not getattr(compressor, "varying", False):
+        return
     if not method.common:
         raise ConfigError(
             f"{compressor.name} sends rows of varying length, which are for federated methods; {method.label} expects one length "

@@ -20,20 +20,18 @@ from decentral.data import sparse
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
 from decentral.experiment import Experiment, memory
-from decentral.experiment.assembly import Data, build_graph, build_mixing, without_data
+from decentral.experiment.assembly import Data, without_data
 from decentral.experiment.checkpoint import Checkpoint
-from decentral.experiment.graphs import topologies
 from decentral.experiment.metrics import GAPS
 from decentral.experiment.records import read_record
 from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph, MixingMatrix
 from decentral.loop import Setup
-from decentral.neighborhood import Neighborhood, place
+from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, kernel_threads
-from decentral.neighborhood.unreliable import Unreliable
 from decentral.problems import Problem
 from decentral.problems.reference import optimum
-from decentral.runner import checks, sites
+from decentral.runner import checks, network, sites
 from decentral.runner.cache import MAX_DATA, Cache, cache_for
 from decentral.state import Array
 
@@ -110,17 +108,19 @@ def build(
     # Other runs of the same setting have other rows than one with the first reader.
     cache = cache_for(e, ranks) if losses is None and not first_reader else Cache()
     kernels.use_threads(kernel_threads(e.transport.threads, ranks))
-    hosts = ranks.hosts()
     with host.single_threaded():
-        graph, weights = cache.once("network", lambda: _reused(cache, *_network(e, ranks, hosts.count(hosts[0]))))
+        graph, weights = cache.once("network", lambda: _network(e, ranks, cache))
         if checkpoint is not None and stored:
             _check_same_graph(checkpoint, stored, graph)
-        _note_graph_file(e, graph)
+        network.log_graph_file(e, graph)
         method, estimator = e.method()
         method = checks.with_needed_form(e, method, graph)
         checks.check_graph(e, method, graph)
         checks.check_network(e, method)
-        hood, placement = _neighborhood(e, ranks, graph, weights, own_losses=losses is not None)
+        hood = network.neighborhood(e, ranks, graph, weights, cublas=losses is None)
+        placement = hood.placement
+        if losses is None and (trouble := ranks.trouble()):
+            log.warning(trouble)
         if losses:
             data, problem = None, losses
         else:
@@ -168,25 +168,6 @@ def _uses_first_reader(e: Experiment, checkpoint: Checkpoint | None, requested: 
         log.info("the run reads its data file and assigns the rows as version 0.1.0 did, with which it began")
         return True
     return False
-
-
-def _neighborhood(
-    e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatrix, own_losses: bool
-) -> tuple[Neighborhood, Array]:
-    """Place the agents, and return the neighborhood of this rank and the rank of each agent. COLLECTIVE.
-
-    `own_losses` says that the caller of `setup` has given the losses.
-    """
-    if not e.network.is_reliable:
-        weights = Unreliable(weights, e.network.loss, e.network.burst, e.network.sleep)
-    placement = place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
-    checks.check_faults(e, graph, placement, ranks.size)
-    hood = ranks.neighborhood(graph, weights, placement, e)
-    if e.device != "cpu":
-        hood.to_device(_device(e, ranks, cublas=not own_losses))
-    if not own_losses and (trouble := ranks.trouble()):
-        log.warning(trouble)
-    return hood, placement
 
 
 def _drop_unfit_data(cache: Cache, e: Experiment, data: Data | None) -> None:
@@ -255,67 +236,20 @@ def _check_same_rows(checkpoint: Checkpoint, data: Data) -> dict[str, Any]:
     return {}
 
 
-def _note_graph_file(e: Experiment, graph: Graph) -> None:
-    if graph.reading:
-        log.info(f"{graph.name} read as: {graph.reading}")
-    if graph.note and (e.graph.weights == "metropolis" or "graph.weights" not in graph.note):
-        log.warning(graph.note)
-    matrix = isinstance(e.graph.weights, dict) and "matrix" in e.graph.weights
-    if graph.order == "natural" and "order" not in e.graph.params and (matrix or e.faults) and not e.gone:
-        log.warning(
-            f"{'graph.weights' if matrix else 'faults'} refers to agents by number. The nodes of {graph.name} are numbered in "
-            'natural order, and version 0.1.0 sorted them as text: set graph.params.order = "natural" or "text"'
-        )
+def _network(e: Experiment, ranks: Ranks, cache: Cache) -> tuple[Graph, MixingMatrix]:
+    """Return the graph and its weights, once rank 0 has checked that its machine has the memory for the run. COLLECTIVE.
 
+    If the previous setting had the same graph, that object is returned, because its spectrum is known.
+    """
+    hosts = ranks.hosts()
 
-def _network(e: Experiment, ranks: Ranks, ranks_here: int) -> tuple[Graph, MixingMatrix]:
-    """The graph and its weights, once rank 0 has checked that the ranks of its machine have the memory. COLLECTIVE."""
-    network: tuple[Graph, MixingMatrix] | None = None
+    def check_memory(agents: int, arcs: float) -> None:
+        memory.check(e, agents, arcs, ranks.size, hosts.count(hosts[0]))
 
-    def make() -> dict[str, Any]:
-        nonlocal network
-        size = topologies.size(e.graph.topology, e.graph.agents, e.graph.params)
-        if size:
-            memory.check(e, *size, ranks.size, ranks_here)
-        graph = build_graph(e)
-        if not size:
-            memory.check(e, graph.n_agents, graph.n_arcs, ranks.size, ranks_here)
-        # Refuse a wrong placement before the weights, which may take long.
-        place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
-        weights = build_mixing(e, graph)
-        network = graph, weights
-        return {
-            "agents": graph.n_agents, "tail": graph.tail, "head": graph.head, "name": graph.name, "ids": graph.ids,
-            "weights": weights.weights, "mixing": weights.name, "changes": graph.changes is not None,
-            "names": graph.names, "reading": graph.reading, "order": graph.order, "left out": graph.left_out,
-        }  # fmt: skip
-
-    shared = ranks.share(make)
-    if network is not None:
-        return network
-    if shared["changes"]:  # each rank computes the edges of a round by itself
-        graph = build_graph(e)
-        return graph, build_mixing(e, graph)
-    graph = Graph(shared["agents"], shared["tail"], shared["head"], shared["name"])
-    graph.ids, graph.reading, graph.order = shared["ids"], shared["reading"], shared["order"]
-    graph.names = tuple(shared["names"]) if shared["names"] else None
-    graph.left_out = tuple(shared["left out"])
-    return graph, MixingMatrix(graph, shared["weights"], shared["mixing"])
-
-
-def _reused(cache: Cache, graph: Graph, weights: MixingMatrix) -> tuple[Graph, MixingMatrix]:
-    """The network of the previous setting if it is equal to this one, also in what its file says."""
+    graph, weights = network.graph_and_weights(e, ranks, check_memory)
     old, old_weights = cache.reuse_network(graph, weights)
     same = (old.names, old.reading, old.note) == (graph.names, graph.reading, graph.note)
     return (old, old_weights) if same else (graph, weights)
-
-
-def _device(e: Experiment, ranks: Ranks, cublas: bool) -> Any:
-    """The GPU of this rank. COLLECTIVE."""
-    from decentral.self_check import gpu_kernels
-
-    local_rank = ranks.local_rank()
-    return ranks.together(lambda: gpu_kernels.choose(e.device, local_rank, ranks.rank, cublas))
 
 
 def _losses(
@@ -384,11 +318,7 @@ def _f_star(e: Experiment, data: Data | None, problem: Problem, hood: Neighborho
 
 
 def _facts(setup: Setup) -> dict[str, Any]:
-    """The fields of `Facts` that describe the graph and the estimator."""
-    graph, weights, estimator = setup.graph, setup.weights, setup.oracle.estimator
-    l_l, l_u = graph.laplacian_extremes if graph.n_arcs else (1.0, 1.0)  # without arcs, any value does
-    return {
-        "d": setup.problem.d, "agents": graph.n_agents, "edges": graph.n_arcs // 2, "l_l": l_l, "l_u": l_u,
-        "degree_max": int(graph.degree.max()), "lambda_2": weights.lambda_2, "lambda_min": weights.lambda_min,
-        "estimator": estimator.name, "batch": int(getattr(estimator, "batch", 1)),
-    }  # fmt: skip
+    """Return the fields of `Facts` that describe the model's size, the graph and the estimator."""
+    estimator = setup.oracle.estimator
+    batch = int(getattr(estimator, "batch", 1))
+    return {"d": setup.problem.d, "estimator": estimator.name, "batch": batch} | network.graph_facts(setup.hood)

@@ -15,6 +15,7 @@ from decentral.data.site_paths import names_of, unclaimed
 from decentral.experiment import Experiment, memory
 from decentral.experiment.assembly import Data, build_graph, needs_dense, notes_on_keys
 from decentral.experiment.graphs import topologies
+from decentral.experiment.schema import copy_digest
 from decentral.experiment.site_files import SiteTable, combined, site_digest
 from decentral.graph import Graph
 from decentral.neighborhood import place
@@ -46,9 +47,7 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
     digests = ranks.gather(lambda: {i: {"digest": site_digest(e.data, names[i], names)} for i in own})
     table = SiteTable(e.data, combined(one["digest"] for one in digests), shared["agents"], shared["ranks"])
     found = replace(e, data=table)
-    essence = ranks.together(lambda: found.essence)
-    # These cached properties of the frozen `e` would otherwise read the files of all sites, which this host may lack.
-    vars(e).update(essence=essence, digest=found.digest, setting=found.setting)
+    ranks.together(lambda: copy_digest(found, e))
     return found
 
 

@@ -46,7 +46,7 @@ def method_name(e: Experiment) -> str:
 def checked_interval(every: Any, has_optimizer: bool) -> int:
     """Return the number of steps between two exchanges. Raises ConfigError."""
     if not hasattr(every, "real") or not every >= 1 or every % 1:
-        raise ConfigError(f"every = {every!r}: give an integer of steps, at least 1")
+        raise ConfigError(f"every = {every!r}: give an integer, at least 1")
     if every > 1 and not has_optimizer:
         raise ConfigError(
             f"every = {every}: counts an optimizer's steps, but no optimizer was passed: call join(model, optimizer)"

@@ -13,21 +13,18 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import logs
-from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import build_graph, build_mixing
 from decentral.experiment.graphs import topologies
 from decentral.graph import MixingMatrix, mixing
 from decentral.graph.pairing import Pairing
 from decentral.launcher import survivable
-from decentral.loop import Setup
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
-from decentral.problems.torch_module import layers_of
-from decentral.runner.prepare import setup
 from decentral.runner.recovery import without
 from decentral.state import Array
 from decentral.torch import tensors
+from decentral.torch.connection import Connection, connect
 from decentral.torch.job import Job
 from decentral.torch.link import Link, Traffic
 from decentral.torch.parameters import Exchanged
@@ -38,24 +35,6 @@ if TYPE_CHECKING:
 TAGS_PER_MODEL = 6
 MODELS = 5_000
 """The number of models after which the tags of their messages repeat."""
-
-
-class ParameterShapes:
-    """The sizes that a method needs to know of a model. They take the place of a `Problem`, since the script computes the losses."""
-
-    n, sizes, start, classes, convex = 1, np.ones(1, np.int64), None, 0, False
-
-    def __init__(self, parameters: dict[str, Exchanged]):
-        shapes = {name: tensors.real(one.tensor).shape for name, one in parameters.items()}
-        self.d = sum(shape.numel() for shape in shapes.values())
-        self.layers = layers_of(shapes)
-
-    def constants(self) -> tuple[Array, Array, Array]:
-        unknown = np.full(1, np.nan)
-        return unknown, unknown, unknown
-
-    def to_device(self, device: Any) -> ParameterShapes:
-        return self
 
 
 @dataclass
@@ -142,25 +121,19 @@ class Team:
         if former is not self._job.ranks and former.comm is not None and not survivable():
             former.comm.Free()
 
-    def connect(self, parameters: dict[str, Exchanged], device: str = "cpu") -> Setup:
-        """Build the graph and the method for the members. Collective over the team."""
+    def connect(self, parameters: dict[str, Exchanged], device: str = "cpu") -> Connection:
+        """Build the graph and the method for the members. All members must call it."""
         dtype: Any = str(tensors.working_type(one.tensor for one in parameters.values())).removeprefix("torch.")
         experiment = replace(self._for_members(), dtype=dtype, device=device)
         first = not self._rank_of_agent
-        with logs.listening(logs.to_stderr, mute=not first):
-            made = setup(experiment, ranks=self.ranks, formulas=True, losses=ParameterShapes(parameters))
-        if made.graph.changes is not None and not made.method.changing:
-            made.close()
-            raise ConfigError(
-                f"{made.method.label} runs on {made.graph.name}, which changes from round to round, only in "
-                'decentral.run: give a static graph, or algorithm="pairs"'
-            )
+        with logs.listening(logs.to_stderr, mute=not first or self.ranks.rank > 0):
+            connection = connect(experiment, self.ranks, sum(one.size for one in parameters.values()))
+        self.hood = connection.hood
         if first:
-            self._rank_of_agent = [self.names[rank] for rank in made.hood.placement]
-            self._graph_changes = made.graph.changes is not None
-        self.hood = made.hood
+            self._rank_of_agent = [self.names[rank] for rank in self.hood.placement]
+            self._graph_changes = self.hood.graph.changes is not None
         self._connected = True
-        return made
+        return connection
 
     def _for_members(self) -> Experiment:
         # Slow and lost ranks are handled here, and not by the method.

@@ -192,9 +192,9 @@ STOPS = """if True:
     if sys.argv[1] == "start":
         stop()
     from decentral import cli
-    from decentral.runner import prepare
+    from decentral.runner import network
     if sys.argv[1] == "set-up":
-        prepare.checks.check_faults = stop
+        network.checks.check_faults = stop
     status = cli.main(["run", "small.toml", "--set", "transport.timeout=2"])
     if sys.argv[1] == "end":
         stop()
@@ -226,11 +226,11 @@ BUSY = """if True:
     import hashlib, signal, sys
     signal.signal(signal.SIGINT, signal.default_int_handler)  # what a script starts with & is deaf to it
     from decentral import cli
-    from decentral.runner import prepare
+    from decentral.runner import network
     def work(*_):
         print("ready", flush=True)
         hashlib.pbkdf2_hmac("sha256", b"", b"", 2_000_000_000)  # no Python for many minutes
-    prepare.build_graph = work
+    network.build_graph = work
     sys.exit(cli.main(["run", "small.toml"]))"""
 
 
@@ -256,9 +256,9 @@ def test_others_may_work_as_long_as_they_like_in_a_set_up() -> None:
     code = """if True:
         import sys, time
         from decentral import cli
-        from decentral.runner import prepare
-        made = prepare.build_graph
-        prepare.build_graph = lambda e: time.sleep(2.5) or made(e)
+        from decentral.runner import network
+        made = network.build_graph
+        network.build_graph = lambda e: time.sleep(2.5) or made(e)
         sys.exit(cli.main(["run", "small.toml", "--set", "transport.timeout=1"]))"""
     status, _, err = mpirun(2, "-c", code)
     assert status == 0, err

@@ -317,6 +317,27 @@ def test_models_that_cannot_be_trained(make: Any, sentence: str) -> None:
         decentral.torch.join(make())
 
 
+@pytest.mark.parametrize(
+    ("algorithm", "message"),
+    [("kta", "join exchanges only parameters"), ({"name": "fedavg", "weights": "samples"}, "join does not know")],
+)
+def test_methods_that_need_the_data_are_refused(algorithm: Any, message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
+        decentral.torch.join(model_of(), algorithm=algorithm)
+
+
+@pytest.mark.parametrize("estimator", ["sgd", "saga", "adamw"])
+def test_an_estimator_gets_a_warning(estimator: str, capfd: pytest.CaptureFixture[str]) -> None:
+    decentral.torch.join(model_of(), algorithm="lead", estimator=estimator).close()
+    assert f'estimator "{estimator}" has no effect' in capfd.readouterr().err
+
+
+def test_the_metrics_of_a_configuration_play_no_part() -> None:
+    peers = decentral.torch.join(model_of(), algorithm="lead", metrics=["test_loss", "error_rate"])
+    assert peers.steps == 0
+    peers.close()
+
+
 def test_an_optimizer_that_is_not_called_is_noticed(capfd: pytest.CaptureFixture[str]) -> None:
     model = model_of()
     optimizer = torch.optim.SGD(model.parameters(), lr=0.1)

@@ -24,8 +24,6 @@ REFERENCE = {
     "algorithm": {"name": "lt-admm-cc"},
 }
 """The method, the graph and the conditioning for which sizes are compared."""
-AUTO = "compressor auto: "
-"""How the log messages of the choice begin."""
 
 
 def report_sizes(report: Report, links: Sequence[Link], threads: int) -> None:
@@ -42,7 +40,7 @@ def report_sizes(report: Report, links: Sequence[Link], threads: int) -> None:
         experiment.method()[0], made.facts, made.graph, made.weights, network, SIZES
     ).items():
         best, plain = compression.choose(found), found[0]
-        gain = f", {plain.cost / best.cost:.1f} times as fast as no compression" * (best is not plain)
+        gain = "" if best is plain else f", {plain.cost / best.cost:.1f} times as fast as no compression"
         lines.append(
             f"{d:>10,} parameters: {compression.describe(best.table)}, {duration(best.seconds)} per round{gain}"
         )
@@ -69,10 +67,8 @@ def report_configuration(report: Report, ranks: Ranks, experiment: Experiment) -
 
 
 def _set_up(ranks: Ranks, experiment: Experiment) -> tuple[int, list[str]]:
-    """The size of the model, and on all ranks what "auto" says about compressors. COLLECTIVE."""
-    said: list[str] = []
-    with logs.listening(lambda level, text: said.append(text)):
+    """Set up the experiment. Return the size of its model, and rank 0's report if the compressor is "auto". COLLECTIVE."""
+    with logs.listening(mute=True):
         made = setup(experiment, ranks=ranks, optimum=False, formulas=True)
     made.hood.close()
-    lines = [text.removeprefix(AUTO) for text in said if text.startswith(AUTO)]
-    return made.problem.d, ranks.share(lambda: {"lines": lines})["lines"]
+    return made.problem.d, ranks.share(lambda: {"lines": made.compressor_report})["lines"]

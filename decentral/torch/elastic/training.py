@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 
 from decentral import logs
 from decentral.experiment import Experiment
-from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
+from decentral.torch.connection import Connection
 from decentral.torch.elastic import catch_up
 from decentral.torch.elastic.matchmaking import Matchmaker, Position, State
 from decentral.torch.elastic.roster import AWAY, CLOSED, COPY, RESTING, SHARED, THAWED, Fact, Interrupted
@@ -28,13 +28,13 @@ log = logs.Logger(__name__, stderr=True)
 class ElasticTeam(Team):
     """A team that changes without a meeting. Only its first `connect` is collective."""
 
-    _setup: Setup | None = None
+    _connection: Connection | None = None
 
-    def connect(self, parameters: dict[str, Exchanged], device: str = "cpu") -> Setup:
-        if self._setup is None:
-            self._setup = super().connect(parameters, device)
+    def connect(self, parameters: dict[str, Exchanged], device: str = "cpu") -> Connection:
+        if self._connection is None:
+            self._connection = super().connect(parameters, device)
             self.ranks = Ranks()
-        return self._setup
+        return self._connection
 
     def form(self, group: Ranks, stays: bool) -> None:
         self.names = [name for name, member in group.all_gather((self.own_name, stays)) if member]

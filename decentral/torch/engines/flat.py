@@ -14,14 +14,39 @@ from typing import Any
 import numpy as np
 import torch
 
+from decentral import logs
 from decentral.errors import DivergedError
 from decentral.host import keep_freed_memory
+from decentral.loop import Setup
+from decentral.problems.torch_module import layers_of
+from decentral.state import Array
 from decentral.torch import gpus, tensors
 from decentral.torch.correction import Correction
 from decentral.torch.engines.coroutine import Rounds
 from decentral.torch.parameters import Exchanged
 from decentral.torch.shadow import Shadow
 from decentral.torch.team import Team
+
+log = logs.Logger(__name__)
+
+
+class ParameterShapes:
+    """What a method can learn about the script's model through `oracle.problem`.
+
+    Attributes:
+        d: The number of entries of the flat vector.
+        layers: For each layer, the slices of that vector and the shapes of its parameters.
+    """
+
+    def __init__(self, parameters: dict[str, Exchanged]):
+        shapes = {name: tensors.real(one.tensor).shape for name, one in parameters.items()}
+        self.d = sum(shape.numel() for shape in shapes.values())
+        self.layers = layers_of(shapes)
+
+    def constants(self) -> tuple[Array, Array, Array]:
+        """Return NaN for the three constants of `Problem.constants`, which are unknown for the script's loss."""
+        unknown = np.full(1, np.nan)
+        return unknown, unknown, unknown
 
 
 class FlatEngine:
@@ -39,7 +64,7 @@ class FlatEngine:
         if served is not None:
             tensors.select_device(served.tensor)
         with gpus.using(self._gpu):
-            setup = team.connect(parameters, "cpu" if served is None else f"cuda:{served.gpu}")
+            setup = _connect(team, parameters, "cpu" if served is None else f"cuda:{served.gpu}")
         self.parameters = parameters
         self.has_optimizer = team.has_optimizer
         self.hood = setup.hood
@@ -160,6 +185,20 @@ class FlatEngine:
 
     def close(self) -> None:
         self._release()
+
+
+def _connect(team: Team, parameters: dict[str, Exchanged], device: str) -> Setup:
+    """Connect the team, and check the kernels if the method runs on a GPU. `Rounds` becomes the oracle of the result."""
+    connection = team.connect(parameters, device)
+    shapes: Any = ParameterShapes(parameters)
+    setup = Setup(connection.method, connection.hood, oracle=None, problem=shapes)  # type: ignore[arg-type]
+    if setup.hood.device is not None:
+        from decentral.self_check import gpu_kernels  # only a GPU needs it
+
+        with logs.listening(logs.to_stderr, mute=team.ranks.rank > 0):
+            for warning in gpu_kernels.check_before_rounds(setup, team.ranks):
+                log.warning(warning)
+    return setup
 
 
 def _on_gpu(team: Team, parameters: dict[str, Exchanged]) -> Exchanged | None:

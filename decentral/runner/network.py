@@ -1,0 +1,109 @@
+"""The graph, the mixing matrix and the neighborhood of a configuration. Runs and `decentral.torch.join` both build them here.
+
+Rank 0 computes the graph and the weights and broadcasts them, so that all ranks have the same bits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from decentral import logs
+from decentral.experiment import Experiment
+from decentral.experiment.assembly import build_graph, build_mixing
+from decentral.experiment.graphs import topologies
+from decentral.graph import Graph, MixingMatrix
+from decentral.neighborhood import Neighborhood, place
+from decentral.neighborhood.ranks import Ranks
+from decentral.neighborhood.unreliable import Unreliable
+from decentral.runner import checks
+
+log = logs.Logger(__name__)
+
+
+def graph_and_weights(
+    e: Experiment, ranks: Ranks, check_memory: Callable[[int, float], None]
+) -> tuple[Graph, MixingMatrix]:
+    """Build the graph and its mixing matrix. COLLECTIVE.
+
+    Rank 0 calls `check_memory` with the numbers of agents and arcs, before it builds the graph if they are known by then.
+    """
+    built: tuple[Graph, MixingMatrix] | None = None
+
+    def build() -> dict[str, Any]:
+        nonlocal built
+        size = topologies.size(e.graph.topology, e.graph.agents, e.graph.params)
+        if size:
+            check_memory(*size)
+        graph = build_graph(e)
+        if not size:
+            check_memory(graph.n_agents, graph.n_arcs)
+        # Refuse a wrong placement before the weights, which may take long.
+        place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
+        weights = build_mixing(e, graph)
+        built = graph, weights
+        return {
+            "agents": graph.n_agents, "tail": graph.tail, "head": graph.head, "name": graph.name, "ids": graph.ids,
+            "weights": weights.weights, "mixing": weights.name, "changes": graph.changes is not None,
+            "names": graph.names, "reading": graph.reading, "order": graph.order, "left out": graph.left_out,
+        }  # fmt: skip
+
+    shared = ranks.share(build)
+    if built is not None:
+        return built
+    if shared["changes"]:  # each rank computes the edges of a round by itself
+        graph = build_graph(e)
+        return graph, build_mixing(e, graph)
+    graph = Graph(shared["agents"], shared["tail"], shared["head"], shared["name"])
+    graph.ids, graph.reading, graph.order = shared["ids"], shared["reading"], shared["order"]
+    graph.names = tuple(shared["names"]) if shared["names"] else None
+    graph.left_out = tuple(shared["left out"])
+    return graph, MixingMatrix(graph, shared["weights"], shared["mixing"])
+
+
+def log_graph_file(e: Experiment, graph: Graph) -> None:
+    """Tell the user how a graph file was read, and warn where that may not be what was meant."""
+    if graph.reading:
+        log.info(f"{graph.name} read as: {graph.reading}")
+    has_chosen_weights = e.graph.weights != "metropolis"
+    if graph.note and not (graph.ignores_weights and has_chosen_weights):
+        log.warning(graph.note)
+    matrix = isinstance(e.graph.weights, dict) and "matrix" in e.graph.weights
+    if graph.order == "natural" and "order" not in e.graph.params and (matrix or e.faults) and not e.gone:
+        log.warning(
+            f"{'graph.weights' if matrix else 'faults'} refers to agents by number. The nodes of {graph.name} are numbered in "
+            'natural order, and version 0.1.0 sorted them as text: set graph.params.order = "natural" or "text"'
+        )
+
+
+def neighborhood(e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatrix, cublas: bool) -> Neighborhood:
+    """Place the agents on the ranks, and return the neighborhood of this rank on its device. COLLECTIVE.
+
+    `cublas` says whether a GPU must also multiply matrices, as the built-in losses do.
+    """
+    if not e.network.is_reliable:
+        weights = Unreliable(weights, e.network.loss, e.network.burst, e.network.sleep)
+    placement = place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
+    checks.check_faults(e, graph, placement, ranks.size)
+    hood = ranks.neighborhood(graph, weights, placement, e)
+    if e.device != "cpu":
+        from decentral.self_check import gpu_kernels  # only runs on a GPU need it
+
+        local_rank = ranks.local_rank()
+        hood.to_device(ranks.together(lambda: gpu_kernels.choose(e.device, local_rank, ranks.rank, cublas)))
+    return hood
+
+
+def graph_facts(hood: Neighborhood) -> dict[str, Any]:
+    """Return the fields of `Facts` that describe the graph and the mixing matrix."""
+    graph = hood.graph
+    l_l, l_u = graph.laplacian_extremes if graph.n_arcs else (1.0, 1.0)  # without arcs, any value does
+    return {
+        "agents": graph.n_agents,
+        "edges": graph.n_arcs // 2,
+        "degree_max": int(graph.degree.max()),
+        "l_l": l_l,
+        "l_u": l_u,
+        "lambda_2": hood.mixing.lambda_2,
+        "lambda_min": hood.mixing.lambda_min,
+    }

@@ -1,0 +1,83 @@
+"""Build the graph, the neighborhood and the method for the ranks that train a model.
+
+The script computes the losses, so the tables [problem], [data] and [record] of a configuration play no part.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Any
+
+from decentral import host, kernels, logs
+from decentral.algorithms.facts import Facts
+from decentral.autotune.resolve import by_formulas
+from decentral.errors import ConfigError
+from decentral.experiment import Experiment, memory
+from decentral.graph import Graph
+from decentral.neighborhood import Neighborhood
+from decentral.neighborhood.ranks import Ranks, kernel_threads
+from decentral.runner import checks, network
+
+log = logs.Logger(__name__)
+
+
+@dataclass(frozen=True)
+class Connection:
+    """What an engine needs to exchange a model with the neighbors.
+
+    Attributes:
+        method: The method, in which every "auto" is replaced by a value.
+        hood: The neighborhood of this rank, which holds one agent.
+    """
+
+    method: Any
+    hood: Neighborhood
+
+
+def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
+    """Connect the ranks for a model with `d` entries, and log the warnings about the method. All ranks must call it.
+
+    Raises:
+        DecentralError: If the method, the graph and the compressor do not fit together. All ranks raise the same error.
+    """
+    kernels.use_threads(kernel_threads(experiment.transport.threads, ranks))
+    with host.single_threaded():
+        graph, weights = network.graph_and_weights(experiment, ranks, memory.check_graph)
+        network.log_graph_file(experiment, graph)
+        method = _checked_method(experiment, graph, d)
+        hood = network.neighborhood(experiment, ranks, graph, weights, cublas=False)
+        of_graph = ranks.share(lambda: network.graph_facts(hood))
+        # Nothing is known of the script's loss, and the script draws the samples.
+        facts = Facts(
+            L=math.nan, mu=math.nan, L_max=math.nan, d=d, samples=1.0, published=experiment.published, **of_graph
+        )
+        method, warnings = by_formulas(method, facts, ranks, experiment.dtype)
+    for warning in warnings:
+        log.warning(warning)
+    return Connection(method, hood)
+
+
+def _checked_method(experiment: Experiment, graph: Graph, d: int) -> Any:
+    """Return the method of a configuration, or raise ConfigError if a training script cannot run it on this graph."""
+    method, estimator = experiment.method()
+    method = checks.with_needed_form(experiment, method, graph)
+    checks.check_graph(experiment, method, graph)
+    checks.check_variable_length(experiment, method, d)
+    if graph.changes is not None and not method.changing:
+        raise ConfigError(
+            f"{method.label} runs on {graph.name}, which changes from round to round, only in "
+            'decentral.run: give a static graph, or algorithm="pairs"'
+        )
+    if method.public:
+        raise ConfigError(
+            f"{method.label} sends predictions on public samples, and join exchanges only parameters: "
+            "use decentral.run, or another algorithm"
+        )
+    if getattr(method, "weights", None) == "samples":
+        raise ConfigError(
+            'algorithm.weights = "samples" needs the number of samples on each rank, which join does not know: leave it out'
+        )
+    if estimator.name != "full":
+        log.warning(f'estimator "{estimator.name}" has no effect, because the script computes the gradients')
+    return method
