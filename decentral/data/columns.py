@@ -488,6 +488,6 @@ def _features(
                     "if it is one, list it in data.categorical"
                 )
         at += len(one["values"]) if "values" in one else 1
-    if encoded:  # `Site.describe` matches this text
+    if encoded and not table.is_site:  # the sites report their common encoding together
         table.note(f"text columns are one-hot encoded: {', '.join(encoded)}")
     return X, tuple(names), tuple(inputs) if any(len(one) > 1 for one in inputs) else ()

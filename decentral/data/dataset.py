@@ -122,6 +122,7 @@ class Raw(Struct, eq=False):
         held: The number of trailing rows that form the test set.
         alphabet: For text, the characters that X and `labels` index.
         indexed: Whether X is one site's LibSVM text, whose column numbers are the indices as written.
+        absent: The names in data.drop that one site's table lacks.
     """
 
     X: Array
@@ -137,6 +138,7 @@ class Raw(Struct, eq=False):
     inputs: tuple[dict[str, Any], ...] = ()
     indexed: bool = False
     codings: str = ""
+    absent: tuple[str, ...] = ()
 
 
 def stored(raw: Raw, wanted: bool | None, needs_dense: str, name: str) -> Raw:
@@ -283,9 +285,9 @@ def _held_out(keep: Array, first: int, test: float | None, seed: int, key: str =
         return keep, held
     pool = held if len(held) else keep
     most = len(pool) if len(held) else len(pool) - 1
-    count = round(test * len(pool)) if isinstance(test, float) else test
-    is_number = isinstance(test, int | float) and not isinstance(test, bool)
-    if not is_number or test < 0 or (isinstance(test, float) and test >= 1) or count > most:
+    is_fraction = isinstance(test, float) and 0 <= test < 1
+    count = round(test * len(pool)) if is_fraction else test
+    if not isinstance(count, int) or isinstance(count, bool) or not 0 <= count <= most:
         raise DataError(
             f"data.{key} = {test!r}: give a fraction of the rows, such as 0.1, or their number, up to {most}"
         )

@@ -194,11 +194,13 @@ class _Files:
         """Read and encode tables."""
         keys = self.keys
         tables = [self._open_table(path, kind, site) for path, kind in zip(self.paths, kinds, strict=True)]
-        drop = _present(tables[0], keys.drop) if site else keys.drop
+        absent = _absent(tables[0], keys.drop) if site else ()
+        drop = [one for one in keys.drop if one not in absent]
         roles = _roles(tables[0], keys.label, keys.group, drop, keys.categorical)
         if keys.reader != SECOND_READER:
             roles = _with_declared(tables[0], roles)
-        return samples(_parts(tables, roles.dropped), roles, keys.missing, regression, nodes)
+        raw = samples(_parts(tables, roles.dropped), roles, keys.missing, regression, nodes)
+        return replace(raw, absent=absent)
 
     def _open_table(self, path: Path, kind: str, site: bool) -> Table:
         self.current = path
@@ -211,6 +213,7 @@ class _Files:
         header = True if kind == "Parquet" and keys.header is None else keys.header
         table = _table(path, frame, keys.names(), header, self.notes)
         if site:
+            table.is_site = True
             table.respell(keys.names())
         return table
 
@@ -353,12 +356,12 @@ def _table(path: Path, frame: frames.Frame | None, names: list[str], header: boo
     return Table(path, lines, names, header, notes, frame)
 
 
-def _present(table: Table, drop: list[str | int]) -> list[str | int]:
-    """Return `drop` without the names that a site's table lacks, each of which gets a warning."""
-    absent = [one for one in drop if isinstance(one, str) and one not in table.first]
-    for name in absent:  # `Site.read` matches this text
+def _absent(table: Table, drop: list[str | int]) -> tuple[str, ...]:
+    """Return the names in `drop` that a site's table lacks, each of which gets a warning."""
+    absent = tuple(one for one in drop if isinstance(one, str) and one not in table.first)
+    for name in absent:
         table.note(f'there is no column "{name}"{nearest(name, table.first)} for data.drop to leave out')
-    return [one for one in drop if one not in absent]
+    return absent
 
 
 def _roles(

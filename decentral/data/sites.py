@@ -276,13 +276,11 @@ class Site:
             if others := values[nodes.find(values.tolist()) >= 0].tolist():
                 note = f"{self.path} has rows whose data.group is {listed(others, 3)}; they stay with agent {name}"
                 self.raw = raw = replace(raw, notes=(*raw.notes, note))
-        dropped = _as_list(table.get("drop", []))
         texts = {c["name"]: len(c["values"]) for c in raw.inputs if "values" in c and not self._forced(c)}
-        absent = [one for one in dropped if any(f'there is no column "{one}"' in note for note in raw.notes)]
         return {
             "rows": len(raw.labels),
             "texts": texts,
-            "absent": absent,
+            "absent": list(raw.absent),
             "named": bool(raw.columns),
             "columns": [c["name"] for c in raw.inputs] or [*raw.columns],
         }
@@ -312,7 +310,7 @@ class Site:
             "layout": layout, "rows": len(raw.labels) - raw.held, "width": raw.X.shape[1], "label kind": kind,
             "inputs": [] if is_sparse else [c | {"forced": self._forced(c)} for c in self.inputs],
             "entries": int(X.nnz) if is_sparse else 0, "from zero": raw.indexed and bool((X.indices == 0).any()),
-            "notes": [note for note in raw.notes if "one-hot encoded" not in note],
+            "notes": list(raw.notes),
         }  # fmt: skip
 
     def respell(self, truth: tuple[Any, Any]) -> None:

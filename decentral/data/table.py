@@ -56,6 +56,9 @@ class Table:
         frame: The metadata of a Parquet file or spreadsheet.
     """
 
+    is_site = False
+    """Whether this is the table of one agent in a run in which each agent has its own."""
+
     def __init__(
         self,
         path: Path,

@@ -37,7 +37,7 @@ def test_the_seed_draws_a_share_or_a_number_of_rows() -> None:
         and scaled.test is not None
         and abs(scaled.test[0].mean(axis=0)).max() > 1e-3
     )
-    for wrong in (1.0, -1, 150, True, "some"):
+    for wrong in (1.0, -1, 150, True, "some", float("inf"), float("nan")):
         with pytest.raises(
             DataError, match="data.test = .*: give a fraction of the rows, such as 0.1, or their number"
         ):
