@@ -12,11 +12,11 @@ from typing import Any
 
 import numpy as np
 
+from decentral.neighborhood.tags import Tag
 from decentral.state import Array
 
 LIMIT = 1 << 30
 """One MPI call moves at most this many bytes."""
-TAG = 31003
 
 
 def broadcast(comm: Any, array: Array, root: int = 0) -> None:
@@ -64,7 +64,7 @@ def gather(comm: Any, rows: Array, counts: Array) -> Array | None:
         if at_once:
             comm.Gatherv(_bytes(rows), None)
         for piece in () if at_once else _pieces(_bytes(rows)):
-            comm.Send(piece, 0, TAG)
+            comm.Send(piece, 0, Tag.LARGE_COLLECTIVE)
         return None
     whole, sizes = _room(rows, counts)
     if at_once:
@@ -73,7 +73,7 @@ def gather(comm: Any, rows: Array, counts: Array) -> Array | None:
     whole[: len(rows)] = rows
     for rank, part in enumerate(_parts(whole, sizes)[1:], 1):
         for piece in _pieces(part):
-            comm.Recv(piece, rank, TAG)
+            comm.Recv(piece, rank, Tag.LARGE_COLLECTIVE)
     return whole
 
 
@@ -86,12 +86,12 @@ def scatter(comm: Any, rows: Array | None, counts: Array, shape: Sequence[int], 
         comm.Scatterv(None if whole is None else [_bytes(whole), sizes], _bytes(own))
     elif whole is None:
         for piece in _pieces(_bytes(own)):
-            comm.Recv(piece, 0, TAG)
+            comm.Recv(piece, 0, Tag.LARGE_COLLECTIVE)
     else:
         own[...] = whole[: len(own)]
         for rank, part in enumerate(_parts(whole, sizes)[1:], 1):
             for piece in _pieces(part):
-                comm.Send(piece, rank, TAG)
+                comm.Send(piece, rank, Tag.LARGE_COLLECTIVE)
     return own
 
 

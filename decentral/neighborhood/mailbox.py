@@ -20,9 +20,9 @@ import numpy as np
 
 from decentral.neighborhood.channel import POSTED, progress, split, wants_fragments
 from decentral.neighborhood.mpi import MPI, SURVIVES
+from decentral.neighborhood.tags import Tag
 from decentral.state import Array
 
-HEADER, PAYLOAD = 31004, 31005  # These are MPI tags.
 WINDOW = 128
 """At most this many sends, and as many receives, are posted for one rank at a time."""
 Topic = tuple[Any, ...]
@@ -83,15 +83,15 @@ class Mailbox:
         fragmented = wants_fragments()
         header = pickle.dumps((topic, len(payload), fragmented))
         with self._lock:
-            size = self._start(name, np.frombuffer(header, np.uint8), HEADER)
+            size = self._start(name, np.frombuffer(header, np.uint8), Tag.MAIL_HEADER)
             for part in split(payload, fragmented):
-                size += self._start(name, part, PAYLOAD)
+                size += self._start(name, part, Tag.MAIL_PAYLOAD)
         return size
 
     def send_note(self, name: int, note: Any) -> int:
         """Start sending a small Python object, and return the number of bytes sent."""
         with self._lock:
-            return self._start(name, np.frombuffer(pickle.dumps((note, None)), np.uint8), HEADER)
+            return self._start(name, np.frombuffer(pickle.dumps((note, None)), np.uint8), Tag.MAIL_HEADER)
 
     def _start(self, name: int, buffer: Array, tag: int) -> int:
         self._to_send.setdefault(name, deque()).append((buffer, tag))
@@ -119,7 +119,7 @@ class Mailbox:
         waiting = self._to_receive.pop(name, None)
         while waiting and _may_post(self._receives, name):
             part, arrival = waiting.popleft()
-            self._receives[name].append((self.comm.Irecv(part, self._ranks[name], PAYLOAD), arrival))
+            self._receives[name].append((self.comm.Irecv(part, self._ranks[name], Tag.MAIL_PAYLOAD), arrival))
         if waiting:
             self._to_receive[name] = waiting
             progress.serve(self)
@@ -168,7 +168,7 @@ class Mailbox:
         """
         status = MPI.Status()
         try:
-            while (message := self.comm.Improbe(MPI.ANY_SOURCE, HEADER, status)) is not None:
+            while (message := self.comm.Improbe(MPI.ANY_SOURCE, Tag.MAIL_HEADER, status)) is not None:
                 header = bytearray(status.Get_count())
                 self._headers[self.names[status.source]].append((message.Irecv(header), header))
         except MPI.Exception:  # A rank has died. The next call records which.

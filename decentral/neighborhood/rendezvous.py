@@ -12,9 +12,8 @@ from typing import Any
 import numpy as np
 
 from decentral.neighborhood.ranks import Ranks
+from decentral.neighborhood.tags import Tag
 from decentral.state import Array
-
-TAG = 31003
 
 
 class Rendezvous:
@@ -33,10 +32,10 @@ class Rendezvous:
         self._receives: list[Any] = []
         with self.abandoned_on_error():
             for rank in self._others:
-                self._receives.append(self._comm.Irecv(self.rows[rank], rank, TAG))
+                self._receives.append(self._comm.Irecv(self.rows[rank], rank, Tag.RENDEZVOUS))
             if ranks.rank > 0:
-                self._receives.append(self._comm.Irecv(self.rows, 0, TAG))
-                self._sends.append(self._comm.Isend(own, 0, TAG))
+                self._receives.append(self._comm.Irecv(self.rows, 0, Tag.RENDEZVOUS))
+                self._sends.append(self._comm.Isend(own, 0, Tag.RENDEZVOUS))
 
     def complete(self) -> bool:
         """Return whether all ranks have arrived."""
@@ -46,7 +45,7 @@ class Rendezvous:
             if self._receives:
                 return False
             while self._others:
-                self._sends.append(self._comm.Isend(self.rows, self._others.pop(), TAG))
+                self._sends.append(self._comm.Isend(self.rows, self._others.pop(), Tag.RENDEZVOUS))
         return True
 
     def close(self) -> Array:

@@ -25,8 +25,8 @@ from typing import Any
 import numpy as np
 
 from decentral.launcher import launched_here, launched_rank, survivable
+from decentral.neighborhood.tags import Tag
 
-ASK, ANSWER = 31001, 31002  # These are MPI tags.
 WORKS, WAITS = 0, 1
 GRACE_FACTOR = 10
 """The timeout is multiplied by this while no fault is visible, as in a large transfer or a slow start elsewhere."""
@@ -183,7 +183,7 @@ class Watchdog(threading.Thread):
         self._asked, self._heard = (waiting, time.monotonic()), {}
         for rank in range(self.comm.size):
             if rank != self.comm.rank:
-                self._send(rank, ASK, 0)
+                self._send(rank, Tag.WATCHDOG_ASK, 0)
 
     def ask_for_heartbeat(self, name: int) -> None:
         """Request a heartbeat from a rank, to be counted in `answers`. Without heartbeats it is counted at once."""
@@ -191,16 +191,16 @@ class Watchdog(threading.Thread):
             self.answers[name] += 1
             return
         with suppress(RuntimeError):  # The rank has died.
-            self._send(self.names.index(name), ASK, 0)
+            self._send(self.names.index(name), Tag.WATCHDOG_ASK, 0)
 
     def _listen(self) -> None:
         """Answer heartbeat requests, and record the heartbeats that have arrived."""
         box = np.empty(2, np.int32)
-        while self.comm.Iprobe(tag=ASK):
-            self.comm.Recv(box, tag=ASK)
-            self._send(int(box[0]), ANSWER, WORKS if self.waiting is None else WAITS)
-        while self.comm.Iprobe(tag=ANSWER):
-            self.comm.Recv(box, tag=ANSWER)
+        while self.comm.Iprobe(tag=Tag.WATCHDOG_ASK):
+            self.comm.Recv(box, tag=Tag.WATCHDOG_ASK)
+            self._send(int(box[0]), Tag.WATCHDOG_ANSWER, WORKS if self.waiting is None else WAITS)
+        while self.comm.Iprobe(tag=Tag.WATCHDOG_ANSWER):
+            self.comm.Recv(box, tag=Tag.WATCHDOG_ANSWER)
             self._heard[int(box[0])] = int(box[1])
             self.answers[self.names[int(box[0])]] += 1
 

@@ -11,10 +11,10 @@ import numpy as np
 
 from decentral.cli.cluster.report import Report, counted
 from decentral.neighborhood.ranks import Ranks
+from decentral.neighborhood.tags import Tag
 from decentral.neighborhood.watchdog import watch
 
 Pair = tuple[int, int]
-TAG = 31004
 TURNS = 12
 """The most turns of measurements within hosts, and again between hosts, so that the time does not grow with the graph."""
 PINGS, PING_SECONDS = 30, 0.03
@@ -84,16 +84,16 @@ def _timed(comm: Any, peer: int, sends: bool, message: Any) -> float:
     seconds, start = np.zeros(1), time.perf_counter()
     with watch(f"in the measurement of the link to rank {peer}"):
         if sends:
-            comm.Send(message, peer, TAG)
-            comm.Recv(seconds, peer, TAG)
+            comm.Send(message, peer, Tag.LINK_TEST)
+            comm.Recv(seconds, peer, Tag.LINK_TEST)
             seconds[0] = time.perf_counter() - start
-            comm.Send(seconds, peer, TAG)
-            comm.Recv(np.zeros(1), peer, TAG)
+            comm.Send(seconds, peer, Tag.LINK_TEST)
+            comm.Recv(np.zeros(1), peer, Tag.LINK_TEST)
         else:
-            comm.Recv(message, peer, TAG)
-            comm.Send(seconds, peer, TAG)
-            comm.Recv(seconds, peer, TAG)
-            comm.Send(seconds, peer, TAG)
+            comm.Recv(message, peer, Tag.LINK_TEST)
+            comm.Send(seconds, peer, Tag.LINK_TEST)
+            comm.Recv(seconds, peer, Tag.LINK_TEST)
+            comm.Send(seconds, peer, Tag.LINK_TEST)
     return float(seconds[0])
 
 

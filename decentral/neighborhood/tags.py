@@ -1,0 +1,16 @@
+"""The MPI tags that have a fixed purpose. The exchanges of a method use tag 1, and the channels of `join` those up to 30,001."""
+
+from enum import IntEnum, unique
+
+
+@unique
+class Tag(IntEnum):
+    """A tag for each kind of message that can share a communicator. MPI guarantees tags up to 32,767."""
+
+    WATCHDOG_ASK = 31001
+    WATCHDOG_ANSWER = 31002
+    LARGE_COLLECTIVE = 31003
+    MAIL_HEADER = 31004
+    MAIL_PAYLOAD = 31005
+    RENDEZVOUS = 31006
+    LINK_TEST = 31007
