@@ -11,12 +11,18 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from decentral import logs
 from decentral.errors import ProblemError
 from decentral.problems.base import Problem
 from decentral.state import Array
 
 if TYPE_CHECKING:
     from decentral.neighborhood import Neighborhood
+
+log = logs.Logger(__name__)
+
+ITERATION_LIMIT = 1
+"""The status with which SciPy's L-BFGS reports that it has used all its iterations."""
 
 NEWTON_LIMIT = 2000
 """The largest dimension for which the Hessian is formed."""
@@ -58,6 +64,8 @@ def optimum(
         from scipy.optimize import minimize
 
         found = minimize(value, x, jac=True, method="L-BFGS-B", options={"maxiter": 5000, "ftol": 1e-16, "gtol": 1e-10})
+        if found.status == ITERATION_LIMIT:
+            _warn_of_limit(found.jac)
         return found.x, float(found.fun)
     f, g = value(x)
     H = None  # It is recomputed only when BFGS updates no longer give fast progress.
@@ -88,7 +96,16 @@ def optimum(
             Hs = H @ s
             H += np.outer(y, y) / (s @ y) - np.outer(Hs, Hs) / (s @ Hs)
         x, f, g = x + s, f_new, g_new
+    else:
+        _warn_of_limit(g)
     return x, f
+
+
+def _warn_of_limit(gradient: Array) -> None:
+    log.warning(
+        f"the solver for the optimal value F* stopped at its iteration limit, with a gradient norm of {np.linalg.norm(gradient):.1e}, "
+        'so the metric "gap" is too small: scale the data, give a larger problem.l2, or use "grad_norm_sq"'
+    )
 
 
 def _newton_cg(

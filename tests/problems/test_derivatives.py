@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from importlib.util import find_spec
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import networkx as nx
 import numpy as np
 import pytest
 
-from decentral import estimators, kernels
+from decentral import estimators, kernels, logs
 from decentral.errors import ConfigError, ProblemError
 from decentral.estimators import SAGA, SGD, SVRG, LooplessSVRG, Oracle, build, svrg
 from decentral.problems import (
@@ -24,7 +25,7 @@ from decentral.problems import (
     gradient,
 )
 from decentral.problems.quadratic import QuadraticLoss, random_quadratic
-from decentral.problems.reference import optimum
+from decentral.problems.reference import NEWTON_LIMIT, optimum
 from decentral.random import Key, Purpose
 from decentral.testing import check_problem
 from tests.cases import hood_of, p100
@@ -226,6 +227,23 @@ def test_reference_optimum_of_p100() -> None:
     problem = p100()
     x, _ = optimum(problem, hood_of(nx.cycle_graph(10)))
     assert np.linalg.norm(problem.evaluate(x[None])[1]) / 10 < 1e-13
+
+
+def test_the_reference_solver_warns_if_it_stops_at_its_limit() -> None:
+    """L-BFGS cannot minimize a quadratic with a condition number of 1e14 in its iterations."""
+    curvature = np.geomspace(1e-14, 1, NEWTON_LIMIT + 1)
+
+    def evaluate(x: Any) -> tuple[Any, Any]:
+        slope = curvature * x - np.sqrt(curvature)
+        return 0.5 * (slope**2 / curvature).sum(axis=1), slope
+
+    problem: Any = SimpleNamespace(d=len(curvature), evaluate=evaluate)
+    warnings: list[str] = []
+    with logs.listening(lambda level, text: warnings.append(text)):
+        optimum(p100(), hood_of(nx.cycle_graph(10)))
+        assert not warnings
+        _, value = optimum(problem, hood_of(nx.path_graph(1)))
+    assert value > 1 and "stopped at its iteration limit" in warnings[0]
 
 
 def test_bad_estimators_say_so() -> None:
