@@ -247,6 +247,9 @@ def _times(runs: Sequence[Run]) -> str:
     text = "gradients per agent · t_g + exchanges · t_c"
     if None in (cost.get("t_g"), cost.get("t_c")):
         return f"{text}, as the runs recorded it"
+    if cost.get("t_server"):
+        prices = f"t_g = {cost['t_g']:g}, t_c = {cost['t_c']:g} and t_server = {cost['t_server']:g}"
+        return f"{text} + cohorts · t_server with {prices}"
     return f"{text} with t_g = {cost['t_g']:g} and t_c = {cost['t_c']:g}"
 
 

@@ -301,7 +301,7 @@ def _draw(
     """
     right, logarithmic = _extent(together, found, to, metric)
     logarithmic |= wide
-    share = "error" in metric  # an error rate does not fall by orders of magnitude
+    share = metric.startswith(("error_rate", "test_error"))  # an error rate does not fall by orders of magnitude
     panel.set_yscale("linear" if share else "log")
     if logarithmic:
         panel.set_xscale("log")

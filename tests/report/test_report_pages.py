@@ -10,7 +10,7 @@ import pytest
 
 from decentral.errors import ConfigError
 from decentral.report import Group, Run, figures, groups, plots, read_runs, report, setting_plots, table
-from decentral.report.html import page
+from decentral.report.html import _times, page
 
 NAMES = [
     "overview",
@@ -189,6 +189,20 @@ def test_an_agent_that_is_alone_sends_nothing(write_run, tmp_path):
     together = groups(read_runs(tmp_path))
     assert len({group.where for group in together}) == 2
     assert [len(plots.convergence(together, axis).axes) for axis in ("bytes_per_agent", "rounds")] == [1, 2]
+
+
+def test_the_total_error_of_error_feedback_is_no_rate(write_run, tmp_path):
+    runs = few(write_run, tmp_path)
+    for run in runs:
+        run.trace["total_error"] = np.geomspace(1e-3, 1e3, len(run.trace["round"]))
+    assert plots.convergence(groups(runs), "rounds", "total_error").axes[0].get_yscale() == "log"
+
+
+def test_the_page_names_the_time_of_the_server(write_run, tmp_path):
+    write_run(tmp_path / "run", rounds=20)
+    (run,) = read_runs(tmp_path)
+    run.record["cost"] |= {"t_g": 0.1, "t_c": 1.0, "t_server": 0.5}
+    assert _times([run]).endswith("+ cohorts · t_server with t_g = 0.1, t_c = 1 and t_server = 0.5")
 
 
 def test_error_rates_have_a_linear_axis_from_zero(write_run, tmp_path):
