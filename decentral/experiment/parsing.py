@@ -79,7 +79,7 @@ SLIPS = {
     "[−–][\\d.]": "write the minus sign as -",
     "[\uff01-\uff5e]": "replace the full-width characters with ASCII",
     r'"[^"]*\\': "write / in paths, or put them between single quotes",
-    r"=\s*-?\d+,\d": "write a decimal point, and no separators of thousands",
+    r"=\s*-?\d+,\d": "write a decimal point, and no thousands separators",
     r"=\s*(True|False|TRUE|FALSE)\b": "write true and false in lower case",
     r"^\s*(;|//)": "begin a comment with #",
     r"^\s*[\w.-]+\s*:": "write key = value",
@@ -239,7 +239,7 @@ def _graph(table: dict[str, Any]) -> dict[str, Any]:
                 table = {**table, "params": params | given}
             return {**table, "topology": name}
         family, colon, count = topology.rpartition(":")
-        if colon and count.isdigit() and family != "file" and not table.get("agents"):
+        if colon and count.isdecimal() and family != "file" and not table.get("agents"):
             return {**table, "topology": family, "agents": int(count)}
     return table
 

@@ -31,7 +31,7 @@ def check(name: str) -> None:
     if name == "cpu":
         return
     kind, colon, number = name.partition(":")
-    if kind != "cuda" or (colon and not number.isdigit()):
+    if kind != "cuda" or (colon and not number.isdecimal()):
         raise ConfigError(
             f'device = "{name}": give "cpu", "cuda" (assigns a GPU to each rank), or a specific GPU such as "cuda:0"'
         )

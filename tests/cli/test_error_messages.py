@@ -43,7 +43,7 @@ CASES = [
     (
         ["algorithm.name=fedavg", "algorithm.clients=2.5"],
         "algorithm.clients = 2.5",
-        "how many agents take part in a round",
+        "the number of agents that take part in a round",
     ),
     (["algorithm.name=scaffnew", "algorithm.clients=-1"], "algorithm.clients = -1", "or 0 for all"),
     (["algorithm.compressor.name=quantize"], "uncompressed", "lt-admm-cc"),
@@ -81,7 +81,7 @@ CASES = [
         'estimator "sgd" draws samples',
         '"full"',
     ),
-    (["algorithm={name='gossip-adamw', estimator='adamw'}"], "Gossip AdamW makes steps of AdamW itself", '"sgd"'),
+    (["algorithm={name='gossip-adamw', estimator='adamw'}"], "Gossip AdamW has its own optimizer", '"sgd"'),
     (["algorithm.name=choco-sgd", "algorithm.compressor=3"], "algorithm.compressor = 3", "give a name or a table"),
     (["algorithm.name=choco-sgd", "algorithm.compressor=[1]"], "algorithm.compressor = [1]", "give a name or a table"),
     (
@@ -264,7 +264,7 @@ def test_what_does_not_fit_a_row_is_refused_before_there_is_a_folder(
     monkeypatch.chdir(tmp_path)
     Path("small.toml").write_text(TEXT.replace('"d-psgd"', f'"lead"\ncompressor = {{ name = "{name}", k = 100 }}'))
     status, err = run(["run", "small.toml"], capfd)
-    assert status == 2 and "k = 100 of messages with 5 entries: give at most 5" in err
+    assert status == 2 and "k = 100, but a message has only 5 entries: give at most 5" in err
     assert not Path("results").exists()
 
 

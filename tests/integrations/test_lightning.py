@@ -183,7 +183,7 @@ def test_edited_weights_win_over_the_states(jobs):
 
 def test_resume_on_another_number_of_ranks(jobs):
     torch.testing.assert_close(jobs.seen("one_of_two")[0]["end"], jobs.seen("manual")[0]["end"])
-    assert "the state is of 2 ranks" in jobs.alone.stderr
+    assert "the state was saved by 2 ranks" in jobs.alone.stderr
 
 
 def test_exception_on_one_rank_keeps_the_complete_checkpoint(jobs):

@@ -107,7 +107,7 @@ def test_form_a_fails_where_form_e_does_not() -> None:
     assert e is not None
     strongest = compressor({"name": "rand-k", "k": 1})  # ω = 4 > 1 + √5
     with np.errstate(all="ignore"), pytest.raises(Exception, match="diverged|NaN"):
-        run(algorithms.load("lt-admm-cc")(compressor=strongest, **LT), 3000)
+        run(algorithms.load("lt-admm-cc")(form="A", compressor=strongest, **LT), 3000)
 
 
 def test_a_lost_payload_spoils_lead_and_hardly_lt_admm_cc() -> None:

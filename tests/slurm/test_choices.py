@@ -96,7 +96,7 @@ def test_margin(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ConfigError, match="fewer seconds than the 120"):
         time_limit.margin(120)
     monkeypatch.setenv(time_limit.MARGIN, "5min")
-    with pytest.raises(ConfigError, match="integer of seconds"):
+    with pytest.raises(ConfigError, match="integer number of seconds"):
         time_limit.margin(3600)
 
 

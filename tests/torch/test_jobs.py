@@ -163,7 +163,7 @@ show(first=first, start=start, momentum=momentum, end=model.weight.item(), saved
     _, before, _ = run(3, script)
     status, after, err = run(2, script)
     assert status == 0 and err == [
-        "decentral: the state is of 3 ranks, and this job has 2: all continue from the mean model"
+        "decentral: the state was saved by 3 ranks, but this job has 2: all ranks continue from the mean model"
     ]
     for one in after:
         assert one["first"] == 1 and one["start"] == pytest.approx(sum(old["end"] for old in before) / 3, rel=1e-5)

@@ -262,7 +262,11 @@ def test_the_state_of_rank_0_on_all_ranks_restarts_the_method(join, shared, capf
             model.load_state_dict(seeded(seed=2).state_dict())
         with pytest.raises(ConfigError, match="on rank 0 only"):
             train(model, optimizer, 1)
-    assert RANK or "of another rank or graph: all continue from the mean model" in capfd.readouterr().err
+    assert (
+        RANK
+        or "by a different rank or on a different graph: all ranks continue from the mean model"
+        in capfd.readouterr().err
+    )
 
 
 def test_two_models_cannot_save_to_one_folder(shared):
@@ -275,7 +279,7 @@ def test_two_models_cannot_save_to_one_folder(shared):
 def test_a_state_of_another_method_is_refused():
     with joined(seeded())[1] as one, joined(seeded(), algorithm="lead")[1] as other:
         state = one.state_dict()
-        with pytest.raises(ConfigError, match='of the method "primal-dual", and join has chosen "lead"'):
+        with pytest.raises(ConfigError, match='with the method "primal-dual", but join has selected "lead"'):
             other.load_state_dict(state)
 
 

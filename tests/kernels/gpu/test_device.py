@@ -532,6 +532,7 @@ def test_a_run_that_diverges(cuda, tmp_path):
     [
         ({"device": "gpu"}, 'give "cpu", "cuda"'),
         ({"device": "cuda:x"}, 'give "cpu", "cuda"'),
+        ({"device": "cuda:²"}, 'give "cpu", "cuda"'),
         ({"transport": {"device_buffers": "maybe"}}, 'give one of "auto", "yes", "no"'),
     ],
 )  # fmt: skip
