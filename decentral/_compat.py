@@ -138,11 +138,11 @@ RENAMED: dict[str, str] = {
     "steps.track:Track": "autotune.trial:Trials",
     "steps.track:reading": "autotune.trial:gradient_counts",
 }
-"""For "former module:former name", "module:name"."""
+"""A map from "former module:former name" to the current "module:name"."""
 
 
 def _locate(old: str, name: str) -> tuple[ModuleType, str]:
-    """The module that has a name of a former module, and the name there. Raises AttributeError."""
+    """Return the current module and name of `name` in the former module `old`, or raise AttributeError."""
     if target := RENAMED.get(f"{old}:{name}"):
         new, _, renamed = target.partition(":")
         if hasattr(module := import_module(f"decentral.{new}"), renamed):

@@ -53,8 +53,8 @@ class TransportError(DecentralError):
 class LaunchError(ConfigError, TransportError):
     """Processes that were started together, but have no common MPI world.
 
-    Attributes
-        reports : whether this is the one of them that prints the message
+    Attributes:
+        reports: Whether this process prints the message. The others stay silent.
     """
 
     def __init__(self, message: str, reports: bool = True) -> None:
@@ -69,8 +69,8 @@ class DivergedError(DecentralError):
 class NonFiniteError(DivergedError):
     """A row to be encoded holds NaN or infinity.
 
-    Attributes
-        rows : indices of the offending rows in the block that was encoded
+    Attributes:
+        rows: The indices of the offending rows in the block that was encoded.
     """
 
     def __init__(self, rows: Iterable[int], sentence: str = "") -> None:
@@ -93,7 +93,7 @@ def damaged(what: str) -> TransportError:
 
 
 def nearest(asked: str, known: Iterable[str]) -> str:
-    """`` (did you mean "x"?)`` for the known name closest to the one asked, or the empty string. Capitals do not matter."""
+    """Return `` (did you mean "x"?)`` for the known name closest to `asked`, ignoring case, or "" if none is close."""
     names = {name.lower(): name for name in known}
     found = difflib.get_close_matches(asked.lower(), names, n=1, cutoff=0.5)
     return f' (did you mean "{names[found[0]]}"?)' if found else ""

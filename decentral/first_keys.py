@@ -117,9 +117,10 @@ COMPONENTS = {
 def drop_new_defaults(table: dict[str, Any], value: Any, kind: str, owner: type | None = None) -> None:
     """Remove from `table` the keys that are newer than their table or component and have their default.
 
-    value : the dataclass or Struct that `table` was made from
-    kind : a key of `TABLES` or of `COMPONENTS`
-    owner : the class of the component, if `value` holds only its keys
+    Args:
+        value: The dataclass or Struct that `table` was made from.
+        kind: A key of `TABLES` or of `COMPONENTS`.
+        owner: The class of the component, if `value` holds only its keys.
     """
     for field in _new_fields(value, kind, owner or type(value)):
         default = field.default_factory() if callable(field.default_factory) else field.default

@@ -1,7 +1,7 @@
-"""Format numbers of what users store, and the version that wrote it.
+"""The format numbers of stored files, and the version of decentral that wrote them.
 
-A file without a number has format 1. A new key or field with a default needs no new number: readers fill in what is missing
-and ignore what they do not know. A number is raised only when an older release would misread the file.
+A file without a number has format 1. A new key or field with a default needs no new number: readers fill in what is
+missing and ignore what they do not know. A number is raised only when an older release would misread the file.
 """
 
 from __future__ import annotations
@@ -41,6 +41,6 @@ def check(kind: str, content: Mapping[str, Any], where: str | Path) -> None:
 
 
 def other_version(content: Mapping[str, Any]) -> str:
-    """ "decentral 0.1.0 (this is 0.2.0)" if another version wrote the file, or began its run and chose the step sizes; else ""."""
+    """Return a text such as "decentral 0.1.0 (this is 0.2.0)" if another version began the run or wrote the file, else ""."""
     version = content.get("begun_by") or version_of(content)
     return "" if version == __version__ else f"decentral {version} (this is {__version__})"

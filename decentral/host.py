@@ -1,4 +1,4 @@
-"""What this process has of its machine: its cores, the limits of its container, BLAS threads, the allocator."""
+"""The resources of this process: its cores, the limits of its container, BLAS threads and the memory allocator."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def count() -> int:
 
 
 def groups(controller: str) -> Iterator[tuple[bool, Path]]:
-    """The folders of the control groups of this process that may limit it, as containers do, and whether they are of version 1."""
+    """Yield (is cgroup v1, folder) for each control group that may limit this process, such as that of a container."""
     try:
         lines = GROUP.read_text().splitlines()
     except OSError:
@@ -49,26 +49,29 @@ def quota() -> float:
 
 
 def _tightest() -> tuple[float, int]:
-    """`quota`, and the inode of the group that sets it, which tells groups apart also from inside containers."""
+    """Return the smallest CPU quota, and the inode of its control group, which identifies the group even inside containers."""
     least = np.inf, 0
-    for first, group in groups("cpu"):
+    for is_v1, group in groups("cpu"):
         try:
-            if first:
-                spent, period = ((group / f"cpu.cfs_{name}_us").read_text().strip() for name in ("quota", "period"))
+            if is_v1:
+                limit, period = ((group / f"cpu.cfs_{name}_us").read_text().strip() for name in ("quota", "period"))
             else:
-                spent, period = (group / "cpu.max").read_text().split()
+                limit, period = (group / "cpu.max").read_text().split()
             inode = group.stat().st_ino
         except (OSError, ValueError):
             continue  # no group, or the root
-        if spent.isdecimal() and int(period) > 0:
-            least = min(least, (int(spent) / int(period), inode))
+        if limit.isdecimal() and int(period) > 0:
+            least = min(least, (int(limit) / int(period), inode))
     return least
 
 
 class Seat(NamedTuple):
     """Where a process runs.
 
-    cores : those that it may run on;  quota, group : cores' worth of time that it shares with all of that control group
+    Attributes:
+        cores: The cores that it may run on.
+        quota: The CPU time, in cores, that it shares with the other processes of its control group.
+        group: The inode of that control group.
     """
 
     host: str
@@ -94,16 +97,16 @@ def shares(seats: Sequence[Seat]) -> list[float]:
 
 
 def crowding(seats: Sequence[Seat]) -> tuple[int, int]:
-    """How many processes of one machine take turns, and on how many cores; (0, 0) if none do."""
+    """Return how many processes of one machine have less than a core each, and how many cores they share; else (0, 0)."""
     short = [share for share in shares(seats) if share < 1]
     cores = max(1, int(sum(short) + 1e-6))
     return (len(short), cores) if len(short) > cores else (0, 0)
 
 
 def keep_freed_memory() -> bool:
-    """Let glibc keep what is freed for the next array; says whether it does. For processes that are ours to set up.
+    """Make glibc keep freed memory for reuse in this whole process, and return whether that worked.
 
-    Without it an array of megabytes is mapped, zeroed and unmapped again for every temporary of a round.
+    Otherwise every large temporary array of a round is mapped, zeroed and unmapped again.
     """
     try:
         mallopt = ctypes.CDLL(None).mallopt
@@ -114,11 +117,11 @@ def keep_freed_memory() -> bool:
 
 @contextmanager
 def single_threaded() -> Iterator[None]:
-    """One BLAS thread: the same bits in every layout, and no oversubscription between ranks."""
+    """Limit BLAS to one thread, so that results do not depend on the number of ranks and cores are not oversubscribed."""
     if all(os.environ.get(name) == "1" for name in THREADS):
         yield
         return
-    from threadpoolctl import threadpool_limits  # 6 ms a rank
+    from threadpoolctl import threadpool_limits  # the import takes 6 ms
 
     with threadpool_limits(1, user_api="blas"):
         yield

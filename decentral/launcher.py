@@ -1,4 +1,4 @@
-"""What a launcher says to the processes that it starts. No MPI is imported here, and no NumPy."""
+"""Read the environment variables that a launcher, such as mpirun or srun, sets. This imports neither MPI nor NumPy."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple, NoReturn
 
 REPORT_SECONDS = 3.0
-"""Seconds that a refused process waits for the one that prints why: a launcher ends all when the first exits."""
+"""Seconds that a failing process waits for the one that prints the error, because a launcher ends all when the first exits."""
 
 
 class Launcher(NamedTuple):
-    """A launcher, by the names of its variables. Of several names in a field, the first that is set counts.
+    """The names of the environment variables of a launcher. If a field lists several, the first that is set counts.
 
-    marker : set if it started this process
+    Attributes:
+        marker: A variable that is set if this launcher started the process.
     """
 
     name: str
@@ -45,14 +46,14 @@ LAUNCHERS = (
     SRUN,
     PMIX,
 )
-"""Those that can run inside a step of Slurm come before it, because their ranks inherit its variables."""
+"""Launchers that can run inside a Slurm step come before srun, because their ranks inherit its variables."""
 SIZE = tuple(dict.fromkeys(name for one in LAUNCHERS for name in f"{one.marker} {one.size}".split()))
 RANK = tuple(dict.fromkeys(name for one in LAUNCHERS for name in one.rank.split()))
 """A child process without these variables and those of `SIZE` sees no launcher."""
 
 
 def find(variables: Mapping[str, str] = os.environ) -> Launcher | None:
-    """The launcher that started this process, or one with other variables, as one of its ranks."""
+    """Return the launcher that started the process with these environment variables as one of its ranks, or None."""
     for launcher in LAUNCHERS:
         if _number(launcher.marker, variables) is None:
             continue
@@ -85,7 +86,7 @@ def launched_at_least() -> int:
 
 
 def launched_rank(variables: Mapping[str, str] = os.environ) -> int:
-    """The rank of this process, or of one with other variables; 0 where no launcher is seen."""
+    """Return the rank of the process with these environment variables, or 0 without a launcher."""
     launcher = find(variables)
     return (launcher and _number(launcher.rank, variables)) or 0
 
@@ -102,7 +103,7 @@ def local_rank() -> int:
 
 
 def launched_here() -> int:
-    """How many of them were started on this machine; 0 where that is not known."""
+    """Return how many processes the launcher started on this machine, or 0 if that is unknown."""
     launcher = find()
     return (launcher and _number(launcher.local_size)) or 0
 
@@ -117,7 +118,10 @@ def _number(names: str, variables: Mapping[str, str] = os.environ) -> int | None
 
 
 def _in_shell_of_slurm() -> bool:
-    """Whether this is a single command with the variables of a step: typed in `srun --pty bash`, or in a job submitted there."""
+    """Return whether this process only inherited the variables of a Slurm step, and is not one of its ranks.
+
+    That applies to a command typed in `srun --pty bash`, and to a batch job submitted from such a shell.
+    """
     task = _number("SLURM_TASK_PID")
     if not task or _number("SLURM_PROCID"):
         return False
@@ -141,7 +145,7 @@ _exit_status: int | None = None
 def note_exit(code: object) -> None:
     """Record how the script of this process ended, which Python does not tell `atexit` functions.
 
-    code : that of a SystemExit; None or 0 for a normal end
+    `code` is that of a SystemExit. None or 0 means a normal end.
     """
     global _exit_status
     if code is None:
@@ -190,7 +194,7 @@ def warn_of_foreign_library(library: str) -> None:
 def refuse(message: str, reports: bool) -> NoReturn:
     """Raise LaunchError. If a script does not catch it, it exits with status 2 and no traceback.
 
-    reports : whether this is the one process that prints the message
+    `reports` tells whether this process prints the message.
     """
     from decentral.errors import LaunchError
 

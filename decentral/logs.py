@@ -30,9 +30,11 @@ _muted: ContextVar[bool] = ContextVar("muted", default=False)
 class Logger(logging.LoggerAdapter):  # type: ignore[type-arg]
     """A logger that passes its messages to the current listener, whatever its level is.
 
-    A message that a listener takes is logged only if the logger "decentral" has a handler of its own, so it appears once.
+    A message that a listener takes is logged only if the logger "decentral" has a handler of its own, so it appears
+    once.
 
-    stderr : print the messages if there is neither a listener nor such a handler
+    Attributes:
+        stderr: Whether to print the messages if there is neither a listener nor such a handler.
     """
 
     def __init__(self, name: str, stderr: bool = False):
@@ -53,9 +55,9 @@ class Logger(logging.LoggerAdapter):  # type: ignore[type-arg]
 
 @contextmanager
 def listening(listener: Listener | None = None, mute: bool = False) -> Iterator[None]:
-    """Pass the messages of this thread to `listener`; None keeps the current one.
+    """Pass the messages of this thread to `listener`, or to the current one if it is None.
 
-    mute : drop them. Ranks other than 0 do this, so that a message that all ranks log appears once
+    With `mute`, they are dropped. Ranks other than 0 use this, so that a message that all ranks log appears once.
     """
     tokens = _listener.set(listener or _listener.get()), _muted.set(mute or _muted.get())
     try:
@@ -100,7 +102,10 @@ def _prefixed(level: int, text: str) -> str:
 
 
 def byte_text(*values: float | None, like: float | None = None) -> str:
-    """Bytes with three significant digits and a decimal unit, that of `like` or the first; two values as a range. "-" for None."""
+    """Format a byte count with three significant digits and a decimal unit. Two values give a range, and None gives "-".
+
+    The unit is the one that suits `like`, or by default the first value.
+    """
     known = [value for value in values if value is not None]
     if not known:
         return "-"

@@ -119,7 +119,7 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
     method, hood, oracle = setup.method, setup.hood, setup.oracle
     if getattr(compressor_of(method), "name", None) == "auto":
         raise ConfigError(
-            'compressor "auto" is measured by decentral.setup(experiment): name it there, or choose another'
+            'compressor "auto" is measured by decentral.setup(experiment): set it in the experiment, or name a compressor'
         )
     hood.take_part(None)
     hood.rest(None)
@@ -147,7 +147,7 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
 
 
 def _undo_for_sleepers(state: Any, asleep: Array, hood: Neighborhood, oracle: Oracle) -> Callable[[Any], None]:
-    """Return a function that gives sleeping agents back their rows and counts. A round computes them with the others."""
+    """Return a function that restores the state and the gradient counts of sleeping agents, which a round updates too."""
     masks = {"agents": asleep}
     if any(kind == "samples" for _, kind, _ in rows(state)):
         masks["samples"] = np.repeat(asleep, oracle.problem.sizes)
@@ -165,7 +165,7 @@ def _undo_for_sleepers(state: Any, asleep: Array, hood: Neighborhood, oracle: Or
 
 
 def _restore(state: Any, checkpoint: Checkpoint, hood: Neighborhood) -> None:
-    """Put a checkpoint's rows into a state of this layout, and its counts into the meters. Halo rows come from their owners' rows."""
+    """Copy this rank's rows of a checkpoint into the state, and restore the traffic counters."""
     if checkpoint.kinds and (needed := {name for name, *_ in rows(state)}) != checkpoint.kinds.keys():
         has, needs = (", ".join(sorted(names)) for names in (checkpoint.kinds, needed))
         raise checkpoint.unusable(
@@ -185,4 +185,7 @@ def _restore(state: Any, checkpoint: Checkpoint, hood: Neighborhood) -> None:
         setattr(owner, last, hood.give(np.ascontiguousarray(checkpoint.arrays[name][index[kind]])))
     c = checkpoint
     totals = (c.wire_bytes, c.ideal_bits, c.vectors, c.transport_bytes, c.saturated, c.down_bytes)
-    hood.count_from(*totals if hood.rank == 0 else (0, 0.0, c.vectors))  # one rank carries the totals on
+    if hood.rank == 0:  # the totals are sums over the ranks, so only one rank continues them
+        hood.count_from(*totals)
+    else:
+        hood.count_from(0, 0.0, c.vectors)

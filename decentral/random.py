@@ -27,7 +27,7 @@ WEYL = (0x9E3779B9, 0xBB67AE85)
 
 
 class Purpose(IntEnum):
-    """What a draw is for; a message of stream s uses its purpose + 16 s, s from 0 to 15."""
+    """What a random draw is used for. A message of stream s, from 0 to 15, uses its purpose plus 16 s."""
 
     AGENT_MESSAGE = 1
     ARC_MESSAGE = 2
@@ -59,10 +59,13 @@ def philox4x32(c0: Any, c1: Any, c2: Any, c3: Any, k0: int, k1: int) -> tuple[Ar
 
 
 class Key(Struct, eq=False):
-    """What the draws of some rows are a function of.
+    """The values that determine the random draws for some rows.
 
-    seed : 64 bits;  purpose : a `Purpose`, for messages plus 16 times the stream;  step : below 2^24
-    ids : (rows,) int64 global ids of agents or arcs, below 2^32; what is drawn lies where they do
+    Attributes:
+        seed: The seed, of which 64 bits are used.
+        purpose: A `Purpose`. For messages, 16 times the stream is added.
+        ids: The global ids of the rows' agents or arcs, as int64 below 2^32. The draws are on the same device.
+        step: A number below 2^24 that distinguishes draws within a round.
     """
 
     seed: int
@@ -79,7 +82,7 @@ class Key(Struct, eq=False):
         return self.seed & 0xFFFFFFFFFFFFFFFF, self.round, self.purpose << 24 | self.step
 
     def words(self, count: int) -> Array:
-        """(rows, count) uint32; word e of a row is word e mod 4 of block e div 4."""
+        """Return random uint32 of shape (rows, count). Word e of a row is word e % 4 of its Philox block e // 4."""
         on, empty = kernels.of(self.ids)
         if on is not None:
             out: Array = empty((len(self.ids), count), np.uint32)
@@ -130,16 +133,24 @@ class Key(Struct, eq=False):
 
 
 def sample_batches(key: Key, sizes: Array, batch: int) -> Array:
-    """(n, batch) int64: for each row a uniform draw without replacement from 0..size-1, in no particular order.
+    """Draw `batch` of the indices 0 … size−1 for each row, uniformly, without replacement and in no particular order.
 
-    sizes : (n,) int64, samples of each row. Floyd's algorithm, so the cost is that of the batch and not of the samples:
-    for j = size-batch..size-1 take t, uniform in 0..j, or j itself where t was taken before.
-    Raises ProblemError, naming the agent, where a batch exceeds the samples.
+    This is Floyd's algorithm, whose cost depends only on the batch: for j from size−batch to size−1, draw t uniformly
+    from 0 … j, and take j instead if t is already taken.
+
+    Args:
+        sizes: The number of samples of each row, as int64 of shape (n,).
+
+    Returns:
+        An int64 array of shape (n, batch).
+
+    Raises:
+        ProblemError: If an agent has fewer than `batch` samples.
     """
-    if np.count_nonzero(sizes < batch):  # `any` would take a tenth of a small gradient
+    if np.count_nonzero(sizes < batch):  # faster than `any`, which matters for small gradients
         row = int(np.argmin(sizes))
         raise ProblemError(
-            f"a batch of {batch} from the {sizes[row]} samples of agent {key.ids[row]}: give at most {sizes[row]}"
+            f"the batch size {batch} exceeds the {sizes[row]} samples of agent {key.ids[row]}: give at most {sizes[row]}"
         )
     picks = np.empty((len(sizes), batch), np.int64)
     if kernels.c is not None:
@@ -157,9 +168,10 @@ def sample_batches(key: Key, sizes: Array, batch: int) -> Array:
 
 
 def some_of(agents: int, clients: float, seed: int, k: int) -> Array:
-    """(agents,) mask of those that take part in round k: `clients` of them, or each with this probability where it is below 1.
+    """Return a mask of the agents that take part in round k. All ranks draw the same mask without communication.
 
-    Where that would be nobody, it is one. Every rank draws the same mask, so that it costs no byte.
+    If `clients` is at least 1, it is their number. Otherwise it is the probability of each agent, and at least one
+    takes part.
     """
     draws = Key(seed, Purpose.CLIENTS, k, np.arange(agents)).uniform(1)[:, 0]
     count = int(clients) if clients >= 1 else max(1, np.count_nonzero(draws < clients))
@@ -180,6 +192,6 @@ def permutation(seed: int, count: int, stream: int = 0) -> Array:
 
 
 def dither(seed: int, exchange: int) -> Array:
-    """Return u of `kernels.pairs` for an exchange, on the CPU: one float32 in [0, 1) for each entry of a block."""
+    """Return the dither of `kernels.pairs` for an exchange, on the CPU: one float32 in [0, 1) for each entry of a block."""
     words = Key(seed, Purpose.ARC_MESSAGE, exchange, np.zeros(1, np.int64)).words(BLOCK)[0]
     return (words >> 8).astype(np.float32) * np.float32(2.0**-24)

@@ -63,7 +63,7 @@ class Registry(Struct, frozen=True):
         kind = getattr(found, attribute)
         if not dataclasses.is_dataclass(kind):
             raise ConfigError(
-                f'{self.key} = "{name}": {attribute} is not a dataclass: its fields are its configuration'
+                f'{self.key} = "{name}": {attribute} is not a dataclass: add @dataclass, so that its fields become its configuration keys'
             )
         if missing := sorted(getattr(kind, "__abstractmethods__", ())):
             raise ConfigError(f'{self.key} = "{name}": {attribute} has no method {" and no method ".join(missing)}')
@@ -108,10 +108,12 @@ def construct(kind: type[T], values: dict[str, Any], where: str, name: str = "")
     for key in values:
         if key not in known:
             table = f"[{where}]" + (f" of {name}" if name else "")
-            sentence = unknown(f"key in {table}", key, known) if known else f'{table} takes no "{key}"'
-            if "params" in known and "did you mean" not in sentence:
-                sentence += f". A parameter of what it names stands deeper: {where}.params.{key}"
-            raise ConfigError(sentence)
+            message = (
+                unknown(f"key in {table}", key, known) if known else f'{table} accepts no keys, but "{key}" was given'
+            )
+            if "params" in known and "did you mean" not in message:
+                message += f". If it is a parameter of the component that [{where}] selects, set {where}.params.{key}"
+            raise ConfigError(message)
     try:
         return msgspec.convert(values, kind)
     except msgspec.ValidationError as error:
@@ -119,51 +121,54 @@ def construct(kind: type[T], values: dict[str, Any], where: str, name: str = "")
         whole = {
             key: int(v)
             for key, v in values.items()
-            if _whole(v) and not _fits(v, hints[key]) and _fits(int(v), hints[key])
+            if _is_integral(v) and not _fits(v, hints[key]) and _fits(int(v), hints[key])
         }
-        if whole:  # 1e3 is an integer, though a float of TOML
+        if whole:  # TOML reads 1e3 as a float, but it is accepted as an integer
             return construct(kind, {**values, **whole}, where, name)
-        raise ConfigError(_sentence(error, kind, values, where)) from None
+        raise ConfigError(_validation_message(error, kind, values, where)) from None
 
 
-def _whole(value: Any) -> bool:
+def _is_integral(value: Any) -> bool:
     return isinstance(value, float) and value.is_integer() and abs(value) < 2**53
 
 
-def _sentence(error: Exception, kind: type[Any], values: dict[str, Any], where: str) -> str:
-    """msgspec's error in words: which key of which table, what was given, what is allowed, the nearest guess."""
+def _validation_message(error: Exception, kind: type[Any], values: dict[str, Any], where: str) -> str:
+    """Rewrite an error of msgspec as a message with the key, the given value, the allowed values and a suggestion."""
     if missing := re.match(r"Object missing required field `(\w+)`", str(error)):
         return f"{f'[{where}]' if where else 'the configuration'} needs {missing[1]}"
     place = re.search(r"at `\$\.(\w+)", str(error))
-    if place is None:  # none is known
+    if place is None:  # the error names no key
         return f"{where}: {error}"
     key, given, hint = place[1], values[place[1]], get_type_hints(kind)[place[1]]
-    if isinstance(given, dict) and get_origin(hint) is dict:  # the entry of a table, and not all of it
+    if isinstance(given, dict) and get_origin(hint) is dict:  # report only the invalid entry of the table
         hint = get_args(hint)[1]
         inner = next(name for name, value in given.items() if not _fits(value, hint))
         key, given = f"{key}.{inner}", given[inner]
     text = json.dumps(given, ensure_ascii=False, default=str)
     shown = text if len(text) <= 60 else f"{text[:57]}..."
-    return f"{where}{'.' if where else ''}{key} = {shown}: give {_words(hint)}{_guess(given, hint)}"
+    return f"{where}{'.' if where else ''}{key} = {shown}: give {_allowed_values(hint)}{_guess(given, hint)}"
 
 
-def _words(hint: Any) -> str:
-    """What a type allows: `a number or "auto"`."""
+def _allowed_values(hint: Any) -> str:
+    """Describe the values that a type allows, as in `a number or "auto"`."""
     arguments = get_args(hint)
     match get_origin(hint) or hint:
         case origin if origin in (Union, UnionType):
-            return " or ".join(_words(option) for option in arguments if option is not NoneType)
+            return " or ".join(_allowed_values(option) for option in arguments if option is not NoneType)
         case origin if origin is Literal:
             return ("one of " if len(arguments) > 1 else "") + ", ".join(json.dumps(option) for option in arguments)
         case origin if origin in (list, tuple):
-            return "a list" + "".join(f" of {_words(entry).removeprefix('a ')}s" for entry in arguments[:1])
+            if not arguments:
+                return "a list"
+            entry = re.sub("^an? ", "", _allowed_values(arguments[0]))
+            return f"a list of {entry}s"
         case origin if origin is dict or dataclasses.is_dataclass(origin):
             return "a table"
     return {int: "an integer", float: "a number", str: "a string", bool: "true or false"}.get(hint, str(hint))
 
 
 def _guess(given: Any, hint: Any) -> str:
-    """What was meant: a word that is allowed, a number or truth value without quotes, or a word with them."""
+    """Return a "did you mean" hint for a misspelled choice, or for missing or superfluous quotes, or else ""."""
     words = [word for option in (hint, *get_args(hint)) if get_origin(option) is Literal for word in get_args(option)]
     if not isinstance(given, str):
         return f' (did you mean "{given}", with quotes?)' if str(given) in words else ""
@@ -210,9 +215,13 @@ def own_function(name: str, what: str, known: Iterable[str] = ()) -> Callable[..
 
 
 def own_module(module: str, what: str, known: str = "") -> Any:
-    """The module "package.module", or that of a file "path/to/file.py" of the user. ConfigError, which begins with `what`.
+    """Import "package.module", or a user's file "path/to/file.py".
 
-    This is the only way from a configuration to code that is not of this package. A package must be `known`, or listed in `TRUST`.
+    This is the only way in which a configuration runs code from outside this package. A package must be `known`, or
+    listed in the environment variable `TRUST`.
+
+    Raises:
+        ConfigError: If the module is not trusted or cannot be imported. The message begins with `what`.
     """
     package = module.partition(".")[0]
     trusted = {known, *os.environ.get(TRUST, "").replace(",", " ").split()}
@@ -234,5 +243,5 @@ def own_module(module: str, what: str, known: str = "") -> Any:
         return found
     except DecentralError:
         raise
-    except (Exception, SystemExit) as error:  # of whatever kind someone else's file raises
+    except (Exception, SystemExit) as error:  # a user's file may raise anything
         raise ConfigError(f"{what}: cannot import {module} ({import_failure(error, module)})") from None

@@ -58,7 +58,7 @@ def rows(state: Any, prefix: str = "") -> Iterator[tuple[str, str, Array]]:
         ConfigError: If an array is not annotated as Agents, Known, Arcs or Samples.
     """
     if not dataclasses.is_dataclass(state):
-        raise ConfigError(f"the state of a method is a dataclass, and not {type(state).__name__}")
+        raise ConfigError(f"the state of a method must be a dataclass, but it has type {type(state).__name__}")
     hints = _hints(type(state))  # type: ignore[arg-type]  # a class is hashable
     for field in dataclasses.fields(state):
         value = getattr(state, field.name)
@@ -70,7 +70,7 @@ def rows(state: Any, prefix: str = "") -> Iterator[tuple[str, str, Array]]:
             except TypeError:
                 where = f"{type(state).__module__}.{type(state).__name__}.{field.name}"
                 raise ConfigError(
-                    f"{where}: give Agents, Known, Arcs or Samples of decentral.state as its type"
+                    f"{where}: give Agents, Known, Arcs or Samples from decentral.state as its type annotation"
                 ) from None
             yield f"{prefix}{field.name}", kind, value
 
@@ -83,13 +83,14 @@ def rows_of(agents: Array, counts: Array) -> Array:
 
 
 def kinds(method: Any) -> list[str]:
-    """The kinds of the arrays that the state of a method may have, those of its estimator left out.
+    """Return the kind of each array that the state of a method may have, excluding those of its estimator.
 
-    The state is what `init` returns, by its annotation. A method with several kinds of state names its own: the attribute `state`.
+    The class of the state is the method's attribute `state` if it has one, and otherwise the return annotation of
+    `init`.
     """
     try:
         state = getattr(method, "state", None) or get_type_hints(type(method).init).get("return")
-    except NameError:  # of somebody's own method, imported for types alone
+    except NameError:  # a user's module may import the type only for type checking
         state = None
     hints = _hints(state) if isinstance(state, type) and dataclasses.is_dataclass(state) else {"x": Agents}
     found = []

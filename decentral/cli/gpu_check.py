@@ -33,13 +33,7 @@ def check_gpu() -> bool:
     """
     before = kernels.device
     try:
-        try:
-            device = gpu_kernels.choose("cuda", cublas=True)
-        except ConfigError as error:  # there is no configuration whose `device` could be changed
-            message = str(error).replace('device = "cuda"', "check --gpu")
-            for advice in (', or use device = "cpu"', ', or device = "cpu"', ': use device = "cpu"'):
-                message = message.removesuffix(advice)
-            raise ConfigError(message) from None
+        device = gpu_kernels.choose("cuda", cublas=True)
         assert device is not None
         with logs.listening(mute=True):  # the report has the failures
             return _report(device)
@@ -116,7 +110,7 @@ def _compare() -> int:
 
 
 def _print_times(device: Device, torch_top_k: bench.Body | str) -> int:
-    """Returns the number of failures: 0 or 1."""
+    """Print the time of each kernel, and return the number of failures, which is 0 or 1."""
     say(
         f"\nBest time for vectors of {SIZE:,} float32 values; x copy is the ratio to the time of a copy\n{'':<32}{'ms':>12}{'x copy':>12}"
     )

@@ -52,10 +52,10 @@ def expectation(topology: str, method: str) -> str:
 
 
 def skew(holdings: Sequence[Mapping[str, Any]], weights: MixingMatrix) -> tuple[Array, Array] | None:
-    """Total variation distance from the global label distribution, (N,) for the agents and (N,) for their neighborhoods.
+    """Return the total variation distances of the agents' and their neighborhoods' labels from the global distribution.
 
-    A neighborhood is averaged with its mixing weights. Returns None if the data have no classes.
-    holdings : the entry of each agent in run.json
+    `holdings` has the entry of each agent in run.json. A neighborhood is averaged with its mixing weights. Both arrays
+    have shape (N,). The result is None if the data have no classes.
     """
     names = sorted({name for one in holdings for name in one["classes"]})
     if not names:
@@ -94,17 +94,17 @@ class RoundCost:
     is_average: bool
 
 
-def _measure_round(made: Setup, vectors: float) -> RoundCost:
+def _measure_round(prepared: Setup, vectors: float) -> RoundCost:
     """Compute rounds until one communicates. `vectors` is the mean number of vectors that the method sends per round."""
-    hood, oracle = made.hood, made.oracle
-    under_way = rounds(made, MOST)
-    next(under_way)  # some methods exchange before round 0
+    hood, oracle = prepared.hood, prepared.oracle
+    running = rounds(prepared, MOST)
+    next(running)  # some methods exchange before round 0
     bytes_before = hood.wire_bytes
     vectors_before = hood.vectors
     gradients_before = oracle.evaluations.mean()
-    count = next(k for k, _ in under_way if hood.vectors > vectors_before or k == MOST)
+    count = next(k for k, _ in running if hood.vectors > vectors_before or k == MOST)
     moved = max(1, hood.vectors - vectors_before)
-    units = made.graph.n_agents if hood.down_bytes else max(1.0, made.weights.sent)
+    units = prepared.graph.n_agents if hood.down_bytes else max(1.0, prepared.weights.sent)
     return RoundCost(
         gradients=(oracle.evaluations.mean() - gradients_before) / count,
         bytes_per_unit=(hood.wire_bytes - bytes_before) / units * vectors / moved,
@@ -114,9 +114,9 @@ def _measure_round(made: Setup, vectors: float) -> RoundCost:
     )
 
 
-def _cost_lines(experiment: Experiment, made: Setup, vectors: float) -> list[str]:
-    cost = _measure_round(made, vectors)
-    price = vector_price(made.method, experiment.time.t_c, experiment.time.t_server)
+def _cost_lines(experiment: Experiment, prepared: Setup, vectors: float) -> list[str]:
+    cost = _measure_round(prepared, vectors)
+    price = vector_price(prepared.method, experiment.time.t_c, experiment.time.t_server)
     remark = "headers included, on average" if cost.is_average else "headers included"
     limit = "at most " if experiment.target else ""
     return [
@@ -126,9 +126,9 @@ def _cost_lines(experiment: Experiment, made: Setup, vectors: float) -> list[str
     ]
 
 
-def _memory_line(experiment: Experiment, made: Setup, ranks: int) -> str:
-    graph = made.graph
-    dataset = made.data.dataset if made.data is not None else None
+def _memory_line(experiment: Experiment, prepared: Setup, ranks: int) -> str:
+    graph = prepared.graph
+    dataset = prepared.data.dataset if prepared.data is not None else None
     sparse = dataset is not None and is_sparse(dataset.X)
     read = dataset if sparse or not data.size(experiment.data, graph.n_agents)[0] else None
     parts = takes(experiment, graph.n_agents, graph.n_arcs, ranks, dataset=read)
@@ -137,18 +137,18 @@ def _memory_line(experiment: Experiment, made: Setup, ranks: int) -> str:
     return f"memory     about {total} per rank ({listed}); this machine has {available}"
 
 
-def _data_lines(made: Setup, facts: Mapping[str, Any]) -> list[str]:
+def _data_lines(prepared: Setup, facts: Mapping[str, Any]) -> list[str]:
     """Describe the data and how they are split. `facts` is the entry "data" of run.json."""
     sizes = [a["samples"] for a in facts["agents"]]
     rows = f"{facts['rows']} rows" + (f" and {facts['public']} public rows" if facts.get("public") else "")
     lines = [f"data       {facts['name']}, {rows}, split {facts['split']}, {min(sizes)} to {max(sizes)} per agent"]
-    if made.data is not None and is_sparse(made.data.dataset.X):
-        dataset = made.data.dataset
+    if prepared.data is not None and is_sparse(prepared.data.dataset.X):
+        dataset = prepared.data.dataset
         entries = dataset.X.size
         lines += [
             f"           sparse: {entries:,} entries, {entries / len(dataset.y):,.3g} of {dataset.X.shape[1]:,} features per row"
         ]
-    if (distances := skew(facts["agents"], made.weights)) is not None:
+    if (distances := skew(facts["agents"], prepared.weights)) is not None:
         own, mixed = (distance.mean() for distance in distances)
         lines += [
             f"labels     total variation from the global distribution: agents {own:.2g}, neighborhoods {mixed:.2g}"
@@ -156,10 +156,10 @@ def _data_lines(made: Setup, facts: Mapping[str, Any]) -> list[str]:
     return lines
 
 
-def _rank_lines(made: Setup, placement: Array, ranks: int) -> list[str]:
+def _rank_lines(prepared: Setup, placement: Array, ranks: int) -> list[str]:
     """List the agents of the first ranks, if there are several ranks."""
-    graph = made.graph
-    blocks = [Neighborhood(graph, made.weights, placement=placement, rank=r) for r in range(ranks)]
+    graph = prepared.graph
+    blocks = [Neighborhood(graph, prepared.weights, placement=placement, rank=r) for r in range(ranks)]
     lines = []
     for r, block in enumerate(blocks[:16] if ranks > 1 else []):
         agents = ", ".join(graph.names[i] if graph.names else str(i) for i in block.agents[:12])
@@ -176,27 +176,27 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
     here = Ranks()
     alone = replace(experiment, transport=TransportTable())  # the placement may be for `ranks` ranks
     with logs.listening(mute=True):
-        made = setup(alone, ranks=here, optimum=False)
-    method: Any = made.method
+        prepared = setup(alone, ranks=here, optimum=False)
+    method: Any = prepared.method
     typical = {"fixed_steps": True, "alone": 0}  # otherwise the measured round may be unusually short or long
     typical = {name: value for name, value in typical.items() if hasattr(method, name)}
-    warnings, forecast, compressor_report = made.warnings, made.forecast, made.compressor_report
-    made = dataclasses.replace(made, method=dataclasses.replace(method, **typical))
-    graph = made.graph
+    warnings, forecast, compressor_report = prepared.warnings, prepared.forecast, prepared.compressor_report
+    prepared = dataclasses.replace(prepared, method=dataclasses.replace(method, **typical))
+    graph = prepared.graph
     placement = place(graph.n_agents, ranks, experiment.transport.placement, experiment.seed)
-    record = provenance(experiment, made, here, [])
-    costs = _cost_lines(experiment, made, record["cost"]["exchanges_per_round"])
-    lines = [card(graph, [made.weights]), "", f"problem    {constants(record['problem'])}"]
-    lines += _data_lines(made, record["data"])
+    record = provenance(experiment, prepared, here, [])
+    costs = _cost_lines(experiment, prepared, record["cost"]["exchanges_per_round"])
+    lines = [card(graph, [prepared.weights]), "", f"problem    {constants(record['problem'])}"]
+    lines += _data_lines(prepared, record["data"])
     lines += [f"method     {title(record)}", *(f"             {line}" for line in parameters(record["parameters"]))]
     if compressor_report:
         lines += [f"compressor auto: {line}" for line in compressor_report]
         lines.append("           measured here, in one process; a run measures again on its ranks and network")
-    lines += _rank_lines(made, placement, ranks)
+    lines += _rank_lines(prepared, placement, ranks)
     summary = [
         *_plan(experiment, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
         *costs,
-        _memory_line(experiment, made, ranks),
+        _memory_line(experiment, prepared, ranks),
         *(f"warning    {text}" for text in warnings),
     ]
     return "\n".join([*summary, "", *lines, f"folder     {experiment.folder}"])

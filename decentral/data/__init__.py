@@ -173,6 +173,7 @@ class _Source:
 def _source_parameters(name: str, parameters: dict[str, Any]) -> dict[str, Any]:
     """Reject unknown parameters, and return those that are specific to this source."""
     own: tuple[str, ...]
+    known: tuple[str, ...]
     if name in RECIPES and RECIPES[name].text:
         own = ("block",)
         known = (*own, "rows", "test", "public")

@@ -27,7 +27,11 @@ log = logs.Logger(__name__)
 
 
 def build_graph(experiment: Experiment) -> Graph:
-    """The graph of [graph], without who is gone. GraphError, or ConfigError where the number of agents is missing or does not fit."""
+    """Build the graph of [graph], without the agents that are removed before the first round.
+
+    Raises:
+        GraphError, ConfigError: If the graph is invalid, or the number of agents is missing or does not fit it.
+    """
     table = experiment.graph
     seed = experiment.seed if table.seed is None else table.seed
     graph = topologies.build(table.topology, table.agents or None, seed, **table.params)
@@ -35,7 +39,7 @@ def build_graph(experiment: Experiment) -> Graph:
         why = "changes from round to round, and such a graph does not support losing agents"
         raise ConfigError(f'{graph.name} {why}: remove [[faults]] and transport.on_loss = "continue"')
     if experiment.faults:
-        # refuses a wrong one before the run begins
+        # This rejects invalid faults before the run begins.
         graph.without([agent for fault in experiment.faults for agent in fault.agents])
     return graph.without(experiment.gone) if experiment.gone else graph
 
@@ -43,22 +47,23 @@ def build_graph(experiment: Experiment) -> Graph:
 def build_mixing(experiment: Experiment, graph: Graph) -> MixingMatrix:
     """The mixing matrix of graph.weights, a name or a table with parameters."""
     table = named(experiment.graph.weights, "graph.weights")
-    if experiment.gone and table.get("name") == "given":  # they are those of another graph
+    if experiment.gone and table.get("name") == "given":  # the given weights are those of the complete set of agents
         table = {}
     return mixing(graph, table.pop("name", "metropolis"), **table)
 
 
 PAIRS = ("test", "public")
-"""Fields of a data set that are X and y of other rows."""
+"""The fields of a data set that hold a pair (X, y) of rows other than the training rows."""
 LARGE = 1 << 28
-"""Bytes of X from which on each rank reads it by itself."""
+"""If X has more bytes than this, each rank reads it instead of receiving it from rank 0."""
 
 
 class Data(Struct, eq=False):
     """A data set and the agent of each of its rows.
 
-    shares : where each agent has a file of its own, what is known of all sites. The data set has only this rank's rows then
-    first_reader : whether the file was read as by version 0.1.0; see `data.first_reader`
+    Attributes:
+        shares: If each agent has its own file, the summary of all sites. `dataset` then has only this rank's rows.
+        first_reader: Whether the file was read as version 0.1.0 did; see `data.first_reader`.
     """
 
     dataset: data.Dataset
@@ -82,10 +87,12 @@ class Data(Struct, eq=False):
         graph: Graph | None = None,
         first_reader: bool = False,
     ) -> Data:
-        """The data of a run of so many agents; `parts` are those of another rank, which has refused what is wrong.
+        """Load the data of a run, and split them among its agents.
 
-        graph : its nodes are those that the data may name; by default the agents have only numbers
-        first_reader : read a file and assign its rows as version 0.1.0 did
+        Args:
+            parts: The result of `parts` on another rank, which has already validated and split the data.
+            graph: The graph whose nodes the data may refer to by name. By default the agents have only numbers.
+            first_reader: Whether to read a file and assign its rows as version 0.1.0 did.
         """
         table = named(experiment.data, "data")
         split = named(table.pop("split", "iid"), "data.split")
@@ -122,19 +129,17 @@ class Data(Struct, eq=False):
         if nodes and dataset.owner is not None and len(empty := np.setdiff1d(np.arange(agents), dataset.owner)):
             keys = " and ".join(f"data.{key}" for key in ("classes", "test", "public", "rows") if key in table)
             who = listed([nodes.names[i] for i in empty])
-            raise DataError(f"after {keys}, these nodes have no rows left: {who}. Give each at least one row")
+            raise DataError(f"after applying {keys}, these nodes have no rows left: {who}. Give each at least one row")
         owner = data.split(dataset, agents=agents, seed=experiment.seed, name=how, **split)
         if notes := tuple(notes_on_keys(experiment, dataset)):
             dataset = replace(dataset, notes=(*dataset.notes, *notes))
             with logs.listening(logs.to_callback(say)):
                 for note in notes:
                     log.warning(note)
-        # in equal parts: where all have as many samples then, the optimum stays that of all
+        # The rows of lost agents are shared evenly. If all agents then have equally many, the optimum is unchanged.
         if adopt and experiment.gone:
-            rows, others = (
-                np.flatnonzero(np.isin(owner, experiment.gone)),
-                np.setdiff1d(np.arange(agents), experiment.gone),
-            )
+            rows = np.flatnonzero(np.isin(owner, experiment.gone))
+            others = np.setdiff1d(np.arange(agents), experiment.gone)
             owner = owner.copy()
             owner[rows] = others[np.arange(len(rows)) % len(others)]
         if dataset.owner is not None:
@@ -144,7 +149,7 @@ class Data(Struct, eq=False):
         return cls(dataset, owner, how, first_reader=first_reader)
 
     def parts(self) -> dict[str, Any]:
-        """Arrays and JSON values for other ranks. The rows are not among them where ranks share a file of the cache, or these are large."""
+        """Return the arrays and JSON values to send to other ranks. Rows that are cached on disk or `LARGE` are omitted."""
         found: dict[str, Any] = {"owner": self.owner, "split": self.split}
         if self.dataset.name in data.RECIPES or sparse.nbytes(self.dataset.X) > LARGE:
             return found
@@ -157,7 +162,7 @@ class Data(Struct, eq=False):
 
     @classmethod
     def whole(cls, parts: dict[str, Any]) -> Data:
-        """From `parts` with the rows."""
+        """Rebuild the data from a result of `parts` that includes the rows."""
         parts = sparse.restored(parts)
         own = {name.removeprefix("dataset."): value for name, value in parts.items() if name.startswith("dataset.")}
         own |= {name: (parts[f"{name}.0"], parts[f"{name}.1"]) for name in PAIRS if f"{name}.0" in parts}
@@ -165,7 +170,7 @@ class Data(Struct, eq=False):
         return cls(data.Dataset(**own), parts["owner"], parts["split"])
 
     def problem(self, experiment: Experiment, own: Array, every: int = 1) -> Problem:
-        """The local losses of the agents `own`, on every k-th of their samples."""
+        """Build the local losses of the agents `own`, on one in `every` of their samples."""
         dataset = replace(self.dataset, y=_targets(self.dataset, experiment))
         samples = data.partition(dataset, self.owner, own, every, experiment.dtype)
         found = problems.OwnData(own, experiment.seed, experiment.dtype, *samples, len(dataset.classes))
@@ -179,7 +184,7 @@ class Data(Struct, eq=False):
             return None
         X, y = self.dataset.public
         if sparse.is_sparse(X):
-            X = sparse.dense(X, "data.public", "Public samples are held dense: give fewer")
+            X = sparse.dense(X, "data.public", "Public samples are stored as a dense array: lower data.public")
         classes = y if self.dataset.text else replace(self.dataset, y=y).indices()
         return data.numbers(X, self.dataset.unit, experiment.dtype), classes
 
@@ -223,14 +228,14 @@ def _nodes(experiment: Experiment, agents: int, graph: Graph | None, split: str)
 
 
 def notes_on_keys(experiment: Experiment, dataset: data.Dataset) -> Iterator[str]:
-    """A warning for each key of [data] that does not do what it is for."""
+    """Yield a warning for each key of [data] that has no effect in this configuration."""
     table = experiment.data
     split = named(table.get("split", "iid"), "data.split").get("name", "iid")
     matched = dataset.by_name and dataset.group is None  # as data.group and the split "group" ask
     if dataset.owner is not None and "split" in table and not (matched and split == "group"):
         yield f'data.split = "{split}" has no effect: data "{dataset.name}" says which agent has each row'
     if "group" in table and not matched and (split != "group" or dataset.owner is not None):
-        how = ': set data.split = "group" to keep the rows of a group on one agent' * (dataset.owner is None)
+        how = ': set data.split = "group" to keep the rows of a group on one agent' if dataset.owner is None else ""
         yield f"data.group = {table['group']!r} has no effect on the partition, and only leaves the column out{how}"
     if "fallback" in table and table["name"] not in data.RECIPES:
         yield f'data.fallback has no effect: data "{table["name"]}" is not downloaded'
@@ -239,7 +244,7 @@ def notes_on_keys(experiment: Experiment, dataset: data.Dataset) -> Iterator[str
 
 
 def _targets(dataset: data.Dataset, experiment: Experiment) -> Array:
-    """(rows, ...) y as the problem takes it. Raises DataError where it cannot."""
+    """Return the targets y in the form that the problem needs, or raise DataError if they cannot be converted."""
     kind = problems.load(experiment.problem["name"])
     wanted = "classes" if dataset.text and not kind.text else kind.targets  # text is refused
     take = {"signs": dataset.signs, "classes": dataset.indices, "numbers": dataset.numbers}
@@ -247,7 +252,7 @@ def _targets(dataset: data.Dataset, experiment: Experiment) -> Array:
 
 
 def without_data(experiment: Experiment, own: Array, everybody: int) -> Problem:
-    """The local losses of the agents `own` of `everybody`, where the problem makes its own data."""
+    """Build the local losses of the agents `own` for a problem that generates its data. `everybody` counts all agents."""
     none = np.empty((0, 0)), np.empty(0), np.zeros(len(own) + 1, np.int64)
     return problems.build(
         experiment.problem, problems.OwnData(own, experiment.seed, experiment.dtype, *none, everybody=everybody)

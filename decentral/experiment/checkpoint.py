@@ -1,4 +1,4 @@
-"""The state of a run after some round, in a file, or in one for each rank: what is in it, and which one a run goes on from."""
+"""Write and read checkpoints, in one file or in one per rank, and select the checkpoint from which a run continues."""
 
 from __future__ import annotations
 
@@ -30,10 +30,13 @@ log = logs.Logger(__name__)
 
 
 class Stored(Struct, frozen=True, eq=False):
-    """The global rows of a state array in files: rows[numbers] reads those that are asked for.
+    """A state array in checkpoint files. Indexing it with global row numbers reads those rows.
 
-    files : an open one, then a path for each other rank: a process may not open as many as a large run has ranks
-    ranks, counts (N,) : the rank of each agent, and how many rows it has
+    Attributes:
+        files: The open file of rank 0, and then the path of each other rank's file. These are opened one at a time,
+            because a large run may have more ranks than a process may have open files.
+        ranks: The rank of each agent, shape (N,).
+        counts: The number of rows of each agent, shape (N,).
     """
 
     name: str
@@ -46,33 +49,44 @@ class Stored(Struct, frozen=True, eq=False):
             return self.files[0][self.name][numbers]  # type: ignore[no-any-return]
         found: Any = None
         for rank, file in enumerate(self.files):
-            there = rows_of(np.flatnonzero(self.ranks == rank), self.counts)
-            wanted = np.isin(numbers, there)
+            in_file = rows_of(np.flatnonzero(self.ranks == rank), self.counts)
+            wanted = np.isin(numbers, in_file)
             if wanted.any():
                 with opened(file) if rank else nullcontext(file) as one:
                     part = one[self.name]
                 found = np.empty((len(numbers), *part.shape[1:]), part.dtype) if found is None else found
-                found[wanted] = part[np.searchsorted(there, numbers[wanted])]
+                found[wanted] = part[np.searchsorted(in_file, numbers[wanted])]
         return found  # type: ignore[no-any-return]
 
 
 class Checkpoint(Struct, eq=False):
-    """A run after `round` rounds, free of its layout: rows in global order.
+    """A run after `round` rounds. Rows are in global order, so it can be resumed on any number of ranks.
 
-    kinds : name of a state array -> "agents", "known", "arcs" or "samples"
-    arrays : its global rows, or what reads them; to be saved, those of rank 0 alone where the other ranks have written `parts`
-    evaluations (N,) component gradients so far;  sizes, degrees, ranks (N,) : samples, arcs and rank of each agent
-    parameters : the algorithm's numbers, those of "auto" included;  saturated : entries of messages that were clipped
-    vectors : exchanged with each neighbor so far;  down_bytes : see `Neighborhood`;  scale : see `runner.health`
-    lost : the agents and ranks that were lost, as run.json has them;  first : the round from which the others went on
-    expected, errors : see `Outcome.expected` and `Health.spans`
-    restart, attempts : how often the run has restarted, and the entries of run.json for its earlier attempts
-    rows : of the trace, where a target ended the run a few rounds before this state
-    origin, version, data : what computed it, see `origin`; the version of decentral; the name of the data set
-    begun_by : the version that began the run, if it was another
-    first_reader : whether a data file is read as by version 0.1.0, which began the run; see `data.first_reader`
-    reader : the value of data.reader with which the data file was read, or ""
-    path : the file that it was read from
+    Attributes:
+        parameters: The method's parameters, including the values chosen for "auto".
+        kinds: The kind of each state array by name: "agents", "known", "arcs" or "samples".
+        arrays: The rows of each state array, or a `Stored` that reads them. When saving with `parts`, only those of
+            rank 0.
+        evaluations: The sample gradients that each agent has evaluated, shape (N,).
+        sizes, degrees, ranks: The number of samples, the number of arcs and the rank of each agent, shape (N,).
+        saturated: The number of entries of messages that were clipped.
+        vectors: The number of vectors exchanged with each neighbor.
+        scale, errors: The values of `Health.scale` and `Health.spans`.
+        rows: The last rows of the trace, if a target ended the run a few rounds before this state.
+        origin: The digest that the function `origin` returns.
+        version: The version of decentral that wrote the checkpoint.
+        data: The name of the data set.
+        down_bytes: The value of `Neighborhood.down_bytes`, summed over the ranks.
+        lost: The lost agents and ranks, as in run.json.
+        first: The round from which the remaining agents continued.
+        expected: The value of `Outcome.expected`.
+        restart: How often the run has restarted.
+        parts: The names of the files that the other ranks have written.
+        path: The file that it was read from.
+        begun_by: The version that began the run, if it was another.
+        attempts: The entries of run.json for the earlier attempts.
+        first_reader: Whether a data file is read as by version 0.1.0, which began the run; see `data.first_reader`.
+        reader: The value of data.reader with which the data file was read, or "".
     """
 
     round: int
@@ -108,7 +122,7 @@ class Checkpoint(Struct, eq=False):
     reader: str = ""
 
     def save(self, path: Path) -> None:
-        """Write what rank 0 has, when the parts of the others are there."""
+        """Write the file of rank 0. The `parts` of the other ranks must already exist."""
         for part in self.parts:
             if not path.with_name(part).exists():
                 raise ConfigError(
@@ -126,12 +140,14 @@ class Checkpoint(Struct, eq=False):
     def load(
         cls, path: Path, origin: str | None = None, check: bool = True, content: bytes | None = None
     ) -> Checkpoint:
-        """The rows stay in their files until they are asked for.
+        """Open a checkpoint. Rows are read when they are indexed, and fields that the file lacks take their defaults.
 
-        check : read all bytes once, to see that they are whole
-        content : the bytes of the file, on a host that does not have it
-        Facts that the file lacks take their defaults. Raises ConfigError for a damaged file, a newer format, or another origin
-        than the given one.
+        Args:
+            check: Whether to verify the checksums of all its files.
+            content: The bytes of the file, on a host that does not have it.
+
+        Raises:
+            ConfigError: If the file is damaged, has a newer format, or has another origin than the given one.
         """
         try:
             file = opened(path if content is None else io.BytesIO(content))
@@ -145,7 +161,7 @@ class Checkpoint(Struct, eq=False):
                 raise ConfigError(f"{path} is the checkpoint of another configuration")
             parts = [path.with_name(part) for part in facts.get("parts", ())]
             for one in (path, *parts) if check else ():
-                # else nobody would know: a damaged shape reads less, and then no checksum is looked at
+                # With a damaged shape NumPy reads only part of an array, and so never reaches its checksum.
                 with opened(one) as whole:
                     if whole.zip.testzip() or not {f"state.{name}" for name in facts["kinds"]} <= set(whole):
                         raise ValueError
@@ -163,7 +179,7 @@ class Checkpoint(Struct, eq=False):
             return found
         except ConfigError:
             raise
-        except Exception:  # a byte that has changed makes NumPy raise a dozen different ones
+        except Exception:  # NumPy raises many different exceptions for damaged files
             raise ConfigError(f"{path} is damaged") from None
 
 
@@ -185,7 +201,7 @@ def opened(path: Path | io.BytesIO) -> Any:
 
 
 def save_part(folder: Path, k: int, arrays: dict[str, Array]) -> tuple[str, str]:
-    """Write the rows of a rank other than 0 after round k. The name of their file, which no other has, and why there is none."""
+    """Write the rows of a rank other than 0 after round k. Return (unique file name, ""), or ("", error) on failure."""
     path = folder / "checkpoint" / f"round-{k}.{os.urandom(4).hex()}"
     try:
         path.parent.mkdir(exist_ok=True)
@@ -196,17 +212,18 @@ def save_part(folder: Path, k: int, arrays: dict[str, Array]) -> tuple[str, str]
 
 
 def origin(e: Experiment) -> str:
-    """Digest of what a state and its trace depend on: all that decides the run but rounds, target, device and record.every.
+    """Return a digest of the settings that a state and its trace depend on.
 
-    Steps on "auto" depend on the target where `steps` tries them: with another one, the numbers would not be those of a run from the start.
+    It omits rounds, device and record.every. It covers the target only if a step-size search may use it, because
+    another target would then lead to other step sizes.
     """
     table, (_, estimator) = json.loads(e.essence), e.method()
-    tried = (
+    searched = (
         "auto" in table["algorithm"].values() and e.problem["name"] != "torch" and estimator.name not in ("sgd", *LOCAL)
     )
     table["record"].pop("every", None)
     for key in ("rounds", "target", "device"):
-        if key != "target" or not tried:
+        if key != "target" or not searched:
             table.pop(key, None)
     from hashlib import sha256  # 4 ms, before the first round
 
@@ -225,11 +242,13 @@ def _round(path: Path) -> int:
 
 
 def latest(e: Experiment) -> Checkpoint | None:
-    """The latest state that this run can go on from: its own, else that of a run beside it with the same name and origin.
+    """Return the latest checkpoint of this run, or else of another run in `out` with the same name and origin, or None.
 
-    One beside it must not have lost ranks, unless this run may lose some, too. A state is left out where this run would have met its
-    target before, or may have: its trace lacks a metric of the target.
-    Raises ConfigError where the run has checkpoints and none can be used.
+    The other run must not have lost ranks, unless this run tolerates that too. A checkpoint is skipped if this run
+    would have reached its target earlier, or if the trace lacks a metric that is needed to tell.
+
+    Raises:
+        ConfigError: If the run has checkpoints and none can be used.
     """
     wanted, refused = origin(e), []
     name = escape(e.folder.name.rpartition("-")[0])
@@ -246,8 +265,8 @@ def latest(e: Experiment) -> Checkpoint | None:
                         f"If only a default has changed, this continues it: {command('run', other / 'config.toml', '--resume')}"
                     )
                 continue
-            died = any(loss["ranks"] for loss in found.lost)  # others are lost by the configuration, which is the same
-            if found.round - found.first > e.rounds or died and beside and e.transport.on_loss == "stop":
+            died = any(loss["ranks"] for loss in found.lost)  # [[faults]] are the same in both runs
+            if found.round - found.first > e.rounds or (died and beside and e.transport.on_loss == "stop"):
                 continue
         except ConfigError as error:
             if not beside and isinstance(error, FormatError):
@@ -273,8 +292,8 @@ def kept(checkpoint: Path) -> str:
 def set_aside(e: Experiment, begun: Path | None) -> None:
     """Move the checkpoints that this run does not supersede to FOLDER/unused/, where no run deletes them. Raises OSError.
 
-    These are the files that cannot be loaded, and at a start from round 0 also those of other versions.
-    begun : the checkpoint that the run continues from
+    These are the files that cannot be loaded, and at a start from round 0 also those of other versions. `begun` is the
+    checkpoint that the run continues from.
     """
     for path in checkpoints(e.folder):
         with suppress(ConfigError):

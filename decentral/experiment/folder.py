@@ -1,4 +1,4 @@
-"""Files that outlive a crash, and folders that one run at a time writes to."""
+"""Atomic file writes, and the lock that lets only one run at a time write to a folder."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ def now() -> str:
 
 @contextmanager
 def replaced(path: Path) -> Iterator[IO[bytes]]:
-    """A file that takes the place of `path` when it is on the disk: a crash leaves the old one or the new one.
+    """Open a temporary file that atomically replaces `path` once it is on disk, so a crash leaves the old or the new content.
 
-    Processes that replace the same file, on whatever machine, do not mix their bytes.
+    Processes that replace the same file, on any machine, do not mix their bytes.
     """
     part = path.with_name(f".{path.name}.part{os.urandom(4).hex()}")
     try:
@@ -54,13 +54,13 @@ def replaced(path: Path) -> Iterator[IO[bytes]]:
 
 
 def write_text(path: Path, text: str) -> None:
-    """Replace a file."""
+    """Write a text file atomically."""
     with replaced(path) as file:
         file.write(text.encode())
 
 
 def save_arrays(path: Path, arrays: Mapping[str, Array]) -> None:
-    """Replace an .npz."""
+    """Write an .npz file atomically."""
     with replaced(path) as file:
         np.savez(file, **arrays)  # type: ignore[arg-type]
 
@@ -86,34 +86,39 @@ class Lock:
         self.trouble = ""
         """A warning if the file system does not support locks, in which case nothing stops a second run."""
         self._file: IO[bytes] | None = None
-        self._made: list[Path] = []  # folders that were not there
+        self._created: list[Path] = []  # folders that `take` has created
 
     def take(self, patience: float = LOCK_TIMEOUT) -> None:
-        """Make the folder and lock it. OSError where it cannot be made; ConfigError where another process has it."""
+        """Create and lock the folder, waiting up to `patience` seconds.
+
+        Raises:
+            OSError: If the folder cannot be created.
+            ConfigError: If another process holds the lock.
+        """
         self._close()
-        self._made = [folder for folder in (self.folder, *self.folder.parents) if not folder.exists()]
+        self._created = [folder for folder in (self.folder, *self.folder.parents) if not folder.exists()]
         end = time.monotonic() + patience
         while self._file is None:
             self._make_folder()
-            with suppress(FileNotFoundError):  # removed by one whose set-up failed
+            with suppress(FileNotFoundError):  # a process whose set-up failed may have removed the folder
                 file = self.path.open("ab+")
                 try:
                     fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except BlockingIOError:
                     file.close()
                     if time.monotonic() > end:
-                        raise ConfigError(self._taken()) from None
+                        raise ConfigError(self._busy_message()) from None
                     time.sleep(0.05)
                     continue
                 except OSError as error:
                     if error.errno not in (errno.ENOSYS, errno.ENOLCK, errno.EOPNOTSUPP):
                         raise
                     self.trouble = f"{self.folder} is on a file system without locks: do not start this run twice"
-                if self._there(file):
+                if self._is_current(file):
                     self._file = file
                 else:
                     file.close()
-        with suppress(OSError):  # on a full disk it is a lock without a name
+        with suppress(OSError):  # on a full disk the lock works, but does not name its holder
             self._file.truncate(0)
             self._file.write(json.dumps({"process": os.getpid(), "host": os.uname().nodename, "since": now()}).encode())
             self._file.flush()
@@ -125,8 +130,8 @@ class Lock:
                 return self.folder.mkdir(parents=True, exist_ok=True)
         self.folder.mkdir(parents=True, exist_ok=True)
 
-    def _there(self, file: IO[bytes]) -> bool:
-        """Whether the file still has its place in the folder."""
+    def _is_current(self, file: IO[bytes]) -> bool:
+        """Return whether the open file is still the lock file of the folder."""
         try:
             return os.path.samestat(os.fstat(file.fileno()), self.path.stat())
         except FileNotFoundError:
@@ -135,10 +140,10 @@ class Lock:
     @property
     def lost(self) -> bool:
         """Whether the folder was removed, or the lock in it."""
-        return self._file is None or not self._there(self._file)
+        return self._file is None or not self._is_current(self._file)
 
-    def _taken(self) -> str:
-        """Who has the folder."""
+    def _busy_message(self) -> str:
+        """Return the error message that names the process which holds the lock."""
         try:
             who: dict[str, Any] = json.loads(self.path.read_text(encoding="utf-8"))
             by = f"process {who['process']} on {who['host']}, since {who['since']}"
@@ -150,13 +155,13 @@ class Lock:
         )
 
     def release(self) -> None:
-        """Also remove the folders that were made for nothing."""
+        """Release the lock, and remove the folders that `take` created if nothing was written to them."""
         if self._file is None:
             return
         with suppress(OSError):
-            if self._made and not self.lost and os.listdir(self.folder) == [LOCK]:
+            if self._created and not self.lost and os.listdir(self.folder) == [LOCK]:
                 self.path.unlink()
-                for folder in self._made:
+                for folder in self._created:
                     folder.rmdir()
         self._close()
 

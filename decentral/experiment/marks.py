@@ -78,8 +78,11 @@ def mark(records: Iterable[Mapping[str, Any]]) -> str:
     origins = {record.get("origin") for record in records}
     variants = [record.get("variant") or "" for record in records]
     # Another form of LT-ADMM-CC is a variant whatever the paper says.
-    parts = [RECONSTRUCTED] * ("reading" in origins and not all(text.startswith("form ") for text in variants))
-    parts += [f"{VARIANT}: {_merged(variants)}"] * any(variants)
+    parts = []
+    if "reading" in origins and not all(text.startswith("form ") for text in variants):
+        parts.append(RECONSTRUCTED)
+    if any(variants):
+        parts.append(f"{VARIANT}: {_merged(variants)}")
     if "ours" in origins:
         parts = [UNPUBLISHED]
     if readings := sorted({name.upper() for record in records if (name := record.get("compressor_reading"))}):
@@ -129,5 +132,5 @@ def _merged(variants: Sequence[str]) -> str:
     for parts in found.values():
         numbers = sorted({match[0] for part in parts if (match := NUMBER.search(part))}, key=float)
         text = NUMBER.sub(f"{numbers[0]} to {numbers[-1]}", parts[0], count=1) if numbers[1:] else parts[0]
-        texts.append(text + " in some runs" * (len(parts) < len(variants)))
+        texts.append(f"{text} in some runs" if len(parts) < len(variants) else text)
     return ", ".join(texts)

@@ -44,10 +44,11 @@ def takes(
     known: tuple[int, int, int, bool] | None = None,
     dataset: data.Dataset | None = None,
 ) -> dict[str, float]:
-    """Approximate bytes per rank for the graph, the data, the losses and the state.
+    """Estimate the bytes per rank for the graph, the data, the losses and the state.
 
-    known : replaces `data.size` for a file that has already been read
-    dataset : the same, from the samples themselves
+    Args:
+        known: A value to use in place of `data.size`, for a file that has already been read.
+        dataset: The loaded samples, from which the size is then taken.
     """
     own, itemsize = -(-agents // ranks), 4 if e.dtype == "float32" else 8
     rows, features, classes, alone = known or data.size(e.data, agents)
@@ -59,14 +60,14 @@ def takes(
         whole = sparse.ENTRY * entries
     copied = entries * (itemsize + 4) if entries else rows * features * itemsize
     d, held = problems.load(e.problem["name"]).size(e.problem, features, classes)
-    of = kinds(e.method()[0])
-    vectors = of.count("agents") * own + of.count("known") * min(agents, own + arcs / ranks)
-    vectors += of.count("arcs") * arcs / ranks
+    arrays = kinds(e.method()[0])
+    vectors = arrays.count("agents") * own + arrays.count("known") * min(agents, own + arcs / ranks)
+    vectors += arrays.count("arcs") * arcs / ranks
     return {
         "graph": GRAPH * (agents + arcs),
         "data": whole + copied / ranks,  # all rows, and a copy of the own ones
         "losses": float(own * held * itemsize),
-        "state": 2.0 * vectors * d * itemsize,  # a round works with about as much again
+        "state": 2.0 * vectors * d * itemsize,  # the temporaries of a round double it
     }
 
 
@@ -77,7 +78,7 @@ def _bytes(dataset: data.Dataset) -> float:
 def check(e: Experiment, agents: int, arcs: float, ranks: int, here: int, dataset: data.Dataset | None = None) -> None:
     """Raise ConfigError if the ranks on this machine, `here` of `ranks`, would exceed the available memory.
 
-    dataset : the samples, once this process has read them. Only those whose size was unknown before are checked again
+    Pass `dataset` once this process has read it. The check is then repeated only if its size was unknown before.
     """
     if dataset is not None and data.size(e.data, agents)[0]:
         return

@@ -1,15 +1,11 @@
-"""What is measured above the line: global quantities of the iterate, with their own uncounted communication.
+"""Compute the metrics of a run, which `METRICS` defines. Their communication is not counted as traffic of the method.
 
-    grad_norm_sq  ‖∇F(x̄)‖²       consensus  (1/N) Σ_i ‖x_i − x̄‖²       gap  F(x̄) − F*       loss  F(x̄)
-    grad_norm_sq_worst  max_i ‖∇F(x_i)‖²                               gap_worst  max_i F(x_i) − F*
-    error_rate    (1/N) Σ_i (share of the samples of agent i that x̄ misclassifies)
-    loss_agents   (1/N) Σ_i f_i(x_i)  loss_worst  max_i f_i(x_i)                 total_error  (1/N) Σ_k Σ_i ‖e_i‖²
+In the formulas, x_i is the model of agent i, x̄ the average of the N models, f_i the local loss, F the mean of the f_i,
+and F* its minimum.
 
-    energy        (1/N) Σ_k Σ_i of what the entries cost that agent i sent
-
-The last two are told by the state of a method, in arrays (n, 1) of these names. The cells of methods that tell none are empty.
-Those that begin with "test" are of the test set, and leave out the regularizer. The ranks share its rows for x̄; each agent's own
-model takes them all.
+total_error and energy are read from arrays of shape (n, 1) with these names in the method's state, and stay empty for
+other methods. Metrics that begin with "test" use the test set and omit the regularizer. The ranks split its rows to
+evaluate x̄, whereas each agent's own model is evaluated on all of them.
 
 Snapshots of the iterate are collected and evaluated together, because a pass over the data for many points costs hardly
 more than one for a single point.
@@ -32,7 +28,7 @@ if TYPE_CHECKING:
     from decentral.neighborhood import Neighborhood
 
 PIECE = 1 << 22
-"""Numbers of a test set that are there at once."""
+"""The test set is evaluated in pieces of about this many entries."""
 METRICS = {
     "grad_norm_sq": "‖∇F(x̄)‖², x̄ the average iterate",
     "consensus": "(1/N) Σ_i ‖x_i − x̄‖²",
@@ -40,16 +36,16 @@ METRICS = {
     "loss": "F(x̄)",
     "error_rate": "share of the training samples that x̄ misclassifies, mean over agents; for problems with classes",
     "loss_agents": "f_i(x_i), loss of each agent's own model on its own samples, mean over agents",
-    "loss_worst": "the same, of the agent with the largest",
-    "total_error": "Σ_k ‖e_i‖² of what error feedback had not sent yet in each round, mean over agents; for sa-pef and ef",
-    "energy": "Σ_k of what the sent entries cost, the cheapest one 1, mean over agents; for sa-pef and ef with cwmp",
+    "loss_worst": "max_i f_i(x_i), largest loss of an agent's own model on its own samples",
+    "total_error": "squared norm of the error-feedback residual, summed over rounds, mean over agents; for sa-pef and ef",
+    "energy": "total cost of the sent entries, of which the cheapest costs 1, mean over agents; for sa-pef and ef with cwmp",
     "test_loss": "loss of x̄ on the test set",
-    "test_error": "share of the test set that x̄ misclassifies; of text, wrong next characters",
+    "test_error": "share of the test set that x̄ misclassifies; for text, share of wrongly predicted next characters",
     "test_perplexity": "exp(test_loss)",
     "test_loss_agents": "loss of each agent's own model on the test set, mean over agents",
-    "test_loss_worst": "the same, of the agent with the largest",
+    "test_loss_worst": "largest loss of an agent's own model on the test set",
     "test_error_agents": "share of the test set that an agent's own model misclassifies, mean over agents",
-    "test_error_worst": "the same, of the agent with the largest",
+    "test_error_worst": "largest share of the test set that an agent's own model misclassifies",
     "grad_norm_sq_worst": "max_i ‖∇F(x_i)‖² of the agents' own models; as a target, every agent must reach it",
     "gap_worst": "max_i F(x_i) − F* of the agents' own models, for convex problems",
 }
@@ -76,24 +72,28 @@ class HeldOut(Struct, frozen=True, eq=False):
     dtype: str
 
     def judge(self, problem: Problem, points: Array, rows: Array) -> Array:
-        """(K, 2): `Problem.judge` at the points (K, d), on these rows."""
+        """Sum `Problem.judge` over these rows for each of the points (K, d). The result has shape (K, 2)."""
         found = np.zeros((len(points), 2))
         width = self.X.size // max(1, self.X.shape[0]) if is_sparse(self.X) else self.X.shape[1]  # stored entries
-        some = max(1, PIECE // max(width, len(points)))
-        for a in range(0, len(rows), some):
-            part = rows[a : a + some]
+        piece = max(1, PIECE // max(width, len(points)))
+        for a in range(0, len(rows), piece):
+            part = rows[a : a + piece]
             found += problem.judge(points, data.numbers(self.X[part], self.unit, self.dtype), self.y[part])
         return found
 
 
 class Metrics:
-    """Rows of the trace from snapshots.
+    """Collects snapshots of the iterate, and computes rows of the trace from them.
 
-    names : the metrics to compute
-    f_star : F*, or None where the gap is not known;  held_out : the test set, if there is one
-    t_g, t_c : the modelled time of a component gradient and of an exchange of one vector
-    t_server, cohort_rounds : every so many exchanges (0: never) one more, between hub and server, takes this modelled time
-    limit : an entry larger than this, or NaN, in a snapshot of the last flush makes its `beyond` more than 0
+    Attributes:
+        names: The metrics to compute.
+        f_star: The optimal value F*, or None if it is unknown.
+        held_out: The test set, if there is one.
+        t_g, t_c: The modelled time of one sample gradient, and of the exchange of one vector.
+        t_server: The modelled time of an exchange between hub and server.
+        cohort_rounds: One such exchange is counted for this many ordinary ones, or none if it is 0.
+        limit: The largest allowed magnitude of an entry.
+        beyond: For each snapshot of the last flush, a positive number if an entry exceeds `limit` or is NaN.
     """
 
     def __init__(
@@ -113,13 +113,13 @@ class Metrics:
         self.t_g, self.t_c, self.held_out = t_g, t_c, held_out
         self.t_server, self.cohort_rounds = t_server, cohort_rounds
         agents = hood.graph.n_agents
-        # of all agents, not of the own: every layout evaluates, and ends, at the same rounds
+        # It depends on the total number of agents, so that a run flushes and ends at the same rounds on any number of ranks.
         self.capacity = int(np.clip(BUFFER // max(1, agents * problem.d * 8), 1, MOST))
         self._count = 0
-        # one large snapshot is looked at where it lies, and the caller flushes before the next round
+        # A single large snapshot is not copied, so the caller flushes before the next round
         self._x = np.empty((self.capacity, hood.n, problem.d)) if self.capacity > 1 else None
         self._latest: Agents = np.empty((hood.n, 0))
-        # what is told, evaluations, wire bytes, ideal bits of the own agents
+        # Sums over this rank's agents: the two `TOLD` metrics, evaluations, wire bytes and ideal bits.
         self._counters = np.zeros((self.capacity, 5))
         self.sent = np.zeros(2)  # wire bytes and ideal bits of the own agents, when the last snapshot was taken
         self._clock: list[tuple[int, int, float]] = []  # rounds, vectors exchanged, seconds
@@ -129,7 +129,7 @@ class Metrics:
         return self._count == self.capacity
 
     def take(self, k: int, x: Agents, evaluations: Array, seconds: float, state: Any = None) -> None:
-        """Remember the iterate after k rounds; `flush` before the next round when this makes it full."""
+        """Store a snapshot of the iterate after k rounds. If `full` is then true, call `flush` before the next round."""
         if self._x is None:
             self._latest = x
         else:
@@ -161,7 +161,7 @@ class Metrics:
         if not largest(x) <= self.limit:
             second[:, -1] = [not largest(one) <= self.limit for one in x]
         if "consensus" in wanted:
-            # as much at a time as stays in the cache
+            # Large snapshots are processed one agent at a time, to stay in the CPU cache.
             for k, i in np.ndindex(count, self.hood.n if self._x is None else 1):
                 apart = (x[k, i] if self._x is None else x[k]) - mean[k]
                 second[k, 0] += np.vdot(apart, apart)
@@ -233,7 +233,7 @@ class Metrics:
         return found.reshape(2, -1, agents).max(axis=2)
 
     def _tested(self, mean: Array, x: Array) -> dict[str, Array]:
-        """Columns (K,) of the test set, of the average model (K, d) and of the models (K, n, d). COLLECTIVE."""
+        """Return the test metrics, each of shape (K,), for the average models (K, d) and the models (K, n, d). COLLECTIVE."""
         held, agents, own = self.held_out, self.hood.graph.n_agents, self.hood.agents
         assert held is not None
         rows = len(held.y)

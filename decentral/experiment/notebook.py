@@ -94,7 +94,7 @@ def configure(**keys: Any) -> Experiment:
 
 
 def _refuse(key: str, table: dict[str, Any], known: set[str]) -> NoReturn:
-    """Say why a key is known to no table: a method or problem may be misspelt, or not have what others have."""
+    """Raise ConfigError for an unknown key. If the cause is a misspelled method or problem, or an unsupported compressor, say so."""
     method, problem = table.get("algorithm"), table.get("problem", {})
     resolved(problem)
     if isinstance(method, dict) and "name" in method:
@@ -112,7 +112,7 @@ def _table(key: str, value: Any) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
-    """NumPy's numbers as Python's, also in tables and lists."""
+    """Convert NumPy scalars to Python values, also inside tables and lists."""
     if isinstance(value, dict):
         return {key: _plain(inner) for key, inner in value.items()}
     if isinstance(value, list | tuple):
@@ -143,7 +143,7 @@ def _names_nodes(data: Any) -> bool:
 
 
 def _graph(graph: Any, out: Path, names: bool) -> Any:
-    """The table of a graph; one that is an object goes to a file, with the `names` of its nodes or without."""
+    """Return the table [graph]. A graph object is saved to a file, which has the names of its nodes if `names` is true."""
     table = dict(graph) if isinstance(graph, dict) else {"topology": graph}
     topology, weights = table.get("topology", ""), table.get("weights")
     if (
@@ -173,33 +173,33 @@ def _order(path: Path, names: list[str]) -> dict[str, str]:
         if topologies.from_file.read(str(path), order=order).names == tuple(names):
             return {"order": order}
     raise ConfigError(
-        f"graph: the data refer to nodes by name, and {', '.join(names[:5])} cannot be ordered: name all by text"
+        f"graph: the data refer to nodes by name, and {', '.join(names[:5])} cannot be ordered: use strings as the names of all nodes"
     )
 
 
 def _content(topology: Any, names: bool) -> Any:
-    """The neighbors of each agent; named nodes and their links; or, of a graph that changes, the edges of each round."""
+    """Return a graph as JSON values: adjacency lists, named nodes and links, or the edges of each round if it is time-varying."""
     import networkx as nx
 
-    made = topology
+    graph = topology
     if (a := _matrix(topology)) is not None:
-        made = topologies.from_file.adjacency_matrix(a, "the array")
+        graph = topologies.from_file.adjacency_matrix(a, "the array")
     elif (edges := _edges(topology)) is not None:
-        made = nx.Graph([edge[:2] for edge in edges])
+        graph = nx.Graph([edge[:2] for edge in edges])
     elif isinstance(topology, list | tuple) and topology:
         return [_round(one) for one in topology]
-    if not hasattr(made, "edges"):
+    if not hasattr(graph, "edges"):
         allowed = 'a networkx graph, an adjacency matrix, a list of edges, or a name such as "ring:16"'
         raise ConfigError(f"graph = {topology!r:.50}: give {allowed}")
-    if not isinstance(made, Graph):
-        made = Graph.from_networkx(made)
-        if made.note:
-            log.warning(made.note)
-    if names and made.names:
-        nodes = [made.names[i] for i in made.ids]
-        links = [{"source": nodes[i], "target": nodes[j]} for i, j in made.edges.tolist()]
+    if not isinstance(graph, Graph):
+        graph = Graph.from_networkx(graph)
+        if graph.note:
+            log.warning(graph.note)
+    if names and graph.names:
+        nodes = [graph.names[i] for i in graph.ids]
+        links = [{"source": nodes[i], "target": nodes[j]} for i, j in graph.edges.tolist()]
         return {"nodes": [{"id": name} for name in nodes], "links": links}
-    return [made.neighbors(i).tolist() for i in range(made.n_agents)]
+    return [graph.neighbors(i).tolist() for i in range(graph.n_agents)]
 
 
 def _round(graph: Any) -> list[Any]:
@@ -215,7 +215,7 @@ def _round(graph: Any) -> list[Any]:
 
 
 def _matrix(value: Any) -> Array | None:
-    """An adjacency matrix as an array: of an array, a pandas frame or rows. None for edges, which may be square, too."""
+    """Return an array, frame or nested list as an adjacency matrix. Return None for an edge list, even a square one."""
     rows = _rows(value)
     if rows is None or rows.dtype.kind not in "biuf":
         return None
@@ -236,7 +236,7 @@ def _edges(value: Any) -> list[Any] | None:
 
 
 def _rows(value: Any) -> Array | None:
-    """An array (E, k) of numbers or names; None for what is none, such as edges of which some have weights."""
+    """Return the value as a non-empty 2-D array, or None if it is not one, such as edges of which only some have weights."""
     if not isinstance(value, np.ndarray | list | tuple) and not hasattr(value, "to_numpy"):
         return None
     if isinstance(value, list | tuple) and any(hasattr(one, "edges") for one in value):  # NumPy would look into them
@@ -335,7 +335,7 @@ def _numbered_categories(frame: Any, table: dict[str, Any]) -> list[str]:
 
 
 def _with_sparse(table: dict[str, Any]) -> dict[str, Any]:
-    """If the features of the frame X are `sparse.of_frame`, the table with X and y, as a CSV file would be dense."""
+    """If the features of the frame X are sparse, return the table with arrays X and y, because a CSV file would be dense."""
     frame, drop = table["X"], table.get("drop", [])
     columns = {"y": table["label"]} | ({"agent": "agent"} if "agent" in frame.columns else {})
     others = [*columns.values(), *(drop if isinstance(drop, list) else [drop])]
@@ -350,7 +350,7 @@ def _with_sparse(table: dict[str, Any]) -> dict[str, Any]:
 
 
 def _with_text(table: dict[str, Any]) -> dict[str, Any]:
-    """If the frame X has text columns, the table with y, agent and group among them, as a table's reader encodes text."""
+    """If the frame X has text columns, add y, agent and group to it as columns, so that the CSV reader encodes the text."""
     frame = table["X"]
     if all(kind.kind in "iufb" for kind in frame.dtypes):
         return table
@@ -371,7 +371,7 @@ def _name(column: Any) -> str:
 
 
 def _array(values: Any) -> Array:
-    """Lists, tables of pandas and tensors as arrays; objects, which are mostly words, as text or numbers."""
+    """Convert a list, pandas object or tensor to an array. Entries of dtype object become text or numbers."""
     if sparse.is_sparse(values):
         return values  # type: ignore[no-any-return]
     array = np.asarray(values)
@@ -379,7 +379,7 @@ def _array(values: Any) -> Array:
 
 
 def _keep(path: Path, write: Callable[[], None]) -> str:
-    """The path of a file that is written unless it is there."""
+    """Call `write` unless the file exists, and return its path."""
     try:
         if not path.exists():
             path.parent.mkdir(parents=True, exist_ok=True)

@@ -89,7 +89,7 @@ SLIPS = {
 
 
 def _cause(text: str, error: str) -> str:
-    """The line that an error of tomllib points to, and what editors and habits may have done to it."""
+    """Quote the line that an error of tomllib points to, and suggest a remedy if it matches one of `SLIPS`."""
     if not (place := re.search(r"at line (\d+)|at end of document", error)):
         return ""
     line = text.split("\n")[int(place[1]) - 1] if place[1] else text.rstrip().rpartition("\n")[2]
@@ -187,7 +187,9 @@ def _network_record_defaults(top: Top, given: dict[str, Any]) -> dict[str, Any]:
     resumed with more rounds already has the rows that it needs.
     """
     test, classes = data.has_test(top.data)
-    metrics = ["test_loss", *["test_error"] * classes] if test else ["loss"]
+    metrics = ["test_loss" if test else "loss"]
+    if test and classes:
+        metrics.append("test_error")
     defaults = {"metrics": [*metrics, "consensus"], "every": 1 << max(0, (top.rounds // 32).bit_length() - 1)}
     return {key: value for key, value in defaults.items() if key not in given}
 
@@ -353,9 +355,9 @@ def value_of(text: str) -> Any:
 def _dropped_keys(
     content: dict[str, Any], table: dict[str, Any], path: str, value: Any, given: list[str]
 ) -> dict[str, Any]:
-    """The file's keys and values for the component that `value` replaces, except those that were `given` as overrides.
+    """Return the file's keys and values for the component that `value` replaces, except those `given` as overrides.
 
-    table : the table in `content` that holds the last key of `path`
+    `table` is the table in `content` that holds the last key of `path`.
     """
     parent, _, key = path.rpartition(".")
     default, kept = CHOICES[path]

@@ -37,8 +37,10 @@ RETRY = 5.0
 class Recorder:
     """Writes one run folder, which is locked.
 
-    record : the content of run.json, see `update`
     If the folder cannot be written, it logs a warning. The run continues, and pending rows are written later.
+
+    Attributes:
+        record: The content of run.json; see `update`.
     """
 
     def __init__(
@@ -50,9 +52,15 @@ class Recorder:
         rows: Iterable[Mapping[str, float]] = (),
         begun: Path | None = None,
     ):
-        """metrics : more columns of the trace;  rows : its first ones;  begun : the checkpoint that the run goes on from
+        """Write run.json, config.toml and the start of the trace.
 
-        Without `begun` the folder's old checkpoints are removed. Raises ConfigError when the folder cannot be written.
+        Args:
+            metrics: Additional columns of the trace.
+            rows: The first rows of the trace.
+            begun: The checkpoint that the run continues from. Without it, the folder's old checkpoints are removed.
+
+        Raises:
+            ConfigError: If the folder cannot be written.
         """
         import tomli_w
 
@@ -84,21 +92,21 @@ class Recorder:
         self._trace = (self.folder / "trace.csv").open("ab+", buffering=0)
 
     def _line(self, row: Mapping[str, float]) -> bytes:
-        """A row of the trace; nothing where the trace has its round already."""
+        """Format a row of the trace, or return b"" if the trace already has its round."""
         if row["round"] <= self.last:
             return b""
         self.last = int(row["round"])
         return (",".join(_cell(row.get(column)) for column in self.columns) + "\n").encode()
 
     def _write(self, write: Callable[[], object] | None = None, at_once: bool = True) -> None:
-        """Append what waits to the trace, then `write()`. Where that fails, say so once.
+        """Append the pending rows to the trace, and then call `write`. If that fails, warn once.
 
-        at_once : also where the last attempt failed a moment ago
+        Unless `at_once` is true, nothing is tried for `RETRY` seconds after a failure.
         """
         if self.trouble and not at_once and time.monotonic() < self._failed + RETRY:
             return
         try:
-            if self.lock.lost:  # with the folder; but an open file can still be read
+            if self.lock.lost:  # The folder may have been removed, but the open trace can still be read.
                 with self._trace as old:
                     old.seek(0)
                     content = old.read()
@@ -112,7 +120,7 @@ class Recorder:
             self.trouble = ""
         except (OSError, ConfigError) as error:
             if not self.trouble:
-                log.warning(f"{unwritable(self.folder, error)}. The run goes on, and tries again")
+                log.warning(f"{unwritable(self.folder, error)}. The run continues, and retries later")
             self.trouble, self._failed = str(unwritable(self.folder, error)), time.monotonic()
 
     def update(self, **facts: Any) -> None:
@@ -128,14 +136,14 @@ class Recorder:
     def checkpoint(self, checkpoint: Checkpoint, keep: int = 2, trouble: str = "") -> None:
         """Write a checkpoint, then remove all but the last `keep` of this run.
 
-        trouble : why its other parts are not there
+        `trouble` says why another rank could not write its part. If it is given, the checkpoint is not written.
         """
         path = self.folder / "checkpoint" / f"round-{checkpoint.round}.npz"
 
         def write() -> None:
             if trouble:
                 raise OSError(trouble)
-            os.fsync(self._trace.fileno())  # rows up to the checkpoint must not be younger than it
+            os.fsync(self._trace.fileno())  # the rows up to the checkpoint must reach the disk before it
             path.parent.mkdir(exist_ok=True)
             checkpoint.save(path)
             self._kept = [*(old for old in self._kept if old != path), path][-keep:]
@@ -155,7 +163,7 @@ class Recorder:
         more: Mapping[str, Array] | None = None,
         **facts: Any,
     ) -> None:
-        """Write final.npz with x (N, d), rows by agent id, and more arrays; and the outcome. See `trouble` for whether that worked."""
+        """Write the models x (N, d) and the arrays `more` to final.npz, and the outcome to run.json. A failure sets `trouble`."""
         if x is not None and status == "target":
             # ‖x̄‖, which says how large a consensus error is
             facts["model_norm"] = float(np.linalg.norm(x.mean(axis=0)))
@@ -178,7 +186,7 @@ class Recorder:
 
 
 def unwritable(folder: Path, error: Exception) -> ConfigError:
-    """The sentence for a folder that cannot be written."""
+    """Return the error for a folder that cannot be written."""
     if isinstance(error, ConfigError):
         return error
     why = getattr(error, "strerror", None) or error
@@ -186,7 +194,7 @@ def unwritable(folder: Path, error: Exception) -> ConfigError:
 
 
 def write_record(folder: Path, record: Mapping[str, Any]) -> None:
-    """Replace run.json; a line per fact."""
+    """Write run.json atomically, with one line per key."""
     lines = (f"  {json.dumps(k)}: {json.dumps(v, ensure_ascii=False, default=_plain)}" for k, v in record.items())
     write_text(folder / "run.json", "{\n" + ",\n".join(lines) + "\n}\n")
 

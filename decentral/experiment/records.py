@@ -60,7 +60,7 @@ def _lines(path: Path) -> Iterator[list[str]]:
 
 
 def read_trace(path: Path) -> dict[str, Array]:
-    """trace.csv as columns, name -> (rows,) float64, NaN where a cell is empty; no rows where there is no file.
+    """Read trace.csv as float64 columns by name. Empty cells are NaN, and a missing file gives empty columns.
 
     A last line that is still being written is left out. Raises ConfigError for a damaged file.
     """
@@ -99,7 +99,7 @@ def read_last(path: Path) -> dict[str, float]:
 
 
 def read_final(path: Path) -> Array | None:
-    """x (N, d) of final.npz; None where there is none. Raises ConfigError for a damaged file."""
+    """Return the models (N, d) in final.npz, or None if there are none. Raises ConfigError for a damaged file."""
     return read_arrays(path).get("x")
 
 

@@ -1,4 +1,4 @@
-"""What a method spends and may do in a round: its samples, and its freedoms.
+"""Count the samples that a method uses in a round, and list its freedoms, such as local steps or momentum.
 
 The samples of an agent are the local steps of the method × the steps of a local optimizer × the batch.
 """
@@ -77,7 +77,7 @@ def local_steps_key(experiment: Experiment) -> str:
 
 
 def with_samples(experiment: Experiment, samples: int, option: str) -> Experiment:
-    """The experiment with the batch that makes so many samples a round. Raises ConfigError, which names the `option`."""
+    """Set the batch size so that an agent uses `samples` samples per round. Raises ConfigError, which names the `option`."""
     method, estimator = experiment.method()
     given = f"{option} = {samples}"
     if not isinstance(experiment.algorithm["estimator"].get("batch"), int):

@@ -26,10 +26,12 @@ from decentral.registry import from_here, named
 class GraphTable(Struct, frozen=True):
     """The table [graph].
 
-    topology : a family such as "ring" or "torus:4x4", "file:PATH", or "package.module:function"
-    agents : number of agents; 0 if `topology` determines it
-    seed, params : seed of a random graph (default: the top-level seed), and parameters of the family
-    weights : the mixing matrix, as a name, a table with a name and parameters, or a file
+    Attributes:
+        topology: A family such as "ring" or "torus:4x4", "file:PATH", or "package.module:function".
+        agents: The number of agents, or 0 if `topology` determines it.
+        seed: The seed of a random graph. It defaults to the top-level seed.
+        params: The parameters of the family.
+        weights: The mixing matrix, as a name, a table with a name and parameters, or a file.
     """
 
     topology: str = "ring"
@@ -42,8 +44,10 @@ class GraphTable(Struct, frozen=True):
 class RecordTable(Struct, frozen=True):
     """The table [record]. The defaults differ for neural networks and for data with a test set.
 
-    every, metrics : rounds between rows of the trace, and the metrics in each row
-    checkpoint : rounds between checkpoints; with 0 they are written by elapsed time, the first after a minute
+    Attributes:
+        every: The rounds between two rows of the trace.
+        metrics: The metrics in each row.
+        checkpoint: The rounds between checkpoints. With 0, they are written by elapsed time, the first after a minute.
     """
 
     every: int = 1
@@ -54,12 +58,13 @@ class RecordTable(Struct, frozen=True):
 class TransportTable(Struct, frozen=True):
     """The table [transport].
 
-    placement : assignment of agents to ranks: "block", "cyclic", "random", or the rank of each agent
-    timeout : seconds to wait for a message or heartbeat before the run fails; 0 waits forever
-    on_loss : whether the run stops or continues when a rank dies
-    patience : a rank that needs more than this multiple of the median time per round skips rounds; 0 waits for all
-    threads : threads of the compiled kernels per rank; 0 uses the rank's cores
-    device_buffers : whether MPI sends directly from GPU memory; "auto" asks the MPI library
+    Attributes:
+        placement: The assignment of agents to ranks: "block", "cyclic", "random", or the rank of each agent.
+        timeout: The seconds to wait for a message or heartbeat before the run fails. 0 waits forever.
+        on_loss: Whether the run stops or continues when a rank dies.
+        patience: A rank that needs more than this multiple of the median time per round skips rounds. 0 waits for all.
+        threads: The threads of the compiled kernels per rank. 0 uses the rank's cores.
+        device_buffers: Whether MPI sends directly from GPU memory. "auto" asks the MPI library.
     """
 
     placement: str | list[int] = "block"
@@ -71,9 +76,12 @@ class TransportTable(Struct, frozen=True):
 
 
 class TimeTable(Struct, frozen=True):
-    """The table [time]: modelled time of one sample gradient (t_g), and of exchanging a vector with all neighbors (t_c).
+    """The table [time], which sets the costs of the modelled time.
 
-    t_server : for federated methods, of exchanging a vector between hub and server, once per cohort; t_c is then that of clients and hub
+    Attributes:
+        t_g: The time of one sample gradient.
+        t_c: The time of exchanging a vector with all neighbors, or between clients and hub in a federated method.
+        t_server: The time of exchanging a vector between hub and server, which happens once per cohort.
     """
 
     t_g: float = 0.1
@@ -82,11 +90,13 @@ class TimeTable(Struct, frozen=True):
 
 
 class NetworkTable(Struct, frozen=True):
-    """The table [network]: an unreliable network, drawn from the seed.
+    """The table [network], which simulates an unreliable network. Its failures are drawn from the seed.
 
-    loss : probability that a message is lost
-    burst : mean number of consecutive rounds in which an arc loses its messages; 0 draws each round independently
-    sleep : probability that an agent skips a round
+    Attributes:
+        loss: The probability that a message is lost.
+        burst: The mean number of consecutive rounds in which an arc loses its messages. 0 draws each round
+            independently.
+        sleep: The probability that an agent skips a round.
     """
 
     loss: float = 0.0

@@ -16,11 +16,13 @@ from decentral.state import Array
 
 
 class SiteTable(dict[str, Any]):
-    """[data] of a run whose ranks have hashed their own files. Copies of the `Experiment` share it, and open no file.
+    """The table [data] of a run whose ranks have hashed their own files. Copies of the `Experiment` share it, and open no file.
 
-    digest : of all files
-    agents, ranks : the agents with which the run begins, and the rank that has hashed the files of each
-    loaded : what this rank has read, for the later attempts of the run
+    Attributes:
+        digest: The digest of all files.
+        agents: The agents with which the run begins.
+        ranks: The rank that has hashed the files of each agent.
+        loaded: The data that this rank has read, which later attempts of the run reuse.
     """
 
     def __init__(self, table: Mapping[str, Any], digest: str, agents: Array, ranks: Array):
@@ -48,7 +50,8 @@ def site_digest(table: Mapping[str, Any], node: str, nodes: Sequence[str]) -> st
                 why = f"{AGENT} stands for the name of each node" if is_pattern(table[key]) else "every host needs it"
                 if key == "path" and (others := unclaimed(table, nodes)):
                     why += f". These files have no node: {listed(others, 5)}"
-                    why += ". If they count from 1, write {agent+1}; for leading zeros, {agent:02d}" * (node == "0")
+                    if node == "0":
+                        why += ". If they count from 1, write {agent+1}; for leading zeros, {agent:02d}"
                 raise ConfigError(
                     f'there is no file "{path}"{from_here(str(path))} for agent {node}; in data.{key}, {why}'
                 ) from None

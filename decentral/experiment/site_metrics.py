@@ -9,7 +9,7 @@ from decentral.state import Array
 
 
 class SiteMetrics(Metrics):
-    """`held_out` has only the test rows of the own agents."""
+    """Metrics for which `held_out` has only the test rows of this rank's agents."""
 
     def _tested(self, mean: Array, x: Array) -> dict[str, Array]:
         held, hood, agents = self.held_out, self.hood, self.hood.graph.n_agents

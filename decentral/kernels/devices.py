@@ -53,8 +53,7 @@ def choose(name: str, local_rank: int = 0) -> Device | None:
     number = int(name.partition(":")[2] or (worker + local_rank) % max(count, 1))
     if number >= count:
         raise ConfigError(
-            f'device = "{name}": the number of visible GPUs is {count}, and they are numbered from 0: '
-            'use one of them, or device = "cpu"'
+            f"there is no GPU {number}: the number of visible GPUs is {count}, and they are numbered from 0"
         )
     gpu.cupy().cuda.Device(number).use()
     kernels.device = Device(number, gpu.cupy().cuda.runtime.getDeviceProperties(number)["name"].decode())
@@ -62,7 +61,7 @@ def choose(name: str, local_rank: int = 0) -> Device | None:
 
 
 def count_gpus(name: str) -> int:
-    """Return the number of visible GPUs. Raises ConfigError, which names this device, without CuPy or a driver for it."""
+    """Return the number of visible GPUs, or raise ConfigError if CuPy or a driver for the device `name` is missing."""
     try:
         runtime = gpu.cupy().cuda.runtime
     except ImportError as error:
@@ -71,12 +70,12 @@ def count_gpus(name: str) -> int:
         else:  # CuPy wraps the cause in 15 lines of advice
             cause = " ".join(str(error.__cause__ or error).split())
             problem = f"cannot be imported ({cause}): uninstall it, then {install_advice()}"
-        raise ConfigError(f'device = "{name}" needs CuPy, which {problem}, or device = "cpu"') from None
+        raise ConfigError(f"computing on {name} needs CuPy, which {problem}") from None
     try:
         return int(runtime.getDeviceCount())
     except Exception as error:  # CuPy raises its own classes if there is no driver or no device.
         reason = f"{error}{_likely_cause(str(error), runtime)}"
-        raise ConfigError(f'device = "{name}": no GPU is available ({reason}): use device = "cpu"') from None
+        raise ConfigError(f"no GPU is available ({reason})") from None
 
 
 def install_advice() -> str:

@@ -38,9 +38,11 @@ CHECKPOINT_SHARE = 0.01
 class Attempt:
     """An attempt on one rank.
 
-    experiment : the configuration of the remaining agents
-    k, state : the rounds so far, and the state after them
-    x : the final models on rank 0, once the attempt has finished or reached its target
+    Attributes:
+        experiment: The configuration of the remaining agents.
+        k: The number of completed rounds.
+        state: The method's state after these rounds.
+        x: The final models on rank 0, once the attempt has finished or reached its target.
     """
 
     def __init__(self, experiment: Experiment, output: Output, watch: Watch, interrupts: Interrupts):
@@ -63,7 +65,7 @@ class Attempt:
         self._sent = np.zeros(4)  # wire bytes and ideal bits at the last evaluated row: of all ranks, then of this one
 
     def run(self) -> Ending:
-        """Make the remaining rounds. COLLECTIVE."""
+        """Run the remaining rounds, and return how the attempt ended. COLLECTIVE."""
         if self.output.recorder:
             self.watch.start(self.output.recorder.record, self.k, self.end)
         # A rank cannot leave a round alone, as its neighbors wait for its messages. It sends zeros until the next flush.
@@ -141,7 +143,11 @@ class Attempt:
         return ended + max(CHECKPOINT_INTERVAL, (ended - began) / CHECKPOINT_SHARE)
 
     def _heartbeat(self, flush: bool, save: bool) -> tuple[int, bool, bool]:
-        """Agree on a signal, on whether to flush and to save, on stragglers, and on the next heartbeat. COLLECTIVE."""
+        """Agree with the other ranks on signals, stragglers and the round of the next heartbeat. COLLECTIVE.
+
+        Returns:
+            The number of a signal that any rank has received, or 0, and whether any rank asks to flush and to save.
+        """
         k, hood, stragglers = self.k, self.hood, self._stragglers
         flush = flush or hood.deferred_error is not None
         pace = (self.seconds - self._last_beat[1]) / max(k - self._last_beat[0], 1)
@@ -174,9 +180,10 @@ class Attempt:
         valid = [row for row in pending if failure is None or row["round"] <= failure.round]
         for index, row in enumerate(valid):
             if ending := self.health.check(index, row):
-                self._write(valid[: index + finite(row)])
+                self._write(valid[: index + 1] if finite(row) else valid[:index])
                 if ending.reason is Reason.TARGET_REACHED:
-                    x, later = self.metrics.snapshot(index).astype(self.experiment.dtype), valid[index + 1 :]
+                    x = self.metrics.snapshot(index).astype(self.experiment.dtype)
+                    later = valid[index + 1 :]
                     if failure is None and not any(self.metrics.beyond) and all(map(finite, later)):
                         self._save(keep=1, later=later)  # a run with a lower target can continue from it
                     self.x = self.hood.collect("agents", x)

@@ -22,7 +22,8 @@ MAX_DATA = 1 << 30
 class Cache(dict[str, Any]):
     """The parts of a set-up by name, for one `Experiment.setting`.
 
-    previous : the cache of the setting before, until `inherit` has taken what still applies
+    Attributes:
+        previous: The cache of the previous setting, until `inherit` has taken over what still applies.
     """
 
     def __init__(self, setting: str = "", problem: object = None, previous: Cache | None = None):
@@ -50,7 +51,9 @@ class Cache(dict[str, Any]):
         if new is None or old is None or self.problem != previous.problem or bool(new.shares) != bool(old.shares):
             return
         if all(map(sparse.equal, *((data.owner, data.dataset.y, data.dataset.X) for data in (new, old)))):
-            names = ["constants", "f_star", *["searches"] * (self["network"][0] is previous["network"][0])]
+            names = ["constants", "f_star"]
+            if self["network"][0] is previous["network"][0]:  # the same graph
+                names.append("searches")
             self.update({name: previous[name] for name in names if name in previous})
 
 

@@ -42,9 +42,11 @@ def check_graph(e: Experiment, method: Algorithm, graph: Graph) -> None:
 
 def _why_static(method: Algorithm) -> str:
     state = kinds(method)
-    if "known" in state or "arcs" in state:
-        return f"keeps variables {'of its neighbors' if 'known' in state else 'on its edges'}, which must stay the same"
-    return "is proved for a graph that stays the same"
+    if "known" in state:
+        return "keeps variables of its neighbors, which needs a static graph"
+    if "arcs" in state:
+        return "keeps variables on its edges, which needs a static graph"
+    return "is proved to converge only on a static graph"
 
 
 def check_network(e: Experiment, method: Algorithm) -> None:
@@ -61,10 +63,15 @@ def check_network(e: Experiment, method: Algorithm) -> None:
         return
     given = f"network.loss = {loss:g}" if loss else f"network.sleep = {e.network.sleep:g}"
     if e.transport.patience:
-        raise ConfigError(f"{given} is drawn from the seed, and transport.patience depends on timing: leave out one")
+        raise ConfigError(
+            f"{given} cannot be combined with transport.patience, because the simulated failures are reproducible and "
+            "patience depends on timing: remove one of them"
+        )
     if method.common:
         why = "averages over all agents and does not use the edges"
-        instead = "leave out [network]" + ", and sample agents with algorithm.clients" * hasattr(method, "clients")
+        instead = "leave out [network]"
+        if hasattr(method, "clients"):
+            instead += ", and sample agents with algorithm.clients"
         raise ConfigError(f"{given} makes edges fail, and {method.label} {why}: {instead}")
     if e.network.sleep and getattr(method, "matchings", False) and getattr(method, "delay", False):
         raise ConfigError(
@@ -138,12 +145,12 @@ def _check_metrics(e: Experiment, problem: Problem, data: Data | None) -> None:
 def _check_distillation(e: Experiment, method: Algorithm, problem: Problem) -> None:
     if type(problem).outputs is Problem.outputs or not problem.classes:
         needs = "a problem with classes: logistic, softmax or torch"
-        raise ConfigError(
-            f"{method.label} sends what models predict, which needs {needs}. The problem is {describe(e)}"
-        )
+        raise ConfigError(f"{method.label} sends predictions, which needs {needs}. The problem is {describe(e)}")
     if problem.public is None:
-        needs = "samples that all agents have, and there are none: data.public = 0.1 takes a tenth of the rows"
-        raise ConfigError(f"{method.label} sends what models predict on {needs}")
+        raise ConfigError(
+            f"{method.label} sends predictions on public samples that all agents have, and there are none: "
+            "data.public = 0.1 takes a tenth of the rows"
+        )
     if compressor_of(method).name == "auto":
         raise ConfigError(
             f'compressor "auto" chooses a compressor for model parameters, but {method.label} sends predictions: use "quantize:8"'
@@ -157,8 +164,8 @@ def check_variable_length(e: Experiment, method: Algorithm, d: int) -> None:
         return
     if not method.common:
         raise ConfigError(
-            f"{compressor.name} sends rows of varying length, which are for federated methods; {method.label} expects one length "
-            "between neighbors: use top-k"
+            f"{compressor.name} sends rows of varying length, which only federated methods support; {method.label} needs "
+            "messages of a fixed length: use top-k"
         )
     if e.device != "cpu":
         raise ConfigError(f'{compressor.name} works on the CPU only: set device = "cpu", or use top-k')

@@ -76,7 +76,8 @@ def run(
         experiment = load(experiment)
     listener = logs.to_callback(watch.say if watch else None) or logs.to_warnings
     with logs.listening(logs.without_repeats(listener)):  # each attempt repeats the set-up
-        ranks, hashed = ranks or Ranks.start(), None if is_per_agent(experiment.data) else experiment
+        ranks = ranks or Ranks.start()
+        hashed = None if is_per_agent(experiment.data) else experiment
         while hashed is None:  # ranks can die here too
             hashed = ranks.surviving(
                 partial(sites.hashed, experiment, ranks), experiment.transport.on_loss == "continue"
@@ -87,12 +88,15 @@ def run(
 class Driver:
     """The state of a run between its attempts, on one rank.
 
-    restart : how often the step sizes have failed
-    history : the entries of run.json for the attempts that have ended
-    first_reader : that of the checkpoint which the run has resumed; it holds for all later attempts
-    older_data : [data] with the reader of that checkpoint, if the configuration has another; it holds likewise
-    left : the remaining agents with their models, if agents were lost since the last start
-    output, attempt : the run folder as the current attempt has opened it, and that attempt; None during the set-up
+    Attributes:
+        restart: How often the step sizes have failed.
+        history: The entries of run.json for the attempts that have ended.
+        first_reader: Whether the resumed checkpoint read its data file as version 0.1.0 did. Later attempts do the
+            same.
+        older_data: The table [data] with the `reader` of that checkpoint, if the configuration has another.
+        left: The remaining agents with their models, if agents were lost since the last start.
+        output: The run folder as the current attempt has opened it, or None during the set-up.
+        attempt: The current attempt, or None during the set-up.
     """
 
     def __init__(self, experiment: Experiment, ranks: Ranks, watch: Watch, force: bool, resume: bool):
@@ -145,9 +149,10 @@ class Driver:
                     self.output.close()
                     reason = Reason.NON_FINITE if isinstance(error, DivergedError) else Reason.FAILED
                     ending = Ending(reason, self.attempt.k if self.attempt else 0, why)
-                    # the user's code has refused the NaN that followed
+                    # If a message was not finite, the error is only a consequence of that.
                     if cause := self.output.setup.hood.deferred_error:
-                        ending = Ending(Reason.NON_FINITE, cause[0], why := cause[1])
+                        k, why = cause
+                        ending = Ending(Reason.NON_FINITE, k, why)
                     note_failure(self.experiment.folder, ending)
                 if ranks.size == 1:
                     raise
@@ -215,7 +220,8 @@ class Driver:
         expected, output = attempt.setup.expected, attempt.output
         restart = ending.reason.blames_step_sizes and expected is not None and self.restart < restarts.MAX_RESTARTS
         # A run that is killed before its next attempt must not look finished.
-        status, why = "interrupted" if restart else ending.reason.status, ending.detail
+        status = "interrupted" if restart else ending.reason.status
+        why = ending.detail
         seconds = attempt.last_row.get("seconds", attempt.seconds)
         error = output.finish(status, ending, attempt.x, attempt.k, seconds, attempt.warnings(ending))
         number = attempt.agreed_signal() if status == "interrupted" else 0

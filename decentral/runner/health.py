@@ -16,7 +16,7 @@ GROWTH = 1e10
 No step of a convergent method is much longer than its first, so it would need about as many rounds to get there.
 """
 LARGEST_SCALE = 1e20
-"""Upper bound of the entry that `GROWTH` multiplies, because float32 ends at 3e38."""
+"""The upper bound of `Health.scale`, so that its product with `GROWTH` fits into float32."""
 WORSE = 1e3
 """A run has diverged if its metric ends this many times larger than it began."""
 WARM_UP = 100
@@ -30,9 +30,11 @@ DIVERGED = f": the method diverged{ADVICE}"
 class Health:
     """Examines the rows of one attempt in order.
 
-    scale : the largest entry after the first round, and at least 1
-    watched : the metric whose progress decides on a restart: that of the worst agent if the target is, else that of x̄
-    spans : for each b, its least and largest value in the rounds that have b binary digits
+    Attributes:
+        scale: The largest entry of a model after the first round, and at least 1.
+        watched: The metric whose progress decides on a restart. It is that of the worst agent if the target is, and
+            otherwise that of the average model.
+        spans: For each b, the smallest and largest value of that metric in the rounds k with `k.bit_length() == b`.
     """
 
     def __init__(self, experiment: Experiment, setup: Setup, metrics: Metrics, checkpoint: Checkpoint | None):

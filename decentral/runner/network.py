@@ -6,9 +6,10 @@ Rank 0 computes the graph and the weights and broadcasts them, so that all ranks
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from decentral import logs
+from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import build_graph, build_mixing
 from decentral.experiment.graphs import topologies
@@ -17,6 +18,9 @@ from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.ranks import Ranks
 from decentral.neighborhood.unreliable import Unreliable
 from decentral.runner import checks
+
+if TYPE_CHECKING:
+    from decentral.kernels.devices import Device
 
 log = logs.Logger(__name__)
 
@@ -87,11 +91,21 @@ def neighborhood(e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatri
     checks.check_faults(e, graph, placement, ranks.size)
     hood = ranks.neighborhood(graph, weights, placement, e)
     if e.device != "cpu":
-        from decentral.self_check import gpu_kernels  # only runs on a GPU need it
-
         local_rank = ranks.local_rank()
-        hood.to_device(ranks.together(lambda: gpu_kernels.choose(e.device, local_rank, ranks.rank, cublas)))
+        hood.to_device(ranks.together(lambda: _choose_gpu(e.device, local_rank, ranks.rank, cublas)))
     return hood
+
+
+def _choose_gpu(name: str, local_rank: int, rank: int, cublas: bool) -> Device:
+    """Select this rank's GPU. If it is unusable, raise a ConfigError that names the key `device` and the CPU alternative."""
+    from decentral.self_check import gpu_kernels  # only runs on a GPU need it
+
+    try:
+        device = gpu_kernels.choose(name, local_rank, rank, cublas)
+    except ConfigError as error:
+        raise ConfigError(f'device = "{name}": {error}. To run without a GPU, use device = "cpu"') from None
+    assert device is not None  # only "cpu" gives None
+    return device
 
 
 def graph_facts(hood: Neighborhood) -> dict[str, Any]:

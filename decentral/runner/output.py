@@ -43,8 +43,9 @@ class Traffic(NamedTuple):
 class Output:
     """The run folder, as one attempt on one rank sees it.
 
-    start : the checkpoint that the attempt continues from
-    attempts : the entries of run.json for the earlier attempts and, last, for this one
+    Attributes:
+        start: The checkpoint that the attempt continues from.
+        attempts: The entries of run.json for the earlier attempts and, last, for this one.
     """
 
     def __init__(
@@ -89,7 +90,7 @@ class Output:
         return k % self.experiment.record.every == 0 or k == self.setup.first + self.experiment.rounds
 
     def traffic(self) -> Traffic:
-        """COLLECTIVE."""
+        """Sum the traffic counters over all ranks. COLLECTIVE."""
         hood = self.setup.hood
         own = np.array([hood.wire_bytes, hood.ideal_bits, hood.sent, hood.saturated, hood.down_bytes], np.float64)
         wire, ideal, *others = hood.sum(own)
@@ -98,7 +99,7 @@ class Output:
     def save(self, k: int, state: Any, keep: int, **facts: Any) -> None:
         """Write a checkpoint of the state after k rounds, and keep the last `keep`. COLLECTIVE.
 
-        facts : the fields of `Checkpoint` that only the attempt knows
+        `facts` are the fields of `Checkpoint` that only the attempt knows.
         """
         e, setup, hood, ranks = self.experiment, self.setup, self.setup.hood, self.ranks
         traffic = self.traffic()
@@ -167,8 +168,9 @@ class Output:
     def finish(self, status: str, ending: Ending, x: Array | None, k: int, seconds: float, more: Iterable[str]) -> str:
         """Write final.npz and the last run.json, and return why that failed, or "". COLLECTIVE.
 
-        k : the rounds that were made, which may be more than those until the ending
-        more : warnings of the attempt
+        Args:
+            k: The number of rounds that were run, which may exceed the round of the ending.
+            more: Further warnings of the attempt.
         """
         traffic, hood = self.traffic(), self.setup.hood
         if self.recorder:
@@ -210,7 +212,7 @@ def data_name(setup: Setup) -> str:
 
 
 def note_failure(folder: Path, ending: Ending) -> None:
-    """Put into run.json why a run cannot end in order. Any rank may do this alone."""
+    """Record in run.json why the run has failed. Any rank may do this alone."""
     if record := read_record(folder):
         for attempt in record.get("attempts", [])[-1:]:
             attempt |= ending._asdict()

@@ -46,7 +46,7 @@ def predict(run: Outcome | str | Path, rows: Any) -> Array:
         raise ConfigError(f"{folder} has no final model: give the folder of a finished run")
     e, described = load(folder / "config.toml"), record["data"]
     if not e.data or described.get("text"):
-        raise ConfigError(f"{folder} has no data of rows and targets: there is nothing to predict")
+        raise ConfigError(f"{folder} was not trained on features and targets, so it cannot predict")
     if "features" not in described:
         raise ConfigError(
             f"{folder} was written by an earlier version, which did not record how the data were scaled: run it again with --force"
@@ -83,10 +83,10 @@ def _as_matrix(rows: Any, described: dict[str, Any], folder: Path) -> Any:
     except (TypeError, ValueError) as error:
         raise ConfigError(f"rows must be numbers: {error}") from None
     if X.ndim != 2 or X.shape[1] != features:
-        one = ": for one row give [row]" if X.shape == (features,) else ""
+        hint = ": for one row give [row]" if X.shape == (features,) else ""
         if sparse.is_sparse(X):  # a LibSVM file does not state its width
-            one = f": if only the last columns differ, call rows.resize(({X.shape[0]}, {features}))"
-        raise ConfigError(f"rows of shape {X.shape} were given, and {folder} was trained on (rows, {features}){one}")
+            hint = f": if only the last columns differ, call rows.resize(({X.shape[0]}, {features}))"
+        raise ConfigError(f"rows of shape {X.shape} were given, and {folder} was trained on (rows, {features}){hint}")
     return X
 
 
@@ -99,7 +99,7 @@ def _predictions(e: Experiment, mean: Array, X: Any, classes: list[Any]) -> Arra
         return np.array(classes)[:0]
     X = X.astype(e.dtype) if sparse.is_sparse(X) else np.ascontiguousarray(X, e.dtype)
     if sparse.is_sparse(X) and not problems.takes_sparse(problems.load(e.problem["name"])):
-        X = sparse.dense(X, "rows", "Give fewer at a time")
+        X = sparse.dense(X, "rows", "Pass fewer rows at a time")
     y = np.zeros(count, np.int64) if len(classes) > 2 else np.ones(count, e.dtype)
     own = problems.OwnData(np.zeros(1, np.int64), e.seed, e.dtype, X, y, np.array([0, count]), len(classes), 1)
     found = problems.build(e.problem, own).outputs(mean[None], X)[0].reshape(count, -1)
@@ -111,7 +111,7 @@ def _predictions(e: Experiment, mean: Array, X: Any, classes: list[Any]) -> Arra
 def _prepared(X: Any, described: dict[str, Any], final: dict[str, Array]) -> Any:
     """Dense or sparse rows, scaled and extended as the training data were. `described` is "data" of run.json."""
     if sparse.is_sparse(X) and "size" in final and (final["shift"].any() or len(final["size"]) != X.shape[1]):
-        X = sparse.dense(X, "rows", "Give fewer at a time")
+        X = sparse.dense(X, "rows", "Pass fewer rows at a time")
     if sparse.is_sparse(X):
         if not np.isfinite(X.data).all():
             raise ConfigError(

@@ -37,7 +37,7 @@ from decentral.state import Array
 
 log = logs.Logger(__name__)
 OVERDETERMINED = 50
-"""Samples per parameter from which the optimum of a subsample is a good start for finding F*."""
+"""With at least this many samples per parameter, the optimum of a subsample is a good start for finding F*."""
 MAX_CURVATURE = 1e100
 TEXT_ORDER = "text order"
 """The key in `searches` by which the later attempts of a resumed run keep its numbering."""
@@ -96,10 +96,11 @@ def build(
     searches: dict[str, Any] | None = None,
     first_reader: bool = False,
 ) -> Setup:
-    """`setup`, for an attempt of a run. COLLECTIVE.
+    """Do the work of `setup`, also for an attempt of a run. COLLECTIVE.
 
-    searches : keeps the results of step-size searches between the attempts
-    first_reader : read a data file as version 0.1.0 did, even if the checkpoint does not ask for it
+    Args:
+        searches: A dictionary that keeps the results of step-size searches between the attempts.
+        first_reader: Whether to read a data file as version 0.1.0 did, even if the checkpoint does not ask for it.
     """
     e = e if isinstance(e.data, SiteTable) else sites.hashed(e, ranks)
     stored = _stored_graph(e, ranks, checkpoint)
@@ -191,10 +192,10 @@ def _check_device_and_warn(resolved: Setup, ranks: Ranks) -> None:
 
 
 def _stored_graph(e: Experiment, ranks: Ranks, checkpoint: Checkpoint | None) -> dict[str, Any]:
-    """What the run of a stored checkpoint recorded of its graph file; empty without either. COLLECTIVE.
+    """Return what the run of a checkpoint recorded about its graph file, or {} without a checkpoint or file. COLLECTIVE.
 
-    The digest covers the bytes of the file and not how they are read. Version 0.1.0 sorted the names of nodes as text, so "order"
-    defaults to that, and the run keeps its numbering.
+    The digest covers the bytes of the file and not how they are read. Version 0.1.0 sorted the names of nodes as text,
+    so its runs get the order "text" and keep their numbering.
     """
     if checkpoint is None or not checkpoint.path.name or not e.graph.topology.startswith("file:"):
         return {}
@@ -286,10 +287,12 @@ def _losses(
 
 
 def _note_small_agents(batch: int, problem: Problem, hood: Neighborhood) -> None:
-    """COLLECTIVE."""
+    """Log how many agents have fewer samples than one batch. COLLECTIVE."""
     if batch > 1 and (count := int(hood.sum(np.array([(problem.sizes < batch).sum()], np.float64))[0])):
-        who = f"{count} of {hood.graph.n_agents} agents have fewer samples, and take"
-        who = who if count > 1 else "1 agent has fewer samples, and takes"
+        if count > 1:
+            who = f"{count} of {hood.graph.n_agents} agents have fewer samples, and take"
+        else:
+            who = "1 agent has fewer samples, and takes"
         log.info(f"estimator.batch = {batch}: {who} all of them in each step")
 
 
@@ -310,7 +313,7 @@ def _constants(problem: Problem, hood: Neighborhood, ranks: Ranks) -> dict[str, 
 
 
 def _f_star(e: Experiment, data: Data | None, problem: Problem, hood: Neighborhood, mu: float) -> float:
-    """F* to 1e-17, as F(x) − F* ≤ ‖∇F(x)‖²/2μ. COLLECTIVE."""
+    """Compute the optimal value F*. The gradient tolerance aims at an error of 1e-17, by F(x) − F* ≤ ‖∇F(x)‖²/2μ. COLLECTIVE."""
     start = None
     if data is not None and data.rows >= OVERDETERMINED * problem.d:  # this halves the time
         start, _ = optimum(data.problem(e, hood.graph.ids[hood.agents], 8), hood, 1e-2)

@@ -1,4 +1,4 @@
-"""What run.json says of a run before round 0: what runs, on what, started by which command, from which commit."""
+"""The content of run.json before round 0: the method, problem and machines, the command line and the git commit."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from decentral.neighborhood.ranks import Ranks, version
 
 
 def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[str]) -> dict[str, Any]:
-    """The first content of run.json. hosts : the machine of each rank"""
+    """Return the initial content of run.json. `hosts` names the machine of each rank."""
     e, method, hood, estimator, facts = experiment, setup.method, setup.hood, setup.oracle.estimator, setup.facts
     graph, data = setup.graph, setup.data
     assert facts is not None and setup.placement is not None  # `decentral.setup` made it
@@ -75,7 +75,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
 
 
 def _known(constant: float) -> float | None:
-    """None for NaN, which JSON has not."""
+    """Return None in place of NaN, which JSON cannot represent."""
     return None if np.isnan(constant) else constant
 
 
@@ -88,7 +88,7 @@ def constants(problem: dict[str, Any]) -> str:
 def command() -> str:
     """What started this process, to be pasted into a shell."""
     start = Path(sys.argv[0])
-    if not start.name:  # somebody types in Python
+    if not start.name:  # an interactive interpreter
         return ""
     ours = start.name == "decentral" or start == Path(__file__).parents[1] / "__main__.py"
     return shlex.join(["decentral", *sys.argv[1:]] if ours else sys.argv)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def without(e: Experiment, lost: list[int], placement: str | list[int] = "block") -> Experiment:
-    """The configuration of those who are left when these agents go as well. Their data stay the same."""
+    """Return the configuration of the agents that remain if `lost` are removed too. Their data stay the same."""
     later = [
         Fault(fault.round, [agent for agent in fault.agents if agent not in lost]) for fault in e.faults if fault.round
     ]
@@ -47,12 +47,18 @@ def remaining(e: Experiment, checkpoint: Checkpoint | None, ranks: Ranks) -> Exp
 
 
 class Left(Struct, frozen=True, eq=False):
-    """What is left of a run, on this rank.
+    """The agents that remain of a run, as this rank sees them.
 
-    experiment : the configuration of the agents that are left
-    ids, placement (N,) : their numbers in the whole graph, and their ranks
-    start (n, d), evaluations (n,) : models of the own agents, and the component gradients that they have evaluated
-    edges : of the graph;  costs : of this rank, see `Attempt.remains`;  scale : see `health.GROWTH`;  lost : see `Checkpoint`
+    Attributes:
+        experiment: The configuration of the remaining agents.
+        ids: Their numbers in the original graph, shape (N,).
+        placement: Their ranks, shape (N,).
+        start: The models of this rank's agents, shape (n, d).
+        evaluations: The sample gradients that each of them has evaluated, shape (n,).
+        edges: The number of edges of the graph.
+        costs: The counters of this rank, in the order of `Attempt.remains`.
+        scale: The value of `Health.scale`.
+        lost: The earlier losses, as in `Checkpoint.lost`.
     """
 
     experiment: Experiment
@@ -66,10 +72,12 @@ class Left(Struct, frozen=True, eq=False):
     lost: list[dict[str, Any]]
 
     def without(self, agents: list[int], rank: int, stayed: list[int], names: list[int]) -> Left:
-        """What is left when these agents are lost, and the ranks that have not stayed with theirs.
+        """Return what remains after the loss of `agents`, and of the ranks that are not in `stayed`.
 
-        rank : the number that this one had;  stayed : such numbers of the ranks that are left, in order
-        names : of the lost ranks, as the launcher counts them
+        Args:
+            rank: The number of this rank before the loss.
+            stayed: The numbers that the surviving ranks had before the loss, in order.
+            names: The launcher's numbers of the lost ranks.
         """
         stays = np.isin(self.placement, stayed) & ~np.isin(self.ids, agents)
         own = stays[self.placement == rank]
@@ -81,17 +89,20 @@ class Left(Struct, frozen=True, eq=False):
         )  # fmt: skip
 
     def common(self, made: Setup) -> Array:
-        """(n, d) where the own agents start: with their models; with the mean of all, where a method has one for all. COLLECTIVE."""
+        """Return the starting points (n, d) of this rank's agents. COLLECTIVE.
+
+        These are their models, or the mean of all models if the method keeps one common model.
+        """
         if not made.method.common:
             return self.start
         rows = made.hood.to_neighbors(Identity(), made.hood.give(self.start), 0)
         return np.broadcast_to(made.hood.take(made.hood.mean(rows)), self.start.shape)
 
     def checkpoint(self, ranks: Ranks, folder: Path) -> Checkpoint:
-        """What they go on from: the costs so far, and no state. COLLECTIVE."""
-        every = np.array([self.costs] if ranks.comm is None else ranks.comm.allgather(self.costs))
-        k, seconds, vectors, wire, ideal = every[:, :5].max(axis=0)
-        new_wire, new_ideal, sent, clipped, down = every[:, 5:].sum(axis=0)
+        """Return the checkpoint from which the remaining agents continue. It holds the costs so far, but no state. COLLECTIVE."""
+        costs = np.array([self.costs] if ranks.comm is None else ranks.comm.allgather(self.costs))
+        k, seconds, vectors, wire, ideal = costs[:, :5].max(axis=0)
+        new_wire, new_ideal, sent, clipped, down = costs[:, 5:].sum(axis=0)
         evaluations = np.zeros(len(self.ids), np.int64)
         evaluations[self.placement == ranks.rank] = self.evaluations
         return Checkpoint(
@@ -110,9 +121,12 @@ def describe(loss: dict[str, Any], left: int) -> str:
 
 
 def several(what: str, which: list[int], was: str = "", were: str = "") -> str:
-    """ "rank 3 was", "agents 6 and 7 were"; nothing where there is none."""
+    """Return a phrase such as "rank 3 was" or "agents 6 and 7 were", or "" if `which` is empty."""
     if not which:
         return ""
-    shown = [str(one) for one in which[:8]] + ["others"] * (len(which) > 8)
-    names = " and ".join(filter(None, [", ".join(shown[:-1]), shown[-1]]))
-    return f"{what}{'s' * (len(which) > 1)} {names} {were if len(which) > 1 else was}".strip()
+    if len(which) == 1:
+        return f"{what} {which[0]} {was}".strip()
+    shown = [str(one) for one in which[:8]]
+    if len(which) > 8:
+        shown.append("others")
+    return f"{what}s {', '.join(shown[:-1])} and {shown[-1]} {were}".strip()

@@ -1,4 +1,4 @@
-"""Where a run starts: nowhere if its folder holds a result, else at a checkpoint or at round 0."""
+"""Decide whether a run returns its stored result, continues from a checkpoint, or starts at round 0."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def done(e: Experiment) -> dict[str, Any] | None:
 
 def _warn_if_outdated(e: Experiment, record: dict[str, Any]) -> None:
     if died := [agent for loss in record.get("lost", []) if loss["ranks"] for agent in loss["agents"]]:
-        log.warning(f"{several('agent', died, 'was', 'were')} lost in this run, which is over: {RERUN} with all agents")
+        log.warning(f"{several('agent', died, 'was', 'were')} lost in this stored run: {RERUN} with all agents")
     if other := formats.other_version(record):
         log.warning(f"this result was computed by {other}, and may differ now: {RERUN}")
         if "group" in e.data and (record.get("versions") or {}).get("decentral") == "0.1.0":
@@ -100,7 +100,7 @@ def _warn_if_outdated(e: Experiment, record: dict[str, Any]) -> None:
 
 
 def _checkpoint(e: Experiment, force: bool, resume: bool) -> Checkpoint | None:
-    """The checkpoint to continue from. Raises ConfigError where starting over would delete one that nobody gave up."""
+    """Return the checkpoint to continue from, or None. Raise ConfigError if one exists and neither option was given."""
     status = (read_record(e.folder) or {}).get("status")
     force |= status in DONE  # it ended on fallback data
     if checkpoints(e.folder) and not resume and not force:

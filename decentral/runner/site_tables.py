@@ -39,7 +39,7 @@ def save(folder: Path, setup: Setup, k: int, token: str, tables: Mapping[str, Ar
 
 
 def prune(folder: Path, setup: Setup, k: int, token: str, kept: list[str]) -> None:
-    """Remove the own agents' tables but those just saved and those of the other checkpoints that are `kept`, by stem."""
+    """Remove this rank's old tables. Those just saved stay, as do those of the other checkpoints whose stems are in `kept`."""
     for place in _folders(folder, setup):
         with suppress(OSError):
             for file in place.iterdir():
@@ -48,7 +48,7 @@ def prune(folder: Path, setup: Setup, k: int, token: str, kept: list[str]) -> No
 
 
 class OwnRows:
-    """Stands for the global rows of a table, of which only those of the own agents are asked for."""
+    """A stand-in for a whole table that holds only this rank's rows, and returns them for any index."""
 
     def __init__(self, rows: Array):
         self.rows = rows

@@ -26,7 +26,7 @@ log = logs.Logger(__name__)
 
 
 def hashed(e: Experiment, ranks: Ranks) -> Experiment:
-    """The experiment with the digest of all sites' files; any other as it is. COLLECTIVE.
+    """Return the experiment with the digest of all sites' files, or unchanged if it has no file per agent. COLLECTIVE.
 
     `e` gets the same digest, so that its `folder` opens no file.
     """
@@ -52,7 +52,7 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
 
 
 def staying(e: Experiment, ranks: Ranks) -> Experiment:
-    """The experiment of the agents that a checkpoint still has, each on the rank that has its file, if no rank is idle."""
+    """Place each remaining agent of a checkpoint on the rank that has its file, unless that leaves a rank without an agent."""
     if not isinstance(e.data, SiteTable):
         return e
     placement = e.data.ranks[~np.isin(e.data.agents, e.gone)].tolist()
@@ -93,4 +93,6 @@ def _notes_on_files(e: Experiment, ranks: Ranks, names: list[str]) -> list[str]:
     hosts = ranks.gather(lambda: {ranks.rank: {"files": unclaimed(e.data, names)}})
     graph = Path(e.graph.topology.removeprefix("file:")).resolve()
     files = sorted({file for host in hosts for file in host["files"] if Path(file).resolve() != graph})
-    return [f"these files fit data.path and are not read, as no agent has their name: {listed(files)}"] * bool(files)
+    if not files:
+        return []
+    return [f"these files match data.path but are not read, as no agent has their name: {listed(files)}"]

@@ -80,8 +80,7 @@ def _check_cublas(device: devices.Device) -> None:
 
 
 def _advice() -> str:
-    reinstall = f"uninstall CuPy, then {devices.install_advice()}"
-    return f'load the CUDA module of your cluster, or {reinstall}, or use device = "cpu"'
+    return f"load the CUDA module of your cluster, or uninstall CuPy, then {devices.install_advice()}"
 
 
 def first_error(error: BaseException) -> str:

@@ -1,6 +1,6 @@
-"""Build the graph, the neighborhood and the method for the ranks that train a model.
+"""This module builds the graph, the neighborhood and the method for the ranks that train a model.
 
-The script computes the losses, so the tables [problem], [data] and [record] of a configuration play no part.
+The script computes the losses, so the tables [problem], [data] and [record] of a configuration are ignored.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ log = logs.Logger(__name__)
 
 @dataclass(frozen=True)
 class Connection:
-    """What an engine needs to exchange a model with the neighbors.
+    """This record holds what an engine needs to exchange a model with the neighbors.
 
     Attributes:
-        method: The method, in which every "auto" is replaced by a value.
-        hood: The neighborhood of this rank, which holds one agent.
+        method: This is the method, in which every "auto" is replaced by a value.
+        hood: This is the neighborhood of this rank, which holds one agent.
     """
 
     method: Any
@@ -47,10 +47,10 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
         network.log_graph_file(experiment, graph)
         method = _checked_method(experiment, graph, d)
         hood = network.neighborhood(experiment, ranks, graph, weights, cublas=False)
-        of_graph = ranks.share(lambda: network.graph_facts(hood))
+        graph_facts = ranks.share(lambda: network.graph_facts(hood))
         # Nothing is known of the script's loss, and the script draws the samples.
         facts = Facts(
-            L=math.nan, mu=math.nan, L_max=math.nan, d=d, samples=1.0, published=experiment.published, **of_graph
+            L=math.nan, mu=math.nan, L_max=math.nan, d=d, samples=1.0, published=experiment.published, **graph_facts
         )
         method, warnings = by_formulas(method, facts, ranks, experiment.dtype)
     for warning in warnings:

@@ -1,4 +1,4 @@
-"""From the arguments of `join` to a configuration of graph and method."""
+"""This module turns the arguments of `join` into a configuration of the graph and the method."""
 
 from __future__ import annotations
 
@@ -22,21 +22,22 @@ from decentral.torch.engines import INSIDE_OPTIMIZER, Engine, FlatEngine
 log = logs.Logger(__name__, stderr=True)
 
 STEP = 0.1
-"""step_size along gradients, where none is given."""
+"""This is the default `step_size` of a method that receives gradients, because `join` was given no optimizer."""
 PATIENCE = 600.0
-"""Seconds that a rank may be busy with something else, such as an evaluation of its own, where transport.timeout is not given."""
+"""This is the default of `transport.timeout` in seconds. It is long, because a rank may be busy with an evaluation."""
 THEIR_KEYS = {"name", "compressor", "dual_step", "mixing_momentum", "mixing_step", "delay"}
-"""What the optimizer does not decide for the methods that work inside it."""
+"""A method that works inside the optimizer accepts only these keys. The user's optimizer determines the others."""
 LEAD_KEYS = {"step_size", "mixing_step", "reference_step", "warm_start", "estimator"}
+"""If one of these keys is given and no method is named, `join` uses LEAD."""
 
 
 class Defaults(Enum):
-    """The release whose choice of the method applies. A saved state resumes with the method that has made it."""
+    """This enum selects the release whose default method applies, so that a saved state resumes with the method that made it."""
 
     CURRENT = "pairs"
     V0_2 = "primal-dual"
     V0_1 = "lead"
-    """LEAD on the optimizer's displacement, and no method inside the optimizer."""
+    """Release 0.1 applied LEAD to the change that the optimizer makes to the parameters."""
 
 
 def method_name(e: Experiment) -> str:
@@ -44,19 +45,25 @@ def method_name(e: Experiment) -> str:
 
 
 def checked_interval(every: Any, has_optimizer: bool) -> int:
-    """Return the number of steps between two exchanges. Raises ConfigError."""
+    """Return the number of steps between two exchanges, or raise ConfigError if `every` is invalid."""
     if not hasattr(every, "real") or not every >= 1 or every % 1:
         raise ConfigError(f"every = {every!r}: give an integer, at least 1")
     if every > 1 and not has_optimizer:
         raise ConfigError(
-            f"every = {every}: counts an optimizer's steps, but no optimizer was passed: call join(model, optimizer)"
+            f"every = {every} counts the steps of an optimizer, but no optimizer was passed: call join(model, optimizer)"
         )
     return int(every)
 
 
 @dataclass(frozen=True)
 class Options:
-    """The arguments of `join`. `hooked` tells whether the optimizer has PyTorch's step hooks."""
+    """This record holds the arguments of `join`, and derives the configuration and the engine from them.
+
+    Attributes:
+        hooked: This is true if the optimizer supports PyTorch's step hooks.
+        config: This is the path of a configuration file, or an empty string.
+        keys: These are the configuration keys that were passed as keyword arguments.
+    """
 
     has_optimizer: bool
     hooked: bool
@@ -72,17 +79,15 @@ class Options:
             raise ConfigError(f"overlap = {self.overlap!r}: give True or False")
         if self.config and self.keys:
             raise ConfigError(
-                f'{next(iter(self.keys))} is given beside config = "{self.config}": write it into the file'
+                f'{next(iter(self.keys))} cannot be given together with config = "{self.config}": set it in that file'
             )
 
     def experiment(self, agents: int) -> Experiment:
-        """Return the configuration for so many agents. Raises a DecentralError for whatever is wrong."""
+        """Return the configuration for this number of agents, or raise a DecentralError if the arguments are invalid."""
         displacement = self.defaults is Defaults.V0_1
         e = self._parsed("lead") if displacement or not self.hooked else self._preferred()
         if e.algorithm.get("compressor", {}).get("name") == "auto":
-            raise ConfigError(
-                'compressor "auto" measures the runs of a configuration: name one here, e.g. compressor="quantize"'
-            )
+            raise ConfigError('join does not support compressor "auto": name a compressor, e.g. compressor="quantize"')
         if e.algorithm["name"] == "pairs" and not self._names_graph(e):
             e = replace(e, graph=replace(e.graph, topology="one-peer"))
         if e.network.burst or not e.network.is_reliable:
@@ -103,6 +108,7 @@ class Options:
         return replace(e, graph=graph, algorithm=self._method(e, displacement))
 
     def _names_graph(self, e: Experiment) -> bool:
+        """Return whether the user has named a topology, or changed any key of [graph] other than `agents`."""
         arguments = read(self.config) if self.config else self.keys
         table = arguments.get("graph", {})
         named = not isinstance(table, dict) or "topology" in table or arguments.keys() & {"topology", "graph.topology"}
@@ -122,12 +128,12 @@ class Options:
             )
 
     def is_elastic(self, e: Experiment) -> bool:
-        """Whether the ranks of this configuration go on without one that is slow or lost."""
+        """Return whether the other ranks continue without one that is slow or lost, which needs an `ElasticTraining`."""
         wanted = bool(e.transport.patience) or e.transport.on_loss == "continue"
         return wanted and self.inside(e) and e.algorithm["name"] == "pairs"
 
     def inside(self, e: Experiment) -> bool:
-        """Whether the method of this configuration works inside the optimizer."""
+        """Return whether the method works inside the optimizer, by adding a dual variable in its step hooks."""
         return e.algorithm["name"] in INSIDE_OPTIMIZER and self.hooked
 
     def engine(self, e: Experiment) -> type[Engine]:
@@ -138,7 +144,7 @@ class Options:
         """Return a warning if the method cannot give the result of all-reduce with this optimizer, or the empty string."""
         kind = type(optimizer).__name__
         if not self.has_optimizer:
-            return "an optimizer steps this model, but join was not given it, so nothing is exchanged: join(model, optimizer)"
+            return "an optimizer steps this model, but join was not given it, so nothing is exchanged: call join(model, optimizer)"
         if not optimizers.has_hooks(optimizer):
             return f"{kind} has no step hooks of torch.optim.Optimizer: call peers.step() after each optimizer.step()"
         if not self.inside(e):
@@ -157,6 +163,7 @@ class Options:
         return ""
 
     def _parsed(self, default: str) -> Experiment:
+        """Parse the arguments or the file. The method `default` applies if the keyword arguments name none."""
         arguments = read(self.config) if self.config else self.keys
         e = load(self.config) if self.config else configure(**{"algorithm": default, **self.keys})
         transport = arguments.get("transport")
@@ -166,13 +173,13 @@ class Options:
         return replace(e, transport=replace(e.transport, timeout=PATIENCE))
 
     def _given(self) -> set[str]:
-        """The keys of [algorithm] that the user has given, among others."""
+        """Return the names of all keyword arguments, and of the keys of [algorithm] that the user has given."""
         table = read(self.config).get("algorithm") if self.config else self.keys.get("algorithm")
         dotted = {key.split(".")[1] for key in self.keys if key.startswith("algorithm.")}
         return {*self.keys, *dotted, *(table if isinstance(table, dict) else ())}
 
     def _preferred(self) -> Experiment:
-        """With a method inside the optimizer, unless the arguments ask for something else."""
+        """Return a configuration whose method works inside the optimizer, unless the arguments require another method."""
         given = self._given()
         if self.config or given & {"algorithm", "name"}:
             e = self._parsed("lead")
@@ -198,7 +205,11 @@ class Options:
         return self._parsed("lead")
 
     def _pairs(self) -> Experiment | None:
-        """Return the default method, unless the arguments name a static graph, a compressor or another key that it lacks."""
+        """Return the configuration with "pairs", the default method, or None if it does not apply.
+
+        It does not apply to the defaults of older releases, to a static graph, or with keys that it lacks, such as a
+        compressor.
+        """
         if self.defaults is Defaults.CURRENT:
             with suppress(ConfigError):
                 e = self._parsed("pairs")
@@ -207,9 +218,17 @@ class Options:
         return None
 
     def _method(self, e: Experiment, displacement: bool) -> dict[str, Any]:
-        """[algorithm], with what follows from the loop."""
-        method, given, moved = dict(e.algorithm), self._given(), self.has_optimizer
-        # of a method that has an optimizer inside
+        """Return the table [algorithm] with the defaults that suit a user-defined training loop.
+
+        Args:
+            displacement: Whether the defaults of release 0.1 apply, in which `every` does not change the local steps.
+
+        Raises:
+            ConfigError: If the method or one of its keys conflicts with the user's optimizer.
+        """
+        method = dict(e.algorithm)
+        given = self._given()
+        # Only a method with a built-in optimizer has a usual step size.
         own_step = getattr(algorithms.load(method["name"]), "usual_step", None)
         if self.inside(e):
             if others := sorted(given & method.keys() - THEIR_KEYS):
@@ -217,18 +236,15 @@ class Options:
                     f'algorithm.{others[0]} is given, but "{method["name"]}" takes its steps from your optimizer: leave it out. '
                     "every=K exchanges after every K-th step"
                 )
-        elif moved and own_step:
+        elif self.has_optimizer and own_step:
             raise ConfigError(
-                f'algorithm "{method["name"]}" makes steps of its own: leave the optimizer out of join(model, ...)'
+                f'algorithm "{method["name"]}" has a built-in optimizer: leave the optimizer out of join(model, ...)'
             )
-        elif (
-            moved and self.every is not None and not displacement
-        ):  # a round is `every` steps, unless the user has said otherwise
-            method |= {
-                key: one
-                for key, one in (("local_steps", 1), ("probability", 1.0))
-                if key in method and key not in given
-            }
-        if method.get("step_size") == "auto":  # needs a smoothness, which a network does not state
-            method["step_size"] = 1.0 if moved else own_step or STEP
+        elif self.has_optimizer and self.every is not None and not displacement:
+            # The optimizer's `every` steps are the local steps, so by default the method adds none.
+            for key, value in (("local_steps", 1), ("probability", 1.0)):
+                if key in method and key not in given:
+                    method[key] = value
+        if method.get("step_size") == "auto":  # The formulas need a smoothness constant, which is unknown.
+            method["step_size"] = 1.0 if self.has_optimizer else own_step or STEP
         return method

@@ -1,7 +1,7 @@
-"""The ranks that train a model, and the graph between them.
+"""This module tracks the active ranks of one model, called its *team*, and the graph between them.
 
-A rank that has stopped training leaves the team. The graph is then repaired as it is after a rank has died, and the team has a
-communicator of its own.
+A rank that has stopped training leaves the team. The graph is then repaired as it is after a rank has died, and the
+remaining ranks get their own MPI communicator.
 """
 
 from __future__ import annotations
@@ -34,17 +34,18 @@ if TYPE_CHECKING:
 
 TAGS_PER_MODEL = 6
 MODELS = 5_000
-"""The number of models after which the tags of their messages repeat."""
+"""The MPI tags of the models' messages repeat after this many models."""
 
 
 @dataclass
 class Partners:
-    """The partners of one rank.
+    """This class tells one rank with which neighbor it is paired in each exchange.
 
     Attributes:
-        names: The rank of each agent.
-        agent: This rank's.
-        rotates: Whether a matching is skipped now and then; see `Team.rotates`.
+        weights: This is the mixing matrix, whose graph is split into the matchings that the exchanges cycle through.
+        names: This lists the launcher's rank of each agent.
+        agent: This is the number of this rank's agent in the graph.
+        rotates: If this is true, a matching is skipped at regular intervals; see `Team.rotates`.
     """
 
     weights: MixingMatrix
@@ -63,23 +64,24 @@ class Partners:
         return self.pairing.slot(self._round(exchange))
 
     def of(self, exchange: int) -> int | None:
-        """Return the partner in an exchange, or None if this rank sits it out."""
+        """Return this rank's partner in an exchange, or None if it has no partner in that one."""
         other = int(self.pairing.partners(self._round(exchange))[self.agent])
         return None if other == self.agent else self.names[other]
 
 
 class Team:
-    """The ranks that train one model.
+    """This class holds the active ranks of one model, and their communication channels.
 
     Attributes:
-        experiment: The graph and the method, for all ranks that called `join`.
-        has_optimizer: Whether an optimizer of the script makes the steps.
-        names: The members, as the launcher numbers them.
-        ranks: The members as a group for collective calls. On any other rank, that rank alone.
-        hood: The neighborhood of the last `connect`.
-        direct: The traffic of its links.
-        rotates: Whether optimizers share parameters. They exchange in turn, so with a fixed cycle of matchings each might always
-            meet the same partners.
+        experiment: This configures the graph and the method for all ranks that called `join`.
+        has_optimizer: This is true if the script has passed an optimizer to `join`.
+        names: This lists the active ranks by the numbers that the launcher gave them.
+        ranks: This is the group of the active ranks, for collective calls. On an inactive rank, it holds only that
+            rank.
+        hood: This is the neighborhood that the last call of `connect` has built.
+        direct: This counts the bytes and the waiting time of the links that `link` returns.
+        rotates: This is true if several optimizers update the same parameter. They exchange in turn, so with a fixed
+            cycle of matchings each of them might always meet the same partners.
     """
 
     hood: Neighborhood
@@ -107,11 +109,14 @@ class Team:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all ranks of the job are members."""
+        """Return whether all ranks of the job are active."""
         return self.names == self._job.ranks.names
 
     def form(self, group: Ranks, stays: bool) -> None:
-        """Make a new team of those ranks of a group that stay. Collective over the group, after `disconnect`."""
+        """Form a new team from the ranks of `group` that pass `stays=True`.
+
+        All ranks of the group must call it, after `disconnect`.
+        """
         former = self.ranks
         self.names = [name for name, member in group.all_gather((self.own_name, stays)) if member]
         if self.is_complete:
@@ -122,7 +127,7 @@ class Team:
             former.comm.Free()
 
     def connect(self, parameters: dict[str, Exchanged], device: str = "cpu") -> Connection:
-        """Build the graph and the method for the members. All members must call it."""
+        """Build the graph and the method for the active ranks, all of which must call it."""
         dtype: Any = str(tensors.working_type(one.tensor for one in parameters.values())).removeprefix("torch.")
         experiment = replace(self._for_members(), dtype=dtype, device=device)
         first = not self._rank_of_agent
@@ -152,7 +157,7 @@ class Team:
         return without(experiment, gone, placement)
 
     def partners(self) -> Partners:
-        """Return this rank's partners among the members. Each rank computes them by itself."""
+        """Return this rank's partners among the active ranks. This needs no communication."""
         if not self.is_member or len(self.names) == 1:
             return Partners(mixing(topologies.build("ring", 1)), [self.own_name], 0)
         experiment = self._for_members()
@@ -167,12 +172,12 @@ class Team:
         return Link(self._job.mailbox(), partner, (self._number, exchange), self.direct, where, self._job.poll)
 
     def place(self) -> list[int]:
-        """Return this rank's agent and its neighbors. A saved state of the exchange holds only there."""
+        """Return this rank's agent, followed by its neighbors. A saved communication state is valid only for the same list."""
         agent = int(self.hood.agents[0])
         return [agent, *self.hood.graph.neighbors(agent).tolist()]
 
     def open_channel(self, number: int, long: bool = False) -> Channel:
-        """Open a stream of messages to all neighbors. Number 0 is the monitor's, and an engine may use 1 and 2."""
+        """Open a stream of messages to all neighbors. The `Monitor` uses number 0, and an engine may use 1 and 2."""
         from decentral.neighborhood.channel import Channel  # it starts MPI
 
         neighbors = self.hood.placement[self.place()[1:]].tolist()
@@ -180,26 +185,29 @@ class Team:
         return self._channels[-1]
 
     def drain(self, where: str) -> None:
-        """Wait until all messages have left."""
+        """Wait until all messages of the channels have been sent."""
         for channel in self._channels:
             channel.drain(where)
 
     def revoke(self) -> None:
-        """After ranks have died: wake the members that wait on the team's own communicator."""
+        """Revoke the team's own communicator after ranks have died, so that no rank keeps waiting on it."""
         if self.ranks is not self._job.ranks and self.ranks.comm is not None:
             self.ranks.comm.comm.Revoke()
 
     def abandon(self) -> None:
-        """After ranks have died: let the messages under way end."""
+        """Abandon the messages in flight on all channels, after ranks have died."""
         for channel in self._channels:
             channel.abandon()
 
     def keep_survivors(self) -> None:
-        """After ranks have died: forget them. If no member is left, all ranks are. `form` must precede the next `connect`."""
+        """Remove the dead ranks from the team. If no active rank has survived, all surviving ranks become active.
+
+        `form` must be called before the next `connect`.
+        """
         self.names = [name for name in self.names if name in self._job.ranks.names] or list(self._job.ranks.names)
 
     def disconnect(self) -> None:
-        """Close the channels and the neighborhood. Collective over the team."""
+        """Close the channels and the neighborhood. All active ranks must call it."""
         if self._connected:
             self._earlier_traffic = self.traffic() - (self.direct.sent, self.direct.waited)
             self._channels = []

@@ -94,7 +94,7 @@ CASES = [
     (["algorithm.name=mine.py:Mine"], "mine.py", "no file"),
     (
         ["data={name='diabetes', public=9}", "problem={name='least-squares'}", "algorithm.name=kta"],
-        "KTA sends what",
+        "KTA sends predictions",
         "with classes",
     ),
     (

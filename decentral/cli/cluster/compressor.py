@@ -1,4 +1,4 @@
-"""The compressor that the network suggests, for a configuration or for models of a few sizes."""
+"""Suggest a compressor for the measured network, either for a configuration or for models of a few sizes."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ REFERENCE = {
 
 
 def report_sizes(report: Report, links: Sequence[Link], threads: int) -> None:
-    """The best compressor for each of `SIZES` on the slowest link. For one process."""
+    """Report the best compressor for each of `SIZES` on the slowest link. Only one process calls this."""
     experiment = parse(REFERENCE)
-    made = setup(experiment, ranks=Ranks(), optimum=False, formulas=True)
-    assert made.facts is not None
+    prepared = setup(experiment, ranks=Ranks(), optimum=False, formulas=True)
+    assert prepared.facts is not None
     kernels.use_threads(threads)
     network = Auto(max(link.latency for link in links), min(link.bandwidth for link in links))
     lines = [
-        f"suggested for {made.method.label} on a ring with the slowest link, in float32, excluding gradient computation"
+        f"suggested for {prepared.method.label} on a ring with the slowest link, in float32, excluding gradient computation"
     ]
     for d, found in advice.by_size(
-        experiment.method()[0], made.facts, made.graph, made.weights, network, SIZES
+        experiment.method()[0], prepared.facts, prepared.graph, prepared.weights, network, SIZES
     ).items():
         best, plain = compression.choose(found), found[0]
         gain = "" if best is plain else f", {plain.cost / best.cost:.1f} times as fast as no compression"
@@ -69,6 +69,6 @@ def report_configuration(report: Report, ranks: Ranks, experiment: Experiment) -
 def _set_up(ranks: Ranks, experiment: Experiment) -> tuple[int, list[str]]:
     """Set up the experiment. Return the size of its model, and rank 0's report if the compressor is "auto". COLLECTIVE."""
     with logs.listening(mute=True):
-        made = setup(experiment, ranks=ranks, optimum=False, formulas=True)
-    made.hood.close()
-    return made.problem.d, ranks.share(lambda: {"lines": made.compressor_report})["lines"]
+        prepared = setup(experiment, ranks=ranks, optimum=False, formulas=True)
+    prepared.hood.close()
+    return prepared.problem.d, ranks.share(lambda: {"lines": prepared.compressor_report})["lines"]

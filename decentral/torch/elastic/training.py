@@ -1,7 +1,8 @@
-"""The training of one model in pairs, while ranks may be slow, hang or die.
+"""This module trains one model by pairwise exchanges, while ranks may be slow, hang or die.
 
-When a rank stops training, its dual variables are missing from the sum. The others cannot meet to center theirs without waiting
-for each other, so each sets its own to zero as soon as it learns of that. Partners have equal views, so the sum is zero again.
+The dual variables of the active ranks must sum to zero, which no longer holds when one of them stops training.
+Centering the others would need a collective call, so each rank instead resets its own to zero as soon as it learns of
+the change. Ranks exchange only while their membership views are equal (see `roster`), so the sum is zero again.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ log = logs.Logger(__name__, stderr=True)
 
 
 class ElasticTeam(Team):
-    """A team that changes without a meeting. Only its first `connect` is collective."""
+    """This team can change its active ranks without a collective call. Only its first `connect` is collective."""
 
     _connection: Connection | None = None
 
@@ -40,11 +41,18 @@ class ElasticTeam(Team):
         self.names = [name for name, member in group.all_gather((self.own_name, stays)) if member]
 
     def disconnect(self) -> None:
-        """There are no channels to close."""
+        """Do nothing, because this team has no channels to close."""
 
 
 class Counters(NamedTuple):
-    """What a rank that catches up takes beside the tensors."""
+    """A rank that catches up receives these counters together with the weights.
+
+    Attributes:
+        steps: This counts the training steps.
+        meeting: This counts the collective calls; see `Position.meeting`.
+        exchange: This is the number of the next exchange.
+        started: This is the value of `Training.started`.
+    """
 
     steps: int
     meeting: int
@@ -53,7 +61,7 @@ class Counters(NamedTuple):
 
 
 class ElasticTraining(Training):
-    """A `Training` with the method "pairs", whose team follows the view of the job's `Roster`."""
+    """This `Training` uses the method "pairs", and takes its active ranks from the membership view of the job's `Roster`."""
 
     synchronous = False
     engine: PairsEngine
@@ -65,7 +73,7 @@ class ElasticTraining(Training):
         team = ElasticTeam(self.job, self.number, experiment, has_optimizer=True)
         self.matchmaker = Matchmaker(self.roster, self.number, experiment.transport.patience, team.direct)
         self._departures = self._count_departures()
-        self._trained_until = 0  # the job's step at which this rank last stepped as a member
+        self._trained_until = 0  # This is the last step that this rank made while it was active.
         self._since_exchange = 0
         self._silent_since: dict[int, tuple[Position, int]] = {}
         self._requests = 0
@@ -76,17 +84,22 @@ class ElasticTraining(Training):
         self._told_of_return = False
         return team
 
-    # --- following the view ---
+    # --- following the membership view ---
 
     def _count_departures(self) -> int:
+        """Return how often ranks have become inactive in the training of this model."""
         counts = (count for fact, count in self.roster.counters.items() if fact[:2] == (RESTING, self.number))
         return sum((count + 1) // 2 for count in counts)
 
     def _facts(self, kind: str) -> set[tuple[Any, ...]]:
+        """Return the arguments of all facts of this kind that the membership view holds for this model."""
         return {fact[2:] for fact in self.roster.counters if fact[:2] == (kind, self.number)}
 
     def follow_view(self) -> None:
-        """Adopt the view's team and parameters. The exchange under way is finished first, with the dual variables that it began with."""
+        """Adopt the active ranks and the exchanged parameters of the current membership view.
+
+        An exchange in progress is completed first, with the dual variables that it began with.
+        """
         if self.matchmaker.view == self.roster.view and self.connected:
             return
         self.settle()
@@ -101,6 +114,7 @@ class ElasticTraining(Training):
         return [name for name in self.roster.present() if not self.roster.holds(RESTING, self.number, name)]
 
     def _rebuild(self, names: list[int]) -> None:
+        """Create a new engine for the active ranks `names`, unless they and the exchanged tensors are unchanged."""
         parameters = {*self.parameters.exchanged, *(name for (name,) in self._facts(THAWED))}
         copies = self.copies.holders.keys() | self._facts(COPY)
         same = parameters == self.parameters.exchanged.keys() and copies == self.copies.holders.keys()
@@ -146,7 +160,7 @@ class ElasticTraining(Training):
             )
         if not self.roster.holds(RESTING, self.number, self.roster.name):
             self._trained_until = self.steps
-        # The steps of a slow rank jump at each call, perhaps over every multiple.
+        # A slow rank's step count jumps at each collective call, and may skip every multiple of `every`.
         overdue = bool(self.matchmaker.patience) and self._since_exchange >= self.every
         if self.steps % self.every and not overdue:
             return
@@ -158,6 +172,7 @@ class ElasticTraining(Training):
 
     @contextmanager
     def _occupied(self) -> Iterator[None]:
+        """Return a context in which `poll` and `answer_offer` do nothing, so that they start no nested exchange."""
         before, self._busy = self._busy, True
         try:
             yield
@@ -179,7 +194,11 @@ class ElasticTraining(Training):
                 return
 
     def _exchange_with_partner(self, idle: bool) -> None:
-        """Raises `Interrupted` if the view changes before a partner is found."""
+        """Agree on the next exchange with a partner, and start it.
+
+        Raises:
+            Interrupted: If the membership view changes before a partner is found.
+        """
         engine, matchmaker = self.engine, self.matchmaker
         sample = self.monitor.sample()
         try:
@@ -192,14 +211,21 @@ class ElasticTraining(Training):
             matchmaker.announce(engine.partners.neighbors, engine.round, State.COMPUTING)
 
     def _while_waiting(self, partner: int) -> None:
-        """Serve other ranks. If the partner waits for a step of another model that this rank has skipped, the earlier model gives way."""
+        """Answer requests to catch up while this rank waits for `partner`.
+
+        The partner may itself wait for a step of another model that this rank has skipped. Without `patience`, this
+        rank avoids the deadlock by answering the partner's offers for the models that were joined earlier.
+        """
         self._serve_requests()
         for number, other in self.job.members.items():
             if number < self.number and isinstance(other, ElasticTraining) and not self.matchmaker.patience:
                 other.answer_offer(partner)
 
     def _rest_stalled_neighbors(self) -> None:
-        """With patience, a stalled rank holds nobody up. But its dual variables are missing, so it must leave the team."""
+        """With `patience`, declare a neighbor inactive if it has sent no status for many steps.
+
+        No rank waits for such a neighbor, but its dual variables are missing from the sum.
+        """
         matchmaker = self.matchmaker
         for name in self.engine.partners.neighbors if matchmaker.patience and self.team.is_member else ():
             position = matchmaker.position(name)
@@ -212,7 +238,10 @@ class ElasticTraining(Training):
                 self.roster.declare({(RESTING, self.number, name): True})
 
     def skip_to(self, step: int, stop: int) -> int:
-        """Return the job's step if this rank has fallen behind, and otherwise the given one."""
+        """Return the step that `Peers.range` yields next, which is at most `stop`.
+
+        It is `step`, unless this rank has fallen behind and may skip to the farthest step that any rank has reached.
+        """
         self.roster.poll()
         loop = 2 * self.job.loops
         behind = self.matchmaker.patience or self._returned or self.roster.holds(RESTING, self.number, self.roster.name)
@@ -225,7 +254,7 @@ class ElasticTraining(Training):
     # --- catching up ---
 
     def _catch_up(self) -> None:
-        """Take the state of a rank that trains, and enter the team. If there is none, this rank's own state is the newest."""
+        """Copy the state of an active rank, and become active again. If no rank is active, this rank keeps its own state."""
         roster, matchmaker = self.roster, self.matchmaker
         if self.iteration is None and roster.holds(AWAY, roster.name) and not self._told_of_return:
             self._told_of_return = True
@@ -234,7 +263,7 @@ class ElasticTraining(Training):
                 "`for step in peers.range(n)` would skip these steps"
             )
         if self.team.names:
-            if self.calls.is_behind:  # in the team, it would train alone while the others wait for it
+            if self.calls.is_behind:  # If it became active, it would train alone while the others wait for it.
                 return
             self._requests += 1
             giver = self.team.names[(roster.name + self._requests) % len(self.team.names)]
@@ -257,6 +286,7 @@ class ElasticTraining(Training):
         roster.declare({(RESTING, self.number, roster.name): False, (AWAY, roster.name): False})
 
     def _serve_requests(self, outside_step: bool = False) -> None:
+        """Answer each rank that has newly asked this one for its state, in order to catch up."""
         matchmaker = self.matchmaker
         for name in self.roster.present():
             position = matchmaker.position(name)
@@ -269,10 +299,11 @@ class ElasticTraining(Training):
                 self._give(name, position, self._may_give(name, position, outside_step))
 
     def _may_give(self, name: int, request: Position, outside_step: bool) -> bool:
+        """Return whether this rank can send its state to the rank `name` now."""
         roster = self.roster
-        if request.view != roster.view:  # a loss might interrupt one end only
+        if request.view != roster.view:  # The loss of a rank might interrupt only one end of the transfer.
             return False
-        if self.job.current_call and roster.holds(AWAY, name):  # it would train alone until it arrives
+        if self.job.current_call and roster.holds(AWAY, name):  # It would train alone until it reaches this call.
             return False
         if outside_step and not self.shadow.holds_trained_weights():
             return False
@@ -304,7 +335,10 @@ class ElasticTraining(Training):
             self.answer_offer(name)
 
     def answer_offer(self, name: int) -> None:
-        """While this rank waits elsewhere: decline a rank's offer, unless its own last steps have not been exchanged yet."""
+        """Answer an offer of an exchange from the rank `name`, while this rank waits for something else.
+
+        This rank accepts if its own last steps have not been exchanged yet, and otherwise declines.
+        """
         matchmaker, engine = self.matchmaker, self.engine
         offer = matchmaker.position(name)
         is_open = offer.state is State.OFFERING and offer.to == self.roster.name
@@ -330,7 +364,10 @@ class ElasticTraining(Training):
             self.roster.declare({(RESTING, self.number, self.roster.name): True})
 
     def _sit_out(self, until: int) -> None:
-        """Go to an exchange. Without patience, this rank makes those before it as idle steps, like a synchronous one."""
+        """Advance to the exchange number `until` without a partner.
+
+        Without `patience`, an active rank makes the exchanges before it as idle steps, as in synchronous training.
+        """
         engine = self.engine
         if not self.matchmaker.patience and self.team.is_member:
             with engine.outside_step(self.shadow):
@@ -342,14 +379,14 @@ class ElasticTraining(Training):
         return False
 
     def depart(self, steps: int) -> None:
-        """Agree on the team and on the number of the next exchange. Collective."""
+        """Agree on the active ranks and on the number of the next exchange. All ranks of the collective call must call it."""
         self.follow_view()
         self._before_call = self.ranks.names, self.team.names
         if not self.team.names:
             self._rebuild(self._freshest())
         own = Counters(steps, self.matchmaker.meeting, self.engine.round, self.started)
-        every = self.ranks.all_gather(own if self.team.is_member else None)
-        counted = [one for one in every if one is not None] or [own]
+        gathered = self.ranks.all_gather(own if self.team.is_member else None)
+        counted = [one for one in gathered if one is not None] or [own]
         self.steps = max(one.steps for one in counted)
         self.matchmaker.meeting = 1 + max(one.meeting for one in counted)
         self._sit_out(until=max(one.exchange for one in counted))
@@ -357,12 +394,16 @@ class ElasticTraining(Training):
         self._silent_since = {}
 
     def _freshest(self) -> list[int]:
-        """Return the ranks that have trained last. Collective."""
-        every = self.ranks.all_gather(self._trained_until)
-        return [name for name, step in zip(self.ranks.names, every, strict=True) if step == max(every)]
+        """Return the ranks that have trained most recently. All ranks of the collective call must call it."""
+        last_steps = self.ranks.all_gather(self._trained_until)
+        return [name for name, step in zip(self.ranks.names, last_steps, strict=True) if step == max(last_steps)]
 
     def conclude(self, attended: bool) -> None:
-        """Publish the team that a call has formed, by loading a state for instance. Then follow the view again."""
+        """Update the membership view after a collective call, and then adopt it.
+
+        The call may have changed the active ranks, for example by loading a state. `attended` tells whether this rank
+        took part in it.
+        """
         present, members = self._before_call
         if attended and self.team.names != members:
             self.roster.declare({(RESTING, self.number, name): name not in self.team.names for name in present})
@@ -380,7 +421,7 @@ class ElasticTraining(Training):
         self.settle()
 
     def abandon(self) -> None:
-        """MPI has a new communicator, which the roster has taken over."""
+        """Adopt the membership view after ranks have died. The roster has already switched to MPI's new communicator."""
         self.follow_view()
 
     def close(self) -> None:

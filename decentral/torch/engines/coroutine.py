@@ -1,11 +1,11 @@
-"""Drive a method from an external training loop that pushes gradients.
+"""This module drives a method from an external training loop that pushes gradients.
 
-    under_way = Rounds(setup)
+    running = Rounds(setup)
     while ...:
-        under_way.give(gradient_at(under_way.at))
+        running.give(gradient_at(running.at))
 
-A method asks its oracle for gradients. So its rounds run in a coroutine, which is suspended whenever the method asks, until
-`give` brings the gradient.
+A method asks its oracle for gradients. So its rounds run in a coroutine, which is suspended whenever the method asks,
+until `give` supplies the gradient.
 """
 
 from __future__ import annotations
@@ -25,19 +25,24 @@ from decentral.state import rows as arrays_of
 
 
 class Rounds:
-    """Runs the rounds of a method in a coroutine, and acts as its oracle, so that the caller supplies the gradients.
+    """This class runs the rounds of a method in a coroutine, and acts as its oracle, so that the caller supplies the gradients.
 
     A coroutine cannot be saved, but a round can be replayed from the state at its start and the gradients given since.
     Most methods change no array before their last gradient of a round. The first two rounds show which arrays a method
     does change, and from then on only those are copied when a round starts.
 
     Attributes:
-        at: The points at which the method needs the next gradient, shape (n, d).
-        k: The current round, or −1 before the first.
+        at: These are the points at which the method needs the next gradient, with shape (n, d).
+        k: This is the current round, or −1 before the first.
+        kept: This holds copies of arrays of the state as they were at the start of the round.
+        given: This lists the gradients that were supplied since the start of the round.
+        again: This lists the saved gradients that have yet to be replayed.
+        early: This names the arrays that the method changes before its last gradient of a round.
+        learning: This is true during the first two rounds, in which `early` is determined.
     """
 
     def __init__(self, setup: Setup, saved: dict[str, Any] | None = None):
-        """Run the method until it needs a gradient. COLLECTIVE between neighbors.
+        """Run the method until it needs a gradient. Neighboring ranks must call this together.
 
         Args:
             setup: The method and its neighborhood. Its oracle is not used.
@@ -46,15 +51,18 @@ class Rounds:
         self.problem, self.evaluations, self.hood = setup.problem, np.zeros(setup.hood.n, np.int64), setup.hood
         self.at, self.k, self.state = setup.start, -1, None  # type: Agents, int, Any
         self.kept: dict[str, Array] = {"x": setup.start.copy()}
-        self.given: list[Agents] = []  # since the round began
-        self.again: list[Agents] = []  # to be given again
-        self.early: set[str] = set()  # arrays that change before the last gradient of a round
+        self.given: list[Agents] = []
+        self.again: list[Agents] = []
+        self.early: set[str] = set()
         self.learning = True
         self.coroutine = greenlet(self._run)
         self.coroutine.switch(setup, saved)
 
     def give(self, g: Agents) -> None:
-        """Supply the gradient at `at`, and run the method until it needs the next one. COLLECTIVE between neighbors."""
+        """Supply the gradient at `at`, and run the method until it needs the next one.
+
+        Neighboring ranks must call this together.
+        """
         if self.coroutine.dead:
             raise TransportError("training cannot continue, because an earlier step raised an error")
         self.coroutine.parent = getcurrent()
@@ -73,7 +81,7 @@ class Rounds:
     def close(self) -> None:
         """End the coroutine, and free the method's state and the buffers of its messages."""
         if not self.coroutine.dead:
-            with suppress(greenlet.error):  # of another thread
+            with suppress(greenlet.error):  # The coroutine may belong to another thread.
                 self.coroutine.parent = getcurrent()
                 self.coroutine.throw()
                 self.hood.forget()
@@ -87,7 +95,7 @@ class Rounds:
         elif saved is not None:
             none = np.zeros(setup.graph.n_agents, np.int64)
             checkpoint = Checkpoint(saved["round"], 0.0, 0, 0.0, 0, {}, {}, evaluations=none, sizes=none)
-            # at most one is asked for, and what is made of it is replaced
+            # The method's `init` may ask for a gradient. It gets zeros, because the saved arrays replace its result.
             self.again = [self.hood.give(np.zeros_like(self.at))] * 2
         with np.errstate(over="ignore", invalid="ignore"):
             for done, (self.k, self.state) in enumerate(rounds(setup, checkpoint=checkpoint)):

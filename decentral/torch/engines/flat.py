@@ -1,6 +1,7 @@
-"""Any method of `decentral.algorithms` in a user's training loop: the parameters are copied to and from one flat vector.
+"""This engine runs any method of `decentral.algorithms` in a user-defined training loop.
 
-Without an optimizer the method gets the gradients. With one it gets the displacement of the optimizer's steps.
+It copies the parameters to and from one flat vector. Without an optimizer, the method receives the gradients. With one,
+it receives the *displacement* in their place: the parameters before the optimizer's steps minus those after them.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ log = logs.Logger(__name__)
 
 
 class ParameterShapes:
-    """What a method can learn about the script's model through `oracle.problem`.
+    """This class describes the script's model to a method, which finds it as `oracle.problem`.
 
     Attributes:
-        d: The number of entries of the flat vector.
-        layers: For each layer, the slices of that vector and the shapes of its parameters.
+        d: This is the number of entries of the flat vector.
+        layers: This lists, for each layer, the slices of that vector and the shapes of its parameters.
     """
 
     def __init__(self, parameters: dict[str, Exchanged]):
@@ -50,27 +51,32 @@ class ParameterShapes:
 
 
 class FlatEngine:
-    """An `Engine` that runs the code of the method's own file. An exchange is over when `exchange` returns."""
+    """This `Engine` runs the same code of a method as `decentral.run`. An exchange is complete when `exchange` returns.
+
+    Attributes:
+        origin: The model is the sum of this vector and the method's own vector.
+        rounds: This runs the method, and suspends it whenever it needs a gradient.
+    """
 
     delay = False
 
     def __init__(
         self, team: Team, parameters: dict[str, Exchanged], correction: Correction, saved: dict[str, Any] | None = None
     ):
-        keep_freed_memory()  # without it a step takes three times as long
+        keep_freed_memory()  # Without this, a step takes three times as long.
         correction.track([], team.ranks.size)
-        served = _on_gpu(team, parameters)
-        self._gpu = None if served is None else served.gpu
-        if served is not None:
-            tensors.select_device(served.tensor)
+        on_gpu = _on_gpu(team, parameters)
+        self._gpu = None if on_gpu is None else on_gpu.gpu
+        if on_gpu is not None:
+            tensors.select_device(on_gpu.tensor)
         with gpus.using(self._gpu):
-            setup = _connect(team, parameters, "cpu" if served is None else f"cuda:{served.gpu}")
+            setup = _connect(team, parameters, "cpu" if on_gpu is None else f"cuda:{on_gpu.gpu}")
         self.parameters = parameters
         self.has_optimizer = team.has_optimizer
         self.hood = setup.hood
         self._rank = team.own_name
         size = sum(one.size for one in parameters.values())
-        home = "cpu" if served is None else served.home
+        home = "cpu" if on_gpu is None else on_gpu.home
         start = torch.empty(1, size, dtype=getattr(torch, self.hood.dtype.name), device=home)
         for p, part in self._parts(start):
             part.copy_(p)
@@ -85,12 +91,12 @@ class FlatEngine:
         if saved:
             self.origin = saved["origin"].to(start, copy=True)
             if self.origin.numel() not in (1, size):
-                raise ValueError("the state of another model")
+                raise ValueError("the saved state belongs to a model of a different size")
             arrays = {name: t.numpy().copy() for name, t in saved["arrays"].items()}
             saved = saved | {"arrays": arrays, "given": [g.numpy().copy() for g in saved["given"]]}
         with gpus.using(self._gpu):
             self.rounds = Rounds(setup, saved)
-        self._release = weakref.finalize(self, self.rounds.close)  # the collector cannot free a suspended coroutine
+        self._release = weakref.finalize(self, self.rounds.close)  # A suspended coroutine is never garbage-collected.
         self._release.atexit = False
         if not self.has_optimizer and not saved:
             self._write_parameters()
@@ -99,7 +105,7 @@ class FlatEngine:
         return ""
 
     def _parts(self, vector: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-        """Yield each parameter, and its part of a vector (1, d) in its shape."""
+        """Yield each parameter together with a view of its entries in `vector`, which has shape (1, d)."""
         parts = vector[0].split([one.size for one in self.parameters.values()])
         for one, part in zip(self.parameters.values(), parts, strict=True):
             one.check_size()
@@ -107,11 +113,11 @@ class FlatEngine:
             yield p, part.view(p.shape)
 
     def _model(self) -> torch.Tensor:
-        """Return a new vector (1, d) with the point at which the method wants the next gradient."""
+        """Return the point at which the method needs the next gradient, as a new vector of shape (1, d)."""
         return self._point() + self.origin
 
     def _point(self) -> torch.Tensor:
-        """Return the method's own vector, without a copy."""
+        """Return the method's own vector, which is relative to `origin`, without copying it."""
         with gpus.using(self._gpu):
             return tensors.as_tensor(self.rounds.at)
 
@@ -120,9 +126,10 @@ class FlatEngine:
             p.copy_(part)
 
     def _displacement(self) -> torch.Tensor:
-        """Return the vector from the parameters back to where the method has put them.
+        """Return the parameters as the method last wrote them, minus their current values.
 
-        The method's vector keeps the digits that a 16-bit parameter lacks.
+        The former are first rounded to the type of each parameter, so that rounding to 16 bits does not count as a
+        step.
         """
         vector = self._model()
         for p, part in self._parts(vector):
@@ -132,7 +139,7 @@ class FlatEngine:
     def exchange(self, step: int, idle: bool) -> None:
         g = self._displacement()
         if not self.has_optimizer:
-            self._point().sub_(g)  # what the script itself has changed, e.g. by clamping
+            self._point().sub_(g)  # This adopts the script's own changes, such as clamping.
             for one, (_, part) in zip(self.parameters.values(), self._parts(g), strict=True):
                 if idle or one.tensor.grad is None:
                     part.zero_()
@@ -152,15 +159,16 @@ class FlatEngine:
         return []
 
     def finish(self, until: torch.Tensor | None = None) -> None:
-        """Nothing is pending."""
+        """Do nothing, because no exchange is ever pending."""
 
     def outside_step(self, shadow: Shadow) -> AbstractContextManager[None]:
         return shadow.in_place(self._last_sent)
 
     def poll(self, shadow: Shadow) -> None:
-        """No neighbor waits for an answer."""
+        """Do nothing, because no neighbor ever waits for a reply."""
 
     def _last_sent(self, name: str) -> torch.Tensor:
+        """Return a new tensor with the method's current value of the parameter `name`."""
         begin = 0
         for one in self.parameters.values():
             if one.name == name:
@@ -188,7 +196,10 @@ class FlatEngine:
 
 
 def _connect(team: Team, parameters: dict[str, Exchanged], device: str) -> Setup:
-    """Connect the team, and check the kernels if the method runs on a GPU. `Rounds` becomes the oracle of the result."""
+    """Connect the active ranks, and check the kernels if the method runs on a GPU.
+
+    The result has no oracle yet, because `Rounds` takes that role.
+    """
     connection = team.connect(parameters, device)
     shapes: Any = ParameterShapes(parameters)
     setup = Setup(connection.method, connection.hood, oracle=None, problem=shapes)  # type: ignore[arg-type]
@@ -204,6 +215,6 @@ def _connect(team: Team, parameters: dict[str, Exchanged], device: str) -> Setup
 def _on_gpu(team: Team, parameters: dict[str, Exchanged]) -> Exchanged | None:
     """Return the parameter on whose GPU the method runs, or None for the CPU."""
     compressor = getattr(team.experiment.method()[0], "compressor", None)
-    if getattr(compressor, "varying", False):  # such messages are made on the CPU
+    if getattr(compressor, "varying", False):  # Messages of varying length are encoded on the CPU.
         return None
     return next((one for one in parameters.values() if one.gpu is not None), None)

@@ -44,7 +44,7 @@ def test_a_cupy_that_cannot_be_imported_is_not_called_missing(cupy, monkeypatch)
 @pytest.mark.parametrize(
     "driver, words",
     [
-        (0, r"InsufficientDriver\): use"),
+        (0, r"InsufficientDriver\)$"),
         (11080, "supports CUDA 11.*update the driver"),
         (12040, r"supports CUDA 12.*uninstall CuPy.*cupy-cuda12x\[ctk\]"),
     ],
@@ -55,6 +55,23 @@ def test_a_driver_that_is_older_than_cupy(cupy, driver, words):  # noqa: F811
     runtime.driverGetVersion = lambda: driver
     with pytest.raises(ConfigError, match=words):
         devices.choose("cuda")
+
+
+@pytest.mark.parametrize("broken", ["cupy", "driver", "compiler"])
+def test_only_a_run_is_told_of_the_key_device(cupy, tmp_path, monkeypatch, broken):  # noqa: F811
+    runtime = cupy().cuda.runtime
+    if broken == "cupy":
+        monkeypatch.setattr(gpu, "cupy", MagicMock(side_effect=ModuleNotFoundError(name="cupy")))
+    elif broken == "driver":
+        runtime.getDeviceCount = MagicMock(side_effect=RuntimeError("cudaErrorNoDevice"))
+    else:
+        monkeypatch.setattr(strict.ndarray, "__array_ufunc__", MagicMock(side_effect=RuntimeError("no NVRTC")))
+    with pytest.raises(ConfigError) as of_check:
+        gpu_check.check_gpu()
+    with pytest.raises(ConfigError) as of_run:
+        run(tmp_path, "cuda")
+    assert "device =" not in str(of_check.value)
+    assert str(of_run.value) == f'device = "cuda": {of_check.value}. To run without a GPU, use device = "cpu"'
 
 
 def test_a_missing_cublas_is_one_error(cupy, tmp_path, monkeypatch, capsys):  # noqa: F811
