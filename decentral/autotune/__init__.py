@@ -1,1 +1,1 @@
-"""Every "auto" in a configuration becomes a value: step sizes, local steps, the compressor."""
+"""Automatic choice of the step sizes, local steps and compressor that are "auto". Start reading at `resolve`."""

@@ -1,7 +1,8 @@
-"""The compressor for a model that is known only by its size, by the cost model of `compression`.
+"""Predict the cost of each compressor for a model of which only the size is known.
 
-Rounds per digit come from the synthetic surrogate. Seconds and bytes of a round are measured in this process on a short row
-and a long one, and extended linearly to other sizes. Gradients cost next to nothing here.
+The cost model is that of `compression`. The rounds per digit of the error come from synthetic quadratics. The time and the
+bytes of a round are measured in this process for a small and a large model, and extrapolated linearly to other sizes. The
+time for gradients is negligible in this measurement.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ SHORT, LONG, TIMED_ROUNDS = 32, 1 << 15, 4
 def by_size(
     method: Any, facts: Facts, graph: Graph, weights: MixingMatrix, network: Auto, sizes: Sequence[int]
 ) -> dict[int, list[Prediction]]:
-    """The costs of the candidates for float32 models of these sizes, with one agent per rank."""
+    """Return the predictions of all candidates for float32 models of each size, with one agent per rank."""
     facts = replace(facts, d=LONG)
     tables, methods, _ = compression.candidates(method, facts)
     oracles = {d: compression.DiagonalQuadratics(graph.n_agents, d, facts.L, facts.mu) for d in (SHORT, LONG)}
@@ -37,7 +38,7 @@ def by_size(
         needed = compression.rounds_of(tuned, facts, graph, weights)
         short, long = (_round(tuned, oracle, graph, weights) for oracle in oracles.values())
         per_entry = np.maximum(long - short, 0) / (LONG - SHORT)
-        per_entry[0] /= graph.n_agents  # the time of a short row is that of the calls, which every rank makes
+        per_entry[0] /= graph.n_agents  # ranks share the work per entry, but each pays the overhead of the calls
         for d in sizes:
             local, sent, exchanges = short + per_entry * (d - SHORT)
             seconds = local + compression.network_seconds(sent, exchanges, float(graph.degree.max()), network)
@@ -46,7 +47,7 @@ def by_size(
 
 
 def _round(method: Any, oracle: Any, graph: Graph, weights: MixingMatrix) -> Array:
-    """The seconds of a round of all agents, and the bytes and exchanges of one."""
+    """Measure one round. Return the seconds of all agents together, the bytes that one sends, and the exchanges."""
     oracle.curvature, oracle.c = oracle.curvature.astype(np.float32), oracle.c.astype(np.float32)
     hood = InProcess(graph, weights, 0, np.float32)
     running = rounds(Setup(method, hood, oracle, rounds=TIMED_ROUNDS))

@@ -1,4 +1,4 @@
-"""Checks of the result of a search, for what short trials on the surrogate cannot show."""
+"""Corrections to the result of a search, for effects that short trials on the surrogate cannot show."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from decentral.autotune.search import Search
 
 
 def confirm_forecast(search: Search) -> None:
-    """Run for the predicted rounds, with another seed. If they do not suffice, a slow part of the error started small."""
+    """Run the best candidate for the predicted rounds with another seed, and try other scales if it is much slower.
+
+    A forecast is too optimistic if a slowly decaying part of the error was still small in the short trials.
+    """
     search.seed = 2
     while True:
         predicted = search.min_rounds = search.rounds
@@ -32,8 +35,8 @@ def check_on_problem(search: Search) -> None:
 
     A loss may be steeper at the start than at the optimum, where the surrogate is fitted.
     """
-    affordable, before = search.trials.affordable, (search.scale, search.factors, search.rounds)
-    scale, _, predicted = before
+    affordable = search.trials.affordable
+    scale, factors, predicted = search.scale, search.factors, search.rounds
     if affordable < 3 * predicted:
         return
     search.extrapolate = False
@@ -43,29 +46,32 @@ def check_on_problem(search: Search) -> None:
                 search.accept(search.scale, {name: 0.7 * search.factors.get(name, 1.0) for name in search.fields})
             elif search.rounds <= search.horizon:  # it reaches the target, so the stability limit may be close
                 search.accept(search.scale / 2**0.25, search.factors)
-            for less in (2, 4, 8):  # all scales that are too large may end in cycles with similar scores
-                if not search.accept(scale / less, search.factors) and search.rounds <= search.horizon:
+            for divisor in (2, 4, 8):  # all scales that are too large may end in cycles with similar scores
+                if not search.accept(scale / divisor, search.factors) and search.rounds <= search.horizon:
                     break
         search.poll_scale(2**0.5, 2**-0.5, 2**0.25, 2**-0.25)
         search.poll_fields()
     if search.method.floor and search.rounds > search.horizon:
-        search.scale, search.factors, search.rounds = before
+        search.scale, search.factors, search.rounds = scale, factors, predicted
 
 
 def shrink_for_noise(search: Search) -> None:
     """Reduce the scale if sampling noise determines the rounds, since large step sizes amplify it."""
     if search.bound is not None and search.horizon < search.rounds < math.inf:
         ratio = search.rounds / search.bound.score(search.scale, search.factors).rounds
-        less = ratio**0.5 if ratio > c.NOISE_BOUND else c.NOISE_MARGIN
-        search.scale = max(min(search.scale, c.FIRST_SCALE), search.scale / less)
+        divisor = ratio**0.5 if ratio > c.NOISE_BOUND else c.NOISE_MARGIN
+        search.scale = max(min(search.scale, c.FIRST_SCALE), search.scale / divisor)
 
 
 def flow_time(search: Search) -> float:
-    """Rounds times scale for step sizes so small that the agents stay in consensus; inf if the graph cannot dominate."""
+    """Return rounds × scale for step sizes so small that the agents stay in consensus, as in a gradient flow.
+
+    The result is inf if `shrink_for_graph` does not apply, for example on a well-connected graph.
+    """
     trials = search.trials
-    slow = search.facts.gap < c.GRAPH_BOUND_GAP and not trials.hood.down_bytes  # a server's mean needs no graph
+    slow_mixing = search.facts.gap < c.GRAPH_BOUND_GAP and not trials.hood.down_bytes  # a server bypasses the graph
     given = getattr(search.method, "step_size", "auto") != "auto"
-    if not slow or given or search.compressed or not trials.metric:
+    if not slow_mixing or given or search.compressed or not trials.metric:
         return math.inf
     scale = search.scale / 100
     trace = list((search.bound or search).trials.run(search.tuned(scale, search.factors), c.WARM_UP))
@@ -78,7 +84,8 @@ def flow_time(search: Search) -> float:
 def shrink_for_graph(search: Search, flow: float) -> None:
     """Reduce the scale if the graph determines the rounds, and no trial ran until the target.
 
-    x̄ alone needs `flow` / scale rounds. Disagreement delays it by rounds that grow with the scale. This equates the two.
+    Without disagreement, x̄ needs `flow` / scale rounds (see `flow_time`). Disagreement adds rounds that grow with the
+    scale. The new scale balances the two.
     """
     ratio = search.rounds * search.scale / flow
     if search.bound is not None and ratio > c.GRAPH_BOUND:  # the rounds that noise adds are not due to the graph

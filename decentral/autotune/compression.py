@@ -1,6 +1,6 @@
 """`compressor = "auto"`: measure at the start of a run whether compression pays, and with how many bits.
 
-The candidate with the least product of two numbers wins:
+A digit is a tenfold reduction of the error. The candidate with the smallest product of two numbers wins:
 
     seconds per round   of the method itself, on the run's problem, ranks and network, plus what a network with the
                         configured latency and bandwidth would add
@@ -8,8 +8,8 @@ The candidate with the least product of two numbers wins:
                         that takes too long: on a synthetic surrogate with the run's L, μ, graph and weights
 
 Twice that error bounds the mean of ‖∇F(x_i)‖². ‖∇F(x̄)‖² alone would say too little, since a compressor acts on the
-disagreement. If L is unknown, as for a network, the digits are those of F at x̄ and at the iterate of agent 0, because
-the gradient is small on plateaus too.
+disagreement. If L is unknown, as for a neural network, the error is the larger of F at x̄ and F at the iterate of
+agent 0, because the gradient is small on plateaus too.
 
 If the rounds cannot be measured, only 8 bits and no compression are compared, and their rounds are taken to be equal.
 A candidate stops once it has cost more than a finished one. The measurement does not affect the run or its counters.
@@ -45,15 +45,20 @@ Rounds = list[tuple[float, bool]]
 
 
 def candidates(method: Any, facts: Facts) -> tuple[list[dict[str, Any]], list[Any], list[str]]:
-    """The compressors to compare, as tables; the tuned method with each; and a message for each that it would warn about."""
+    """Return the compressors to compare.
+
+    Returns:
+        Their configuration tables, the method tuned for each, and a message for each compressor that was skipped because
+        the method would warn about it.
+    """
     tables: list[dict[str, Any]] = []
     methods: list[Any] = []
     excluded = []
-    every: list[dict[str, Any]] = [{"name": "identity"}, *({"name": "quantize", "bits": bits} for bits in (8, 4, 2))]
-    for table in every:
+    quantizers: list[dict[str, Any]] = [{"name": "quantize", "bits": bits} for bits in (8, 4, 2)]
+    for table in [{"name": "identity"}, *quantizers]:
         tuned = replace(method, compressor=compressors.build(table)).tuned(facts)
         if methods and len(warnings := tuned.check(facts)) > len(methods[0].check(facts)):
-            excluded.append(f"{describe(table)} is left out: {warnings[-1]}")
+            excluded.append(f"{describe(table)} is skipped: {warnings[-1]}")
         else:
             tables.append(table)
             methods.append(tuned)
@@ -62,11 +67,13 @@ def candidates(method: Any, facts: Facts) -> tuple[list[dict[str, Any]], list[An
 
 @dataclass(frozen=True)
 class Prediction:
-    """The cost of a candidate.
+    """The predicted cost of a compressor.
 
-    seconds : per round
-    rounds : per digit; inf if it does not converge, None if they are taken to be equal for all candidates
-    stopped : it had already cost more than another, so `rounds` is a lower bound
+    Attributes:
+        table: Its configuration table.
+        seconds: The time of a round.
+        rounds: The rounds per digit. It is inf if the method does not converge, and None if they were not measured.
+        stopped: Whether it was stopped for costing more than another candidate. Then `rounds` is a lower bound.
     """
 
     table: dict[str, Any]
@@ -80,12 +87,13 @@ class Prediction:
         return self.seconds * (1.0 if self.rounds is None else self.rounds)
 
     def __str__(self) -> str:
-        text = f"{describe(self.table):20} {self.seconds * 1e3:10.4g} ms a round"
+        text = f"{describe(self.table):20} {self.seconds * 1e3:10.4g} ms per round"
         if self.rounds is None:
             return text
-        text += f" x {self.rounds:6.3g} rounds a digit = "
-        more = "more than " * self.stopped
-        return text + (f"{more}{self.cost * 1e3:.4g} ms a digit" if np.isfinite(self.cost) else "does not converge")
+        if not np.isfinite(self.cost):
+            return f"{text}, does not converge"
+        bound = "more than " if self.stopped else ""
+        return f"{text} x {self.rounds:6.3g} rounds = {bound}{self.cost * 1e3:.4g} ms per tenfold error reduction"
 
 
 def describe(table: dict[str, Any]) -> str:
@@ -94,7 +102,7 @@ def describe(table: dict[str, Any]) -> str:
 
 
 def choose(predictions: list[Prediction]) -> Prediction:
-    """The cheapest candidate. Among those that timing cannot tell from it, the last, which sends the fewest bytes."""
+    """Return the cheapest candidate. If costs tie within `COST_TIE`, return the last, which sends the fewest bytes."""
     least = min(predictions, key=lambda p: p.cost)
     close = [p for p in predictions if not p.stopped and p.cost <= least.cost * (1 + c.COST_TIE) < np.inf]
     return close[-1] if close else least
@@ -103,7 +111,11 @@ def choose(predictions: list[Prediction]) -> Prediction:
 def predict(
     made: Setup, tables: list[dict[str, Any]], methods: list[Any], auto: Auto, facts: Facts
 ) -> tuple[list[Prediction], str]:
-    """The costs of the candidates that can be compared, and why the others cannot, or "". COLLECTIVE."""
+    """Predict the cost of each candidate. COLLECTIVE.
+
+    Returns:
+        The predictions and "". If the rounds per digit are unknown, the predictions of the first two candidates and the reason.
+    """
     hood = made.hood
     seconds, needed = measure(made, methods, auto, facts.L)
     if not needed and not np.isnan(facts.L) and hood.graph.n_agents <= c.SYNTHETIC_AGENTS:
@@ -116,7 +128,7 @@ def predict(
     if needed and np.isfinite(needed[0][0]):
         return [Prediction(t, s, *r) for t, s, r in zip(tables, seconds, needed, strict=True)], ""
     reason = (
-        "without compression the error does not shrink"
+        "the error does not decrease even without compression"
         if needed
         else "measuring the rate of convergence would take too long"
     )
@@ -124,10 +136,13 @@ def predict(
 
 
 def measure(made: Setup, methods: list[Any], auto: Auto, L: float) -> tuple[list[float], Rounds]:
-    """Each method's seconds per round, and its rounds per digit on the run's problem. COLLECTIVE, equal on all ranks.
+    """Measure each method on the run's problem. COLLECTIVE, with the same result on all ranks.
 
-    L : the smoothness of the f_i, which weighs the disagreement. If it is NaN, the digits are those of F
-    The rounds are [] if the first method does not gain enough digits in the time available, or in the run's rounds.
+    `L` is the smoothness of the f_i, which weights the disagreement in the error. If it is NaN, the error is F.
+
+    Returns:
+        Each method's seconds per round, and its rounds per digit. The second list is empty if the first method does not
+        gain enough digits in the time available or within the run's rounds.
     """
     began = time.perf_counter()
     local, network = _seconds(made, methods, auto)
@@ -146,45 +161,55 @@ def _elapsed(hood: Neighborhood, since: float) -> float:
 # --- Seconds per round ------------------------------------------------------------------------------------------------
 
 
-def _seconds(made: Setup, methods: list[Any], auto: Auto) -> tuple[Array, Array]:
+def _seconds(setup: Setup, methods: list[Any], auto: Auto) -> tuple[Array, Array]:
     """Each method's seconds per round on the slowest rank, and what the configured network adds. COLLECTIVE.
 
     Gradients cost the same for all candidates and may dominate, so they are timed separately and pooled. The rest is
     measured in turns, which tells the candidates apart even if the speed of the machine drifts.
     """
-    timed = _TimedOracle(made)
-    gradients, rest, network, used, turn = np.inf, np.full(len(methods), np.inf), np.zeros(len(methods)), 0.0, 0
+    timed = _TimedOracle(setup)
+    gradients, rest = np.inf, np.full(len(methods), np.inf)
+    network = np.zeros(len(methods))
+    used, turn = 0.0, 0
     while turn < 2 or (turn < c.TIMING_TURNS and used < c.TIMING_SECONDS * len(methods)):
         for i, method in enumerate(methods):
-            windows, sent, exchanges = _windows(replace(made, method=method, oracle=timed), timed, turn > 0)
+            windows, sent, exchanges = _windows(replace(setup, method=method, oracle=timed), timed, turn > 0)
             gradients = min(gradients, *(g for _, g in windows))
             rest[i] = min(rest[i], *(max(0.0, total - g) for total, g in windows))
-            network[i] = _network(made.hood, sent, exchanges, auto)
+            network[i] = _network(setup.hood, sent, exchanges, auto)
             used += sum(total for total, _ in windows)
         turn += 1
     return gradients + rest, network
 
 
-def _windows(made: Setup, timed: _TimedOracle, warm: bool) -> tuple[list[tuple[float, float]], float, float]:
-    """Per window, the seconds of a round and of its gradients; then the bytes per agent and the exchanges of a round.
+def _windows(setup: Setup, timed: _TimedOracle, warm: bool) -> tuple[list[tuple[float, float]], float, float]:
+    """Time a method in windows of consecutive rounds.
 
-    The first round sizes the windows. It counts only if its buffers already exist (`warm`).
+    The first round determines the length of the windows. Its own time counts only if its buffers already exist (`warm`).
+
+    Returns:
+        For each window, the seconds per round in total and for gradients; the bytes per agent and round; and the
+        exchanges per round.
     """
-    hood, sent, exchanges, k, done, count = made.hood, 0, 0, c.TIMED_ROUNDS, 0, 1
+    hood = setup.hood
+    sent = exchanges = done = 0
+    k, count = c.TIMED_ROUNDS, 1  # this k makes the first window start the method
     left = c.TIMING_SECONDS / c.TIMING_TURNS
     windows: list[tuple[float, float]] = []
     while not windows or left > 0:
         if k + count > c.TIMED_ROUNDS:
-            running = rounds(made, c.TIMED_ROUNDS)
+            running = rounds(setup, c.TIMED_ROUNDS)
             k, _ = next(running)
-        before = hood.wire_bytes, hood.begun
+        bytes_before, exchanges_before = hood.wire_bytes, hood.begun
         hood.max(np.zeros(1))  # a barrier
         timed.spent, start = 0.0, time.perf_counter()
         for _ in range(count):
             k, state = next(running)
         hood.take(state.x)  # waits for a device
         total, gradients = hood.max(np.array([time.perf_counter() - start, timed.spent]) / count).tolist()
-        done, sent, exchanges = done + count, sent + hood.wire_bytes - before[0], exchanges + hood.begun - before[1]
+        done += count
+        sent += hood.wire_bytes - bytes_before
+        exchanges += hood.begun - exchanges_before
         if done > 1 or (warm and total > c.TIMING_WINDOW):
             windows.append((total, gradients))
             left -= total * count
@@ -193,13 +218,13 @@ def _windows(made: Setup, timed: _TimedOracle, warm: bool) -> tuple[list[tuple[f
 
 
 def _network(hood: Neighborhood, sent: float, exchanges: float, auto: Auto) -> float:
-    """The seconds that a round with so many bytes and exchanges spends on the configured network, if any. COLLECTIVE."""
+    """Return `network_seconds` for the most bytes and the largest degree on any rank. COLLECTIVE."""
     most_bytes, degree = hood.max(np.array([sent, float(hood.graph.degree[hood.agents].max())]))
     return network_seconds(most_bytes, exchanges, degree, auto)
 
 
 def network_seconds(sent: float, exchanges: float, degree: float, auto: Auto) -> float:
-    """The seconds in which an agent with so many neighbors sends the bytes of a round, in so many exchanges."""
+    """Return the time in which an agent with `degree` neighbors sends `sent` bytes in `exchanges` exchanges."""
     waiting = auto.latency * degree * exchanges if auto.latency is not None else 0.0
     return float(waiting + (sent / auto.bandwidth if auto.bandwidth is not None else 0.0))
 
@@ -207,11 +232,11 @@ def network_seconds(sent: float, exchanges: float, degree: float, auto: Auto) ->
 class _TimedOracle(Oracle):
     """Computes real gradients and adds their time to `spent`, but always returns the first, so nothing diverges."""
 
-    def __init__(self, made: Setup):
-        real = made.oracle
+    def __init__(self, setup: Setup):
+        real = setup.oracle
         super().__init__(real.problem, real.estimator, real.agents, real.seed)
-        x = made.hood.give(made.start.copy())
-        self.hood, self.spent, self.gradient = made.hood, 0.0, real(real.init(x), x, 0)
+        x = setup.hood.give(setup.start.copy())
+        self.hood, self.spent, self.gradient = setup.hood, 0.0, real(real.init(x), x, 0)
 
     def begin(self, memory: Any, x: Agents, k: int, who: Array | None = None) -> None:
         self._time(x, lambda: super(_TimedOracle, self).begin(memory, x, k, who))
@@ -231,15 +256,15 @@ class _TimedOracle(Oracle):
 # --- Rounds per digit -------------------------------------------------------------------------------------------------
 
 
-def _rounds(made: Setup, methods: list[Any], seconds: list[float], L: float, allowed: float) -> Rounds:
+def _rounds(setup: Setup, methods: list[Any], seconds: list[float], L: float, allowed: float) -> Rounds:
     """Each method's rounds per digit on the run's problem. The first may take `allowed` seconds. COLLECTIVE."""
     fewest, digits = c.LOSS_DIGITS if np.isnan(L) else c.ERROR_DIGITS
-    hood, best, start = made.hood, np.inf, 0.0
+    hood, best, start = setup.hood, np.inf, 0.0
     results: Rounds = []
     for method, per_round in zip(methods, seconds, strict=True):
         trace: list[tuple[int, float]] = []
         stopped = False
-        for k, value in progress(replace(made, method=method), L):
+        for k, value in progress(replace(setup, method=method), L):
             trace.append((k, value))
             if value <= 10.0**-digits or not value < c.CANDIDATE_DIVERGED * hood.graph.n_agents:
                 break
@@ -260,11 +285,13 @@ def _rounds(made: Setup, methods: list[Any], seconds: list[float], L: float, all
 
 
 def progress(made: Setup, L: float, looks: int = 4) -> Iterator[tuple[int, float]]:
-    """Yield k and the error after k rounds (F if L is NaN), relative to the first; inf for huge iterates. COLLECTIVE.
+    """Yield k and the error after k rounds, relative to the initial error. COLLECTIVE.
 
-    The next evaluation is k / `looks` rounds later, so exponential growth is seen before one rank overflows alone.
+    The error is F if L is NaN, and inf if the iterates are huge. The next evaluation is 1 + k // `looks` rounds later, so
+    exponential growth is detected before a single rank overflows.
     """
-    hood, agents, first, due = made.hood, made.graph.n_agents, 0.0, 0
+    hood, agents = made.hood, made.graph.n_agents
+    first, due = 0.0, 0
     for k, state in rounds(made):
         if k != due and k != made.rounds:
             continue
@@ -273,11 +300,11 @@ def progress(made: Setup, L: float, looks: int = 4) -> Iterator[tuple[int, float
         total = hood.sum(np.append(x.sum(axis=0, dtype=np.float64), np.vdot(x, x)))
         mean = total[None, :-1] / agents
         if np.isnan(L):
-            one = hood.sum(x[hood.agents == 0].sum(axis=0, dtype=np.float64))
-            value = float(hood.sum(made.problem.evaluate(np.vstack([mean, one]))[0]).max()) / agents
+            first_agent = hood.sum(x[hood.agents == 0].sum(axis=0, dtype=np.float64))
+            value = float(hood.sum(made.problem.evaluate(np.vstack([mean, first_agent]))[0]).max()) / agents
         else:
-            everywhere = hood.give(np.repeat(mean.astype(hood.dtype), hood.n, axis=0))
-            deviations, gradients = x - mean, hood.take(made.oracle.problem.estimate(everywhere))
+            mean_rows = hood.give(np.repeat(mean.astype(hood.dtype), hood.n, axis=0))
+            deviations, gradients = x - mean, hood.take(made.oracle.problem.estimate(mean_rows))
             sums = hood.sum(np.append(gradients.sum(axis=0, dtype=np.float64), np.vdot(deviations, deviations)))
             *gradient, disagreement = sums / agents
             value = error(gradient, disagreement, L)
@@ -309,7 +336,7 @@ def rounds_of(method: Algorithm, facts: Facts, graph: Graph, weights: MixingMatr
 
 
 class DiagonalQuadratics(ExactOracle):
-    """Quadratics with Hessians diag(λ_i), λ uniform in [mu, L] with both ends taken, and uniform linear terms."""
+    """The synthetic surrogate: quadratics with random diagonal Hessians whose eigenvalues span [mu, L]."""
 
     def __init__(self, agents: int, d: int, L: float, mu: float):
         draws = Key(0, Purpose.SYNTHETIC, 0, np.arange(agents)).uniform(2 * d)

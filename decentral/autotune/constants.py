@@ -1,70 +1,74 @@
-"""The tuning constants and fitted prices of everything that "auto" chooses.
+"""The tuning constants of everything that "auto" chooses, and the prices from which a search estimates its time.
 
-They are empirical. `python -m tests.autotune.ablation` measures the step-size search on fixed cases.
+They are empirical. `python -m tests.autotune.ablation` measures the step-size search on fixed cases. See `search` for the
+terms scale, field and candidate. A digit is a tenfold reduction of the error.
 """
 
 # --- When the step-size search runs, and its budget -------------------------------------------------------------------
 
 SEARCH_SECONDS = 0.9
-"""The budget with up to `FEW_AGENTS`. It is below the one second that a search may take, because `PRICES` are inexact."""
+"""The budget with up to `FEW_AGENTS` agents. A search should take at most a second, and `PRICES` are inexact."""
 FEW_AGENTS, BUDGET_EXPONENT = 64, 0.75
 """With more agents the budget grows as this power of their number, since the run takes longer too."""
 BIASED_BUDGET = 0.85
 """The share of the budget that biased compression gets: the prices are least accurate there."""
 MIN_BUDGET_ROUNDS = (300, 1500)
-"""Rounds that the budget covers at any price, with up to `FEW_AGENTS` and with more: fewer would be uninformative."""
+"""The budget is raised to cover at least this many rounds: with up to `FEW_AGENTS` agents, and with more."""
 MAX_AGENTS = 1024
 """The largest graph that gets a search: on larger ones the affordable rounds show too little."""
 MAX_SAMPLED_ENTRIES = 20_000_000
-"""The most entries of X for a search with sampled gradients, which runs on all of the data."""
+"""The most entries of the data matrix X for a search with stochastic gradients, which runs on all of the data."""
 SPARSE_ROW = 100
-"""The entries for which a sparse sample counts there."""
+"""The number of entries that a sparse sample counts toward `MAX_SAMPLED_ENTRIES`."""
 DIGITS = 10.0
 """Digits by which the error must fall if the run has no target for the average model."""
 NEGLIGIBLE_VARIANCE = 0.01
 """The relative variance ω up to which a compressor does not change the rounds, so the search omits it."""
 SEARCH_SHARE, CONFIRM_SHARE = (0.6, 0.75), (0.45, 0.9)
-"""Shares of the remaining budget on the surrogate, and with sampled gradients, where no check on the problem follows."""
+"""The shares of the remaining budget for the pattern search and for `confirm_forecast`.
+
+The first of each pair applies on the surrogate. The second applies with stochastic gradients, where no check follows.
+"""
 FLOOR_SEARCH_SHARE = 0.35
 """The pattern search's share for a method with an error floor: most of the budget goes to measuring the floor."""
 
 # --- The surrogate ----------------------------------------------------------------------------------------------------
 
 DIRECTIONS = (64, 32, 16)
-"""Its dimension: all of a problem with at most the first, else the second, or the third if the Hessians are too large."""
+"""The surrogate's rank: d if d is at most the first value, else the second, or the third if the Hessians are too large."""
 MAX_HESSIAN_ENTRIES = 70_000
-"""Entries of all its Hessians together, so that a gradient takes microseconds."""
+"""The most entries of all the surrogate's Hessians together, so that a gradient takes microseconds."""
 POWER_ITERATIONS = 7
-"""For each agent's steepest direction; Krylov vectors refine it."""
+"""The iterations that find each agent's direction of largest curvature. Krylov vectors refine it."""
 LBFGS_MEMORY = 12
-"""Curvature pairs that L-BFGS keeps, a usual number."""
+"""The number of curvature pairs that L-BFGS keeps."""
 LBFGS_SHARE, LBFGS_GRADIENTS = 0.12, (15, 100)
 """The share of the budget for finding the optimum, and the fewest and most gradients whatever they cost."""
 LBFGS_CHARGE, SURROGATE_CHARGE = 1 / 6, 1 / 3
-"""The largest shares of the budget that are charged for the two, so that a search follows on any problem."""
+"""The largest shares of the budget that are charged for L-BFGS and for the fit, so that some is left for the search."""
 MAX_DATA_ENTRIES = 5_000_000
-"""Entries of X that it is built from; larger data are subsampled to stay within the budget."""
+"""The most entries of X from which the surrogate is built. Larger data are subsampled."""
 BOUND_GRADIENT_SECONDS = 1e-3
-"""The price of a gradient behind a surrogate that is only a lower bound, as with sampled gradients."""
+"""If the surrogate only gives a lower bound (stochastic gradients), data are subsampled until a gradient costs this."""
 WIDTH, WIDE_AGENTS = 128, 10
-"""Its row length with a compressor, whose error depends on it. Up to so many agents can afford four times as much."""
+"""The surrogate's dimension with a compressor, whose error depends on it. Up to `WIDE_AGENTS` agents get four times that."""
 MAX_COLUMNS, MIN_COLUMNS = 256, 32
-"""Data with more columns than the first are projected on at least the second many principal directions."""
+"""Data with more than `MAX_COLUMNS` features are projected on at least `MIN_COLUMNS` principal directions."""
 SKETCH_COLUMNS = (1024, 8192)
-"""The fewest and most columns into which those of sparse data are hashed."""
+"""The minimum and maximum number of columns into which the features of sparse data are hashed."""
 
 # --- The score --------------------------------------------------------------------------------------------------------
 
 WARM_UP = 30
 """Rounds before which no forecast counts, because large step sizes start slowly."""
 SHORT_HORIZON, LONG_HORIZON, MAX_HORIZON = 100, 400, 1600
-"""Rounds of a trial: at first, once the budget allows more, and where it can run until the target."""
+"""The maximum rounds of a trial: at first, once the budget allows more, and if the trial can reach the target."""
 HOLD = 1.5
 """A target for x̄ must hold until this multiple of the rounds, plus `WARM_UP`: x̄ may pass through the optimum."""
 DIVERGED = 1e4
-"""The error per agent, relative to the first, from which a trial has diverged."""
+"""A trial has diverged if its relative error reaches this value times the number of agents."""
 GROWTH = 10
-"""The growth of the error over a trial's second half that means divergence; cliques that drift apart show less."""
+"""A trial has diverged if its error grows by this factor in about its second half. See `forecast.grows`."""
 STEADY = 0.03
 """A trial ends when successive forecasts differ by less than this share: more rounds would add nothing."""
 SNAPSHOT_EPOCHS = 5
@@ -75,43 +79,46 @@ SNAPSHOT_EPOCHS = 5
 FIELDS = ("relaxation", "mixing_step", "dual_step", "penalty", "reference_step")
 """The fields that are coordinates of the search if they are "auto", the most influential first."""
 CEILING_OVERSHOOT = 1.4
-"""A move that exceeds a ceiling by at most this factor lands on it. It is below √2, so no move starts from a ceiling upward."""
+"""A move that exceeds a ceiling by at most this factor is clipped to it. Being below √2, it rejects moves up from a ceiling."""
 FIRST_SCALE = 0.93
-"""The first scale. Its doubles avoid 2/L, the stability limit of many methods, which a few rounds do not reveal."""
+"""The initial scale. Doubling it stays below 2/L, the stability limit of many methods, which short trials do not reveal."""
 SCALE_GAIN, FIELD_GAIN, CLEAR_GAIN = 0.99, 0.97, 0.9
-"""The share of the rounds that a move must stay below: of the scale, of a field, and where sampling noise may be the cause."""
+"""A move is accepted if it needs less than this fraction of the best rounds.
+
+The values are for a move of the scale, for a move of a field, and for cases in which noise could explain a small gain.
+"""
 UNMIXED_GAIN = 0.62
-"""The same for raising a field before the graph has mixed: an unstable mode may not have appeared yet.
+"""The same fraction for raising a field in a trial shorter than the mixing time, where an unstable mode may not show yet.
 
 It does not apply to a target for the worst agent, whose error shows every mode of the disagreement.
 """
 MIXING_TIMES = 5
-"""Rounds times the spectral gap from which the slowest mode of the graph shows in a trial."""
+"""The slowest mode of the graph shows in a trial once its rounds times the spectral gap reach this value."""
 TIE = 1.1
-"""A field that costs at most this factor may have moved the stability limit, so it is tried with a larger scale too."""
+"""A move of a field that raises the rounds by at most this factor is also tried with a larger scale, which it may stabilize."""
 RELIABLE_FORECAST = 10
-"""Horizons up to which a forecast is reliable. Beyond them, longer trials matter more than more candidates."""
+"""A forecast is reliable up to this multiple of the horizon. Beyond it, longer trials matter more than more candidates."""
 SLOW_GAP = 1e-3
 """The spectral gap below which many scales score alike, so a far smaller one is tried too."""
 BIASED_MIXING = tuple(3**i for i in range(8))
 """Divisors of the uncompressed mixing for biased compression, which may need a thousandth of it."""
 BIASED_MIXING_GAIN = 0.6
-"""The share of the rounds that less mixing must stay below: it slows the consensus later than a trial shows."""
+"""Weaker mixing must need less than this fraction of the rounds, because a short trial does not show how it slows consensus."""
 REFERENCE_LIMIT = 1.25
-"""The largest λ of a reference u ← u + λ C(v − u), over the best λ on average. At 2 the reference no longer follows."""
+"""The limit of λ in the update u ← u + λ C(v − u) of a reference, as a multiple of the best λ. At 2, u no longer tracks v."""
 
 # --- Checks of the result ---------------------------------------------------------------------------------------------
 
 LADDER = ((1.0, 1.0), (2**0.25, 1.0), (2**0.75, 0.5), (4.0, 0.0), (16.0, 0.0))
 """Fallbacks without compression: a divisor of the scale, and an exponent that takes the fields back to the formulas."""
 COMPRESSED_LADDER = (1.0, 1.5, 3.0, 10.0, 100.0)
-"""Fallbacks with compression: divisors of the mixing, which amplifies its error. The scale falls by their root."""
+"""Fallbacks with compression: divisors of the mixing, which amplifies the compression error. The scale falls by a root of them."""
 FORECAST_MISS, SURROGATE_MISS = 1.5, 1.3
-"""Measured over predicted rounds from which the forecast, or the surrogate, was wrong, and smaller scales are tried."""
+"""If measured / predicted rounds exceeds these, the forecast or the surrogate was wrong, and smaller scales are tried."""
 NOISE_BOUND, NOISE_MARGIN = 2.0, 1.1
-"""Sampling noise dominates if it multiplies the rounds by the first. Otherwise the scale is divided by the second."""
+"""Sampling noise dominates if it multiplies the rounds by more than `NOISE_BOUND`. If not, the scale falls by `NOISE_MARGIN`."""
 GRAPH_BOUND_GAP, GRAPH_BOUND = 0.1, 3
-"""Below this spectral gap the graph may dominate; it does at this multiple of the rounds that x̄ alone needs."""
+"""The graph limits convergence if its spectral gap is below the first, and disagreement multiplies the rounds by the second."""
 
 # --- Restarts ---------------------------------------------------------------------------------------------------------
 
@@ -125,41 +132,41 @@ BIASED_RESTART_FACTORS = (0.5, 0.25)
 FLOOR_MARGIN = 0.85
 """The share of the floor that a trial from the optimum is assumed to show."""
 STABILITY_MARGIN = 0.85
-"""The largest share of the best scale for a few rounds, which may be just unstable."""
+"""The factor by which the best scale of the short trials is reduced, because it may be marginally unstable."""
 NEAR_TARGET = 4
-"""A typical error of at most this multiple of the target reaches it now and then, through noise."""
+"""If the typical error is at most this multiple of the target, noise occasionally takes it below the target."""
 FLOOR_TRIALS = 4
 """The most trials from the optimum; a power law interpolates between them."""
 TINY_STEP = 300
 """A divisor that makes steps so small that a method follows the gradient flow."""
 
-# --- Learning rates of networks ---------------------------------------------------------------------------------------
+# --- Learning rates of neural networks --------------------------------------------------------------------------------
 
 LEARNING_RATES = (0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0)
 """Half-decades over the range that is usual for SGD."""
 RATE_GRADIENTS, RATE_SAMPLES = 40, 64
 """Gradients per trial, and samples per agent unless a batch is larger: a trial must cost far less than the run."""
 RATE_GAIN = 0.95
-"""The share of the loss that the next rate must stay below, since minibatches are noisy."""
+"""The next learning rate is taken only if its loss is below this fraction of the current one, since minibatches are noisy."""
 
 # --- compressor = "auto" ----------------------------------------------------------------------------------------------
 
 COMPRESSOR_SECONDS, FIRST_CANDIDATE_SHARE = 1.0, 1 / 3
-"""Seconds for the whole choice, and the first candidate's share of the rest: the others need as long, or stop early."""
+"""The seconds for the whole choice, and the first candidate's share of what is left after timing the rounds."""
 TIMING_SECONDS, TIMING_TURNS, TIMING_WINDOW = 0.08, 3, 0.0005
-"""Seconds of timing per candidate, the turns that cancel a drifting machine, and the seconds of one window."""
+"""The seconds of timing per candidate, the most passes over all candidates, and the seconds of one timing window."""
 TIMED_ROUNDS = 64
-"""Only so many first rounds are timed: some methods shrink a scale every round, and would fail later."""
+"""The timing restarts a method after this many rounds: some methods shrink a scale in every round, and would fail later."""
 MIN_MEASURED_ROUNDS = 4
-"""The problem itself is used only if there is time for so many rounds."""
+"""Convergence is measured on the real problem only if there is time for this many rounds."""
 ERROR_DIGITS, LOSS_DIGITS = (4, 6), (1, 2)
-"""The fewest and most digits that are measured, of the error and of F: the first ones hide a late divergence."""
+"""The minimum and maximum digits that are measured, of the error and of F. Fewer could hide a late divergence."""
 COST_TIE = 0.01
 """The relative difference in cost that timing cannot resolve."""
 CANDIDATE_DIVERGED, MAX_SQUARED_NORM = 100.0, 1e20
-"""A candidate has diverged at this relative error per agent, or at this Σ ‖x_i‖², long before an overflow."""
+"""A compressor has diverged at this relative error times the number of agents, or at this Σ ‖x_i‖², long before an overflow."""
 SYNTHETIC_WIDTH, SYNTHETIC_ROUNDS, SYNTHETIC_AGENTS, SYNTHETIC_CONDITION = 512, 120, 64, 50.0
-"""The synthetic surrogate's row length, rounds, most agents and largest L/μ: a few digits in a fraction of a second."""
+"""The limits of the synthetic surrogate's dimension, rounds, agents and L/μ, which keep its run short."""
 
 # --- Prices -----------------------------------------------------------------------------------------------------------
 

@@ -4,7 +4,8 @@ Large step sizes stall above the target, and small ones reach it too late. At sc
 
     e(s, k) = Σ_j a_j exp(−2 λ_j p s k) + b(s)                                             (1)
 
-The sum is the gradient flow on the surrogate, with its eigenvalues λ_j, and p is the flow time per round at scale 1.
+The sum is the gradient flow on the surrogate: λ_j are the eigenvalues of its Hessian, a_j is the initial error along
+eigenvector j, and p is the flow time per round at scale 1.
 The floor b(s) is measured by trials that start at the optimum: they drift up to it far sooner than a trial from zero
 falls to it. Between these trials b is a power of s.
 
@@ -73,7 +74,7 @@ def balance(search: Search, surrogate: Trials, max_rounds: int) -> None:
 
 
 def _gradient_flow(search: Search, surrogate: Trials, given: bool) -> tuple[Array, Array, float]:
-    """A grid of times, the sum of (1) at these times, and p. `given`: the step size is not on "auto"."""
+    """Return a grid of flow times, the sum in (1) at each, and p. `given` is True if `step_size` is not "auto"."""
     quadratics, scale = surrogate.oracle, search.scale / c.TINY_STEP
     times = np.logspace(-5, 9, 700) / quadratics.L
     parts = quadratics.error_parts(np.zeros(quadratics.d), surrogate.metric)
@@ -89,7 +90,7 @@ def _gradient_flow(search: Search, surrogate: Trials, given: bool) -> tuple[Arra
 
 
 def _drift(search: Search, scale: float, horizon: int) -> list[Point]:
-    """A trial from the optimum, until its error levels off."""
+    """Run a trial from the optimum until its error levels off."""
     trace: list[Point] = []
     for point in search.trials.run(search.tuned(scale, search.factors), horizon, start=search.trials.optimum):
         rising = not trace or point.error >= trace[-1].error
@@ -100,7 +101,7 @@ def _drift(search: Search, scale: float, horizon: int) -> list[Point]:
 
 
 def _floor(trace: list[Point], max_rounds: int) -> float:
-    """The floor that a trial from the optimum shows. An error that is still rising may rise by as much again."""
+    """Estimate the floor from a `_drift` trial. If the error is still rising, extrapolate it by a factor of at most 4."""
     errors = [point.error for point in trace if 2 * point.k >= trace[-1].k]
     if errors == sorted(errors) and trace[-1].k < max_rounds:
         return errors[-1] ** 2 / max(errors[0], errors[-1] / 4, 1e-300)
@@ -108,16 +109,22 @@ def _floor(trace: list[Point], max_rounds: int) -> float:
 
 
 def _interpolate(measured: dict[float, float], scales: Array) -> Array:
-    """b at these scales, from measurements of log b by log s. Below them it falls at most quadratically."""
-    at, logs = np.array(sorted(measured.items())).T
-    power = 2.0 if len(at) == 1 else min(2.0, 1.2 * (logs[1] - logs[0]) / (at[1] - at[0]))
-    return np.exp(np.interp(np.log(scales), at, logs) + power * np.minimum(np.log(scales) - at[0], 0.0))
+    """Interpolate the floor b at `scales` from a map of log s to log b. Below the smallest s, b falls at most as s²."""
+    log_scales, log_floors = np.array(sorted(measured.items())).T
+    power = (
+        2.0
+        if len(log_scales) == 1
+        else min(2.0, 1.2 * (log_floors[1] - log_floors[0]) / (log_scales[1] - log_scales[0]))
+    )
+    return np.exp(
+        np.interp(np.log(scales), log_scales, log_floors) + power * np.minimum(np.log(scales) - log_scales[0], 0.0)
+    )
 
 
 def _damp_noise(search: Search, scale: float) -> float:
     """Double the scale while that lowers the error of trials from the optimum.
 
-    It stays as it is if compression alone does not move x̄, or if no scale brings the error near the target.
+    Return the scale unchanged if compression alone does not move x̄, or if no scale brings the error near the target.
     """
     trials, factors = search.trials, search.factors
     first, *_, last = trials.run(search.tuned(scale / c.TINY_STEP, factors), 4, start=trials.optimum)

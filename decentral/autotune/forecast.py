@@ -1,4 +1,4 @@
-"""What the trace of a trial says about the rounds after it."""
+"""Extrapolate the trace of a trial, and detect divergence and plateaus in it."""
 
 from __future__ import annotations
 
@@ -13,11 +13,13 @@ from decentral.state import Array
 
 
 class Point(NamedTuple):
-    """A trial after k rounds. All errors are relative to the first.
+    """The errors of a trial after k rounds, relative to the initial error.
 
-    error : inf if the trial has diverged
-    disagreement : L² (1/N) Σ ‖x_i − x̄‖²
-    parts : the error along each eigenvector of the Hessian, then the part due to disagreement, then the error itself
+    Attributes:
+        k: The number of rounds.
+        error: The error, or inf if the trial has diverged.
+        disagreement: L² (1/N) Σ ‖x_i − x̄‖².
+        parts: The error along each eigenvector of the Hessian, then the part due to disagreement, then the error itself.
     """
 
     k: int
@@ -27,34 +29,39 @@ class Point(NamedTuple):
 
 
 def columns(trace: list[Point]) -> tuple[Array, Array]:
-    """The first two arguments of `forecast`."""
+    """Convert a trace to the `times` and `values` of `forecast`."""
     return np.array([point.k for point in trace]), np.maximum([point.parts for point in trace], 1e-300)
 
 
 def forecast(times: Array, values: Array, level: float, since: float = 0.25) -> tuple[float, bool]:
-    """Extrapolate each part of the error at its own linear rate. Return the rounds to `level`, and whether all are monotone.
+    """Extrapolate each part of the error at its own linear rate of convergence.
 
-    times : (points,) rounds
-    values : (points, parts + 1) the positive parts of the error, and last their sum
-    since : the rates are measured from this share of the rounds on
+    Args:
+        times: The round of each point, of shape (points,).
+        values: The positive parts of the error and, in the last column, their sum, of shape (points, parts + 1).
+        level: The error to reach.
+        since: The fraction of the rounds after which the rates are measured.
+
+    Returns:
+        The rounds to reach `level`, and whether all parts that matter fall monotonically.
     """
     k, parts = times[-1], values.shape[1] - 1
-    a, b = np.searchsorted(times, (since * k, (since + 0.25) * k), "right")
-    a = min(a, b - 1)
-    before, after = values[a:b], values[b:]
-    at, peak = times[b + after.argmax(axis=0)], after.max(axis=0)  # the envelope, since parts may oscillate
-    rate = np.log(before.max(axis=0) / peak) / (at - times[a + before.argmax(axis=0)])
+    start, split = np.searchsorted(times, (since * k, (since + 0.25) * k), "right")
+    start = min(start, split - 1)
+    before, after = values[start:split], values[split:]
+    peak_round, peak = times[split + after.argmax(axis=0)], after.max(axis=0)  # the envelope, since parts may oscillate
+    rate = np.log(before.max(axis=0) / peak) / (peak_round - times[start + before.argmax(axis=0)])
     if rate[-1] < 1e-6:
         return math.inf, False
     slow = np.flatnonzero(peak[:parts] > level / parts)
-    monotone = (values[a + 1 :, slow] <= values[a:-1, slow]).all(axis=0)
+    monotone = (values[start + 1 :, slow] <= values[start:-1, slow]).all(axis=0)
     # A part that is just past its maximum falls ever faster.
     latest = np.log(values[-2, slow] / values[-1, slow]) / (k - times[-2])
     rate = np.maximum(rate[slow], np.where(monotone, np.maximum(latest, 1e-6), rate[-1]))
-    at, peak = at[slow], peak[slow]
-    end = float((at + np.log(peak / level) / rate).max(initial=k))
+    peak_round, peak = peak_round[slow], peak[slow]
+    end = float((peak_round + np.log(peak / level) / rate).max(initial=k))
     for _ in range(2):  # Newton's method on the logarithm of the sum, which is convex
-        remaining = peak * np.exp(rate * (at - end))
+        remaining = peak * np.exp(rate * (peak_round - end))
         if (total := remaining.sum()) > level:
             end += float(math.log(total / level) * total / (remaining @ rate))
     return end, bool(monotone.all())
@@ -69,7 +76,10 @@ def crossing(trace: list[tuple[int, float]], level: float) -> float:
 
 
 def grows(trace: list[Point]) -> bool:
-    """Whether the error or the disagreement grows exponentially. Cliques that drift apart grow at most quadratically."""
+    """Return whether the error or the disagreement grows exponentially.
+
+    The threshold `GROWTH` tolerates weakly connected clusters of agents that drift apart, which is at most quadratic.
+    """
     last = trace[-1]
     before = [point.error + point.disagreement for point in trace if last.k / 4 <= point.k <= 0.6 * last.k]
     if last.k < WARM_UP or not before:
@@ -78,7 +88,7 @@ def grows(trace: list[Point]) -> bool:
 
 
 def flat(trace: list[Point], within: float = 1.05) -> bool:
-    """Whether the error has left its first value, and has stayed within a factor for the second half of the rounds."""
+    """Return whether the error has left its initial value and varied by less than a factor `within` in the second half."""
     errors = [point.error for point in trace if 2 * point.k >= trace[-1].k]
     moved = not 0.5 * trace[0].error < errors[-1] < 2 * trace[0].error
     return trace[-1].k >= WARM_UP and moved and len(errors) > 1 and max(errors) < within * min(errors)

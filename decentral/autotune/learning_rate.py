@@ -1,4 +1,4 @@
-"""The learning rate for a loss that states no smoothness constant, such as that of a neural network."""
+"""The learning rate for a loss without a known smoothness constant, such as that of a neural network."""
 
 from __future__ import annotations
 
@@ -21,14 +21,15 @@ from decentral.neighborhood import InProcess
 
 
 def raced(made: Setup, facts: Facts, losses: Losses) -> float:
-    """Return the L whose formulas lower the loss most in the first rounds. Runs on rank 0 alone.
+    """Return the L for which the method's formulas lower the loss most in the first rounds. Call it on rank 0 only.
 
-    A hill climb over `LEARNING_RATES` = 1/L from the middle one. Each trial runs the method on a subset of the samples.
+    It climbs through the values 1/L in `LEARNING_RATES`, starting in the middle. Trials use a subset of the samples.
     """
     agents = np.arange(facts.agents)
     problem = losses(agents, max(1, int(facts.samples // max(facts.batch, RATE_SAMPLES))))
     start: Any = None if problem.start is None else np.broadcast_to(problem.start, (problem.n, problem.d))
     hood = InProcess(made.graph, made.weights)
+    oracle_type = ServedOracle if isinstance(problem, Served) else Oracle
 
     @cache
     def loss(i: int) -> float:
@@ -39,9 +40,7 @@ def raced(made: Setup, facts: Facts, losses: Losses) -> float:
         count = max(RATE_GRADIENTS // local_steps_of(method), RATE_GRADIENTS // 4)
         try:
             with np.errstate(all="ignore"):
-                oracle = (ServedOracle if isinstance(problem, Served) else Oracle)(
-                    problem, made.oracle.estimator, agents, 1
-                )
+                oracle = oracle_type(problem, made.oracle.estimator, agents, seed=1)
                 *_, (_, state) = rounds(Setup(method, hood, oracle, start, count))
                 value = float(problem.evaluate(state.x.mean(axis=0, keepdims=True))[0][0])
         except (DecentralError, ArithmeticError, ValueError):

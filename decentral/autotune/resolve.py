@@ -25,35 +25,36 @@ from decentral.neighborhood.ranks import Ranks
 
 log = logs.Logger(__name__)
 MANY_ROUNDS = 10_000
-"""Predicted rounds from which unscaled features are suspected."""
+"""If more rounds than this are predicted and the features are unscaled, a warning suggests scaling them."""
 GAIN = 0.95
 """A field such as local_steps moves to its next value if that takes at most this share of the modelled time."""
 
 
 def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, restart: int) -> Setup:
-    """The set-up with values for "auto", its warnings and its expected rounds. COLLECTIVE.
+    """Return the setup with values in place of "auto", and with its warnings and expected rounds. COLLECTIVE.
 
-    The values come from the checkpoint, else from a search, else from the formulas of the method.
-
-    formulas : do not search
-    restart : how often the run has failed with earlier candidates
+    Args:
+        searches: The setup and what a search needs of it.
+        checkpoint: The checkpoint to resume from. Its values take precedence over a search.
+        formulas: Whether to skip the search and use the default formulas of the method.
+        restart: How many earlier attempts of the run have failed.
     """
     searches = replace(searches, facts=replace(searches.facts, published=searches.experiment.published))
-    ranks, stated = searches.ranks, searches.facts
+    ranks, problem_facts = searches.ranks, searches.facts
     stored = checkpoint.parameters if checkpoint else {}
     choices = open_choices(searches.setup.method)
     searches = _with(searches, **choices)
-    if stated.estimator in LOCAL and is_auto(searches.setup.method, "step_size"):
+    if problem_facts.estimator in LOCAL and is_auto(searches.setup.method, "step_size"):
         searches = _with(searches, step_size=1.0)
     table = stored.get("compressor")
     compressor_report: list[str] = []
     if table is None and compressor_of(searches.setup.method).name == "auto":
-        table, compressor_report = _choose_compressor(searches.setup, stated, ranks)
+        table, compressor_report = _choose_compressor(searches.setup, problem_facts, ranks)
     for line in compressor_report:
         log.info(f"compressor auto: {line}")
     if table is not None:
         searches = _with(searches, compressor=compressors.build(table))
-    if not stored and np.isnan(stated.L) and is_auto(searches.setup.method, "step_size"):
+    if not stored and np.isnan(problem_facts.L) and is_auto(searches.setup.method, "step_size"):
         searches = replace(searches, facts=_with_learning_rate(searches))
     if choices and not stored and not formulas:
         searches = _cheapest(searches, [*choices])
@@ -61,8 +62,9 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     stored_numbers = {name: value for name, value in stored.items() if name != "compressor"}
     method: Any = _with(searches, **stored_numbers).setup.method
     numbers = ranks.share(lambda: _formulas(method, searches.facts, str(searches.setup.hood.dtype)))
-    warnings = _theory_warnings(replace(method, **numbers), searches.facts)  # step sizes from a search need no theory
-    chosen, first, failed = FORMULAS, None, dict[str, Any]()
+    warnings = _theory_warnings(replace(method, **numbers), searches.facts)  # searched values are not checked
+    chosen, first = FORMULAS, None
+    failed: dict[str, Any] = {}  # the values of the first attempt
     forecast = ""
     if checkpoint is not None and stored:
         chosen = Candidate(stored_numbers, checkpoint.expected)
@@ -77,8 +79,9 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
         warnings.append(describe(failed, numbers))
     parameters = numbers | ({} if table is None else {"compressor": table})
     method = replace(method, **numbers)
-    setup = replace(searches.setup, method=method, parameters=parameters, facts=stated, expected=chosen.expected)
-    setup.warnings, setup.search_failed = warnings, first is not None and first.expected is None
+    setup = replace(searches.setup, method=method, parameters=parameters, facts=problem_facts, expected=chosen.expected)
+    setup.warnings = warnings
+    setup.search_failed = first is not None and first.expected is None
     setup.forecast = forecast
     setup.compressor_report = compressor_report
     return setup
@@ -99,7 +102,7 @@ def _with(searches: Searches, **values: Any) -> Searches:
 
 def _formulas(method: Any, facts: Facts, dtype: str) -> dict[str, Any]:
     """The scalar parameters of a method, with its own formulas in place of "auto"."""
-    compressor_of(method).nbytes(facts.d, dtype)  # refuses what does not fit a row, before there is a run folder
+    compressor_of(method).nbytes(facts.d, dtype)  # raises for an unsuitable model size before a run folder exists
     tuned = capped(method.tuned(facts), ceilings(method) if facts.published else {})
     values = {field.name: getattr(tuned, field.name) for field in fields(tuned) if field.init}
     return {name: value for name, value in values.items() if isinstance(value, int | float | str | None)}
@@ -109,9 +112,9 @@ def _theory_warnings(method: Any, facts: Facts) -> list[str]:
     warnings = list(method.check(facts))
     if facts.estimator == "adamw" and facts.agents > 1 and method.floor is None:
         warnings.append(
-            f"{method.label} corrects for differences between the agents' gradients, but AdamW scales each agent's by its "
-            'own statistics: on heterogeneous data, use algorithm "primal-dual", which corrects the gradient inside '
-            'AdamW, or estimator "momentum"'
+            f"{method.label} corrects for differences between the agents' gradients, but AdamW scales each agent's "
+            'gradient by its own statistics: on heterogeneous data, use algorithm "primal-dual", which corrects the '
+            'gradient inside AdamW, or estimator "momentum"'
         )
     return warnings
 
@@ -123,30 +126,29 @@ def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
     scaling = '. Features of very different magnitudes can cause this: data.scale = "standard" standardizes them'
     hint = scaling if unscaled else ""
     if chosen.expected is None:
-        reached = "reached the target" if e.target else "converged"
-        tried = "step sizes that were tried, so it uses its default formulas"
-        if (given := getattr(method, "step_size", "auto")) != "auto":
-            tried = (
-                f"other step sizes that were tried with step_size = {given:g}, so it uses its default formulas for them"
-            )
-        return "", [f"the method {reached} with none of the {tried}: better ones may exist{hint}"]
-    goal, rounds = "an error reduction of 1e10", chosen.expected
+        succeeds = "reaches the target" if e.target else "converges"
+        given = getattr(method, "step_size", "auto")
+        searched = "step sizes" if given == "auto" else f"values of the step sizes other than step_size = {given:g}"
+        failure = f"the search found no {searched} with which the method {succeeds}"
+        return "", [f"{failure}, so their defaults are used: better ones may exist{hint}"]
+    goal, rounds = "an error reduction by a factor of 1e10", chosen.expected
     if chosen.to_target is not None:
-        aims = [name for mean, worst in WORST.items() for name in (worst, mean) if name in e.target]
-        metrics = aims[:1] if method.floor else [*e.target]
+        targeted = [name for mean, worst in WORST.items() for name in (worst, mean) if name in e.target]
+        metrics = targeted[:1] if method.floor else [*e.target]
         goal, rounds = ", ".join(f"{name} = {e.target[name]:g}" for name in metrics), chosen.to_target
     if method.floor and rounds >= e.rounds:
-        log.info(f"step sizes chosen in {chosen.seconds:.1f} s: those that come nearest to {goal}")
-        return "", [f"{e.rounds:,} rounds are too few for {goal}{hint}"] if unscaled else []
+        too_few = f"{e.rounds:,} rounds are probably too few to reach {goal}"
+        log.info(f"step sizes chosen in {chosen.seconds:.1f} s: {too_few}, so they are chosen to come nearest to it")
+        return "", [too_few + hint] if unscaled else []
     forecast = f"{rounds:.0f} rounds for {goal}"
-    log.info(f"step sizes chosen in {chosen.seconds:.1f} s: expects {forecast}")
+    log.info(f"step sizes chosen in {chosen.seconds:.1f} s: the search expects {forecast}")
     if unscaled and rounds > MANY_ROUNDS:
-        return forecast, [f"{goal} would take {rounds:,.0f} rounds{hint}"]
+        return forecast, [f"the step-size search expects {rounds:,.0f} rounds for {goal}{hint}"]
     return forecast, []
 
 
 def _with_learning_rate(searches: Searches) -> Facts:
-    """The facts with a smoothness constant that suits the first rounds, for a loss that states none. COLLECTIVE."""
+    """Return the facts with L = 1 / the best learning rate, for a loss whose smoothness is unknown. COLLECTIVE."""
     began = time.perf_counter()
     L = searches.on_rank_zero(lambda losses: step_sizes.raced(searches.setup, searches.facts, losses))
     log.info(f"step sizes chosen in {time.perf_counter() - began:.1f} s: they reduce the loss most in the first rounds")
@@ -156,7 +158,7 @@ def _with_learning_rate(searches: Searches) -> Facts:
 def _cheapest(searches: Searches, names: list[str]) -> Searches:
     """Set these `auto_choices` of the method to the values with the least modelled time. COLLECTIVE.
 
-    Each field moves from its default to the next values for as long as that pays. Each value gets its own step sizes.
+    Each field moves away from its default for as long as the time falls. Each value gets its own step-size search.
     """
     e, best, began = searches.experiment, searches, time.perf_counter()
 
@@ -171,7 +173,9 @@ def _cheapest(searches: Searches, names: list[str]) -> Searches:
         values = best.setup.method.auto_choices[name]
         default = values.index(getattr(best.setup.method, name))
         for direction in (values[:default][::-1], values[default + 1 :]):
-            for value in direction if getattr(best.setup.method, name) == values[default] else ():
+            if getattr(best.setup.method, name) != values[default]:  # the first direction was better
+                break
+            for value in direction:
                 if not seconds(other := _with(best, **{name: value})) < GAIN * seconds(best):
                     break
                 best = other
@@ -182,11 +186,11 @@ def _cheapest(searches: Searches, names: list[str]) -> Searches:
             or "none of the values that were tried converges"
         )
         log.info(
-            f'{chosen}, as by default: "auto" cannot choose because {why}. Use decentral tune --vary to compare values'
+            f'using the default {chosen}: "auto" cannot choose because {why}. Use decentral tune --vary to compare values'
         )
     else:
-        prices = f"t_g = {e.time.t_g:g}, t_c = {e.time.t_c:g}"
-        log.info(f"{chosen} chosen in {time.perf_counter() - began:.1f} s: least modelled time at {prices}")
+        prices = f"time.t_g = {e.time.t_g:g} and time.t_c = {e.time.t_c:g}"
+        log.info(f"{chosen} chosen in {time.perf_counter() - began:.1f} s for the least modelled time with {prices}")
     return best
 
 
@@ -196,7 +200,7 @@ def _choose_compressor(setup: Setup, facts: Facts, ranks: Ranks) -> tuple[dict[s
     tables, methods, excluded = compression.candidates(method, facts)
     report = list(excluded)
     if len(tables) == 1:
-        report.append("identity <- chosen, because all other candidates were left out")
+        report.append("identity <- chosen, because all other candidates were skipped")
         return dict(tables[0]), report
     predictions, caveat = compression.predict(setup, tables, methods, method.compressor, facts)
     if caveat:

@@ -29,10 +29,13 @@ MAX_RESTARTS = 3
 
 
 class Candidate(NamedTuple):
-    """Values for the fields that are "auto"; if there are none, the formulas of the method apply.
+    """The step sizes of one attempt.
 
-    expected, to_target : predicted rounds for ten digits of the error, and for the target; None if there is no prediction
-    seconds : the duration of the search
+    Attributes:
+        numbers: Values for the fields that are "auto". If it is empty, the default formulas of the method apply.
+        expected: The predicted rounds for the error to fall by a factor of 1e10, or None.
+        to_target: The predicted rounds to reach the target, or None.
+        seconds: The duration of the search.
     """
 
     numbers: dict[str, Any]
@@ -46,9 +49,9 @@ FORMULAS = Candidate({})
 
 @dataclass(frozen=True)
 class Searches:
-    """What the step-size search needs of one set-up.
+    """Runs step-size searches for one setup.
 
-    cache : the results of earlier searches with the same graph, data and problem
+    `cache` holds the results of earlier searches with the same graph, data and problem.
     """
 
     experiment: Experiment
@@ -58,13 +61,17 @@ class Searches:
     cache: dict[str, Any]
 
     def first(self) -> Candidate | None:
-        """The result of the search on the surrogate; `FORMULAS` if nothing converged, None if there is no search. COLLECTIVE."""
+        """Return the step sizes of the first attempt. COLLECTIVE.
+
+        The result is `FORMULAS` if nothing converged, and None if the method gets no search (see `step_sizes.why_not`).
+        """
         if step_sizes.why_not(self.setup, self.facts, self.experiment.target):
             return None
         e, method = self.experiment, self.setup.method
         # The canonical form covers the content of users' files. With an error floor, the search depends on the rounds.
         key = f"{method} {json.loads(e.essence)['algorithm']} {e.target} {e.rounds if method.floor else ''}"
-        key += " published" * e.published
+        if e.published:
+            key += " published"
         if key not in self.cache:
             began = time.perf_counter()
             best = self.on_rank_zero(lambda losses: step_sizes.choose(self.setup, self.facts, losses, e.target))
@@ -74,22 +81,22 @@ class Searches:
         return candidate
 
     def on_rank_zero(self, search: Callable[[Losses], Any]) -> Any:
-        """What a search on the losses of all agents returns on rank 0, on every rank. COLLECTIVE.
+        """Call `search` on rank 0 with the losses of all agents, and return its result on every rank. COLLECTIVE.
 
-        Where each agent has a file of its own, the other ranks compute their agents' gradients for it.
+        If each agent has its own data file, the other ranks compute their agents' gradients for rank 0.
         """
         if self.setup.data is None or self.setup.data.shares is None:
             return self.ranks.share(lambda: {"found": search(self.losses)})["found"]
         if self.ranks.size > 1 and self.facts.stochastic:
             log.warning(
-                f'the search for step sizes on "auto" sends gradients of batches of {self.facts.batch} to rank 0, which can '
-                "reveal samples: to avoid it, give the step sizes"
+                f"the step-size search sends minibatch gradients (batch = {self.facts.batch}) to rank 0, and they can "
+                'reveal samples: to avoid this, set the step sizes to numbers in place of "auto"'
             )
         service = Service(self.setup, self.ranks, self.losses, gradient_counts)
         return service.run(lambda losses: {"found": search(losses)})["found"]
 
     def losses(self, agents: Array, every: int) -> Problem:
-        """The losses of these agents on every k-th of their samples, in float64, in this process alone."""
+        """Build the float64 losses of these agents in this process, keeping one sample in `every`."""
         e, setup = self.experiment, self.setup
         if every == 1 and e.dtype == "float64" and np.array_equal(agents, setup.hood.agents):
             return setup.problem
@@ -123,4 +130,6 @@ def describe(first: Mapping[str, Any], now: Mapping[str, Any]) -> str:
         for name, value in now.items()
         if isinstance(value, float) and isinstance(first.get(name), float) and value != first[name]
     ]
-    return f'the step sizes on "auto" failed, and the run restarted with {", ".join(changes) or "other values"}'
+    return (
+        f"the automatically chosen step sizes failed, so the run restarted with {', '.join(changes) or 'other values'}"
+    )

@@ -1,8 +1,8 @@
 """The score of a candidate: the rounds until its error reaches the target level.
 
-A trial runs for at most some hundred rounds, and the rest is forecast. Forecasts are inexact, but those made after
-equally many rounds err alike. So a trial stops early if its forecast is clearly worse than the incumbent's was in the
-same round.
+A trial is short, and the remaining rounds are forecast. Forecasts are inexact, but those made after equally many rounds
+have similar errors. So a trial stops early if its forecast is clearly worse than that of the incumbent, the best
+candidate so far, in the same round.
 """
 
 from __future__ import annotations
@@ -18,7 +18,13 @@ from decentral.autotune.trial import Trials
 
 
 class Score(NamedTuple):
-    """The rounds to the level, inf if the trial diverged or could not be paid for; the forecast by round; and the trace."""
+    """The result of a trial.
+
+    Attributes:
+        rounds: The rounds to reach the level. It is inf if the trial diverged or the budget ran out.
+        forecasts: The forecast that was made in each round.
+        trace: The evaluated points.
+    """
 
     rounds: float
     forecasts: dict[int, float]
@@ -85,8 +91,8 @@ def score(
 ) -> Score:
     """Run a method for at most `horizon` rounds. If it loses to the incumbent, the score is only a lower bound.
 
-    extrapolate : forecast from the parts of the error. If False, only the error that was reached counts
-    min_rounds : no forecast ends the trial before so many rounds, or half as many if it is losing
+    With `extrapolate`, the rounds are forecast from the parts of the error, and otherwise from its mean rate of decrease.
+    No forecast ends the trial before `min_rounds`, or before half as many if the method is losing.
     """
     level, limit = trials.level, incumbent.rounds
     horizon = int(min(horizon, (limit + 2) * HOLD + WARM_UP if trials.metric else limit + 2))
@@ -94,7 +100,7 @@ def score(
     race = _Race(incumbent, min_rounds)
     reached = math.inf  # the round since which the error has been at or below the level
     for point in trials.run(method, horizon, seed):
-        k, error = point[:2]
+        k, error = point.k, point.error
         trace.append(point)
         reached = min(reached, k) if k and error <= level else math.inf
         if k >= (reached * HOLD + WARM_UP if trials.metric else reached):
@@ -126,7 +132,7 @@ def score(
 
 def _interpolated(trace: list[Point], reached: float, level: float) -> float:
     """Return the fractional round in which the error crossed the level, given the first round at or below it."""
-    around = [point[:2] for point in trace if point.k <= reached][-2:]
+    around = [(point.k, point.error) for point in trace if point.k <= reached][-2:]
     return max(1.0, crossing(around, level)) if reached > 1 else 1.0
 
 

@@ -29,8 +29,8 @@ Factors = dict[str, float]
 def biased_gossip(method: Any, d: int) -> bool:
     """Whether a method sends messages with biased compression, such as top-k, to its neighbors.
 
-    Neighbors then learn of a change several rounds later. The delay makes agents oscillate around each other, the more
-    so the more they mix, and large step sizes damp the oscillation. So shrinking all step sizes together, which helps
+    Neighbors then learn of a change several rounds later. The delay makes agents oscillate around each other. Stronger
+    mixing amplifies the oscillation, and large step sizes damp it. So shrinking all step sizes together, which helps
     against noise, does not help here.
     """
     compressor = compressor_of(method)
@@ -40,11 +40,14 @@ def biased_gossip(method: Any, d: int) -> bool:
 class Search:
     """The best candidate so far, and the moves that improve on it.
 
-    scale, factors, rounds : the best candidate and its score
-    horizon : the most rounds of a trial
-    max_reference_step : larger values of `reference_step` are not tried
-    ceilings : with ``published = true``, the largest values of the fields that could over-relax the method
-    bound : with sampled gradients, a search on the surrogate. Its scores are lower bounds, as noise makes no run faster
+    Attributes:
+        scale: The scale of the best candidate.
+        factors: The factors of the best candidate.
+        rounds: The score of the best candidate.
+        horizon: The maximum number of rounds of a trial.
+        max_reference_step: The largest `reference_step` that is tried.
+        ceilings: With ``published = true``, the upper limits of the fields that could over-relax the method.
+        bound: With stochastic gradients, a search on the noise-free surrogate, whose scores are lower bounds.
     """
 
     def __init__(self, method: Any, facts: Facts, trials: Trials, max_reference_step: float = math.inf):
@@ -96,18 +99,16 @@ class Search:
             method = self._uncapped(scale, factors)
         except (DecentralError, ArithmeticError, ValueError):  # a field is out of its range
             return Score(math.inf, {})
-        if any(getattr(method, name) > c.CEILING_OVERSHOOT * most for name, most in self.ceilings.items()):
+        if any(getattr(method, name) > c.CEILING_OVERSHOOT * ceiling for name, ceiling in self.ceilings.items()):
             return Score(math.inf, {})
         method = capped(method, self.ceilings)
-        if (
-            self.trials.affordable < min(c.WARM_UP, limit)
-            or getattr(method, "reference_step", 0.0) > self.max_reference_step
-        ):
+        out_of_budget = self.trials.affordable < min(c.WARM_UP, limit)
+        if out_of_budget or getattr(method, "reference_step", 0.0) > self.max_reference_step:
             return Score(math.inf, {})
         # A few noisy rounds hide the flat directions and favor small step sizes. The bound shows these directions.
-        least = 0.0 if self.bound is None or limit < self.horizon else self.bound.score(scale, factors).rounds
-        if least >= limit:
-            return Score(least, {})
+        lower_bound = 0.0 if self.bound is None or limit < self.horizon else self.bound.score(scale, factors).rounds
+        if lower_bound >= limit:
+            return Score(lower_bound, {})
         rounds, forecasts, trace = score(
             self.trials,
             method,
@@ -118,14 +119,14 @@ class Search:
             min_rounds=self.min_rounds,
         )
         if (
-            least
+            lower_bound
             and scale <= c.FIRST_SCALE
             and self._stale_snapshots()
             and trace[-1].k >= c.WARM_UP
             and not grows(list(trace))
         ):
-            rounds = min(rounds, 2 * least)
-        return Score(rounds if rounds <= self.horizon else max(rounds, least), forecasts)
+            rounds = min(rounds, 2 * lower_bound)
+        return Score(rounds if rounds <= self.horizon else max(rounds, lower_bound), forecasts)
 
     def _stale_snapshots(self) -> bool:
         """Whether a trial may end before all agents have renewed their first snapshot.
@@ -148,11 +149,15 @@ class Search:
         return True
 
     def rescore(self, horizon: float) -> bool:
-        """Score the best candidate with another horizon, and go down the `ladder` while it fails. Return whether one ran."""
+        """Score the best candidate with another horizon. If it fails, try the fallbacks of `ladder` in turn.
+
+        Returns:
+            Whether a candidate got a finite score. If the budget runs out, the next fallback is taken without a trial.
+        """
         work = self.rounds * self.scale
         self.reset(horizon)
         for scale, factors in self.ladder():
-            if self.trials.affordable < max(c.WARM_UP, horizon / 3):  # take this rung untried
+            if self.trials.affordable < max(c.WARM_UP, horizon / 3):
                 self.scale, self.factors, self.rounds = scale, factors, work / scale
                 break
             if self.accept(scale, factors):
@@ -163,11 +168,14 @@ class Search:
         """The best candidate, followed by ever more conservative ones."""
         scale, factors = self.scale, self.factors
         if not self.compressed:
-            return [(scale / less, {name: g**power for name, g in factors.items()}) for less, power in c.LADDER]
+            return [
+                (scale / divisor, {name: factor**power for name, factor in factors.items()})
+                for divisor, power in c.LADDER
+            ]
         root = 0.25 if self.biased and not self.method.floor else 0.5  # see `biased_gossip`
         return [
-            (scale / less**root, factors | {name: factors.get(name, 1.0) / less for name in self.mixing_fields})
-            for less in c.COMPRESSED_LADDER
+            (scale / divisor**root, factors | {name: factors.get(name, 1.0) / divisor for name in self.mixing_fields})
+            for divisor in c.COMPRESSED_LADDER
         ]
 
     # --- The starting point -------------------------------------------------------------------------------------------
@@ -177,19 +185,24 @@ class Search:
         mixings = self._mixings()
         longest = c.SHORT_HORIZON * (2 if self.method.floor else 1)
         horizon = np.clip(self.trials.affordable / 10, 1.5 * c.WARM_UP, longest)
-        # A reference takes 1 / reference_step rounds to follow.
+        # A compression reference needs about 1 / reference_step rounds to follow the model.
         self.reset(max(horizon, min(15 / self.max_reference_step, self.trials.affordable / 6)))
         if self.biased and not self.method.floor and not self.accept(c.FIRST_SCALE, mixings[0]):
             self._start_biased(mixings[0])
-        starts = [(c.FIRST_SCALE / less, mixing) for less in (1, 4) for mixing in mixings]
-        starts += [(c.FIRST_SCALE / 4**i, dict.fromkeys(self.fields, g)) for i in (1, 2, 3) for g in (0.5**i, 1.0)]
+        starts = [(c.FIRST_SCALE / divisor, mixing) for divisor in (1, 4) for mixing in mixings]
+        starts += [
+            (c.FIRST_SCALE / 4**i, dict.fromkeys(self.fields, factor)) for i in (1, 2, 3) for factor in (0.5**i, 1.0)
+        ]
         for start in starts:
             if self.rounds < math.inf or self.accept(*start):
                 break
         self.poll_scale(2.0, 0.5)
 
     def _mixings(self) -> list[Factors]:
-        """Factors to start from: the mixing without compression first, since formulas assume a compressor's worst case."""
+        """Return the factors to start from.
+
+        With a compressor, the first restores the mixing of the uncompressed method, since formulas assume the worst case.
+        """
         mixings: list[Factors] = [{}]
         if not self.compressed:
             return mixings
@@ -205,7 +218,7 @@ class Search:
         return mixings
 
     def _start_biased(self, full: Factors) -> None:
-        """Take the step size that suits uncompressed messages, with ever less of the `full` mixing."""
+        """Start from the best step size without compression, and reduce the `full` mixing for as long as that helps."""
         if not self.mixing_fields:
             return
         scale = c.FIRST_SCALE
@@ -215,8 +228,8 @@ class Search:
             # Two thirds of it, since the best step size may be at the stability limit.
             scale = plain.tuned(plain.scale, plain.factors).step_size / self.tuned(1.5, {}).step_size
         self.reset(np.clip(self.trials.affordable / 10, 1.5 * c.WARM_UP, 1.5 * c.SHORT_HORIZON))
-        for less in c.BIASED_MIXING:
-            factors = full | {name: full.get(name, 1.0) / less for name in self.mixing_fields}
+        for divisor in c.BIASED_MIXING:
+            factors = full | {name: full.get(name, 1.0) / divisor for name in self.mixing_fields}
             if not self.accept(scale, factors, c.BIASED_MIXING_GAIN) and self.rounds < math.inf:
                 break
 
@@ -225,7 +238,8 @@ class Search:
     def poll_scale(self, *ratios: float) -> None:
         """Multiply the scale by each ratio in turn, for as long as that is better."""
         for ratio in ratios:
-            # On the real problem a larger scale must save nearly its share. Otherwise it may have left a cycle by luck.
+            # On the real problem, the rounds must fall almost in proportion to a larger scale. A smaller gain may mean
+            # that the trial left a limit cycle by chance.
             strict = ratio > 1 and not (self.extrapolate or self.method.floor or self.compressed)
             gain = ratio**-0.75 if strict else c.SCALE_GAIN
             while self.rounds < math.inf and self.accept(self.scale * ratio, self.factors, gain):
@@ -259,7 +273,7 @@ class Search:
                     pass
 
     def _gain(self, ratio: float) -> float:
-        """The share of the rounds that a move of a field by this ratio must stay below."""
+        """Return the `gain` of `accept` for multiplying a field by this ratio."""
         unmixed = self.rounds > 2 * self.horizon and self.horizon * self.facts.gap < c.MIXING_TIMES
         if ratio > 1 and unmixed and not (self.compressed or self.method.floor or self.trials.worst):
             return c.UNMIXED_GAIN
@@ -278,7 +292,8 @@ class Search:
 
     def _fine_move(self, name: str, ratio: float) -> bool:
         """Try a field times `ratio`. If that ties, follow the stability limit by moving field and scale together."""
-        scale, factors, up = self.scale, self.factors | {name: self.factors.get(name, 1.0) * ratio}, 2**0.25
+        scale, factors = self.scale, self.factors | {name: self.factors.get(name, 1.0) * ratio}
+        up = 2**0.25
         if self.accept(scale, factors, self._gain(ratio)):
             return True
         if self.biased or self._last > c.TIE * self.rounds:

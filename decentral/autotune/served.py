@@ -1,7 +1,7 @@
-"""The losses of all agents for a search on rank 0, where each rank has only the samples of its own agents.
+"""Remote evaluation of the losses, for a search on rank 0 when each rank has only the samples of its own agents.
 
 Rank 0 sends each agent a row with a request and a point. The agent's rank answers with a gradient or a loss. Samples
-and the tables of estimators stay on their ranks. One process takes the same path, so the search finds the same values.
+and the state of the estimators stay on their ranks. A single process runs the same code, so it finds the same values.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ from decentral.state import Agents, Array
 
 Counter = Callable[[Problem], dict[str, float]]
 HEADER = 7
-"""Entries of a row before its point: request, every, oracle, round, local step, seed, and whether the agent takes part."""
+"""The entries of a row before its point.
+
+They are the request, the subsampling stride, the oracle's handle, the round, the local step, the seed, and whether the
+agent takes part.
+"""
 
 
 class Request(IntEnum):
@@ -32,10 +36,13 @@ class Request(IntEnum):
 
 
 class Service:
-    """The exchange of requests and answers, on one rank.
+    """One rank's end of the exchange of requests and answers.
 
-    losses : builds those of the own agents
-    count : the work of a full gradient, see `trial.gradient_counts`
+    Args:
+        setup: The setup of this rank.
+        ranks: All ranks of the run.
+        losses: Builds the losses of this rank's agents.
+        count: Counts the work of a full gradient, see `trial.gradient_counts`.
     """
 
     def __init__(self, setup: Setup, ranks: Ranks, losses: Losses, count: Counter):
@@ -50,7 +57,7 @@ class Service:
         self.handles = 0
 
     def run(self, search: Callable[[Losses], dict[str, Any]]) -> dict[str, Any]:
-        """What `search` returns on rank 0, on every rank. COLLECTIVE."""
+        """Call `search` on rank 0 while the other ranks serve it, and return its result on every rank. COLLECTIVE."""
 
         def lead() -> dict[str, Any]:
             try:
@@ -62,20 +69,25 @@ class Service:
             return found
 
         while self.ranks.rank and (rows := self._scatter(None))[0, 0] != Request.STOP:
-            with suppress(DecentralError):  # rank 0 has it too
+            with suppress(DecentralError):  # rank 0 raises the same error
                 self._serve(rows)
         return self.ranks.share(lead)
 
     def losses(self, agents: Array, every: int) -> Any:
-        """The losses of all agents on every k-th of their samples. For rank 0."""
+        """Return a proxy for the losses of all agents, keeping one sample in `every`. Call it on rank 0 only."""
         return Served(self, every, self.ask(Request.LOAD, every=every))
 
     def ask(
         self, request: Request, x: Any = 0.0, every: int = 1, call: tuple[int, ...] = (0, 0, 0, 0), who: Any = True
     ) -> Any:
-        """The answers of all agents. For rank 0. call : the oracle, round, local step and seed"""
+        """Send a request to all agents and return their answers. Call it on rank 0 only.
+
+        `call` is the oracle's handle, the round, the local step and the seed. `who` selects the agents that take part.
+        """
         rows = np.empty((self.agents, HEADER + self.d))
-        rows[:, : HEADER - 1], rows[:, HEADER - 1], rows[:, HEADER:] = (request, every, *call), who, x
+        rows[:, : HEADER - 1] = (request, every, *call)
+        rows[:, HEADER - 1] = who
+        rows[:, HEADER:] = x
         own = self._scatter(rows)
         return None if request is Request.STOP else self._serve(own)
 
@@ -87,15 +99,15 @@ class Service:
         return collectives.scatter(self.ranks.comm, ordered, self.counts, (HEADER + self.d,), np.float64)
 
     def _serve(self, rows: Array) -> Any:
-        """Answer for the own agents. Rank 0 gets all answers: (N, d) gradients, and (N,) losses or evaluations."""
+        """Answer for this rank's agents. Rank 0 gets the (N, d) gradients, and the (N,) losses or evaluation counts."""
         request, every, *call = map(int, rows[0, : HEADER - 1])
         if request == Request.LOAD:
             return self.ranks.gather(lambda: self._load(every))
-        answer = np.zeros((len(rows), self.d + 2))
+        answer = np.zeros((len(rows), self.d + 2))  # the gradient, a scalar, and an error flag
         try:
             x, who = np.ascontiguousarray(rows[:, HEADER:]), rows[:, HEADER - 1] > 0
             self._compute(request, every, call, x, who, answer[:, :-2], answer[:, -2])
-        except (DecentralError, ArithmeticError, ValueError):  # as a trial that diverges may raise
+        except (DecentralError, ArithmeticError, ValueError):  # a diverging trial may raise these
             answer[:, -1] = 1.0
         if self.ranks.comm is not None:
             if (whole := collectives.gather(self.ranks.comm, answer, self.counts)) is None:
@@ -103,7 +115,9 @@ class Service:
             answer = np.empty_like(whole)
             answer[self.order] = whole
         if answer[:, -1].any():
-            raise ProblemError(f"the loss of agent {answer[:, -1].argmax()} failed in the search for step sizes")
+            raise ProblemError(
+                f"the loss of agent {answer[:, -1].argmax()} raised an error during the step-size search"
+            )
         return np.ascontiguousarray(answer[:, :-2]), answer[:, -2]
 
     def _load(self, every: int) -> dict[int, dict[str, Any]]:
@@ -114,22 +128,22 @@ class Service:
             )
         return {
             int(agent): {
-                "size": int(one.sizes[0]),
-                "constants": [float(values[0]) for values in one.constants()],
-                "work": {name: float(count) for name, count in self.count(one).items()},
+                "size": int(single.sizes[0]),
+                "constants": [float(values[0]) for values in single.constants()],
+                "work": {name: float(count) for name, count in self.count(single).items()},
             }
-            for agent, one in zip(self.own, self.singles[every], strict=True)
+            for agent, single in zip(self.own, self.singles[every], strict=True)
         }
 
     def _compute(
         self, request: int, every: int, call: list[int], x: Agents, who: Array, g: Array, value: Array
     ) -> None:
-        """Fill `g` and `value` for the own agents."""
+        """Write the gradients of this rank's agents to `g`, and their losses or evaluation counts to `value`."""
         handle, k, t, seed = call
         if request == Request.GRADIENT:
             g[...] = self.problems[every].estimate(x)
         elif request == Request.LOSS:
-            value[...] = [one.evaluate(x[:1])[0][0] for one in self.singles[every]]
+            value[...] = [single.evaluate(x[:1])[0][0] for single in self.singles[every]]
         else:
             if request == Request.INIT:
                 oracle = Oracle(self.problems[every], self.setup.oracle.estimator, self.own, seed)
@@ -143,7 +157,7 @@ class Service:
 
 
 class Served:
-    """The losses of all agents on rank 0, as much of a `Problem` as searches and methods ask for."""
+    """A proxy on rank 0 for the losses of all agents. It has the part of `Problem` that searches and methods use."""
 
     device, public = None, None
 
@@ -164,7 +178,7 @@ class Served:
         return self.sizes[:, None].astype(x.dtype)
 
     def refuse_table(self) -> None:
-        """The ranks have done so for their own tables."""
+        """Do nothing: each rank checks the gradient table of its own agents."""
 
     def estimate(self, x: Agents) -> Agents:
         """The full gradients."""

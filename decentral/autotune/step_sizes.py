@@ -1,8 +1,8 @@
-"""Step sizes on "auto": run the method on a quadratic surrogate, and take the values that need the fewest rounds.
+"""The step-size search: run the method on a quadratic surrogate, and take the values that need the fewest rounds.
 
 A formula knows only L, the largest curvature anywhere. The curvature at the optimum may be far smaller, and the best
-multiple of 1/L depends on the method, the graph, the compressor and the data. So the method's own `round` decides,
-which works for any method that keeps the contract.
+multiple of 1/L depends on the method, the graph, the compressor and the data. So the search runs the method's own
+`round`, which works for any `Algorithm`.
 
 `choose` builds the surrogate (`surrogate`), runs a pattern search on it (`search`, `score`), and checks the result on
 the real problem (`checks`). The surrogate has no sampling noise, so with sampled gradients the search runs on the real
@@ -39,32 +39,35 @@ from decentral.state import Array
 
 __all__ = ["SINGLE", "choose", "late", "more_careful", "raced", "searched_again", "seconds", "why_not"]
 
-# The public names of these.
+# Aliases that earlier releases exported.
 SINGLE = c.FIELDS
 late = biased_gossip
 
 
 def seconds(agents: int) -> float:
-    """The budget of a search, in priced seconds."""
+    """Return the budget of a search, in the estimated seconds of `trial.price`."""
     return float(c.SEARCH_SECONDS * max(1.0, agents / c.FEW_AGENTS) ** c.BUDGET_EXPONENT)
 
 
 def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
-    """Why the method keeps its formulas, or "" if it gets a search. `target` has the levels at which the run ends."""
+    """Return the reason why the method keeps its default formulas, or "" if it gets a search.
+
+    `target` maps metrics to the levels at which the run ends.
+    """
     method = made.method
     if not any(is_auto(method, name) for name in ("step_size", *c.FIELDS)):
-        return "no step size is on auto"
+        return 'no step size is "auto"'
     if math.isnan(facts.L) or not made.problem.convex:
         return "the losses are not known to be smooth and convex"
     if (method.floor and not _levels(target).keys() & _metrics(method, facts)) or facts.estimator in ("sgd", *LOCAL):
         return "the method has an error floor"
     if method.public:
-        return "the surrogate has no public samples"
+        return "the method uses public samples, which the step-size search does not support"
     if facts.agents > c.MAX_AGENTS:
-        return f"there are more than {c.MAX_AGENTS} agents"
+        return f"the step-size search supports at most {c.MAX_AGENTS} agents"
     width = min(facts.d, c.SPARSE_ROW) if surrogate.has_sparse_samples(made.problem) else facts.d
     if facts.stochastic and facts.agents * facts.samples * width > c.MAX_SAMPLED_ENTRIES:
-        return "the data are large"
+        return "the data set is too large for a step-size search with stochastic gradients"
     return ""
 
 
@@ -74,10 +77,11 @@ def searched_again(method: Any, facts: Facts) -> bool:
 
 
 def more_careful(numbers: dict[str, Any], method: Any, d: int, again: int) -> dict[str, Any]:
-    """Smaller values for some of the `numbers` of `choose`, for restart `again` (1 to 3); {} stands for the formulas.
+    """Return smaller values for some of the `numbers` of `choose`, for restart number `again` (1 to 3).
 
-    Mixing amplifies compression noise, so it shrinks too. With biased compression it shrinks faster than the step size,
-    and the formulas are never used, since most of them ignore the delay.
+    An empty result means that the default formulas apply. Mixing amplifies compression noise, so it shrinks too. With
+    biased compression it shrinks faster than the step size, and the formulas are never used, since most of them ignore
+    the delay that `biased_gossip` describes.
     """
     factors = {"step_size": c.RESTART_FACTORS[again - 1]}
     omega = compressor_of(method).omega(d)
@@ -96,14 +100,19 @@ def more_careful(numbers: dict[str, Any], method: Any, d: int, again: int) -> di
 def choose(
     made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float], second: bool = False
 ) -> tuple[dict[str, Any], float, float | None] | None:
-    """Search for the step sizes of the method of a set-up. Runs on rank 0 alone.
+    """Search for the step sizes of a method. Call it on rank 0 only.
 
-    target : the levels of metrics at which the run ends
-    second : ignored; accepted for programs written against version 0.1.0
+    Args:
+        made: The setup, whose method has fields that are "auto".
+        facts: The constants of the problem and the graph.
+        losses: Builds the losses of the agents.
+        target: The levels of the metrics at which the run ends.
+        second: Ignored. It is accepted for programs written against version 0.1.0.
 
-    Returns None if nothing converges. Otherwise: the values of the fields on "auto", the predicted rounds for ten digits
-    of the error, and those for the target. The last is None unless the target is ‖∇F‖² or F − F*, of x̄ or of the
-    worst agent, with or without consensus.
+    Returns:
+        None if nothing converges. Otherwise the values of the "auto" fields, the predicted rounds for the error to fall
+        by a factor of 1e10, and the predicted rounds to the target. The last is None unless the target is ‖∇F‖² or
+        F − F*, of x̄ or of the worst agent, with or without consensus.
     """
     method: Any = made.method
     biased = biased_gossip(method, facts.d) and not (method.floor or facts.stochastic)
@@ -118,25 +127,26 @@ def choose(
 
     def trials_on(real: Problem) -> Trials:
         kind = ServedOracle if isinstance(real, Served) else CountingOracle
-        oracle, known = kind(real, made.oracle.estimator, agents), f_star if real is problem else None
-        initial = gradient_at_zero if known is None else model.initial
-        return replace(model, oracle=oracle, initial=initial, f_star=known, optimum=optimum)
+        oracle = kind(real, made.oracle.estimator, agents)
+        real_f_star = f_star if real is problem else None
+        initial = gradient_at_zero if real_f_star is None else model.initial
+        return replace(model, oracle=oracle, initial=initial, f_star=real_f_star, optimum=optimum)
 
     trials = model
     if facts.stochastic:  # the reduction of sparse data keeps all samples, and has far shorter rows
         trials = trials_on(problem if surrogate.has_sparse_samples(problem) else losses(agents, 1))
     L = model.oracle.L
-    local = replace(facts, L=L, L_max=facts.L_max * L / facts.L, mu=min(facts.mu, L))
-    search = Search(method, local, trials, _max_reference_step(method, facts.d))
+    surrogate_facts = replace(facts, L=L, L_max=facts.L_max * L / facts.L, mu=min(facts.mu, L))
+    search = Search(method, surrogate_facts, trials, _max_reference_step(method, facts.d))
     if trials.round_price == math.inf:  # not even the first round runs
         return None
-    least = c.MIN_BUDGET_ROUNDS[facts.agents > c.FEW_AGENTS] * trials.round_price
-    budget.seconds = max(budget.seconds, budget.spent + least)
+    min_rounds = c.MIN_BUDGET_ROUNDS[facts.agents > c.FEW_AGENTS]
+    budget.seconds = max(budget.seconds, budget.spent + min_rounds * trials.round_price)
     if method.floor:
         _search_with_floor(search, model, trials_on(problem), made.rounds or 10 * c.MAX_HORIZON)
     else:
         if facts.stochastic:
-            bound = Search(method, local, replace(model, compressor=model.compressor and PLAIN))
+            bound = Search(method, surrogate_facts, replace(model, compressor=model.compressor and PLAIN))
             bound.reset(c.SHORT_HORIZON / 2)
             search.bound = bound
         _search_exact(search, trials_on(problem))
@@ -149,20 +159,20 @@ def choose(
     return numbers, expected, search.rounds if model.metric else None
 
 
-def _reduced(made: Setup, facts: Facts, losses: Losses) -> Problem:
+def _reduced(setup: Setup, facts: Facts, losses: Losses) -> Problem:
     """The losses from which the surrogate is built.
 
-    Samples on other ranks cannot be projected, and fewer wide ones would make a loss steeper, so all of those are kept.
+    Samples on other ranks cannot be projected. If they have many features, all are kept, since fewer would raise L.
     """
-    if made.data is None or made.data.shares is None:
-        return surrogate.reduced_problem(losses, made.problem, facts)
-    wide = made.data.dataset.X.shape[1] > c.MAX_COLUMNS
+    if setup.data is None or setup.data.shares is None:
+        return surrogate.reduced_problem(losses, setup.problem, facts)
+    wide = setup.data.dataset.X.shape[1] > c.MAX_COLUMNS
     every = 1 if wide else math.ceil(facts.agents * facts.samples * facts.d / c.MAX_DATA_ENTRIES)
     return losses(np.arange(facts.agents), every)
 
 
 def _search_exact(search: Search, real: Trials) -> None:
-    """The phases for a method that converges to the optimum."""
+    """Run the phases of the search for a method that converges to the optimum."""
     trials, budget = search.trials, search.trials.budget
     budget.allow(c.SEARCH_SHARE[not trials.on_surrogate])
     search.start()
@@ -184,7 +194,7 @@ def _search_exact(search: Search, real: Trials) -> None:
 
 
 def _search_with_floor(search: Search, model: Trials, real: Trials, max_rounds: int) -> None:
-    """The phases for a method with an error floor, in a run of `max_rounds`."""
+    """Run the phases of the search for a method with an error floor, whose run has `max_rounds` rounds."""
     model.budget.allow(c.FLOOR_SEARCH_SHARE)
     search.start()
     if search.rounds == math.inf:
@@ -212,19 +222,24 @@ def _metrics(method: Any, facts: Facts) -> tuple[str, ...]:
 
 
 def _levels(target: Mapping[str, float]) -> dict[str, float]:
-    """A target with the metrics of the worst agent under the names of those of x̄; the lower level if it has both."""
+    """Rename the worst-agent metrics of a target to those of x̄. If the target has both, keep the lower level."""
     levels = {name: level for name, level in target.items() if name not in WORST.values()}
     return levels | {name: min(target[own], target.get(name, math.inf)) for name, own in WORST.items() if own in target}
 
 
 def _on_surrogate(
-    made: Setup, facts: Facts, problem: Problem, target: Mapping[str, float], budget: Budget
+    setup: Setup, facts: Facts, problem: Problem, target: Mapping[str, float], budget: Budget
 ) -> tuple[Trials, Array, float | None]:
-    """Build the surrogate where the run reaches its target. Return trials on it, the problem's optimum, and F* if known."""
-    method: Any = made.method
-    worst, target = {name for name, own in WORST.items() if own in target}, _levels(target)
-    aims = (name for name in _metrics(method, facts) if method.floor or target.keys() <= {name, "consensus"})
-    metric = next((name for name in aims if name in target), "")
+    """Fit the surrogate at the point where the run reaches its target.
+
+    Returns:
+        The trials on the surrogate, an approximate minimizer of the problem, and F* or None.
+    """
+    method: Any = setup.method
+    worst = {name for name, own in WORST.items() if own in target}
+    target = _levels(target)
+    eligible = (name for name in _metrics(method, facts) if method.floor or target.keys() <= {name, "consensus"})
+    metric = next((name for name in eligible if name in target), "")
     initial, f_star = grad_norm_sq(problem, np.zeros(problem.d)), None
     bound_only = facts.stochastic and not method.floor
     every = math.ceil(gradient_price(problem) / c.BOUND_GRADIENT_SECONDS) if bound_only else 1
@@ -250,27 +265,29 @@ def _on_surrogate(
         level, leak = min(target[metric] / initial, 0.97), model.leak / facts.L**2
         if target.get("consensus") and not method.floor:
             consensus = target[metric] / (target["consensus"] * facts.L**2)
-    hood, compressor = InProcess(made.graph, made.weights), _for_any_width(getattr(method, "compressor", None), facts.d)
     trials = Trials(
-        model,
-        hood,
-        budget,
-        metric,
-        facts.L,
-        initial,
-        level,
-        leak,
-        model.optimum,
-        compressor,
-        None,
-        consensus,
+        oracle=model,
+        hood=InProcess(setup.graph, setup.weights),
+        budget=budget,
+        metric=metric,
+        L=facts.L,
+        initial=initial,
+        level=level,
+        leak=leak,
+        optimum=model.optimum,
+        compressor=_for_any_width(getattr(method, "compressor", None), facts.d),
+        consensus_weight=consensus,
         worst=metric in worst,
     )
     return trials, optimum, f_star
 
 
 def _until_gap(problem: Problem, path: list[Array], gap: float, mu: float) -> tuple[list[Array], float, float | None]:
-    """The path until F − F* reaches `gap`; F(0) − F*; and F*, or None if the end of the path may be too far above it."""
+    """Cut an L-BFGS path where F − F* reaches `gap`, taking F at its last point as F*.
+
+    Returns:
+        The shortened path, F(0) − F*, and F*. The last is None if it may be too inaccurate to measure `gap`.
+    """
 
     def loss(k: int) -> float:
         return float(problem.evaluate(path[k][None])[0][0]) / problem.n
@@ -282,7 +299,7 @@ def _until_gap(problem: Problem, path: list[Array], gap: float, mu: float) -> tu
 
 
 def _for_any_width(compressor: Any, d: int) -> Any:
-    """A sparsifier that keeps k of d entries, as one that keeps that fraction of any row; others as they are."""
+    """Make a sparsifier that keeps k of d entries keep that fraction of any length. Return other compressors as they are."""
     if getattr(compressor, "k", None) and hasattr(compressor, "fraction"):
         return replace(compressor, k=None, fraction=compressor.k / d)
     return compressor
@@ -291,7 +308,7 @@ def _for_any_width(compressor: Any, d: int) -> Any:
 def _max_reference_step(method: Any, d: int) -> float:
     """The largest `reference_step` to try, from v·C(v) / ‖C(v)‖² on random rows.
 
-    Trials may not reveal one that is too large: with few entries per message, one round in hundreds decides.
+    Trials may not reveal a value that is too large: if a message has few entries, the instability takes many rounds to show.
     """
     compressor = compressor_of(method)
     if not is_auto(method, "reference_step") or not compressor.relative:

@@ -39,7 +39,7 @@ from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
 Losses = Callable[[Array, int], Problem]
-"""Builds the losses of some agents, by their ids, on every k-th of their samples, in float64."""
+"""Builds the float64 losses of the given agents on every k-th of their samples. Its arguments are the agents and k."""
 LINEAR_MODELS = (LeastSquares, Logistic, Softmax)
 
 
@@ -68,14 +68,16 @@ class ExactOracle:
 class Quadratics(ExactOracle):
     """The losses (1) of all agents.
 
-    L : the largest curvature of an f_i
-    captured : the share of the heterogeneity Σ ‖∇f_i − ∇F‖² that lies in V
-    leak : about the ‖∇F(x̄)‖² that remains per unit of (1/N) Σ ‖x_i − x̄‖², because the agents' Hessians differ
+    Attributes:
+        L: The largest curvature of any f_i.
+        captured: The fraction of the heterogeneity Σ ‖∇f_i − ∇F‖² that lies in the span of V.
+        leak: The approximate ‖∇F(x̄)‖² that remains per unit of (1/N) Σ ‖x_i − x̄‖², because the agents' Hessians differ.
     """
 
     def __init__(self, B: Array, c: Array, V: Array, m: float, captured: float = 1.0):
-        self.n, self.d, self.problem, self.evaluations = len(B), V.shape[1], self, np.zeros(len(B))
-        self.L, self.captured, self.calls = float(np.linalg.eigvalsh(B)[:, -1].max()), captured, 0
+        self.n, self.d, self.captured = len(B), V.shape[1], captured
+        self.problem, self.evaluations, self.calls = self, np.zeros(len(B)), 0  # the attributes of an oracle
+        self.L = float(np.linalg.eigvalsh(B)[:, -1].max())
         values, modes = np.linalg.eigh(B.mean(axis=0))
         self.modes, self.curvatures = modes.T @ V, np.maximum(np.append(values, m), 1e-12 * self.L)
         self.linear = c.mean(axis=0) @ modes
@@ -110,7 +112,10 @@ class Quadratics(ExactOracle):
         return g
 
     def error_parts(self, x: Array, metric: str) -> Array:
-        """(r + 1,) ‖∇F(x)‖², or F(x) − F* for "gap", along each eigenvector of the mean Hessian and outside V. x is (d,)."""
+        """Split the error of x (d,) into r + 1 parts: along each eigenvector of the mean Hessian, and outside V.
+
+        The error is F(x) − F* if `metric` is "gap", and otherwise ‖∇F(x)‖².
+        """
         y, parts = self.modes @ x, np.zeros(len(self.curvatures))
         parts[:-1] = (self.curvatures[:-1] * y - self.linear) ** 2
         if not self.full_rank:
@@ -119,7 +124,7 @@ class Quadratics(ExactOracle):
         return parts / (2 * self.curvatures) if metric == "gap" else parts
 
     def worst_errors(self, x: Agents, metric: str) -> tuple[float, float]:
-        """The largest sum of `error_parts` among the rows of x; and the same if their mean were at the optimum."""
+        """Return the largest error among the rows of x, and the same after shifting their mean to the optimum."""
         weights = self.curvatures / 2 if metric == "gap" else self.curvatures**2
 
         def largest(v: Agents) -> float:
@@ -146,8 +151,9 @@ def grad_norm_sq(problem: Problem, x: Array) -> float:
 
 
 def lbfgs_path(problem: Problem, L: float, level: float, gradients: int) -> tuple[list[Array], int]:
-    """The iterates of L-BFGS from zero until ‖∇F‖² reaches `level` or has fallen ten digits, and the `gradients` used.
+    """Run L-BFGS from zero, and return its iterates and the number of gradients used.
 
+    It stops when ‖∇F‖² reaches `level` or has fallen by a factor of 1e10, or after `gradients` gradients.
     F is convex and L-smooth, so the directional derivative tells whether a step was too long, and F is never evaluated.
     Nocedal. Updating quasi-Newton matrices with limited storage. Mathematics of Computation 1980.
     """
@@ -178,7 +184,7 @@ def lbfgs_path(problem: Problem, L: float, level: float, gradients: int) -> tupl
 
 
 def directions(agents: int, d: int) -> int:
-    """r of (1)."""
+    """Return the number r of directions in (1)."""
     most, usual, fewest = DIRECTIONS
     if d <= most and agents * d * d <= MAX_HESSIAN_ENTRIES:
         return d
@@ -186,12 +192,15 @@ def directions(agents: int, d: int) -> int:
 
 
 def random_basis(r: int, width: int) -> Array:
-    """(r, width) fixed orthonormal rows."""
+    """Return r orthonormal rows of length `width`, which are the same in every call."""
     return np.linalg.qr(Key(0, Purpose.TEST, 2, np.arange(r)).uniform(width).T - 0.5)[0].T
 
 
 def fit(problem: Problem, path: list[Array], r: int, width: int) -> Quadratics:
-    """(1) at the end of a path, in r directions, with rows of `width` ≥ r. Takes 1 + `POWER_ITERATIONS` + r gradients."""
+    """Fit the surrogate (1) in r directions at the last point of `path`, using 1 + `POWER_ITERATIONS` + r gradients.
+
+    If `width` is less than d, the surrogate is embedded in `width` ≥ r dimensions.
+    """
     N, d, x = problem.n, problem.d, path[-1]
     g, eps = gradients_at(problem, x), 1e-5 * max(1.0, float(np.abs(x).max()))
 
@@ -223,9 +232,10 @@ def fit(problem: Problem, path: list[Array], r: int, width: int) -> Quadratics:
 
 
 def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
-    """All agents' losses on at most `MAX_DATA_ENTRIES`: every k-th sample, and the principal directions of wide data.
+    """Return the losses of all agents on about `MAX_DATA_ENTRIES` entries of the data, or fewer.
 
-    kind : the losses of any agents of this problem
+    Samples are subsampled, and data with many features are projected on their principal directions. `kind` is the problem
+    of any subset of the agents. Only its type and the form of its data are used.
     """
     if has_sparse_samples(kind):
         return _sketched(losses, kind, facts)
@@ -254,7 +264,7 @@ def has_sparse_samples(problem: Any) -> bool:
 
 
 def _sketched(losses: Losses, kind: Any, facts: Facts) -> Problem:
-    """All agents' sparse losses, with the columns added up at random, with random signs, to a few thousand.
+    """Return the sparse losses of all agents, with their features hashed into a few thousand columns.
 
     That nearly keeps the inner products of the samples, on which the iterates of a linear model depend.
     Weinberger, Dasgupta, Langford, Smola, Attenberg. Feature hashing for large scale multitask learning. ICML 2009.

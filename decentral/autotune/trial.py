@@ -31,7 +31,7 @@ def price(counts: dict[str, float]) -> float:
 
 
 def gradient_counts(problem: Any) -> dict[str, float]:
-    """The entries that the full gradients of all agents read."""
+    """Return the work of the full gradients of all agents, as counts of the items of `PRICES`."""
     if isinstance(problem, Served):
         return problem.work
     if isinstance(problem, Quadratics):
@@ -55,7 +55,13 @@ def gradient_price(problem: Any) -> float:
 
 @dataclass
 class Budget:
-    """Priced seconds: the total, those spent, and the amount spent at which the current phase ends."""
+    """The time that a search may use, in the estimated seconds of `price`.
+
+    Attributes:
+        seconds: The total.
+        spent: The part that has been used.
+        end: The value of `spent` at which the current phase ends.
+    """
 
     seconds: float
     spent: float = 0.0
@@ -85,16 +91,19 @@ class CountingOracle(Oracle):
 class Trials:
     """Runs methods on one problem or surrogate, and charges a budget for them.
 
-    metric : "grad_norm_sq" or "gap" at x̄, or "" for ‖∇F(x̄)‖² + L² (1/N) Σ ‖x_i − x̄‖²
-    initial : the metric at the start, by which errors are divided
-    level : the relative error to reach
-    leak : the share of L² (1/N) Σ ‖x_i − x̄‖² that eventually shows in the metric
-    optimum : (d,) an approximate minimizer
-    compressor : replaces that of the method, if given
-    f_star : F* of a real problem. Without it ‖∇F(x̄)‖² stands in for the gap
-    consensus_weight : the share of L² (1/N) Σ ‖x_i − x̄‖² that is added to the metric, for a target with consensus
-    worst : the metric is that of the worst agent's own model. On a real problem, where that would take N full gradients,
-        the agent farthest from x̄ stands in for the worst
+    Below, the disagreement is D = L² (1/N) Σ ‖x_i − x̄‖².
+
+    Attributes:
+        metric: "grad_norm_sq" or "gap" at x̄, or "" for ‖∇F(x̄)‖² + D.
+        initial: The metric at the start, by which errors are divided.
+        level: The relative error to reach.
+        leak: The fraction of D that eventually shows in the metric.
+        optimum: An approximate minimizer, of shape (d,).
+        compressor: If given, it replaces the compressor of the method.
+        f_star: F* of a real problem. Without it, ‖∇F(x̄)‖² stands in for the gap.
+        consensus_weight: The multiple of D that is added to the metric, for a target that includes consensus.
+        worst: Whether the metric is that of the worst agent's model. On a real problem, where that would take N full
+            gradients, the agent farthest from x̄ stands in for the worst.
     """
 
     oracle: Any
@@ -134,7 +143,8 @@ class Trials:
         rows: Any = None if start is None else np.broadcast_to(start, (problem.n, problem.d))
         # A point takes a full gradient, which may cost more than several rounds with sampled ones.
         density = 2 if self.sampled and price(self._gradient_counts) > 2 * self.round_price else 8
-        k, due, points, before = 0, 0, 0, budget.spent
+        k = due = points = 0
+        before = budget.spent
         try:
             for k, state in rounds(Setup(method, self.hood, oracle, rows, count)):
                 if k != due and k != count:
@@ -144,10 +154,10 @@ class Trials:
                 budget.spent = before + so_far + points * self._point_price
                 due = k + 1 + k // density
                 if k:
-                    self.round_price = so_far / k + self._point_price / 10 * (not self.sampled)
+                    self.round_price = so_far / k + (0.0 if self.sampled else self._point_price / 10)
                     due = min(due, k + 1 + self.affordable)
                 yield (point := self._point(k, state.x))
-                if point.error == math.inf or k and budget.left <= 0:
+                if point.error == math.inf or (k and budget.left <= 0):
                     return
         except (DecentralError, ArithmeticError, ValueError):  # NaN in a message
             yield Point(k + 1, math.inf, math.inf, np.empty(0))
@@ -159,18 +169,19 @@ class Trials:
         if self.on_surrogate:
             parts = problem.error_parts(mean, self.metric)
         else:
-            at = x[np.einsum("nd,nd->n", differences, differences).argmax()] if self.worst else mean
+            model = x[np.einsum("nd,nd->n", differences, differences).argmax()] if self.worst else mean
             if self.f_star is None:
-                parts = np.array([grad_norm_sq(problem, at)])
+                parts = np.array([grad_norm_sq(problem, model)])
             else:
-                parts = np.maximum(problem.evaluate(at[None])[0] / problem.n - self.f_star, 0.0)
+                parts = np.maximum(problem.evaluate(model[None])[0] / problem.n - self.f_star, 0.0)
         parts /= self.initial
-        error, apart = float(parts.sum()), (self.leak + self.consensus_weight) * disagreement
+        error = float(parts.sum())
+        disagreement_part = (self.leak + self.consensus_weight) * disagreement
         if self.worst and self.on_surrogate:
-            error, own = (value / self.initial for value in problem.worst_errors(x, self.metric))
-            apart = own + self.consensus_weight * disagreement
+            error, worst_deviation = (value / self.initial for value in problem.worst_errors(x, self.metric))
+            disagreement_part = worst_deviation + self.consensus_weight * disagreement
         error += (self.consensus_weight if self.metric else 1.0) * disagreement
-        parts = np.concatenate((parts, [apart, error]))
+        parts = np.concatenate((parts, [disagreement_part, error]))
         return Point(k, error if error < DIVERGED * len(x) else math.inf, disagreement, parts)
 
     def _counts(self, method: Any, state: Any, k: int) -> dict[str, float]:
@@ -182,7 +193,7 @@ class Trials:
         if self.sampled:
             sizes, batch = oracle.problem.sizes, oracle.estimator.batch
             counts["batch"] = oracle.calls * (3 if sizes.min() < batch <= sizes.max() else 1)  # ragged ones cost more
-            counts["snapshot"] = k * (oracle.estimator.name != "saga")
+            counts["snapshot"] = 0 if oracle.estimator.name == "saga" else k
             counts["drawn sample"] = oracle.calls * np.minimum(sizes, batch).sum()
             counts["snapshot sample"] = counts["snapshot"] * sizes.sum()
         counts["message"] = hood.vectors

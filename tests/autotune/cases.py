@@ -130,7 +130,10 @@ def configuration(number: int) -> dict[str, Any]:
     if estimator != "full":
         algorithm["estimator"] = {"name": estimator, "batch": 8}
     tables = {"seed": number, "algorithm": algorithm, "graph": {"topology": graph}, "rounds": 1000}
-    tables["record"] = {"every": 1, "metrics": ["grad_norm_sq", "consensus", *["gap"] * (target == "gap")]}
+    metrics = ["grad_norm_sq", "consensus"]
+    if target == "gap":
+        metrics.append("gap")
+    tables["record"] = {"every": 1, "metrics": metrics}
     if target != "-":
         tables["target"] = {"gap": 1e-4} if target == "gap" else {"grad_norm_sq": float(target)}
         tables["rounds"] = 10_000 if int(graph.partition(":")[2]) >= 64 else 3000

@@ -1,4 +1,4 @@
-"""compressor = "auto": measured, chosen, kept over a resume, and without a trace in the meters or the numbers."""
+"""compressor = "auto": its measurements, its choice, and that the choice survives a resume and does not affect the run."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ from decentral.runner.prepare import setup
 from tests.cases import facts_of, hood_of, p100
 
 
-class Heard(runner.Silent):
-    """A watch that keeps what it is told."""
+class Collector(runner.Silent):
+    """A watch that collects the log messages."""
 
     def __init__(self) -> None:
-        self.said: list[str] = []
+        self.messages: list[str] = []
 
     def say(self, sentence: str) -> None:
-        self.said.append(sentence)
+        self.messages.append(sentence)
 
 
 TABLE = {
@@ -53,16 +53,16 @@ def configured(out: Path, compressor: object, method: str = "lead", **more: obje
 
 
 @pytest.mark.parametrize("method", ["lt-admm-cc", "choco-sgd"])
-def test_a_slow_network_asks_for_fewer_bytes(method: str, tmp_path: Path) -> None:
-    """In process a message costs nothing to move; at 1 kB/s every byte is a millisecond, and 2 bits are 1/16 of them."""
-    heard = Heard()
-    slow = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}, method), watch=heard)
+def test_a_slow_network_favors_quantization(method: str, tmp_path: Path) -> None:
+    """At 1 kB/s each byte takes a millisecond, so the bytes dominate the time of a round."""
+    watch = Collector()
+    slow = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}, method), watch=watch)
     assert slow.record["parameters"]["compressor"]["name"] == "quantize"
-    lines = [s for s in heard.said if s.startswith("compressor auto: ")]
+    lines = [s for s in watch.messages if s.startswith("compressor auto: ")]
     assert len(lines) == 4 and sum(s.endswith("<- chosen") for s in lines) == 1
 
 
-def test_the_choice_leaves_no_trace(tmp_path: Path) -> None:
+def test_the_measurement_does_not_change_results_or_counters(tmp_path: Path) -> None:
     chosen = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}))
     plain = runner.run(configured(tmp_path, chosen.record["parameters"]["compressor"]))
     np.testing.assert_array_equal(chosen.x, plain.x)
@@ -71,7 +71,7 @@ def test_the_choice_leaves_no_trace(tmp_path: Path) -> None:
 
 
 def test_a_resumed_run_keeps_its_choice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    order = iter([0.0, 1.0])  # would choose the first the first time, the last the second
+    order = iter([0.0, 1.0])  # the first call picks the first candidate, and a second call would pick the last
     monkeypatch.setattr(compression, "choose", lambda found: found[0] if next(order) == 0 else found[-1])
     chosen = configured(tmp_path, "auto")
     interrupts = runner.Interrupts()
@@ -94,21 +94,21 @@ def test_what_does_not_converge_is_not_chosen() -> None:
     assert "does not converge" in str(found[1])
 
 
-def test_where_no_candidate_converges_bytes_alone_decide(tmp_path: Path) -> None:
-    """CHOCO-SGD has an error floor, here one that is no smaller than the first."""
-    heard, data = Heard(), {"name": "synthetic", "rows": 400, "features": 20, "shift": 5.0, "split": "sorted"}
-    done = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}, "choco-sgd", data=data), watch=heard)
-    assert any("without compression the error does not shrink" in s for s in heard.said)
+def test_time_per_round_decides_if_no_candidate_converges(tmp_path: Path) -> None:
+    """On these data the error floor of CHOCO-SGD is no lower than the initial error."""
+    watch, data = Collector(), {"name": "synthetic", "rows": 400, "features": 20, "shift": 5.0, "split": "sorted"}
+    done = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}, "choco-sgd", data=data), watch=watch)
+    assert any("the error does not decrease even without compression" in s for s in watch.messages)
     assert done.record["parameters"]["compressor"]["bits"] == 8
 
 
-def test_of_equals_the_fewest_bytes() -> None:
+def test_ties_go_to_the_candidate_with_the_fewest_bytes() -> None:
     def chosen(*costs: float, stopped: bool = False) -> int:
         found = [compression.Prediction({"number": i}, cost, 1.0, stopped and i == 2) for i, cost in enumerate(costs)]
         return int(compression.choose(found).table["number"])
 
     assert chosen(1.0, 1.009, 1.02) == 1 and chosen(1.02, 1.0, 1.02) == 1 and chosen(1.005, 1.0, 1.005) == 2
-    assert chosen(1.0, 1.02, 1.005, stopped=True) == 0  # it costs more than that
+    assert chosen(1.0, 1.02, 1.005, stopped=True) == 0  # the cost of a stopped candidate is only a lower bound
     assert chosen(np.inf, np.inf, np.inf) == 0
 
 
@@ -124,48 +124,48 @@ def test_rounds_grow_where_the_compressor_is_coarse() -> None:
 
 @dataclass(frozen=True)
 class Descent:
-    """Every agent goes down its own f_i = ‖x − c_i‖²/2 by `fall`: the mean loses 1 − (1 − fall)² of ‖∇F‖² a round."""
+    """Local gradient descent on f_i = ‖x − c_i‖²/2. Each round multiplies ‖∇F(x̄)‖² by (1 − step)²."""
 
-    fall: float
+    step: float
     compressor: Any = PLAIN
     vectors = 1
 
     @property
     def rounds(self) -> float:
-        """Rounds a digit."""
-        return -0.5 / np.log10(abs(1 - self.fall))
+        """The rounds per digit of ‖∇F(x̄)‖²."""
+        return -0.5 / np.log10(abs(1 - self.step))
 
     def init(self, x: Any, hood: Neighborhood, oracle: Any) -> Any:
         return SimpleNamespace(x=x)
 
     def round(self, s: Any, k: int, hood: Neighborhood, oracle: Any) -> Any:
         hood.exchange(*[hood.to_neighbors(PLAIN, s.x, k, stream) for stream in range(self.vectors)])
-        s.x -= self.fall * oracle(None, s.x, k)
+        s.x -= self.step * oracle(None, s.x, k)
         return s
 
 
-class Twofold(Descent):
-    """Two vectors in one exchange."""
+class TwoVectors(Descent):
+    """Sends two vectors in one exchange."""
 
     vectors = 2
 
 
-def descents(*falls: float, rounds: int = 1000, centers: Any = None) -> tuple[Setup, list[Any]]:
+def descents(*steps: float, rounds: int = 1000, centers: Any = None) -> tuple[Setup, list[Any]]:
     hood = hood_of(nx.cycle_graph(5))
     centers = np.random.default_rng(0).normal(size=(5, 3)) if centers is None else centers
-    methods = [Descent(fall) for fall in falls]
+    methods = [Descent(step) for step in steps]
     oracle = Oracle(Quadratic(np.repeat(np.eye(3)[None], 5, axis=0), centers), Full(), hood.agents)
     return Setup(methods[0], hood, oracle, rounds=rounds), methods
 
 
 @pytest.fixture
 def time_enough(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A busy machine must not make it the synthetic surrogate."""
+    """Raise the time limit, so that a busy machine does not step back to the synthetic surrogate."""
     monkeypatch.setattr(compression, "SECONDS", 60.0)
 
 
-def test_rounds_are_those_of_the_own_problem() -> None:
-    """0.1 needs 65.6 rounds for six digits, 0.2 31.0: with parts of a round, and between rounds that are looked at."""
+def test_rounds_are_measured_on_the_real_problem() -> None:
+    """Six digits take 65.6 rounds with step 0.1 and 31.0 with 0.2, so the crossing must be interpolated."""
     made, methods = descents(0.1, 0.2, 0.05, 2.5)
     found = compression._rounds(made, methods, [1.0, 1.0, 0.01, 0.01], 0.0, 60.0)
     assert [stopped for _, stopped in found] == [False] * 4
@@ -173,17 +173,17 @@ def test_rounds_are_those_of_the_own_problem() -> None:
     assert found[3][0] == np.inf  # it diverges
 
 
-@pytest.mark.parametrize("alone", [0.0, 0.1])
-def test_the_agents_own_iterates_have_to_get_there(alone: float) -> None:
-    """x̄ goes down at once; what the agents disagree in, which it does not show, shrinks by what they mix in a round."""
+@pytest.mark.parametrize("contraction", [0.0, 0.1])
+def test_the_error_includes_the_disagreement(contraction: float) -> None:
+    """x̄ converges almost at once, while the deviations from it shrink by `contraction` in each round."""
 
     class Mixing(Descent):
         def round(self, s: Any, k: int, hood: Neighborhood, oracle: Any) -> Any:
             mean, moved = s.x.mean(axis=0), oracle(None, s.x, k).mean(axis=0)
             s.x = (
                 mean
-                - self.fall * moved
-                + (np.array([[1.0], [-1.0], [0.0], [0.0], [0.0]]) if k == 0 else alone * (s.x - mean))
+                - self.step * moved
+                + (np.array([[1.0], [-1.0], [0.0], [0.0], [0.0]]) if k == 0 else contraction * (s.x - mean))
             )
             return s
 
@@ -191,7 +191,7 @@ def test_the_agents_own_iterates_have_to_get_there(alone: float) -> None:
     gradient = made.problem.evaluate(np.zeros((1, 3)))[1][0] / 5
     first = float(gradient @ gradient)
     ((rounds, _),) = compression._rounds(made, [Mixing(0.99)], [1.0], 2.0, 60.0) or [(np.inf, False)]
-    if alone:  # L² 6/5 · 0.01^(k − 1) = 1e-6 of the first
+    if contraction:  # L² 6/5 · 0.01^(k − 1) = 1e-6 of the first
         levels = [4 * 6 / 5 * 0.01 ** (k - 1) for k in range(1, 8)]
         k = next(i for i, level in enumerate(levels) if level <= 1e-6 * first)
         needed = k + np.log(levels[k - 1] / (1e-6 * first)) / np.log(100)
@@ -200,10 +200,10 @@ def test_the_agents_own_iterates_have_to_get_there(alone: float) -> None:
         assert rounds < 1
 
 
-def test_where_no_smoothness_is_known_the_loss_counts() -> None:
-    """A gradient that vanishes on the way tells nothing: of loss = ‖x̄ − x*‖ a digit needs twice the rounds of ‖∇F‖².
+def test_the_error_is_the_loss_if_the_smoothness_is_unknown() -> None:
+    """A digit of the loss ‖x̄ − x*‖ takes twice the rounds of a digit of ‖∇F‖².
 
-    Where agent 0 stays where it is, F(x̄) is not enough.
+    The loss of agent 0 counts too, so an optimal x̄ is not enough.
     """
     goal = np.array([1.0, -2.0, 3.0])
     made, methods = descents(0.1, 0.2, centers=np.repeat(goal[None], 5, axis=0))
@@ -217,7 +217,7 @@ def test_where_no_smoothness_is_known_the_loss_counts() -> None:
 
     class Apart(Descent):
         def round(self, s: Any, *rest: Any) -> Any:
-            s.x = np.outer([0.0, 1.25, 1.25, 1.25, 1.25], goal)  # x̄ is there at once
+            s.x = np.outer([0.0, 1.25, 1.25, 1.25, 1.25], goal)  # x̄ is optimal, but agent 0 stays at zero
             return s
 
     made.rounds = 20
@@ -225,12 +225,12 @@ def test_where_no_smoothness_is_known_the_loss_counts() -> None:
 
 
 @pytest.mark.parametrize("method, left", [("cold", 2), ("dyna-cold", 1), ("lead", 4)])
-def test_what_the_method_would_warn_of_is_left_out(method: str, left: int, tmp_path: Path) -> None:
-    """COLD wants a contraction, which dithered rounding of 300 entries to 4 bits is not; Dyna-COLD no scales but its own."""
-    heard, data = Heard(), {"name": "synthetic", "rows": 100, "features": 300}
-    done = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}, method, data=data), watch=heard)
-    lines = [s for s in heard.said if s.startswith("compressor auto: ")]
-    assert sum("is left out" in s for s in lines) == 4 - left and sum(s.count("<- chosen") for s in lines) == 1
+def test_compressors_that_cause_a_warning_are_skipped(method: str, left: int, tmp_path: Path) -> None:
+    """COLD needs a contraction, which 4 bits on 300 entries are not. Dyna-COLD allows only its own scaling."""
+    watch, data = Collector(), {"name": "synthetic", "rows": 100, "features": 300}
+    done = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}, method, data=data), watch=watch)
+    lines = [s for s in watch.messages if s.startswith("compressor auto: ")]
+    assert sum("is skipped" in s for s in lines) == 4 - left and sum(s.count("<- chosen") for s in lines) == 1
     assert not done.record["warnings"]
     allowed = [{"name": "identity"}, *({"name": "quantize", "bits": bits} for bits in (8, 4, 2))][:left]
     assert done.record["parameters"]["compressor"] in allowed
@@ -238,28 +238,28 @@ def test_what_the_method_would_warn_of_is_left_out(method: str, left: int, tmp_p
 
 def test_what_costs_more_than_another_is_stopped() -> None:
     made, methods = descents(0.2, 0.1, 0.3)
-    (first, _), (rounds, stopped), (last, whole) = compression._rounds(made, methods, [1.0, 1.0, 1.0], 0.0, 60.0)
-    assert stopped and first < rounds < methods[1].rounds  # no fewer than what shows that it costs more
+    (first, _), (rounds, stopped), (last, last_stopped) = compression._rounds(made, methods, [1.0, 1.0, 1.0], 0.0, 60.0)
+    assert stopped and first < rounds < methods[1].rounds  # it stops once it has cost more than the first
     assert "more than" in str(compression.Prediction({"name": "identity"}, 1.0, rounds, stopped))
-    assert last < first and not whole
+    assert last < first and not last_stopped
 
 
-def test_no_more_rounds_than_those_of_the_run() -> None:
-    """0.1 needs 43.7 rounds for four digits, and 65.6 for six. A method whose scale shrinks by the round may fail where no run comes."""
+def test_the_measurement_stays_within_the_rounds_of_the_run() -> None:
+    """Step 0.1 needs 43.7 rounds for four digits and 65.6 for six. Some methods would fail in rounds that the run never reaches."""
     for most, digits in ((80, 6), (50, 4), (40, 0)):
         made, (method,) = descents(0.1, rounds=most)
         seen: list[int] = []
 
-        def round(s: Any, k: int, *rest: Any, of: Any = method.round, seen: list[int] = seen) -> Any:
+        def round(s: Any, k: int, *rest: Any, original: Any = method.round, seen: list[int] = seen) -> Any:
             seen.append(k)
-            return of(s, k, *rest)
+            return original(s, k, *rest)
 
         spied = SimpleNamespace(init=method.init, round=round)
         assert len(compression._rounds(made, [spied], [1.0], 0.0, 60.0)) == (digits > 0) and max(seen) < most
 
 
-def test_fewer_digits_or_the_surrogate_where_time_is_short(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A clock of a second a look: the 13th look, at round 47, sees four digits, the 14th, at 59, five, and the 15th, at 74, six."""
+def test_fewer_digits_are_measured_if_time_is_short(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each evaluation takes a second. The 13th (round 47) sees four digits, the 14th (59) five, and the 15th (74) six."""
     levels, crossing = [], compression.crossing
     monkeypatch.setattr(compression, "crossing", lambda trace, level: levels.append(level) or crossing(trace, level))
     clock = iter(range(10_000))
@@ -274,7 +274,7 @@ def test_fewer_digits_or_the_surrogate_where_time_is_short(monkeypatch: pytest.M
         )
 
 
-def test_the_own_problem_is_left_alone_where_rounds_are_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_convergence_is_not_measured_if_rounds_are_slow(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(constants, "MIN_MEASURED_ROUNDS", np.inf)
     monkeypatch.setattr(compression, "_rounds", None)
     seconds, rounds = compression.measure(*descents(0.1, 0.2), Auto(latency=1.0), 0.0)
@@ -284,24 +284,26 @@ def test_the_own_problem_is_left_alone_where_rounds_are_slow(monkeypatch: pytest
 def test_the_modelled_network_charges_latency_per_exchange_and_neighbor() -> None:
     """Each of two neighbors gets one message, with a header and both vectors."""
     made, _ = descents(0.1)
-    _, network = compression._seconds(made, [Twofold(0.1)], Auto(latency=1.0, bandwidth=1.0))
+    _, network = compression._seconds(made, [TwoVectors(0.1)], Auto(latency=1.0, bandwidth=1.0))
     assert network == pytest.approx([2 * (1.0 + 16 + 2 * 24)])
 
 
 @pytest.mark.parametrize("most", [5, 4])
 def test_too_many_agents_for_the_surrogate(most: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What 2 bits cost in rounds is then not known, and they are not tried."""
+    """Without the surrogate the rounds are unknown, so only 8 bits and no compression are compared."""
     monkeypatch.setattr(constants, "MIN_MEASURED_ROUNDS", np.inf)
     monkeypatch.setattr(constants, "SYNTHETIC_AGENTS", most)
-    heard = Heard()
-    done = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}), watch=heard)
-    assert sum(" rounds a digit = " in s for s in heard.said) == (4 if most == 5 else 0)
-    assert sum(" ms a round" in s for s in heard.said) == (4 if most == 5 else 2)
+    watch = Collector()
+    done = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}), watch=watch)
+    assert sum(" rounds = " in s for s in watch.messages) == (4 if most == 5 else 0)
+    assert sum(" ms per round" in s for s in watch.messages) == (4 if most == 5 else 2)
     assert most == 5 or done.record["parameters"]["compressor"]["bits"] == 8
 
 
-def test_steps_that_suit_the_optimum_can_be_compared(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A step size of 4.4/L diverges where the curvature is L. It is given for an optimum where it is less."""
+def test_compressors_are_compared_for_a_step_size_above_the_limit_of_l(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A step size of 4.4/L diverges where the curvature is L, but may suit a problem that is flatter at its optimum."""
     monkeypatch.setattr(constants, "MIN_MEASURED_ROUNDS", np.inf)
     algorithm = {"name": "lead", "step_size": 4.4, "mixing_step": 0.2, "compressor": {"name": "auto", "bandwidth": 1e3}}
     table = {
@@ -309,9 +311,9 @@ def test_steps_that_suit_the_optimum_can_be_compared(tmp_path: Path, monkeypatch
         "graph": {"topology": "ring:5"},
         "algorithm": algorithm,
     }
-    heard = Heard()
-    setup(experiment.parse(table | {"out": str(tmp_path)}), ranks=Ranks(), say=heard.say)
-    assert any("bits = 4" in s and " rounds a digit = " in s for s in heard.said)
+    watch = Collector()
+    setup(experiment.parse(table | {"out": str(tmp_path)}), ranks=Ranks(), say=watch.say)
+    assert any("bits = 4" in s and " rounds = " in s for s in watch.messages)
 
 
 @pytest.mark.mpi

@@ -25,12 +25,12 @@ def test_the_worst_error_of_the_surrogate_is_the_largest_of_its_rows(metric, ran
     model = surrogate.fit(p100(), [np.zeros(5), np.ones(5)], rank, 5)
     x = np.random.default_rng(0).normal(size=(10, 5))
     rows = x, x - x.mean(axis=0) + model.optimum
-    expected = [max(model.error_parts(row, metric).sum() for row in some) for some in rows]
+    expected = [max(model.error_parts(row, metric).sum() for row in models) for models in rows]
     assert model.worst_errors(x, metric) == pytest.approx(expected)
 
 
 @pytest.mark.parametrize("metric", ["grad_norm_sq_worst", "gap_worst"])
-def test_the_search_predicts_the_rounds_until_every_agent_arrives(metric, tmp_path, monkeypatch):
+def test_the_search_predicts_the_rounds_until_every_agent_reaches_the_target(metric, tmp_path, monkeypatch):
     found, choose = [], step_sizes.choose
     monkeypatch.setattr(step_sizes, "choose", lambda *args: found.append(choose(*args)) or found[-1])
     outcome = decentral.run(parsed({metric: 2e-9}, out=str(tmp_path)))

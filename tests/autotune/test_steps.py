@@ -36,9 +36,9 @@ def parsed(**tables: object) -> experiment.Experiment:
     return experiment.parse({"rounds": 3000, **tables})
 
 
-def rounds_to(made: Setup, digits: float = 8) -> float:
+def rounds_to(prepared: Setup, digits: float = 8) -> float:
     trace = []
-    for k, value in progress(dataclasses.replace(made, facts=None, rounds=3000), made.facts.L, 16):
+    for k, value in progress(dataclasses.replace(prepared, facts=None, rounds=3000), prepared.facts.L, 16):
         trace.append((k, value))
         if value < 10**-digits or not value < 1e6:
             break
@@ -65,25 +65,27 @@ def test_the_forecast_follows_the_slowest_part_of_the_error() -> None:
 def test_the_expected_rounds_are_those_of_the_run(tmp_path, target: dict) -> None:
     """The surrogate of a quadratic is exact, so only the extrapolation errs."""
     e = parsed(algorithm={"name": "nids"}, graph={"topology": "ring:16"}, target=target, out=str(tmp_path), **QUADRATIC)
-    said: list[str] = []
-    made = decentral.setup(e, optimum=False, say=said.append)
-    needed = decentral.run(e).rounds if target else rounds_to(made, 10)
-    assert int(said[-1].split("expects ")[1].split()[0]) == pytest.approx(needed, rel=0.3)
+    messages: list[str] = []
+    prepared = decentral.setup(e, optimum=False, say=messages.append)
+    needed = decentral.run(e).rounds if target else rounds_to(prepared, 10)
+    assert int(messages[-1].split("expects ")[1].split()[0]) == pytest.approx(needed, rel=0.3)
 
 
-def test_eight_bits_get_the_steps_of_no_compression() -> None:
-    """Their error changes no rounds. That of 2 bits does."""
+def test_eight_bits_get_the_step_sizes_of_no_compression() -> None:
+    """The variance of 8-bit quantization is negligible, and that of 2 bits is not."""
 
     def chosen(compressor: object) -> tuple[float, float]:
-        made = decentral.setup(parsed(algorithm={"name": "lead", "compressor": compressor}, **LOGISTIC), optimum=False)
-        return made.method.step_size, made.method.mixing_step
+        prepared = decentral.setup(
+            parsed(algorithm={"name": "lead", "compressor": compressor}, **LOGISTIC), optimum=False
+        )
+        return prepared.method.step_size, prepared.method.mixing_step
 
     two, eight = (chosen({"name": "quantize", "bits": bits}) for bits in (2, 8))
     assert eight == pytest.approx(chosen("identity")) and eight != pytest.approx(two)
 
 
-def test_references_follow_where_a_message_has_one_entry() -> None:
-    """With λ = 2/(1 + ω) the h_i of DIANA do not get nearer to the gradients; some hundred rounds do not show it."""
+def test_reference_step_stays_stable_if_a_message_has_one_entry() -> None:
+    """With λ = 2/(1 + ω) the h_i of DIANA do not converge to the gradients, which a short trial does not reveal."""
     data = {"name": "synthetic", "features": 128, "samples": 60, "shift": 1.0}
     one = {"name": "diana", "compressor": {"name": "rand-k", "k": 1}}
     e = parsed(algorithm=one, problem={"name": "logistic", "l2": 0.1}, data=data, graph={"topology": "ring:8"})
@@ -99,41 +101,45 @@ def test_float32_runs_get_the_steps_of_float64() -> None:
 
 
 @pytest.mark.parametrize("table, why", [
-    ({"name": "lead", "step_size": 0.1, "mixing_step": 0.5, "reference_step": 0.5}, "no step size is on auto"),
+    ({"name": "lead", "step_size": 0.1, "mixing_step": 0.5, "reference_step": 0.5}, 'no step size is "auto"'),
     ({"name": "choco-sgd"}, "an error floor"), ({"name": "lead", "estimator": {"name": "sgd"}}, "an error floor"),
 ], ids=lambda v: v if isinstance(v, str) else v["name"])  # fmt: skip
 def test_when_formulas_stay(table: dict, why: str) -> None:
     e = parsed(algorithm=table, graph={"topology": "ring:8"}, **QUADRATIC)
-    made = decentral.setup(e, optimum=False)
-    assert why in step_sizes.why_not(dataclasses.replace(made, method=e.method()[0], facts=None), made.facts, {})
-    tuned = e.method()[0].tuned(made.facts)
-    assert {f.name: getattr(made.method, f.name) for f in dataclasses.fields(tuned)} == vars(tuned)
+    prepared = decentral.setup(e, optimum=False)
+    assert why in step_sizes.why_not(
+        dataclasses.replace(prepared, method=e.method()[0], facts=None), prepared.facts, {}
+    )
+    tuned = e.method()[0].tuned(prepared.facts)
+    assert {f.name: getattr(prepared.method, f.name) for f in dataclasses.fields(tuned)} == vars(tuned)
 
 
 def test_cliques_that_drift_apart_do_not_diverge() -> None:
-    """Their disagreement grows for hundreds of rounds, and then stays. Steps so short that it does not are useless."""
+    """Their disagreement grows for hundreds of rounds before it levels off, which must not count as divergence."""
     problem = {"name": "quadratic", "d": 10, "mu": 0.1, "L": 1.0, "distance": 0.1, "heterogeneity": 1.0}
     e = parsed(algorithm={"name": "atc-tracking"}, graph={"topology": "barbell:64"}, problem=problem)
-    made = decentral.setup(e, optimum=False)
-    oracle = trial.CountingOracle(made.problem, made.oracle.estimator, made.hood.agents)
-    on = trial.Trials(oracle, made.hood, trial.Budget(10.0), "", 1.0, 1.0, 1e-10, 1.0, np.zeros(10))
-    short, long = (list(on.run(dataclasses.replace(made.method, step_size=length), 200)) for length in (0.01, 4.0))
+    prepared = decentral.setup(e, optimum=False)
+    oracle = trial.CountingOracle(prepared.problem, prepared.oracle.estimator, prepared.hood.agents)
+    trials = trial.Trials(oracle, prepared.hood, trial.Budget(10.0), "", 1.0, 1.0, 1e-10, 1.0, np.zeros(10))
+    short, long = (
+        list(trials.run(dataclasses.replace(prepared.method, step_size=length), 200)) for length in (0.01, 4.0)
+    )
     assert short[-1].disagreement > short[-5].disagreement and not grows(short)
     assert grows(long)
 
 
 def test_the_surrogate_is_as_flat_as_the_losses_at_their_optimum() -> None:
-    """Wine can be separated. So the curvature goes on to fall long after the gradient is a hundredth of the first."""
+    """The wine data are separable, so the curvature keeps falling long after the gradient has become small."""
     e = parsed(
         problem={"name": "softmax", "l2": 1e-4},
         data={"name": "wine"},
         graph={"topology": "ring:4"},
         algorithm={"name": "nids"},
     )
-    made = decentral.setup(e, optimum=False, formulas=True)
-    path, _ = surrogate.lbfgs_path(made.problem, made.facts.L, 0.0, 100)
-    found = surrogate.fit(made.problem, path, 16, 16).curvatures[:-1]
-    exact = np.linalg.eigvalsh(made.problem.hessian(optimum(made.problem, made.hood, 1e-12)[0]) / 4)
+    prepared = decentral.setup(e, optimum=False, formulas=True)
+    path, _ = surrogate.lbfgs_path(prepared.problem, prepared.facts.L, 0.0, 100)
+    found = surrogate.fit(prepared.problem, path, 16, 16).curvatures[:-1]
+    exact = np.linalg.eigvalsh(prepared.problem.hessian(optimum(prepared.problem, prepared.hood, 1e-12)[0]) / 4)
     assert found[-1] == pytest.approx(exact[-1], rel=0.05) and found[0] < 2 * exact[0]
 
 
@@ -144,7 +150,7 @@ def test_the_surrogate_is_as_flat_as_the_losses_at_their_optimum() -> None:
     ({"name": "diana", "compressor": "quantize:2", "estimator": {"name": "l-svrg", "batch": 8}}, {"grad_norm_sq": 1e-6}),
 ], ids=["exact", "coarse", "bias", "sampled"])  # fmt: skip
 def test_one_budget_pays_for_the_whole_search(monkeypatch: pytest.MonkeyPatch, algorithm: dict, target: dict) -> None:
-    """Each of these would go on for seconds."""
+    """Without the budget, each of these searches would take seconds."""
     budget = trial.Budget(constants.SEARCH_SECONDS)
     monkeypatch.setattr(step_sizes, "Budget", lambda seconds: budget)
     table = {"problem": {"name": "softmax", "l2": 1e-3}, "data": {"name": "digits"}, "graph": {"topology": "torus:64"}}
@@ -153,37 +159,37 @@ def test_one_budget_pays_for_the_whole_search(monkeypatch: pytest.MonkeyPatch, a
 
 
 @pytest.mark.parametrize("samples", [10, 40], ids=["their span", "principal directions"])
-def test_wide_data_are_narrowed_and_stay_as_steep(monkeypatch: pytest.MonkeyPatch, samples: int) -> None:
+def test_projecting_wide_data_preserves_the_smoothness(monkeypatch: pytest.MonkeyPatch, samples: int) -> None:
     monkeypatch.setattr(surrogate, "MAX_HESSIAN_ENTRIES", 4000)
     data = {"name": "synthetic", "features": 600, "samples": samples, "scale": "unit"}
     e = parsed(algorithm={"name": "lead", "compressor": {"name": "rand-k", "k": 500}}, **LOGISTIC | {"data": data})
-    made = decentral.setup(e, optimum=False)
-    narrow = surrogate.reduced_problem(lambda agents, every: made.problem, made.problem, made.facts)
-    assert narrow.d <= constants.WIDTH and narrow.constants()[0].max() == pytest.approx(made.facts.L)
-    assert made.expected is not None and rounds_to(made) < 2 * made.expected
+    prepared = decentral.setup(e, optimum=False)
+    narrow = surrogate.reduced_problem(lambda agents, every: prepared.problem, prepared.problem, prepared.facts)
+    assert narrow.d <= constants.WIDTH and narrow.constants()[0].max() == pytest.approx(prepared.facts.L)
+    assert prepared.expected is not None and rounds_to(prepared) < 2 * prepared.expected
 
 
-def test_a_search_that_ends_early_keeps_what_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As on large graphs with many edges, where a round costs as much as several."""
+def test_a_search_that_runs_out_of_budget_keeps_its_best_candidate(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This happens on large, dense graphs, where rounds are expensive."""
     monkeypatch.setattr(constants, "SEARCH_SECONDS", 0.05)
-    made = decentral.setup(parsed(algorithm={"name": "lead", "compressor": "quantize"}, **LOGISTIC), optimum=False)
-    assert made.expected is not None and rounds_to(made) < 3000
+    prepared = decentral.setup(parsed(algorithm={"name": "lead", "compressor": "quantize"}, **LOGISTIC), optimum=False)
+    assert prepared.expected is not None and rounds_to(prepared) < 3000
 
 
 def test_a_module_gets_a_learning_rate(tmp_path) -> None:
-    """It states no smoothness, so the method tries some rates. 0.01 leaves 63 % of the digits wrong here."""
+    """Its smoothness is unknown, so several rates are tried. A rate of 0.01 would misclassify 63 % of the digits."""
     pytest.importorskip("torch", reason="PyTorch is not installed")
     (tmp_path / "net.py").write_text(
         "from torch import nn\ndef net(features, classes): return nn.Linear(features, classes)\n"
     )
     wrong = []
     for name in ("lead", "d-psgd"):
-        made = decentral.setup(parsed(
+        prepared = decentral.setup(parsed(
             algorithm={"name": name, "estimator": {"name": "sgd", "batch": 16}}, graph={"topology": "ring:4"}, dtype="float32",
             problem={"name": "torch", "model": f"{tmp_path}/net.py:net", "loss": "cross-entropy"}, data={"name": "digits"},
         ))  # fmt: skip
-        *_, (_, state) = decentral.rounds(made, 100)
-        wrong.append(float(made.problem.error_rate(state.x.mean(axis=0, keepdims=True))[0]) / 4)
+        *_, (_, state) = decentral.rounds(prepared, 100)
+        wrong.append(float(prepared.problem.error_rate(state.x.mean(axis=0, keepdims=True))[0]) / 4)
     assert max(wrong) < 0.2, wrong
 
 
@@ -192,15 +198,15 @@ def test_a_given_step_is_kept() -> None:
     assert decentral.setup(e, optimum=False).method.step_size == 0.2
 
 
-def test_the_others_are_chosen_for_a_given_reference_step() -> None:
-    """Also for one that is longer than those that are tried."""
+def test_other_step_sizes_are_searched_for_a_given_reference_step() -> None:
+    """The given value is larger than any that the search would try."""
     method = {"name": "lead", "compressor": {"name": "rand-k", "fraction": 0.6}, "reference_step": 1.0}
-    made = decentral.setup(parsed(algorithm=method, graph={"topology": "ring:8"}, **QUADRATIC), optimum=False)
-    assert made.expected is not None and rounds_to(made) < 3000
+    prepared = decentral.setup(parsed(algorithm=method, graph={"topology": "ring:8"}, **QUADRATIC), optimum=False)
+    assert prepared.expected is not None and rounds_to(prepared) < 3000
 
 
 def test_local_steps_suit_what_gradients_and_messages_cost(tmp_path) -> None:
-    """Few where gradients are dear, many where messages are: both runs take less modelled time than with the default."""
+    """Expensive gradients get few local steps, and expensive messages many. Both beat the default in modelled time."""
 
     def run(t_g: float, **keys: object) -> runner.Outcome:
         problem = {"name": "logistic", "l2": 0.1 if t_g == 1 else 0.001}
@@ -216,27 +222,23 @@ def test_local_steps_suit_what_gradients_and_messages_cost(tmp_path) -> None:
 
 
 def test_local_steps_that_cannot_be_tried_are_the_default() -> None:
-    said: list[str] = []
+    messages: list[str] = []
     e = parsed(algorithm={"name": "scaffold", "local_steps": "auto", "estimator": "sgd"}, **LOGISTIC)
-    made = decentral.setup(e, optimum=False, say=said.append)
-    assert made.method.local_steps == 5 and "local_steps = 5, as by default" in said[-1]
-    assert dataclasses.replace(made, method=e.method()[0]).method == made.method
+    prepared = decentral.setup(e, optimum=False, say=messages.append)
+    assert prepared.method.local_steps == 5 and "using the default local_steps = 5" in messages[-1]
+    assert dataclasses.replace(prepared, method=e.method()[0]).method == prepared.method
 
 
 def test_local_steps_and_compressor_may_both_be_chosen() -> None:
     algorithm = {"name": "lt-admm-cc", "local_steps": "auto", "compressor": "auto"}
-    assert (
-        rounds_to(
-            decentral.setup(parsed(algorithm=algorithm, graph={"topology": "ring:4"}, **QUADRATIC), optimum=False)
-        )
-        < 300
-    )
+    prepared = decentral.setup(parsed(algorithm=algorithm, graph={"topology": "ring:4"}, **QUADRATIC), optimum=False)
+    assert rounds_to(prepared) < 300
 
 
-def test_a_given_step_that_is_too_short_promises_nothing() -> None:
-    said: list[str] = []
+def test_no_rounds_are_predicted_for_a_given_step_size_that_is_too_small() -> None:
+    messages: list[str] = []
     algorithm = {"name": "choco-sgd", "step_size": 0.01, "compressor": "quantize:4"}
     decentral.setup(
-        parsed(algorithm=algorithm, target={"grad_norm_sq": 1e-4}, **LOGISTIC), optimum=False, say=said.append
+        parsed(algorithm=algorithm, target={"grad_norm_sq": 1e-4}, **LOGISTIC), optimum=False, say=messages.append
     )
-    assert "come nearest" in said[-1]
+    assert "come nearest" in messages[-1]
