@@ -1,10 +1,13 @@
 """Decentralized, peer-to-peer training with compressed messages, in one process or on MPI ranks.
 
-import decentral
-experiment = decentral.load("config.toml")       # or decentral.configure(algorithm="lead", data=(X, y), ...)
-outcome = decentral.run(experiment)
-for k, state in decentral.rounds(decentral.setup(experiment)):
-    ...                                          # a loop of your own
+Example:
+    import decentral
+
+    experiment = decentral.load("config.toml")  # or decentral.configure(algorithm="lead", data=(X, y), ...)
+    outcome = decentral.run(experiment)
+
+    for k, state in decentral.rounds(decentral.setup(experiment)):  # or write your own training loop
+        ...
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The package `topologies` that is installed beside this one, even if a user's module of that name is found first.
+"""Import the bundled package `topologies`, even if a user's module of that name shadows it.
 
-`python -m decentral` and a script put their folder first on the path, and gossip projects often have a `topologies.py`.
+`python -m decentral` and scripts put their folder first on `sys.path`, and that folder may have a `topologies.py`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ __all__ = ["mixing", "topologies"]
 
 SOURCE = Path(__file__).parents[2] / "topologies" / "__init__.py"
 ALIAS = "decentral_topologies"
-"""The name of the package in a process where "topologies" is the user's."""
+"""The name under which the package is imported if it is shadowed."""
 
 
 def _is_shadowed() -> bool:
@@ -46,7 +46,7 @@ else:
 
 
 def mixing(graph: Graph, name: str = "metropolis", /, **params: Any) -> weights.MixingMatrix:
-    """Return `decentral.graph.mixing`, where the file of a given matrix may have any form of an adjacency matrix."""
+    """Call `decentral.graph.mixing`. The file of a "given" matrix may have any format that `topologies.weights_for` reads."""
     if name == "given" and isinstance(params.get("matrix"), str):
         params["matrix"] = topologies.weights_for(graph, params["matrix"])
     return weights.mixing(graph, name, **params)

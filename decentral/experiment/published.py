@@ -1,6 +1,7 @@
 """What `published = true` means: the values that a paper fixes, and the limits of those that it leaves free.
 
-It concerns the built-in methods that have a paper. A value that the configuration gives is kept, and `marks` names it.
+It applies to the built-in methods that have a paper. A value that the configuration sets is kept, and `marks` reports
+any deviation from the paper as a variant.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def paper_values(method: Any, given: Mapping[str, Any], reliable: bool) -> dict[
 
 
 def ceilings(method: Any) -> dict[str, float]:
-    """The largest values that a search may give to those fields on "auto" that can over-relax a published method."""
+    """Return the upper limits of the "auto" fields whose larger values would over-relax a published method."""
     return {name: most for name, most in UNRELAXED.items() if has_paper(method) and is_auto(method, name)}
 
 

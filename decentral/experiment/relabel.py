@@ -1,4 +1,4 @@
-"""Give a stored run the `algorithm.label` of its configuration. The label is not in the digest, so the run is not repeated."""
+"""Update the `algorithm.label` of a stored run. The label is not in the digest, so changing it does not repeat the run."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ log = logs.Logger(__name__)
 
 
 def relabel(e: Experiment) -> None:
-    """Update the label in config.toml and run.json, if the run exists and has another. It warns if it cannot write."""
+    """Write the label of `e` to config.toml and run.json, if the stored run has another label. Warn if that fails."""
     if "label" in e.algorithm and e.label is None:  # a parameter of a user's method
         return
     try:
@@ -37,7 +37,7 @@ def relabel(e: Experiment) -> None:
         _set_label(config["algorithm"], e.label)
         write_text(e.folder / "config.toml", tomli_w.dumps(config))  # last, so that an interrupted update is repeated
     except (ConfigError, OSError) as error:
-        log.warning(f"{e.folder} keeps its earlier algorithm.label: {error}")
+        log.warning(f"cannot update algorithm.label in {e.folder}, so the run keeps its earlier label: {error}")
     finally:
         lock.release()
 

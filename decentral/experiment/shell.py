@@ -7,6 +7,6 @@ from pathlib import PurePath
 
 
 def command(*arguments: str | PurePath) -> str:
-    """The quoted command line `decentral ARGUMENTS`. A path that starts with "-" gets "./", so that it is not an option."""
-    words = (f"./{one}" if isinstance(one, PurePath) and str(one).startswith("-") else str(one) for one in arguments)
+    """Return the quoted command line `decentral ARGUMENTS`. A path that starts with "-" gets the prefix "./"."""
+    words = (f"./{arg}" if isinstance(arg, PurePath) and str(arg).startswith("-") else str(arg) for arg in arguments)
     return shlex.join(["decentral", *words])

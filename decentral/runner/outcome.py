@@ -67,7 +67,7 @@ class Ending(NamedTuple):
 
 
 def agent_names(record: dict[str, Any]) -> list[str] | None:
-    """The node names of the remaining agents of a run.json, by agent id; None if it has no names."""
+    """Return the node names of the agents that were not lost, in the order of their ids, or None if `record` has no names."""
     names = (record.get("graph") or {}).get("names")
     lost = {agent for loss in record.get("lost") or () for agent in loss["agents"]}
     return [name for agent, name in enumerate(names) if agent not in lost] if names else None

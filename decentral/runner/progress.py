@@ -13,13 +13,13 @@ class Watch(Protocol):
     """Receives the progress of a run, on rank 0. `start` and `stop` are called for each attempt."""
 
     def say(self, sentence: str) -> None:
-        """A log message. Warnings start with "warning: "."""
+        """Receive a log message. Warnings start with "warning: "."""
 
     def start(self, record: dict[str, Any], first: int, rounds: int) -> None:
-        """Round `first` of `rounds` comes next; `record` is the content of run.json."""
+        """Begin an attempt at round `first` of `rounds`. `record` is the content of run.json."""
 
     def progress(self, k: int, row: Row) -> None:
-        """k rounds are done; `row` is the last evaluated row of the trace, which is empty at first."""
+        """Report that k rounds are done. `row` is the last evaluated row of the trace, which is empty at first."""
 
     def stop(self) -> None:
         """The attempt has ended."""

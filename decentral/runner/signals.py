@@ -8,7 +8,10 @@ from typing import Any
 
 
 class Interrupts:
-    """Within this context a signal only sets `signal`, which the loop reads. A second Ctrl-C raises KeyboardInterrupt."""
+    """A context that defers SIGINT and SIGTERM by storing their number in `signal`, which the training loop polls.
+
+    A SIGINT after an earlier signal raises KeyboardInterrupt.
+    """
 
     def __init__(self) -> None:
         self.signal = 0
@@ -17,10 +20,10 @@ class Interrupts:
     def __enter__(self) -> Interrupts:
         with suppress(ValueError):  # only the main thread can handle signals
             for number in (signal.SIGINT, signal.SIGTERM):
-                self._previous[number] = signal.signal(number, self._note)
+                self._previous[number] = signal.signal(number, self._handle)
         return self
 
-    def _note(self, number: int, frame: Any) -> None:
+    def _handle(self, number: int, frame: Any) -> None:
         if self.signal and number == signal.SIGINT:
             raise KeyboardInterrupt
         self.signal = number
