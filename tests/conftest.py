@@ -8,6 +8,7 @@ import io
 import os
 import sys
 import tempfile
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -23,6 +24,7 @@ gc.disable()  # until all tests are collected: looking for garbage among them ta
 
 SIZE = launched()
 RANK = launched_rank()
+STARTUP = Path(__file__).with_name("startup")
 
 if SIZE > 1:  # pytest's folders for tests are made, and old ones removed, without a thought of other processes
     _own = tempfile.TemporaryDirectory(prefix=f"rank{RANK}-", ignore_cleanup_errors=True)
@@ -68,6 +70,8 @@ def pytest_collection_finish() -> None:
     gc.freeze()  # modules and tests stay to the end
     gc.set_threshold(50_000)
     gc.enable()
+    # Only now, so that the workers of pytest-xdist start without it.
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(STARTUP)]))
 
 
 @pytest.hookimpl(trylast=True)

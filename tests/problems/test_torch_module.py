@@ -446,7 +446,7 @@ def test_auto_measures_a_module(
     fast = ["rounds=200", "algorithm.name=lead", "algorithm.step_size=5.0", "algorithm.estimator=full"]
     assert main(["run", str(config), *(part for o in (compressor, *fast) for part in ("--set", o))]) == 0
     out = "".join(capfd.readouterr())
-    assert out.count("ms a round") == (4 if seconds else 2)
+    assert out.count("ms per round") == (4 if seconds else 2)
     assert ("assumed to need as many rounds" in out) == (not seconds)
     (run,) = Path("results").glob("*/run.json")
     assert json.loads(run.read_text())["parameters"]["compressor"]["name"] == "quantize"

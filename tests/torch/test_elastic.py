@@ -19,12 +19,8 @@ from tests.runner.test_ranks import MPIRUN, environment
 pytestmark = pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 SEEDS = range(int(os.environ.get("DECENTRAL_SIGNAL_SEEDS", "1")))
 START = """
-import gc
-gc.disable()  # the collector takes a third of the time of these imports
 import json, os, random, signal, subprocess, sys, time, torch, torch._dynamo, decentral
 from pathlib import Path
-gc.freeze()
-gc.enable()
 name = decentral.launcher.launched_rank()
 
 class Run:  # the optimum of a rank is 10 times its number

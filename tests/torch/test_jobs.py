@@ -15,11 +15,7 @@ from tests.torch.models import nn
 
 pytestmark = pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 START = """
-import gc
-gc.disable()  # the collector takes a third of the time of these imports
 import json, os, signal, sys, time, torch, torch._dynamo, decentral
-gc.freeze()
-gc.enable()
 from decentral.launcher import launched_rank as rank
 
 def begin(**keys):
