@@ -22,11 +22,11 @@ from decentral.torch import sharding
 
 @dataclass(frozen=True)
 class Layout:
-    """A layout groups the MPI ranks into agents, where an agent is a set of ranks that share one model.
+    """The grouping of the MPI ranks into agents. An agent is a set of ranks that share one model through FSDP or DDP.
 
     Attributes:
-        agents: This lists the MPI ranks of each agent, in the order of their shards.
-        sharded: This is true if each rank holds a shard of the model, and false if each holds a full replica.
+        agents: The MPI ranks of each agent, in the order of their shards.
+        sharded: Whether each rank holds a shard of the model instead of a full replica.
     """
 
     agents: tuple[tuple[int, ...], ...]

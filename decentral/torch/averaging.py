@@ -23,7 +23,7 @@ log = logs.Logger(__name__, stderr=True)
 
 
 class _Detaching(TorchFunctionMode):
-    """This mode lets `deepcopy` copy non-leaf tensors, by detaching them.
+    """A function mode that lets `deepcopy` copy non-leaf tensors by detaching them.
 
     Weight normalization, spectral normalization and auxiliary losses keep such tensors as attributes of a module.
     """
@@ -73,7 +73,7 @@ def _disconnect(copy: torch.nn.Module, copies: dict[int, Any]) -> None:
 
 
 def mean_model(parameters: ModelParameters, job: Job, counts: bool) -> torch.nn.Module:
-    """Return a copy of the model in evaluation mode, with the mean of all ranks. This call is COLLECTIVE.
+    """Return a copy of the model in evaluation mode, whose values are the mean over all ranks. This call is COLLECTIVE.
 
     Args:
         counts: Whether this rank's model contributes to the mean.
@@ -103,7 +103,7 @@ def _common_frozen(parameters: ModelParameters, job: Job) -> set[int]:
 
 
 class State:
-    """This class collects the parameters, persistent buffers and extra state of a model, to average and restore them.
+    """The parameters, persistent buffers and extra state of a model, collected so that they can be averaged and restored.
 
     Args:
         skipped: The ids of the parameters to leave out, because they are known to be equal on all ranks.
@@ -180,7 +180,7 @@ def _has_extra_state(module: torch.nn.Module) -> bool:
 
 
 class ExtraState:
-    """This class exposes the tensors and floats in a module's `get_extra_state()` as tensors that can be averaged."""
+    """The tensors and floats in a module's `get_extra_state()`, presented as tensors that can be averaged."""
 
     def __init__(self, name: str, module: torch.nn.Module):
         self._module = module

@@ -49,9 +49,9 @@ FOREIGN = (
 
 
 class OtherDefaults(ConfigError):
-    """This error signals that a checkpoint uses the default method of a different release.
+    """The error that is raised if a checkpoint uses the default method of a different release.
 
-    `Peers` catches it, and restarts the training with the `defaults` of that release.
+    `Peers` catches the error, and restarts the training with the `defaults` of that release.
     """
 
     def __init__(self, defaults: Defaults):
@@ -183,9 +183,10 @@ def _load_parameters(training: Training, state: dict[str, Any]) -> None:
 
 
 def _continue(training: Training, state: dict[str, Any]) -> str:
-    """Restore the set of active ranks and the method's state. This call is COLLECTIVE.
+    """Restore which ranks take part in the exchanges, and the method's state. This call is COLLECTIVE.
 
-    It returns an empty string on success, and otherwise a phrase that tells the user why the state does not fit.
+    The result is an empty string on success. Otherwise it is a phrase that completes the message
+    "the state was saved ...", such as "by a different rank or on a different graph".
     """
     ranks, team = training.ranks, training.team
     members = state.get("team", list(range(ranks.size)))
@@ -210,7 +211,11 @@ def _continue(training: Training, state: dict[str, Any]) -> str:
 
 
 def _load_method(training: Training, state: dict[str, Any]) -> bool:
-    """Load the dual variables and the communication state, and return whether they fit. All active ranks must call it."""
+    """Load the dual variables and what the method keeps between exchanges, such as its round counter, and return whether that worked.
+
+    Loading fails if the saved state does not match this training, as with another memory format. The method then restarts from the
+    mean model if it works inside the optimizer. For other methods, `_continue` raises ConfigError. All ranks must call this function.
+    """
     fits = True
     try:
         training.correction.load_state_dict(state["duals"], training.exchanged())
@@ -236,14 +241,17 @@ def _load_method(training: Training, state: dict[str, Any]) -> bool:
 def _gpu(training: Training) -> torch.device:
     """Return the GPU whose random number generator the model uses.
 
-    After `model.to("cuda:1")` it may not be the current GPU.
+    After `model.to("cuda:1")`, the model's GPU may differ from the current one.
     """
     parameters = (*training.parameters.exchanged.values(), *training.parameters.named.values())
     return next((p.device for p in parameters if p.is_cuda), torch.device("cuda"))
 
 
 def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, with_frozen: bool) -> None:
-    """Write one checkpoint file for each rank, and then delete older checkpoints in the folder. This call is COLLECTIVE."""
+    """Write one checkpoint file for each rank, and then delete older checkpoints in the folder. This call is COLLECTIVE.
+
+    The arguments are those of `Peers.save`, where `with_frozen` is named `frozen`.
+    """
     ranks = training.job.world
     members: Any = training.job.members.values()
     if any(other is not training and folder.resolve() in other.folders for other in members):
@@ -343,7 +351,7 @@ def resume(training: Training, folder: Path, others: tuple[Any, ...]) -> int:
 
 
 def _saved_lane(saved: Layout, job: Job) -> int:
-    """Return the position, among the ranks that shared a saved model, of the rank that saved this rank's shard.
+    """Return which of the ranks that shared a saved model wrote this rank's shard, as an index into that group of ranks.
 
     It raises ConfigError if the number of shards has changed.
     """
@@ -358,7 +366,7 @@ def _saved_lane(saved: Layout, job: Job) -> int:
 def _add_frozen(content: dict[str, Any], folder: Path, training: Training) -> None:
     """Add to a loaded checkpoint the saved frozen weights that differ from the model's. This call is COLLECTIVE.
 
-    If they differ but their values were not saved, a warning is logged.
+    If the checkpoint holds only the hashes of those weights, a warning is logged instead.
     """
     entry = content.get("frozen", {"fingerprints": {}, "file": None})
     names = frozen.differing(training.parameters, entry)
@@ -383,7 +391,10 @@ def _check_shapes(saved: dict[str, torch.Tensor], training: Training) -> None:
 
 
 def _checked_file(content: dict[str, Any], training: Training, others: int) -> dict[str, Any]:
-    """Return a loaded checkpoint file in the current format, or raise ConfigError if it does not match this training."""
+    """Return a loaded checkpoint file in the current format, or raise ConfigError if it does not match this training.
+
+    `others` is the number of objects, such as optimizers, that were passed to `Peers.resume`.
+    """
     if len(content.get("others", ())) != others:
         raise ConfigError(
             f"peers.save was given {len(content.get('others', ()))} objects after the folder, and peers.resume {others}: "
@@ -399,10 +410,10 @@ def _checked_file(content: dict[str, Any], training: Training, others: int) -> d
 def _average(
     content: dict[str, Any], read: Callable[[int], dict[str, Any]], members: list[int], others: Any, training: Training
 ) -> None:
-    """Replace the model and optimizer moments in `content` with their means over the files of `members`.
+    """Replace the model and optimizer moments in `content` with their means over the files of the agents in `members`.
 
     This call is COLLECTIVE. The moments include the dual variables, which sum to zero and so cancel in the mean. Each
-    rank reads a share of the files.
+    rank loads a share of the files with `read(agent)`. `others` are the objects that were passed to `Peers.resume`.
     """
 
     def averaged(file: dict[str, Any]) -> Iterator[tuple[Any, Any]]:

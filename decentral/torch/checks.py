@@ -92,7 +92,7 @@ def same_interval(every: int, ranks: Ranks) -> None:
 
 
 class Outsiders:
-    """This class warns about parameters that the training loop updates but that belong to no model passed to `join`."""
+    """A detector that warns about parameters that the training loop updates but that belong to no model passed to `join`."""
 
     def __init__(self, job: Job, warn: Callable[[str], None]):
         self._job = job
@@ -100,9 +100,9 @@ class Outsiders:
         self._seen = weakref.WeakKeyDictionary[Any, tuple[int, int]]()  # It holds the last model step and a count.
 
     def note_step(self, optimizer: Any, step: int) -> None:
-        """Record a step of an optimizer that has no parameter of the model, and warn if it alternates with the model's.
+        """Record a step of an optimizer that has no parameter of the model, and warn if it alternates with the model's optimizer.
 
-        A separate training, such as that of a linear probe, causes no warning.
+        `step` is the model's step count. A separate training, such as that of a linear probe, causes no warning.
         """
         last, times = self._seen.get(optimizer, (step, 0))
         if step != last:

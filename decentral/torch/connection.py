@@ -24,11 +24,11 @@ log = logs.Logger(__name__)
 
 @dataclass(frozen=True)
 class Connection:
-    """This record holds what an engine needs to exchange a model with the neighbors.
+    """The method and the neighborhood that are needed to exchange a model with the neighboring ranks.
 
     Attributes:
-        method: This is the method, in which every "auto" is replaced by a value.
-        hood: This is the neighborhood of this rank, which holds one agent.
+        method: The method, with a value in place of every setting that was "auto".
+        hood: The object through which this rank, which is one node of the graph, communicates with its neighbors.
     """
 
     method: Any
@@ -36,7 +36,9 @@ class Connection:
 
 
 def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
-    """Connect the ranks for a model with `d` entries, and log the warnings about the method. All ranks must call it.
+    """Build the graph, the neighborhood and the method for a model with `d` entries. All ranks must call it.
+
+    Any warnings about the method are logged.
 
     Raises:
         DecentralError: If the method, the graph and the compressor do not fit together. All ranks raise the same error.

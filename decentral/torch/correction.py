@@ -57,18 +57,16 @@ The first optimizer that updates the parameter takes it over.
 
 @dataclass
 class Progress:
-    """This record holds the statistics of an optimizer's steps that one dual variable needs for its next update.
+    """The statistics of an optimizer's steps that one dual variable needs for its next update.
 
     Attributes:
-        travel: This is the sum of the learning rates of the steps since the last exchange.
-        divisor: This is the divisor of the last dual step size. It follows `travel`, but falls no faster than
-            `SLOWEST_FALL` allows.
-        weight: This is the bias correction of the moving average of squared gradients, that is, the sum of its weights.
-        missed: This counts the steps since the last exchange in which the parameter had no gradient. It is `SILENT` if
-            there was no step.
-        uneven: This is true if the parameter has had a gradient on some ranks only, as an expert or a task head may. A
-            missing gradient then counts as zero, and otherwise the optimizer skips the parameter. Both cases match
-            all-reduce training.
+        travel: The sum of the learning rates of the steps since the last exchange.
+        divisor: The divisor of the last dual step size. It follows `travel`, but falls no faster than `SLOWEST_FALL` allows.
+        weight: The bias correction of the moving average of squared gradients, that is, the sum of its weights.
+        missed: The number of steps since the last exchange in which the parameter had no gradient. It is `SILENT` if there was no step.
+        uneven: Whether the parameter has had a gradient on some ranks only, as an expert or a task head may. If so, a
+            missing gradient counts as zero. If not, the optimizer skips a parameter without a gradient. Both cases
+            match all-reduce training.
     """
 
     travel: float = 0.0
@@ -79,20 +77,20 @@ class Progress:
 
 
 class Dual:
-    """This class holds the dual variable λ of one parameter in one optimizer.
+    """The dual variable λ of one parameter in one optimizer.
 
     λ is added to the gradient to cancel the bias of this rank's data. A block is a run of 256 consecutive entries.
 
     Attributes:
-        value: This is λ as a flat vector.
-        mean_square: This is the moving average of the squared gradient, with one number per block.
-        scatter: For Muon, this is the moving average of the squared difference between the corrected gradient and the
-            momentum, with one number per block.
-        increment: LT-ADMM-CC stores the last change of λ here, in reduced precision. It is None for other methods.
-        gain: This is the step size of the dual update in the last exchange, with one float32 per block.
-        reported: This is the count of missing gradients, `SILENT` or `UNEVEN`, as sent to the neighbors in the last
-            exchange.
-        handle: This refers to the optimizer, or is None until that is known.
+        value: The entries of λ as a flat vector.
+        mean_square: The moving average of the squared gradient, with one number per block.
+        scatter: For Muon, the moving average of the squared difference between the corrected gradient and the momentum,
+            with one number per block.
+        increment: The last change of λ in reduced precision for LT-ADMM-CC, or None for other methods.
+        gain: The step size of the dual update in the last exchange, with one float32 per block.
+        reported: The number of steps without a gradient that was sent to the neighbors in the last exchange, or one of
+            the codes `SILENT` and `UNEVEN`.
+        handle: A weak reference to the optimizer, or None until the optimizer is known.
     """
 
     def __init__(self, parameter: Exchanged, with_increment: bool):
@@ -230,10 +228,10 @@ class Dual:
 
 
 class Correction:
-    """This class manages the dual variables of one model on this rank, and adds them to the gradients before each step.
+    """The dual variables of one model on this rank, which are added to the gradients before each step.
 
     Attributes:
-        duals: This maps a parameter's name and then an optimizer's label to the dual variable.
+        duals: The dual variables, indexed by the parameter's name and then by the optimizer's label.
     """
 
     def __init__(self) -> None:
@@ -245,9 +243,9 @@ class Correction:
         self._stepping: Handle | None = None
 
     def track(self, parameters: Iterable[Exchanged], ranks: int, with_increment: bool = False) -> None:
-        """Select the parameters whose gradients are corrected, and set the number of active ranks.
+        """Select the parameters whose gradients are corrected, and set the number of ranks that take part in the exchanges.
 
-        An engine calls this when it starts.
+        An engine calls this when it starts. With `with_increment`, new dual variables also store their last change, for LT-ADMM-CC.
         """
         self._parameters = {id(one.tensor): one for one in parameters}
         self._ranks = ranks
@@ -326,10 +324,10 @@ class Correction:
     def center(
         self, ranks: Ranks, parameters: dict[str, Exchanged], handles: dict[str, Handle], stays: bool, was_member: bool
     ) -> None:
-        """Shift the dual variables so that they sum to zero over the ranks that will be active. This call is COLLECTIVE.
+        """Shift the dual variables so that they sum to zero over the ranks that pass `stays=True`. This call is COLLECTIVE.
 
         A rank that stops training keeps its dual variables. The others compensate for them, and undo that when the rank
-        returns.
+        returns. `was_member` tells whether this rank has taken part in the exchanges until now.
         """
         own = {(dual.parameter.name, label) for label, dual in self.all()}
         every = ranks.all_gather((own, stays, was_member))
@@ -367,7 +365,7 @@ class Correction:
         return {name: {label: _state_of(dual) for label, dual in duals.items()} for name, duals in self.duals.items()}
 
     def load_state_dict(self, state: dict[str, Any], parameters: dict[str, Exchanged]) -> None:
-        """Replace the dual variables with saved ones. It raises ValueError or RuntimeError if their memory format differs."""
+        """Replace the dual variables with saved ones, or raise ValueError or RuntimeError if they were saved in another memory format."""
         self.duals = {}
         for name, duals in state.items():
             self.duals[name] = {label: _restored(parameters[name], saved) for label, saved in duals.items()}

@@ -40,9 +40,9 @@ def common(parameters: ModelParameters, job: Job) -> dict[str, int]:
 
 
 def save(parameters: ModelParameters, job: Job, folder: Path, values: bool) -> dict[str, Any]:
-    """Return the checkpoint entry that describes the frozen weights.
+    """Return the checkpoint entry with the hashes of the frozen weights, and the name of their file or None.
 
-    If `values` is true, also write them unless their file exists. This call is COLLECTIVE.
+    If `values` is true, also write the weights to that file, unless it exists. This call is COLLECTIVE.
     """
     fingerprints = common(parameters, job)
     if not (values and fingerprints):
@@ -61,7 +61,7 @@ def save(parameters: ModelParameters, job: Job, folder: Path, values: bool) -> d
 
 
 def differing(parameters: ModelParameters, entry: dict[str, Any]) -> list[str]:
-    """Return the names of the saved frozen parameters that have other values in this model."""
+    """Return the names of the frozen parameters whose hashes differ from those in `entry`, which is a result of `save`."""
     named = parameters.named
     return [
         name for name, saved in entry["fingerprints"].items() if name in named and _fingerprint(named[name]) != saved

@@ -23,7 +23,7 @@ _streams: dict[int, dict[Any, Any]] = defaultdict(dict)
 
 @contextmanager
 def using(number: int | None) -> Iterator[None]:
-    """Make CuPy use this GPU, with PyTorch's stream and allocator, within the block. None has no effect.
+    """Make CuPy use GPU `number`, with PyTorch's stream and allocator, within the block. If `number` is None, nothing changes.
 
     A generator must not yield inside the block.
     """

@@ -19,7 +19,7 @@ from decentral.torch import tensors
 
 @dataclass(frozen=True)
 class _Step:
-    """This record holds hashes of the gradients, inputs and random state of a rank's first step.
+    """Hashes of the gradients, inputs and random state of a rank's first step.
 
     An all-zero gradient hashes to 0.
     """
@@ -41,10 +41,10 @@ class _Step:
 
 
 class FirstBatch:
-    """This class records hashes of a model's inputs before its first step, to detect ranks with identical data.
+    """Hashes of a model's inputs before its first step, which are used to detect ranks with identical data.
 
     Attributes:
-        is_pending: This is true until this rank's first batch has been compared with those of the other ranks.
+        is_pending: Whether this rank's first batch has yet to be compared with those of the other ranks.
     """
 
     def __init__(self, model: torch.nn.Module, ranks: int):
@@ -71,7 +71,10 @@ class FirstBatch:
             self._random_before = _random_state()
 
     def twins(self, ranks: Ranks, stepping: bool) -> list[int]:
-        """Return two ranks whose first batches were the same, or an empty list if there are none. This call is COLLECTIVE."""
+        """Return two ranks whose first batches were the same, or an empty list if there are none. This call is COLLECTIVE.
+
+        `stepping` tells whether this rank is about to make an optimizer step. Its gradients are compared only in that case.
+        """
         counts = stepping and self.is_pending
         self.is_pending = False
         random = _random_state()

@@ -22,17 +22,17 @@ from decentral.torch.optimizers import Handle
 
 @dataclass
 class Order:
-    """This record holds the inferred order in which a model's optimizers step. It is saved in checkpoints.
+    """The inferred order in which a model's optimizers step. It is saved in checkpoints.
 
     Optimizers are identified by their labels. The `leader` is the one whose steps are counted as iterations.
 
     Attributes:
-        parameters: This maps each optimizer to the names of its parameters.
-        last: This optimizer's step ends an iteration. It is "" if the leader's step does.
-        unfinished: This counts the leader's steps that `last` has not followed yet.
-        stepped: These optimizers have stepped since the last iteration ended.
-        followers: These optimizers have stepped since the leader last did.
-        begun: This is true once the first iteration has ended.
+        parameters: The names of each optimizer's parameters.
+        last: The optimizer whose step ends an iteration, or "" if the leader's step does.
+        unfinished: The number of the leader's steps that no step of `last` has followed yet.
+        stepped: The optimizers that have stepped since the last iteration ended.
+        followers: The optimizers that have stepped since the leader last did.
+        begun: Whether the first iteration has ended.
     """
 
     parameters: dict[str, list[str]] = field(default_factory=dict)
@@ -45,7 +45,7 @@ class Order:
 
 
 class Iterations:
-    """This class counts the iterations of the training loop from the steps of a model's optimizers."""
+    """A counter that infers the iterations of the training loop from the steps of a model's optimizers."""
 
     def __init__(self) -> None:
         self.order = Order()

@@ -42,7 +42,7 @@ GRACE = 2.0
 
 
 class Script(Enum):
-    """This enumeration tells whether this rank's script is running, has ended or has failed.
+    """The state of this rank's script: running, ended or failed.
 
     Only under `decentral launch` can a process tell whether it exits with an error. Otherwise the state is
     `ENDED_OR_FAILED`.
@@ -55,7 +55,7 @@ class Script(Enum):
 
 
 class Member(Protocol):
-    """This protocol is the interface through which a `Job` controls the training of one model; see `training.Training`."""
+    """The interface through which a `Job` controls the training of one model; see `training.Training`."""
 
     steps: int
     started: bool
@@ -76,25 +76,28 @@ class Member(Protocol):
         """Complete any deferred updates of the parameters, before this rank waits in a collective call."""
 
     def poll(self, serving: bool) -> None:
-        """Answer other ranks without blocking while this rank waits.
+        """Process the messages of other ranks without blocking, while this rank waits for something else.
 
-        `serving` means that it makes no step until they arrive.
+        `serving` means that this rank makes no step during the wait, so a fault-tolerant training also answers requests for exchanges.
         """
 
     def conclude(self, attended: bool) -> None:
         """Update the training after a collective call.
 
-        `attended` is false if the other ranks completed it without this one.
+        `attended` is false if the other ranks completed the call without this rank, because it had timed out.
         """
 
     def is_awaited(self, name: int | None = None) -> bool:
-        """Return whether a neighbor has begun an exchange that this rank has not. `name` restricts the check to one rank."""
+        """Return whether a neighbor has begun an exchange that this rank has not.
+
+        If `name` is given, only the neighbor to which the launcher gave that rank number is checked.
+        """
 
     def idle_step(self, waiting: bool = True, finished: bool = False) -> None:
         """Count a step without a gradient and take part in its exchange, so that the neighbors are not blocked.
 
         `waiting` is true during a collective call, and false if the script has skipped a step. `finished` is true if
-        that call closes the training.
+        the collective call is `Peers.close`.
         """
 
     def depart(self, steps: int) -> None:
@@ -125,18 +128,18 @@ def the_job() -> Job:
 
 
 class Job:
-    """A job coordinates the collective calls of all ranks, for all models that the script has passed to `join`.
+    """The coordinator of the collective calls of all ranks, for all models that the script has passed to `join`.
 
     If several ranks share a model through FSDP or DDP, each lane (the ranks that hold the same shard) has a further
     job; see `agents`.
 
     Attributes:
-        ranks: This group holds the surviving ranks that exchange with each other, one for each replica of the model.
-        world: This group holds the ranks of all lanes. It is `ranks` if no ranks share a model.
-        members: This maps the number of each open training to that training.
-        calls: This object makes fault-tolerant collective calls. It is None until a training needs them.
-        current_call: This is the name of the collective call in progress, or an empty string.
-        loops: This counts the loops over `Peers.range` that have started.
+        ranks: The group of the surviving ranks that exchange with each other, one for each replica of the model.
+        world: The group of the ranks of all lanes. It is `ranks` if no ranks share a model.
+        members: The open trainings, by the numbers that `admit` gave them.
+        calls: The object that makes fault-tolerant collective calls, or None until a training needs them.
+        current_call: The name of the collective call in progress, or an empty string.
+        loops: The number of loops over `Peers.range` that have started.
     """
 
     def __init__(self, ranks: Ranks, world: Ranks | None = None, layout: Layout | None = None) -> None:
@@ -170,7 +173,7 @@ class Job:
         return self._layout is not None
 
     def lane(self, layout: Layout) -> Job:
-        """Return the job of the ranks that have the same position as this one among the ranks that share a model.
+        """Return the job of this rank's lane, which consists of the rank at the same position in each group that shares a model.
 
         This call is COLLECTIVE.
         """
@@ -204,9 +207,10 @@ class Job:
         return self._mailbox
 
     def become_elastic(self, timeout: float, survives: bool) -> Calls:
-        """Enable collective calls that do not wait for lost ranks, and return the object that makes them.
+        """Enable collective calls that do not wait for ranks that have crashed or hang, and return the object that makes them.
 
-        They are used only while no synchronous training is open.
+        These calls are used only while no synchronous training is open. A rank counts as hanging after `timeout` seconds of
+        silence. The other ranks then continue if `survives` is true, and otherwise the job is aborted.
         """
         if self.calls is None:
             self.calls = Calls(Roster(self.mailbox(), self.poll), self.ranks)
@@ -217,7 +221,10 @@ class Job:
         return None if any(member.synchronous for member in self.members.values()) else self.calls
 
     def numbering(self) -> tuple[int, int]:
-        """Return the number of this rank among those that are not lost, and their count."""
+        """Return `Peers.rank` and `Peers.ranks`: this rank's index among the remaining ranks, and the number of those ranks.
+
+        Ranks that have crashed or timed out are left out. A rank that returns after a timeout lists itself last until it has caught up.
+        """
         calls = self._elastic_calls()
         if calls is None:
             return self.world.rank, self.world.size
@@ -262,8 +269,7 @@ class Job:
     def _gather_the_living(self, calls: Calls) -> None:
         """Wait until all living ranks have arrived and none hangs, so that MPI's own collectives can be used.
 
-        These revoke the communicator if a rank has died, which would break point-to-point messages that are still
-        needed.
+        MPI's collectives revoke the communicator if a rank has died, which would break point-to-point messages that are still needed.
         """
         roster = calls.roster
 
@@ -281,7 +287,7 @@ class Job:
             self._recover()
 
     def _call_elastically(self, calls: Calls, call: str, number: int, work: Callable[[], T]) -> T:
-        """Run a collective call among the ranks that are not lost, and return `work()`.
+        """Run a collective call among the ranks that have neither crashed nor timed out, and return `work()`.
 
         If some ranks are about to make a first step instead, their synchronization runs first, and the call is then
         retried.
@@ -310,7 +316,10 @@ class Job:
                 return work()
 
     def _call_alone(self, calls: Calls, call: str, number: int, work: Callable[[], T]) -> T:
-        """Run on this rank alone a collective call that the others completed while it was lost. A save is skipped."""
+        """Run on this rank alone a collective call that the others completed without it, because it had timed out.
+
+        The result is `work()`, except that a save is skipped and returns None.
+        """
         self._called = number
         if call in ("mean", "average"):
             log.warning(
@@ -339,10 +348,10 @@ class Job:
         return done[0]
 
     def roll_call(self, stepping: bool = True, call: str = "optimizer.step") -> None:
-        """Synchronize all ranks and start the trainings that have not started, if there are any. It is then collective.
+        """Wait for all ranks, and call `Member.start` for each training that has not started.
 
-        A rank that is in a collective call takes part with `stepping=False`. If no rank is about to step, the start is
-        postponed.
+        If all trainings have started, this returns without communication. A rank that is in a collective call takes
+        part with `stepping=False`. If no rank is about to step, the start is postponed.
         """
         if all(member.started for member in self.members.values()):
             return
@@ -456,7 +465,7 @@ class Job:
     def _act_on_exit(self) -> None:
         """Abort all ranks if this rank's script has failed.
 
-        If its exit status is unknown, log that the others continue without it.
+        If the script has exited with an unknown status, log that the other ranks continue without this one.
         """
         if self._script is Script.FAILED:
             watch.end(f"decentral: rank {self.ranks.rank} exited with an error, which ends all ranks")

@@ -24,7 +24,7 @@ LONGEST_SLEEP = 2e-3
 
 @dataclass
 class Traffic:
-    """This record counts the bytes that a rank has sent, and the seconds that it has waited for messages."""
+    """The bytes that a rank has sent, and the seconds that it has waited for messages."""
 
     sent: int = 0
     waited: float = 0.0
@@ -37,7 +37,7 @@ def rest(waited: float) -> None:
 
 
 class Link:
-    """A link carries the messages of one exchange with one partner.
+    """A point-to-point connection that carries the messages of one exchange with one partner rank.
 
     If the partner does not answer, the watchdog aborts the job.
 

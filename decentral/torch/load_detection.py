@@ -30,7 +30,7 @@ class Change(Enum):
 
 
 class LoadDetector:
-    """This class detects changes of a model's weights before the first step, by comparing hashes.
+    """A detector of changes to a model's weights before the first step, which compares hashes of the weights.
 
     Args:
         fresh: Whether the training is new. In a resumed training only `load_state_dict` counts as a change, because

@@ -37,10 +37,10 @@ SETTLED = 20
 
 @dataclass
 class Agenda:
-    """This record counts the exchanges since the method started.
+    """The number of exchanges since the method started, and the exchange after which the next review is due.
 
-    After exchange number `review`, all active ranks check together whether the set of active ranks or of exchanged
-    tensors must change.
+    In a review, the ranks that take part in the exchanges check together whether a rank has stopped training, or
+    whether the set of exchanged tensors must change.
     """
 
     exchanges: int = 0
@@ -48,12 +48,11 @@ class Agenda:
 
 
 class Monitor:
-    """This class exchanges status messages with the neighbors, to check that they are in step and to measure model drift.
+    """A monitor that exchanges status messages with the neighbors, to check that they are in step and to measure model drift.
 
     Attributes:
-        channel: This carries the messages. It is None if only one rank is active.
-        disagreement: This is the root mean square of the relative distances to the neighbors' models, estimated from a
-            sample of the weights.
+        channel: The channel that carries the messages, or None if only one rank takes part in the exchanges.
+        disagreement: The root mean square of the relative distances to the neighbors' models, estimated from a sample of the weights.
     """
 
     def __init__(self, team: Team, parameters: dict[str, Exchanged]):
@@ -83,8 +82,8 @@ class Monitor:
     def send(self, step: int, lags: bool) -> None:
         """Receive the neighbors' previous status messages, and send this rank's status for `step`.
 
-        `lags` means that this rank is idle or has just been. Its weights then say nothing about drift, so NaN replaces
-        their sample.
+        `lags` means that this rank makes steps without gradients, or did so until recently. Its weights then say
+        nothing about drift, so NaN replaces their sample.
         """
         if self.channel is None:
             return
@@ -103,7 +102,7 @@ class Monitor:
     def read(self, meanwhile: Callable[[], None] = lambda: None) -> None:
         """Wait for the neighbors' status messages of the last exchange.
 
-        It raises ConfigError if they belong to a different step.
+        `meanwhile` is called during the wait. ConfigError is raised if a message belongs to a different step than this rank's.
         """
         if self.channel is None or not self.channel.expected:
             return

@@ -23,7 +23,7 @@ JOINED = "joined"
 
 
 class Listener(Protocol):
-    """A listener receives the events of a model's optimizers from `OptimizerHooks`."""
+    """The interface through which `OptimizerHooks` reports the events of a model's optimizers."""
 
     def found(self, handle: Handle) -> None:
         """Register a newly discovered optimizer of the model, before its first step."""
@@ -44,12 +44,11 @@ class Listener(Protocol):
 
 
 class OptimizerHooks:
-    """This class finds the optimizers of one model, and reports their steps to a `Listener`.
+    """The hooks that find the optimizers of one model, and report their steps to a `Listener`.
 
     Attributes:
-        current: This is the optimizer that was passed to `join`, or the one that has replaced it. If it is None, no
-            optimizer is hooked.
-        handles: This maps the label of each known optimizer to a weak reference to it.
+        current: The optimizer that was passed to `join`, or the one that has replaced it. If it is None, no optimizer is hooked.
+        handles: Weak references to the known optimizers, by the labels that identify them on all ranks.
     """
 
     def __init__(self, optimizer: Any, parameters: ModelParameters, listener: Listener):
@@ -125,7 +124,7 @@ class OptimizerHooks:
     def _before_step(self, optimizer: Any, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
         """Notify the listener before an optimizer step.
 
-        If the step has a closure, wrap it to notify once the gradients exist.
+        If the step has a closure, the closure is wrapped so that the listener is notified once the gradients exist.
         """
         if self._stepping is not None:  # a subclass or a wrapper calls the step of another optimizer
             return None

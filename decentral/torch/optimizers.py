@@ -46,8 +46,8 @@ def is_muon(optimizer: Any) -> bool:
 def is_corrected(optimizer: Any, with_increment: bool) -> bool:
     """Return whether the dual variable can be added to this optimizer's momentum.
 
-    Adam, AdamW and SGD always qualify. Muon does not if the method has an increment, as LT-ADMM-CC has: such a method
-    mixes the parameters only through the dual gain, which Muon keeps small while its momentum is mostly noise.
+    Adam, AdamW and SGD always qualify. Muon does not if `with_increment` is true, as it is for LT-ADMM-CC. That method mixes the
+    parameters only through the step size of the dual update, which Muon keeps small while its momentum is mostly noise.
     """
     if is_muon(optimizer):
         return not with_increment
@@ -55,7 +55,7 @@ def is_corrected(optimizer: Any, with_increment: bool) -> bool:
 
 
 class Scalars:
-    """This class caches the step counts and hyperparameters of an optimizer, which may be tensors on a GPU.
+    """A cache of the step counts and hyperparameters of an optimizer, which may be tensors on a GPU.
 
     Reading such a tensor waits for the GPU. So all are read with one copy, and are remembered until one of them changes.
     """
@@ -125,7 +125,7 @@ def unscale(optimizer: Any, scalars: Scalars) -> bool:
 
 @dataclass(frozen=True)
 class AdamSettings:
-    """This record holds Adam's first moment and hyperparameters for one parameter, as `kernels.primal_dual.correct` needs them."""
+    """Adam's first moment and hyperparameters for one parameter, as `kernels.primal_dual.correct` needs them."""
 
     first_moment: torch.Tensor | None
     beta1: float
@@ -149,11 +149,11 @@ def adam_settings(optimizer: Any, group: Group, p: torch.Tensor, scalars: Scalar
 
 @dataclass
 class Moments:
-    """This record describes an optimizer's state for one parameter after a step, in the symbols of `algorithms/primal_dual.py`.
+    """An optimizer's state for one parameter after a step, in the symbols of `algorithms/primal_dual.py`.
 
     Attributes:
-        first: This is the momentum buffer.
-        carry: This is the factor by which a change of the dual variable is added to `first`.
+        first: The momentum buffer.
+        carry: The factor by which a change of the dual variable is added to `first`.
         second: Adam's second moment, or None for other optimizers.
         scale: For Adam, √v̂ is `scale` times the root of `second`. For SGD, the preconditioner P is `scale`. For Muon,
             P is `scale` times the magnitude of the momentum.
@@ -187,13 +187,13 @@ def moments(optimizer: Any, group: Group, p: torch.Tensor, scalars: Scalars) -> 
 
 
 class Handle:
-    """A handle is a weak reference to an optimizer of a model that was passed to `join`.
+    """A weak reference to an optimizer of a model that was passed to `join`.
 
     Attributes:
-        label: This is the optimizer's name on all ranks and in checkpoints.
-        names: These are the names of the model's parameters that it updates.
-        steps: This is the number of steps that it has made in this process.
-        scalars: These are its step counts and hyperparameters.
+        label: The optimizer's name on all ranks and in checkpoints.
+        names: The names of the model's parameters that it updates.
+        steps: The number of steps that it has made in this process.
+        scalars: A cache of its step counts and hyperparameters.
     """
 
     def __init__(self, optimizer: Any, label: str, names: list[str]):

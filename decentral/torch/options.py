@@ -32,7 +32,7 @@ LEAD_KEYS = {"step_size", "mixing_step", "reference_step", "warm_start", "estima
 
 
 class Defaults(Enum):
-    """This enum selects the release whose default method applies, so that a saved state resumes with the method that made it."""
+    """The release whose default method applies, so that a saved state resumes with the method that made it."""
 
     CURRENT = "pairs"
     V0_2 = "primal-dual"
@@ -57,12 +57,12 @@ def checked_interval(every: Any, has_optimizer: bool) -> int:
 
 @dataclass(frozen=True)
 class Options:
-    """This record holds the arguments of `join`, and derives the configuration and the engine from them.
+    """The arguments of `join`, from which the configuration and the engine that performs the exchanges are derived.
 
     Attributes:
-        hooked: This is true if the optimizer supports PyTorch's step hooks.
-        config: This is the path of a configuration file, or an empty string.
-        keys: These are the configuration keys that were passed as keyword arguments.
+        hooked: Whether the optimizer supports PyTorch's step hooks.
+        config: The path of a configuration file, or an empty string.
+        keys: The configuration keys that were passed as keyword arguments.
     """
 
     has_optimizer: bool
@@ -128,7 +128,7 @@ class Options:
             )
 
     def is_elastic(self, e: Experiment) -> bool:
-        """Return whether the other ranks continue without one that is slow or lost, which needs an `ElasticTraining`."""
+        """Return whether the other ranks continue without one that is slow, hangs or has crashed, which needs an `ElasticTraining`."""
         wanted = bool(e.transport.patience) or e.transport.on_loss == "continue"
         return wanted and self.inside(e) and e.algorithm["name"] == "pairs"
 
@@ -163,7 +163,7 @@ class Options:
         return ""
 
     def _parsed(self, default: str) -> Experiment:
-        """Parse the arguments or the file. The method `default` applies if the keyword arguments name none."""
+        """Return the configuration from the file or the keyword arguments of `join`. If the arguments name no method, `default` is used."""
         arguments = read(self.config) if self.config else self.keys
         e = load(self.config) if self.config else configure(**{"algorithm": default, **self.keys})
         transport = arguments.get("transport")
@@ -207,8 +207,8 @@ class Options:
     def _pairs(self) -> Experiment | None:
         """Return the configuration with "pairs", the default method, or None if it does not apply.
 
-        It does not apply to the defaults of older releases, to a static graph, or with keys that it lacks, such as a
-        compressor.
+        The method does not apply with the defaults of older releases, on a static graph, or if the user has given a key
+        that "pairs" does not accept, such as a compressor.
         """
         if self.defaults is Defaults.CURRENT:
             with suppress(ConfigError):

@@ -33,7 +33,7 @@ _OWNERS: weakref.WeakValueDictionary[int, Overlap] = weakref.WeakValueDictionary
 
 
 class PendingParameter(torch.nn.Parameter):
-    """A parameter has this class while its exchange is unfinished.
+    """The class that a parameter has while its exchange is unfinished.
 
     Any use of its values first waits for the neighbors' messages.
     """
@@ -69,7 +69,7 @@ def unguarded() -> AbstractContextManager[Any]:
 
 
 class Overlap:
-    """This class defers the end of an exchange for each parameter of a model until that parameter is used.
+    """A mechanism that defers the end of an exchange for each parameter of a model until that parameter is used.
 
     Args:
         complete: A function that completes the exchange up to a given parameter, or for all parameters if it gets None.
@@ -91,8 +91,8 @@ class Overlap:
     def defer(self, pending: list[torch.Tensor]) -> None:
         """Make these parameters wait for their exchange on first use.
 
-        They must be in the order in which the engine updates them. Parameters whose use cannot be intercepted are
-        completed at once.
+        The parameters must be in the order in which the engine updates them. Parameters whose use cannot be intercepted
+        are completed at once.
         """
         compiled = bool(torch._dynamo.convert_frame.input_codes.seen)  # compiled code reads memory directly
         exposed = [k for k, p in enumerate(pending) if compiled or self._scripted or not _can_be_guarded(p)]

@@ -31,7 +31,7 @@ def plain_name(name: str) -> str:
 
 @dataclass(frozen=True)
 class Span:
-    """A span is a range of entries of a flattened parameter. It begins at a multiple of the quantization block size."""
+    """A range of entries of a flattened parameter. It begins at a multiple of the quantization block size."""
 
     begin: int
     end: int
@@ -54,12 +54,12 @@ class Span:
 
 
 class Exchanged:
-    """This class presents a tensor that is exchanged between ranks as a flat vector in ranges, without copying it.
+    """A tensor that is exchanged between ranks, presented without a copy as a flat vector that is split into ranges.
 
     Attributes:
-        order: This permutation of the dimensions defines how the tensor is flattened. It is the same on all ranks.
-        dtype, home: The method keeps its state for this tensor in this dtype and on this device.
-        gpu: This is the index of the tensor's GPU, or None if it is not on a GPU or CuPy is missing.
+        order: The permutation of the dimensions that defines how the tensor is flattened. It is the same on all ranks.
+        dtype, home: The dtype and the device of the state that the method keeps for this tensor.
+        gpu: The index of the tensor's GPU, or None if it is not on a GPU or CuPy is missing.
     """
 
     def __init__(self, name: str, tensor: torch.Tensor, order: tensors.Order):
@@ -118,14 +118,14 @@ def distinct(parameters: dict[str, Exchanged]) -> list[Exchanged]:
 
 
 class ModelParameters:
-    """This class holds the parameters that a model had at `join`, and tracks which of them are exchanged between ranks.
+    """The parameters that a model had at `join`, and a record of which of them are exchanged between ranks.
 
     Attributes:
-        named: This maps the name of every parameter to the parameter.
-        exchanged: This holds the parameters that have been trainable at any step, in the model's order. One that is
-            frozen again is still exchanged, so that the ranks converge to the same value.
-        trainable_at_join: This lists the names of the parameters that were trainable when `join` was called.
-        orders: This maps each parameter's name to the order of its dimensions in memory on rank 0.
+        named: All parameters, by name.
+        exchanged: The parameters that have been trainable at any step, in the model's order. One that is frozen again
+            is still exchanged, so that the ranks converge to the same value.
+        trainable_at_join: The names of the parameters that were trainable when `join` was called.
+        orders: The order of each parameter's dimensions in memory on rank 0, by name.
     """
 
     def __init__(self, model: torch.nn.Module, orders: dict[str, tensors.Order]):

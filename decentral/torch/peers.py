@@ -136,7 +136,7 @@ def _close_earlier(job: Job, model: torch.nn.Module) -> None:
 
 
 class Peers:
-    """This object represents the ranks that train one model, each on its own data. `join` returns it.
+    """The ranks that train one model, each on its own data. `join` returns this object.
 
     A method that is marked COLLECTIVE must be called on all ranks. A rank that calls it after fewer steps than the
     others waits for them, and its weights do not change meanwhile. So the ranks' data sets may differ in length.
@@ -161,7 +161,7 @@ class Peers:
 
     @property
     def rank(self) -> int:
-        """Return the number of this rank. After ranks were lost, the others are numbered from 0 again."""
+        """Return the number of this rank. After ranks have crashed or timed out, the others are numbered from 0 again."""
         return self._training.job.numbering()[0]
 
     @property
@@ -177,7 +177,7 @@ class Peers:
 
     @property
     def agents(self) -> int:
-        """Return the number of agents."""
+        """Return the number of agents. An agent is one rank, or a group of ranks that share a model through FSDP or DDP."""
         job = self._training.job
         return job.ranks.size if job.is_lane else self.ranks
 
@@ -215,7 +215,7 @@ class Peers:
         """Iterate over the step numbers up to `stop`, continuing after the previous loop or after `resume`.
 
         A straggler under `patience`, or a rank that returns after a hang, skips steps so that all ranks finish
-        together. A step in which the script makes a collective call is skipped only by a rank that was lost.
+        together. A step in which the script makes a collective call is skipped only by a rank that had timed out.
 
         Args:
             stop: The step before which the loop ends.
@@ -381,7 +381,7 @@ class Peers:
     def close(self, average: bool = False) -> None:
         """Wait for the other ranks, remove the hooks and free the method's memory. This call is COLLECTIVE.
 
-        This also happens at the end of the script.
+        A training that is still open is closed at the end of the script.
 
         Args:
             average: Whether to replace the model's values with their mean over the ranks, as computed by `average`.

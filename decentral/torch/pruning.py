@@ -64,16 +64,15 @@ BATCH = 128
 
 @dataclass(frozen=True)
 class Seen:
-    """This record holds the statistics of one linear layer's inputs and outputs over the calibration samples.
+    """The statistics of one linear layer's inputs and outputs over the calibration samples.
 
     Attributes:
-        inputs: This is the norm ‖X_j‖ of each input feature.
-        outputs: This is the norm ‖Y_k‖ of each output feature.
-        mean: This is the mean of each input feature.
-        variance: This is the variance of each input feature.
-        length: This is the mean number of tokens in a sequence, or 1 if the samples are not sequences.
-        within: This is the mean variance of each input feature within a sequence, or None if the samples are not
-            sequences.
+        inputs: The norm ‖X_j‖ of each input feature.
+        outputs: The norm ‖Y_k‖ of each output feature.
+        mean: The mean of each input feature.
+        variance: The variance of each input feature.
+        length: The mean number of tokens in a sequence, or 1 if the samples are not sequences.
+        within: The mean variance of each input feature within a sequence, or None if the samples are not sequences.
     """
 
     inputs: Array
@@ -131,7 +130,7 @@ READINGS = {
 
 
 def readings(methods: Iterable[str]) -> list[str]:
-    """Return a note for each score or refinement in `methods` that is listed in `READINGS`."""
+    """Return a note for the user about each score or refinement in `methods` that is reconstructed from a paper."""
     parts = {part for method in methods for part in method.split("+")}
     return [f"{name} is reconstructed: {why}" for name, why in READINGS.items() if name in parts]
 
@@ -374,14 +373,14 @@ def remove(
 
 @dataclass(frozen=True)
 class Pruned:
-    """This record holds the result of pruning the mean model of a run.
+    """The result of pruning the mean model of a run.
 
     Attributes:
-        method: This is the pruning method, or "" for the unpruned model.
-        sparsity: This is the fraction or pattern that was requested.
-        metrics: These are the model's metrics, on the test set if there is one.
-        kept: This is the fraction of weights that each layer keeps.
-        path: This is the file that holds the model.
+        method: The pruning method, or "" for the unpruned model.
+        sparsity: The fraction or pattern that was requested.
+        metrics: The model's metrics, on the test set if there is one.
+        kept: The fraction of weights that each layer keeps.
+        path: The file that holds the model.
     """
 
     method: str
@@ -456,7 +455,9 @@ def prune_run(
 
 
 def _finished(folder: Path) -> tuple[Experiment, Array]:
-    """Return a run's configuration, changed to a method that needs no set-up, and its flat mean model.
+    """Return the configuration of the run in `folder`, and the mean of its final models as a flat vector.
+
+    The configuration is changed to D-PSGD on the CPU, which needs no set-up.
 
     Raises:
         ConfigError: If the run is not finished, or did not train a PyTorch model.

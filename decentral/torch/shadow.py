@@ -20,7 +20,7 @@ LastSent = Callable[[str], torch.Tensor]
 
 
 class Shadow:
-    """This class holds a copy of a model's weights, which exchanges update in place of the model while this rank is idle.
+    """A copy of a model's weights, which is updated instead of the model when this rank exchanges outside an optimizer step.
 
     The copy exists only from the first such exchange until the next optimizer step.
     """
@@ -39,7 +39,7 @@ class Shadow:
     def mark(self, only: torch.Tensor | None = None) -> None:
         """Record a sample of the weights, to detect later whether the script has replaced them.
 
-        `only` limits it to one parameter.
+        If `only` is given, only the sample of that parameter is renewed.
         """
         for k, run in enumerate(self._runs):
             if only is None or run.parameter.tensor is only:
@@ -52,7 +52,10 @@ class Shadow:
 
     @contextmanager
     def in_place(self, last_sent: LastSent) -> Iterator[None]:
-        """Make the parameters point to the copied weights within the block, so that updates leave the originals unchanged."""
+        """Make the parameters point to the copied weights within the block, so that updates leave the originals unchanged.
+
+        If the script has swapped in other weights, the copy starts from `last_sent(name)`, the values that the neighbors last received.
+        """
         # Copies that stood in for swapped weights are dropped at the next step, and with them whatever is done here.
         swapped_back = bool(self._copies) and self._fingerprint is None and self.holds_trained_weights()
         if not self._copies or swapped_back:

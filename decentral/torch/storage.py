@@ -37,11 +37,11 @@ _TEMPORARY = re.compile(rf"\.{_NAME.pattern}\.part\w*")
 
 
 class Saved(NamedTuple):
-    """This tuple identifies the checkpoint that one call of `Peers.save` has written.
+    """The identifier of the checkpoint that one call of `Peers.save` has written.
 
     Attributes:
-        done: This is the user's progress counter, which was passed to `Peers.save`.
-        repeat: This number distinguishes saves whose other fields are equal, so that their files are never mixed.
+        done: The user's progress counter, which was passed to `Peers.save`.
+        repeat: A number that distinguishes saves whose other fields are equal, so that their files are never mixed.
     """
 
     steps: int
@@ -59,7 +59,7 @@ class Saved(NamedTuple):
 
 
 class File(NamedTuple):
-    """This tuple describes one rank's file of a checkpoint.
+    """One rank's file of a checkpoint.
 
     `whole` is false for the temporary file of an unfinished write.
     """
@@ -71,7 +71,7 @@ class File(NamedTuple):
 
 
 class Folder:
-    """This class lists the checkpoint files that any rank sees in a folder, which need not be on a shared file system.
+    """The checkpoint files that any rank sees in a folder, which need not be on a shared file system.
 
     All ranks must create it together.
     """
@@ -92,7 +92,7 @@ class Folder:
     def newest(self) -> Saved | None:
         """Return the newest complete checkpoint, or None if the folder has none.
 
-        It raises ConfigError if it has only incomplete ones.
+        ConfigError is raised if the folder has only incomplete checkpoints.
         """
         if complete := self.complete():
             return max(complete, key=lambda saved: (saved.progress, saved.ranks == self._ranks.size, saved.repeat))
@@ -177,7 +177,7 @@ def write(path: Path, state: dict[str, Any]) -> None:
 def read(path: Path) -> dict[str, Any]:
     """Load a checkpoint file by memory mapping.
 
-    It raises ConfigError if it is missing or damaged, has a newer format, or holds objects that could run code.
+    ConfigError is raised if the file is missing or damaged, has a newer format, or holds objects that could run code.
     """
     if not path.is_file():
         raise ConfigError(
@@ -201,7 +201,7 @@ def read(path: Path) -> dict[str, Any]:
 def _verify(path: Path) -> None:
     """Raise BadZipFile if a CRC checksum in a checkpoint file is wrong.
 
-    PyTorch writes these by default, but does not check them.
+    PyTorch writes the checksums by default, but does not check them.
     """
     with zipfile.ZipFile(path) as archive:
         if any(member.CRC for member in archive.infolist()) and archive.testzip():

@@ -1,7 +1,7 @@
-"""This module tracks the active ranks of one model, called its *team*, and the graph between them.
+"""This module tracks the *active* ranks of one model, which take part in its exchanges, and the graph between them.
 
-A rank that has stopped training leaves the team. The graph is then repaired as it is after a rank has died, and the
-remaining ranks get their own MPI communicator.
+The active ranks form the model's *team*. A rank that has stopped training leaves the team. The graph is then repaired
+as it is after a rank has died, and the remaining ranks get their own MPI communicator.
 """
 
 from __future__ import annotations
@@ -39,13 +39,14 @@ MODELS = 5_000
 
 @dataclass
 class Partners:
-    """This class tells one rank with which neighbor it is paired in each exchange.
+    """The schedule that tells one rank with which neighbor it is paired in each exchange.
 
     Attributes:
-        weights: This is the mixing matrix, whose graph is split into the matchings that the exchanges cycle through.
-        names: This lists the launcher's rank of each agent.
-        agent: This is the number of this rank's agent in the graph.
-        rotates: If this is true, a matching is skipped at regular intervals; see `Team.rotates`.
+        weights: The mixing matrix, whose graph is split into the matchings that the exchanges cycle through.
+        names: The rank of each node (agent) of the graph, as the launcher numbered it.
+        agent: The number of this rank's agent in the graph.
+        rotates: Whether a matching is skipped at regular intervals, so that optimizers that step in turn do not always
+            meet the same partners.
     """
 
     weights: MixingMatrix
@@ -70,18 +71,19 @@ class Partners:
 
 
 class Team:
-    """This class holds the active ranks of one model, and their communication channels.
+    """The ranks that currently take part in the exchanges of one model, and their communication channels.
+
+    These ranks are called active. A rank becomes inactive if it stops training while the others go on, as when its data run out.
 
     Attributes:
-        experiment: This configures the graph and the method for all ranks that called `join`.
-        has_optimizer: This is true if the script has passed an optimizer to `join`.
-        names: This lists the active ranks by the numbers that the launcher gave them.
-        ranks: This is the group of the active ranks, for collective calls. On an inactive rank, it holds only that
-            rank.
-        hood: This is the neighborhood that the last call of `connect` has built.
-        direct: This counts the bytes and the waiting time of the links that `link` returns.
-        rotates: This is true if several optimizers update the same parameter. They exchange in turn, so with a fixed
-            cycle of matchings each of them might always meet the same partners.
+        experiment: The configuration of the graph and the method for all ranks that called `join`.
+        has_optimizer: Whether the script has passed an optimizer to `join`.
+        names: The active ranks, as the launcher numbered them.
+        ranks: The group of the active ranks, for collective calls. On an inactive rank, it holds only that rank.
+        hood: This rank's connection to its neighbors in the graph, as built by the last call of `connect`.
+        direct: The bytes sent and the seconds waited in exchanges with a single partner, which use `link` instead of `hood`.
+        rotates: Whether the cycle of matchings that pairs the ranks skips one matching at regular intervals. It does if several
+            optimizers update the same parameter in turn, because each optimizer might otherwise always meet the same partners.
     """
 
     hood: Neighborhood
@@ -109,7 +111,7 @@ class Team:
 
     @property
     def is_complete(self) -> bool:
-        """Return whether all ranks of the job are active."""
+        """Return whether all ranks of the job take part in the exchanges."""
         return self.names == self._job.ranks.names
 
     def form(self, group: Ranks, stays: bool) -> None:
@@ -172,12 +174,18 @@ class Team:
         return Link(self._job.mailbox(), partner, (self._number, exchange), self.direct, where, self._job.poll)
 
     def place(self) -> list[int]:
-        """Return this rank's agent, followed by its neighbors. A saved communication state is valid only for the same list."""
+        """Return this rank's node number in the graph, followed by those of its neighbors.
+
+        A checkpoint stores this list, because the saved state of the method is valid only at the same place in the graph.
+        """
         agent = int(self.hood.agents[0])
         return [agent, *self.hood.graph.neighbors(agent).tolist()]
 
     def open_channel(self, number: int, long: bool = False) -> Channel:
-        """Open a stream of messages to all neighbors. The `Monitor` uses number 0, and an engine may use 1 and 2."""
+        """Open a stream of messages to all neighbors.
+
+        `number` selects the stream's MPI tags. The `Monitor` uses 0, and an engine may use 1 and 2.
+        """
         from decentral.neighborhood.channel import Channel  # it starts MPI
 
         neighbors = self.hood.placement[self.place()[1:]].tolist()
@@ -185,7 +193,7 @@ class Team:
         return self._channels[-1]
 
     def drain(self, where: str) -> None:
-        """Wait until all messages of the channels have been sent."""
+        """Wait until all messages of the channels have been sent. `where`, such as "after step 5", appears in a timeout error."""
         for channel in self._channels:
             channel.drain(where)
 

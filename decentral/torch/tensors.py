@@ -236,7 +236,7 @@ def _multipliers(device: torch.device) -> torch.Tensor:
 
 
 def fingerprint(tensors: Iterable[torch.Tensor], devices: bool = True) -> int:
-    """Return a hash below 2^61 of the tensors' values and order. With `devices`, it also tells GPU from CPU tensors."""
+    """Return a hash below 2^61 of the tensors' values and order. With `devices`, equal GPU and CPU tensors hash differently."""
     found = 0
     for t in tensors:
         for part in chunks(t):

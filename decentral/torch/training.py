@@ -43,16 +43,16 @@ SHORT_GAP = 32
 
 @dataclass
 class Attendance:
-    """This record counts the steps in which this rank has trained or been idle, to decide when the others continue without it.
+    """Counts of the steps in which this rank has trained or been idle, which decide when the others continue without it.
 
-    While a rank is idle, its dual variable stands in for its data. That suits a short pause at the end of each epoch,
-    but would bias the other ranks' weights in the long run.
+    An idle rank takes part in the exchanges without computing gradients, and its dual variable stands in for its data.
+    That suits a short pause at the end of each epoch, but would bias the other ranks' weights in the long run.
 
     Attributes:
-        idle: This counts the steps that the other ranks have made since this rank last trained.
-        active: This counts this rank's own steps since its last idle period.
-        last_gap: This is the length of that idle period, in steps.
-        finished: This is true if this rank has called `close`, or its script has ended.
+        idle: The number of steps that the other ranks have made since this rank last trained.
+        active: The number of this rank's own steps since its last idle period.
+        last_gap: The length of that idle period, in steps.
+        finished: Whether this rank has called `close`, or its script has ended.
     """
 
     idle: int = 0
@@ -76,7 +76,7 @@ class Attendance:
 
 @dataclass
 class Iteration:
-    """This record holds the step number that `Peers.range` last yielded, and whether the optimizer has stepped since."""
+    """The step number that `Peers.range` last yielded, and whether the optimizer has stepped since."""
 
     step: int
     stepped: bool = False
@@ -87,18 +87,19 @@ class Iteration:
 
 
 class Training:
-    """This class drives the decentralized training of one model on this rank. All ranks must create it together.
+    """The decentralized training of one model on this rank. All ranks must create it together.
 
     It receives the optimizers' events as a `Listener`, and takes part in collective calls as a `Member` of the job.
 
     Attributes:
-        engine: This object performs the exchanges. It is None while this rank is inactive, and after ranks have died.
-        started: If this is false, the next step begins with a synchronization of all ranks; see `Job.roll_call`.
-        gap: This is the number of iterations between two calls of `Peers.step`, or 0 if the script makes none. The
-            exchange is left to that call, unless more iterations than this pass without it.
-        is_averaged: This is true while the script is inside `Peers.averaged`.
-        folders: This holds the folders to which the training has saved checkpoints.
-        iteration: This is the current iteration of `Peers.range`, or None if the script has not used it.
+        engine: The object that performs the exchanges. It is None while the others train without this rank, and from
+            the death of a rank until the method restarts.
+        started: Whether the ranks have synchronized for their first step. If not, the next step begins with `Job.roll_call`.
+        gap: The number of iterations between two calls of `Peers.step`, or 0 if the script makes none. The exchange is
+            left to that call, unless more iterations than this pass without it.
+        is_averaged: Whether the script is inside `Peers.averaged`.
+        folders: The folders to which the training has saved checkpoints.
+        iteration: The current iteration of `Peers.range`, or None if the script has not used it.
     """
 
     synchronous = True
@@ -394,9 +395,9 @@ class Training:
     # --- changes of the team and of what is exchanged ---
 
     def _review(self, stays: bool) -> None:
-        """Restart the method if a rank has been idle for long, or if the tensors or optimizers have changed.
+        """Restart the method if a rank has computed no gradients for many steps, or if the tensors or optimizers have changed.
 
-        All active ranks must call it. `stays` tells whether this rank remains active after a restart.
+        All ranks that take part in the exchanges must call it. `stays` tells whether this rank still takes part after a restart.
         """
         self.settle()
         self.monitor.agenda.review = NEVER
@@ -415,7 +416,7 @@ class Training:
         self.regroup(group, stays, counts=stays)
 
     def regroup(self, group: Ranks, stays: bool, counts: bool) -> None:
-        """Select a new set of active ranks, and restart the method from the mean model.
+        """Select the ranks that take part in the exchanges (the active ranks), and restart the method from the mean model.
 
         All ranks of `group` must call it, after `settle`.
 
@@ -448,7 +449,10 @@ class Training:
         return self._loads.change()
 
     def watch_weights(self, fresh: bool, earlier: Change) -> None:
-        """Record a hash of the weights, so that the next step can detect whether the script has replaced them; see `LoadDetector`."""
+        """Record a hash of the weights, so that the next step can detect whether the script has replaced them.
+
+        `fresh` is true if the training has made no step yet. `earlier` is the change that the loaded checkpoint has recorded.
+        """
         self._loads.remove()
         self._loads = LoadDetector(self.parameters, fresh, earlier, self._first_batch.note)
         self.started = False
@@ -488,7 +492,7 @@ class Training:
             )
 
     def _check_weights(self, stepping: bool) -> bool:
-        """Return whether any rank's weights have changed since `watch_weights`, so that the method must restart.
+        """Return whether any rank's weights have changed since `join` or the last loaded checkpoint, so that the method must restart.
 
         This call is COLLECTIVE.
         """

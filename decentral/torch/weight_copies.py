@@ -30,12 +30,12 @@ def _is_stock(handle: Handle) -> bool:
 
 
 class WeightCopies:
-    """This class tracks the copies of a model's weights in its optimizers' states, which are exchanged like parameters.
+    """The copies of a model's weights in its optimizers' states, which are exchanged like parameters.
 
     Attributes:
-        holders: This maps a parameter's name and a key of the optimizer's state to a tensor that aliases the copy. An
+        holders: The tensors that alias the copies, by the parameter's name and the key in the optimizer's state. An
             optimizer may replace its state tensors, so `follow` refreshes the aliases before they are used.
-        found: This holds the keys of the copies that this rank has detected, but that are not exchanged yet.
+        found: The keys of the copies that this rank has detected, but that are not exchanged yet.
     """
 
     def __init__(self, parameters: ModelParameters):
@@ -71,7 +71,8 @@ class WeightCopies:
     def exchange_only(self, copies: Iterable[tuple[str, str]], handles: Iterable[Handle]) -> None:
         """Select the copies of the weights that are exchanged.
 
-        One that this rank's optimizer lacks starts as a clone of its parameter.
+        Each copy is given as a parameter's name and a key of the optimizer's state. A copy that this rank's optimizer
+        lacks starts as a clone of its parameter.
         """
         earlier = self.holders
         self.holders = {}
