@@ -25,9 +25,10 @@ CALL = "call"
 
 
 class Group:
-    """This class imitates the collectives of an MPI communicator with point-to-point messages, for one attempt of a call.
+    """A substitute for an MPI communicator, whose collectives use point-to-point messages and can be interrupted.
 
-    Its methods raise `Interrupted` if the membership view changes, or another rank commits the call.
+    A group serves one attempt of a collective call. Its methods raise `Interrupted` if the membership view (the record
+    of which ranks are alive and training) changes, or if another rank has declared the call complete.
     """
 
     def __init__(self, roster: Roster, lenient: bool):
@@ -41,7 +42,10 @@ class Group:
         self._round = 0
 
     def _swap(self, outgoing: dict[int, Array], senders: list[int], serving: bool = False) -> dict[int, Array]:
-        """Send each buffer of `outgoing` to its rank, then wait for one buffer from each of `senders` and return these by rank."""
+        """Send each buffer of `outgoing` to its rank, then wait for one buffer from each of `senders` and return these by rank.
+
+        With `serving`, this rank answers other ranks' offers to exchange parameters while it waits.
+        """
         roster, mailbox = self._roster, self._roster.mailbox
         self._check_epoch()
         self._round += 1
@@ -75,7 +79,7 @@ class Group:
     def Allreduce(self, own: Array, total: Array) -> None:
         """Write the sum of `own` over all ranks into `total`.
 
-        Each rank sums one slice in rank order, and sends it to the others.
+        The array is split into one slice per rank. Each rank sums its slice in rank order, and sends the sum to the others.
         """
         parts = dict(zip(self.names, np.array_split(own.copy(), self.size), strict=True))
         letters = self._swap({name: parts[name] for name in self._others}, self._others)
@@ -96,17 +100,18 @@ class Group:
 
 @dataclass
 class Outcome(Generic[T]):
-    """An outcome holds the result of a collective call, or the error that the call raised on all ranks."""
+    """The result of a collective call, or the error that the call raised on all ranks."""
 
     value: T | None = None
     error: DecentralError | None = None
 
 
 class Calls:
-    """This class runs this rank's collective calls, and retries them when ranks are lost or return.
+    """The runner of this rank's collective calls, which retries a call when ranks crash, hang or respond again.
 
     Attributes:
-        place: This is the position of this rank in the training script, as a loop number and a step; see `Clock`.
+        place: The position of this rank in the training script: (2k, step) inside the k-th loop over `Peers.range`, and
+            (2k + 1, 0) after that loop.
     """
 
     def __init__(self, roster: Roster, ranks: Ranks):
@@ -128,15 +133,17 @@ class Calls:
     def run(
         self, ticket: tuple[int, ...], own: Any, work: Callable[[list[Any]], tuple[T, bool]], lenient: bool = False
     ) -> Outcome[T] | None:
-        """Run a collective call until it commits. It returns None if the other ranks completed it without this one.
+        """Retry a collective call until all responsive ranks have finished the same attempt, and return its outcome.
+
+        The result is None if the other ranks completed the call without this one.
 
         Args:
-            ticket: The call's identifier from `new_ticket`, or an empty tuple for the synchronization before a first
-                step.
-            own: The value that this rank sends to the others when it arrives.
-            work: A function of the values of all ranks, during which the job's `Ranks` holds only the participants. It
-                returns the result, and whether it executed the call that the ticket identifies.
-            lenient: Whether a busy rank is awaited for as long as it answers heartbeats; see `Wait`.
+            ticket: The call's identifier from `new_ticket`, or an empty tuple for the synchronization before a first step.
+            own: The value that this rank sends to the others when it enters the call.
+            work: The body of the call, which receives the `own` of each participant. It returns the result, and a flag that
+                is false if it only ran the synchronization before a first step. While it runs, the collectives of the job's
+                `Ranks` include only the participants.
+            lenient: Whether to wait beyond the timeout for a busy rank, as long as that rank answers heartbeats.
         """
         roster = self.roster
         outcomes: dict[tuple[int, int], Outcome[T]] = {}

@@ -32,7 +32,7 @@ optimizer's state.
 
 @dataclass(frozen=True)
 class Description:
-    """This record describes a tensor of the sending rank, so that the receiver can tell whether its own differs."""
+    """The shape, type and hash of a tensor on the sending rank, from which the receiver tells whether its own differs."""
 
     shape: tuple[int, ...]
     dtype: torch.dtype
@@ -67,7 +67,7 @@ def refuse(link: Link) -> None:
 
 
 def give(link: Link, parameters: ModelParameters, handles: Iterable[Handle], counters: Any) -> Steps[None]:
-    """Send this rank's model, optimizer states and step `counters` to a rank that is catching up."""
+    """Send this rank's model, optimizer states and step `counters` over `link` to a rank whose model is out of date."""
     own = dict(_entries(parameters, handles))
     listed = {key: Description.of(value) for key, value in own.items() if _is_dense(value)}
     listed |= {key: value for key, value in own.items() if isinstance(value, int | float)}  # type: ignore[misc]
@@ -87,7 +87,7 @@ def give(link: Link, parameters: ModelParameters, handles: Iterable[Handle], cou
 def take(link: Link, parameters: ModelParameters, handles: dict[str, Handle]) -> Steps[Any]:
     """Overwrite this rank's model and optimizer states with those of the rank at the other end of `link`.
 
-    It returns the sender's step counters, or None if the sender refuses.
+    This coroutine returns the sender's step counters, or None if the sender refuses to send its state.
     """
     answer = pickle.loads((yield from link.receive(LIST)).data)
     if answer is None:
@@ -114,9 +114,10 @@ def take(link: Link, parameters: ModelParameters, handles: dict[str, Handle]) ->
 
 
 def _make_room(key: Key, entry: Any, own: Any, parameters: ModelParameters, handles: dict[str, Handle]) -> Any:
-    """Return the entry of an optimizer's state that will receive the sender's value, and create it if it is missing.
+    """Return the entry of an optimizer's state that will receive the sender's value, or None if the optimizer is missing.
 
-    An optimizer has no state before its first step. A plain number is stored at once.
+    `entry` is the sender's plain number, which is stored at once, or the `Description` of its tensor. `own` is this rank's
+    current value. If that is not a dense tensor, as before the optimizer's first step, a tensor of zeros is created.
     """
     label, name, state_key = key
     optimizer = handles[label].optimizer if label in handles else None

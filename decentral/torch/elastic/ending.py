@@ -15,7 +15,7 @@ _pending: list[Abort] = []
 
 
 class Abort:
-    """This object calls MPI_Abort when Python destroys it, which happens after the script's `atexit` functions have run."""
+    """An object that calls MPI_Abort when Python destroys it, which happens after the script's `atexit` functions have run."""
 
     def __init__(self, roster: Roster):
         self._comm: Any = roster.mailbox.comm
@@ -34,10 +34,10 @@ class Abort:
 
 
 def end(roster: Roster) -> list[int]:
-    """Prepare to exit without waiting for lost ranks, after the last collective call.
+    """Prepare to exit after the last collective call, without waiting for ranks that have crashed or hang.
 
-    If ranks hang, the lowest responsive rank schedules an MPI_Abort and returns their numbers. Otherwise the returned
-    list is empty.
+    If ranks hang, the lowest responsive rank schedules an MPI_Abort for its own exit, and returns the hanging ranks. In
+    all other cases the returned list is empty.
     """
     present, mailbox = roster.present(), roster.mailbox
     hanging = roster.hanging()

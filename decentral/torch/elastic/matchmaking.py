@@ -40,15 +40,15 @@ class State(Enum):
 
 
 class Position(NamedTuple):
-    """This status message tells other ranks how far its sender is in the exchanges of one model.
+    """A status message that tells other ranks how far its sender is in the pairwise exchanges of one model.
 
     Attributes:
-        meeting: This counts the collective calls so far. The exchanges may be renumbered after each.
-        exchange: This is the number of the sender's current or next exchange, or of its request to catch up.
-        to: This is the rank to which the sender makes an offer or a request, or -1 if there is none.
-        step_time: This is the sender's median time per step, in seconds.
-        sample: An offer includes these few entries of the sender's model, from which the partner estimates their
-            distance.
+        meeting: The number of collective calls so far. The exchanges may be renumbered after each call.
+        exchange: The number of the sender's current or next exchange, or of its request for an up-to-date model.
+        to: The rank to which the sender offers an exchange, or from which it requests the model, or -1 for none.
+        step_time: The sender's median time per step, in seconds.
+        sample: A few entries of the sender's model, sent with an offer so that the partner can estimate the distance
+            between the two models.
     """
 
     meeting: int = -1
@@ -68,9 +68,10 @@ UNKNOWN = Position()
 
 
 class ElasticLink(Link):
-    """This link to one partner raises `Interrupted` instead of waiting for a message that will not arrive.
+    """A message channel to one partner that raises `Interrupted` instead of waiting for a message that will not arrive.
 
-    That happens if either rank is declared lost, or if `withdrawn()` becomes true before the partner's first message.
+    A wait is interrupted if either rank is declared lost (crashed or timed out), or if `withdrawn()` reports that the
+    partner has given up before its first message.
     """
 
     def __init__(
@@ -101,12 +102,13 @@ class ElasticLink(Link):
 
 
 class Matchmaker:
-    """This class negotiates with other ranks which pairwise exchanges of one model this rank takes part in.
+    """The negotiator that decides with other ranks which pairwise exchanges of one model this rank takes part in.
 
     Attributes:
-        patience: This rank waits for a partner at most this multiple of its own step time. With 0, it waits until the
-            partner arrives or is lost.
-        view: This is the hash of the membership view that the model's training has adopted. `Roster.view` may be newer.
+        patience: The longest wait for a partner, as a multiple of this rank's step time. With 0, this rank waits until
+            the partner arrives, crashes or times out.
+        view: The hash of the membership view (which ranks are alive and training) on which the current choice of
+            partners is based. `Roster.view` may be newer.
     """
 
     def __init__(self, roster: Roster, model: int, patience: float, traffic: Traffic):
@@ -137,9 +139,10 @@ class Matchmaker:
         return self.roster.positions.get((self.model, name), UNKNOWN)  # type: ignore[no-any-return]
 
     def announce(self, names: list[int], exchange: int, state: State, to: int = -1, sample: Any = None) -> None:
-        """Send this rank's status to the ranks `names` and `to`.
+        """Send this rank's status, a `Position` built from the arguments, to the ranks `names` and to the rank `to`.
 
-        It also goes to the target of the previous offer or request, even if that rank is lost.
+        `to` is the target of an offer or a request, or -1, and only it receives `sample`. Ranks that have crashed or timed
+        out are skipped, except that the previous target is always told, so that it learns of the withdrawal.
         """
         position = Position(self.meeting, exchange, self.view, state, to, self.step_time)
         for name in {*names, to, self._last_target} - {-1}:
@@ -149,7 +152,7 @@ class Matchmaker:
         self._last_target = to
 
     def offers(self, name: int, exchange: int) -> bool:
-        """Return whether rank `name` offers the given exchange to this rank, under the same membership view."""
+        """Return whether rank `name` offers this exchange to this rank, and both agree on who is alive and training."""
         position = self.position(name)
         same_exchange = position.place == (self.meeting, exchange) and position.view == self.view
         return same_exchange and position.state is State.OFFERING and position.to == self.roster.name
@@ -159,13 +162,14 @@ class Matchmaker:
     ) -> tuple[int, ElasticLink | None]:
         """Wait for a partner, and return the number of the exchange that this rank has reached and a link to the partner.
 
-        The link is None if this rank skips the exchange.
+        The link is None if this rank skips the exchange. With `patience`, a rank that lags may jump ahead of `exchange`.
 
         Args:
+            sample: A few entries of this rank's model, which are sent with the offer.
             meanwhile: A function that is called repeatedly with the partner's rank during the wait.
 
         Raises:
-            Interrupted: If the membership view has changed, which may change the partners.
+            Interrupted: If the record of which ranks are alive and training has changed, which may change the partners.
         """
         self.roster.mailbox.discard(lambda topic: topic[:2] == (EXCHANGE, self.model))
         wait = Wait(self.roster)
@@ -223,9 +227,10 @@ class Matchmaker:
         raise Interrupted
 
     def link(self, partner: int, subject: tuple[Any, ...], withdrawn: Callable[[], bool] | None = None) -> ElasticLink:
-        """Return a link for messages to `partner`.
+        """Return a link for messages to `partner`, which `subject` distinguishes from the other links of this model.
 
-        By default it is abandoned if the partner announces a new status before it sends a message.
+        A wait for the partner's first message raises `Interrupted` once `withdrawn()` is true. By default, that is as soon
+        as the partner announces a new status.
         """
         known = self.position(partner)
         topic = EXCHANGE, self.model, *subject, *(() if withdrawn else (known.meeting, known.view))

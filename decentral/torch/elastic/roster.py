@@ -52,12 +52,12 @@ class Interrupted(Exception):
 
 @dataclass(frozen=True, order=True)
 class Commit:
-    """A commit records the most recent collective call that has completed.
+    """A record of the most recent collective call that has completed.
 
     Attributes:
-        serial: This counts the calls that have completed.
-        ticket: This identifies the call by its position in the script (a `Clock`) and its number among the calls there.
-        view: This is the hash of the membership view under which the call was made.
+        serial: The number of calls that have completed.
+        ticket: The call's identifier: its position in the script (a `Clock`), and its number among the calls there.
+        view: The hash of the membership view (which ranks are alive and training) under which the call was made.
     """
 
     serial: int = 0
@@ -66,18 +66,19 @@ class Commit:
 
 
 class Roster:
-    """The roster holds this rank's membership view, which says which ranks are lost and which train each model.
+    """This rank's membership view: its record of which ranks are lost (crashed or timed out), and which train each model.
+
+    In all methods, a `name` is a rank as the launcher numbered it.
 
     Attributes:
-        view: This is a hash of the view's counters, by which ranks check that their views are equal.
-        clock: This is the farthest position in the script that any rank is known to have reached.
-        positions: This maps a model and a rank to the last status message of that rank; see `matchmaking.Position`.
-        timeout: A rank is declared lost after this many seconds of silence. 0 disables the timeout.
-        survives: If this is true, the other ranks continue when one is lost. Otherwise the job is aborted.
-        waited: This is the total time in seconds that this rank has waited for others.
-        heard: This counts the messages and heartbeats received from each rank.
-        silence: This holds the seconds that this rank has spent waiting for each other rank since it last heard from
-            it.
+        view: A hash of the membership view, by which ranks check that their views are equal.
+        clock: The farthest position in the script that any rank is known to have reached.
+        positions: The last status message (a `matchmaking.Position`) for each pair of a model's number and a rank.
+        timeout: The seconds of silence after which a rank is declared lost, or 0 for no timeout.
+        survives: Whether the other ranks continue when one is lost. Otherwise the job is aborted.
+        waited: The total time in seconds that this rank has waited for others.
+        heard: The number of messages and heartbeats received from each rank.
+        silence: The seconds that this rank has spent waiting for each other rank since it last heard from that rank.
     """
 
     def __init__(self, mailbox: Mailbox, meanwhile: Callable[[bool], None]):
@@ -99,7 +100,7 @@ class Roster:
         self._reported: list[int] = []
 
     def move(self, mailbox: Mailbox) -> None:
-        """Switch to the mailbox of a new communicator, and mark the ranks that are missing from it as lost."""
+        """Switch to the mailbox of a new communicator, and record the ranks that are missing from it as lost (crashed)."""
         gone = set(self.mailbox.names) - set(mailbox.names)
         self.mailbox = mailbox
         for name in sorted(gone):
@@ -109,7 +110,7 @@ class Roster:
         return self.counters.get(fact, 0) % 2 == 1
 
     def present(self) -> list[int]:
-        """Return the ranks that have not been declared lost by a timeout or a failure."""
+        """Return the ranks that are not known to have crashed or timed out, as the launcher numbered them."""
         return [name for name in self.mailbox.names if not self.holds(LOST, name)]
 
     def hanging(self) -> list[int]:
@@ -117,24 +118,28 @@ class Roster:
         return [name for name in self.mailbox.names if self.holds(LOST, name) and name not in self.mailbox.dead]
 
     def note_call(self) -> None:
-        """Remember the membership view at the end of a collective call, for comparison in `has_stalled`."""
+        """Remember which ranks train each model at the end of a collective call, for comparison in `has_stalled`."""
         self._at_last_call = dict(self.counters)
 
     def has_stalled(self, name: int) -> bool:
-        """Return whether a rank has become inactive in the training of any model since the last collective call."""
+        """Return whether rank `name` has stopped training some model since the last collective call, and not resumed."""
         facts = [(RESTING, model, name) for model in self.models]
         return any(self.holds(*fact) and self.counters[fact] != self._at_last_call.get(fact) for fact in facts)
 
     def numbering(self) -> list[int]:
         """Return the launcher's numbers of the ranks, in the order that defines `Peers.rank`.
 
-        A rank that was lost and has not caught up is omitted by the others, and lists itself last.
+        A rank that crashed or timed out is omitted by the others until it has an up-to-date model again. Meanwhile it
+        lists itself last.
         """
         names = [name for name in self.mailbox.names if not self.holds(AWAY, name)]
         return names if self.name in names else [*names, self.name]
 
     def report_absences(self, silently: bool = False) -> None:
-        """Log which ranks were lost or have returned since the last report. Only the lowest remaining rank logs."""
+        """Log which ranks have crashed, timed out or returned since the last report. Only the lowest remaining rank logs.
+
+        With `silently`, the changes count as reported, but nothing is logged.
+        """
         absent = [name for name in self.mailbox.names if self.holds(AWAY, name)]
         lost = [name for name in absent if name not in self._reported]
         back = [name for name in self._reported if not self.holds(AWAY, name)]
@@ -149,7 +154,10 @@ class Roster:
             log.info(f"{several('rank', back, 'has', 'have')} returned")
 
     def declare(self, facts: dict[Fact, bool]) -> None:
-        """Set facts in the membership view, and send the view to all ranks that are not lost if it has changed."""
+        """Record each of `facts`, such as `(LOST, rank)`, as true or false in the membership view.
+
+        If this changes the view, the view is sent to all ranks that were not known to have crashed or timed out.
+        """
         audience = self.present()
         changed = {fact: self.counters.get(fact, 0) + 1 for fact, truth in facts.items() if self.holds(*fact) != truth}
         if changed:
@@ -168,9 +176,10 @@ class Roster:
                 self.tell(name, ping=ping)
 
     def tell(self, name: int, model: int = -1, position: Any = None, ping: bool = False) -> int:
-        """Send the membership view and an optional status to a rank, and return the number of bytes sent.
+        """Send the membership view to rank `name`, and return the number of bytes sent.
 
-        With `ping`, the rank is asked to reply.
+        `position` is an optional report of this rank's progress in the exchanges of the model with the number `model`.
+        With `ping`, the receiver is asked to reply.
         """
         commit = self.commit.serial, self.commit.ticket, self.commit.view
         return self.mailbox.send_note(name, (self.counters, commit, self.clock, model, position, ping))
@@ -192,7 +201,10 @@ class Roster:
             self.exclude(name, "has died")
 
     def exclude(self, name: int, why: str) -> None:
-        """Declare a rank lost and continue without it, or abort the job unless `on_loss="continue"` was given."""
+        """Declare rank `name` lost and continue without it, or abort the job unless `on_loss="continue"` was given.
+
+        `why` is a phrase for the error message, such as "has died".
+        """
         if self.holds(LOST, name):
             return
         if not self.survives:
@@ -202,19 +214,19 @@ class Roster:
         self.declare({(LOST, name): True} | self._absence(name))
 
     def _absence(self, name: int) -> dict[Fact, bool]:
-        """Return the facts for the membership view that exclude a rank from the training of all models until it has caught up."""
+        """Return the facts for `declare` that exclude rank `name` from all training until it has an up-to-date model again."""
         facts: list[Fact] = [(AWAY, name), *((RESTING, model, name) for model in self.models)]
         return dict.fromkeys(facts, True)
 
 
 class Wait:
-    """This class tracks one wait for other ranks, and declares a rank lost if it stays silent for the timeout.
+    """One wait for other ranks, during which a rank that stays silent for the timeout is declared lost.
 
     The silent time is summed in small increments, so that a rank that was itself suspended does not blame the others.
 
     Args:
         lenient: Whether a rank may be busy for any length of time, as with a final evaluation, provided that it answers
-            heartbeats. This does not apply to a rank that has become inactive since the last collective call.
+            heartbeats. This does not apply to a rank that has stopped training a model since the last collective call.
     """
 
     def __init__(self, roster: Roster, lenient: bool = False):
@@ -231,8 +243,8 @@ class Wait:
         """Sleep briefly, process incoming messages, and check the awaited ranks `names` for a timeout.
 
         Args:
-            serving: Whether this rank should answer offers of exchanges meanwhile, because it makes no step during the
-                wait.
+            serving: Whether to also answer other ranks that offer to exchange parameters or request this rank's model.
+                They would otherwise wait for this rank's next training step.
         """
         roster = self._roster
         begun = time.monotonic()

@@ -27,7 +27,10 @@ log = logs.Logger(__name__, stderr=True)
 
 
 class ElasticTeam(Team):
-    """This team can change its active ranks without a collective call. Only its first `connect` is collective."""
+    """The ranks that currently train one model, which can change without a collective call.
+
+    Only the first call of `connect` is collective.
+    """
 
     _connection: Connection | None = None
 
@@ -45,13 +48,13 @@ class ElasticTeam(Team):
 
 
 class Counters(NamedTuple):
-    """A rank that catches up receives these counters together with the weights.
+    """The progress of the training, which a rank with an out-of-date model receives together with the current weights.
 
     Attributes:
-        steps: This counts the training steps.
-        meeting: This counts the collective calls; see `Position.meeting`.
-        exchange: This is the number of the next exchange.
-        started: This is the value of `Training.started`.
+        steps: The number of training steps so far.
+        meeting: The number of collective calls so far.
+        exchange: The number of the next exchange.
+        started: Whether the ranks have made the synchronization that precedes the first step.
     """
 
     steps: int
@@ -61,7 +64,10 @@ class Counters(NamedTuple):
 
 
 class ElasticTraining(Training):
-    """This `Training` uses the method "pairs", and takes its active ranks from the membership view of the job's `Roster`."""
+    """The training of one model with the method "pairs", which continues while ranks are slow, hang or crash.
+
+    The job's `Roster` determines which ranks are active, that is, currently train the model.
+    """
 
     synchronous = False
     engine: PairsEngine
@@ -87,18 +93,19 @@ class ElasticTraining(Training):
     # --- following the membership view ---
 
     def _count_departures(self) -> int:
-        """Return how often ranks have become inactive in the training of this model."""
+        """Return how many times any rank has stopped training this model, for example by crashing or stalling."""
         counts = (count for fact, count in self.roster.counters.items() if fact[:2] == (RESTING, self.number))
         return sum((count + 1) // 2 for count in counts)
 
     def _facts(self, kind: str) -> set[tuple[Any, ...]]:
-        """Return the arguments of all facts of this kind that the membership view holds for this model."""
+        """Return the details of this model's `Roster` entries of one kind, such as `(parameter_name,)` for `THAWED`."""
         return {fact[2:] for fact in self.roster.counters if fact[:2] == (kind, self.number)}
 
     def follow_view(self) -> None:
-        """Adopt the active ranks and the exchanged parameters of the current membership view.
+        """Update the training to the `Roster`'s current record of which ranks train and which parameters are exchanged.
 
-        An exchange in progress is completed first, with the dual variables that it began with.
+        An exchange in progress is completed first, with the dual variables that it began with. Then the dual variables
+        are reset to zero if a rank has stopped training.
         """
         if self.matchmaker.view == self.roster.view and self.connected:
             return
@@ -114,7 +121,7 @@ class ElasticTraining(Training):
         return [name for name in self.roster.present() if not self.roster.holds(RESTING, self.number, name)]
 
     def _rebuild(self, names: list[int]) -> None:
-        """Create a new engine for the active ranks `names`, unless they and the exchanged tensors are unchanged."""
+        """Create a new engine for training among the ranks `names`, unless these and the exchanged tensors are unchanged."""
         parameters = {*self.parameters.exchanged, *(name for (name,) in self._facts(THAWED))}
         copies = self.copies.holders.keys() | self._facts(COPY)
         same = parameters == self.parameters.exchanged.keys() and copies == self.copies.holders.keys()
@@ -194,10 +201,10 @@ class ElasticTraining(Training):
                 return
 
     def _exchange_with_partner(self, idle: bool) -> None:
-        """Agree on the next exchange with a partner, and start it.
+        """Agree on the next exchange with a partner, and start it. `idle` is true outside a training step.
 
         Raises:
-            Interrupted: If the membership view changes before a partner is found.
+            Interrupted: If the record of which ranks are alive and training changes before a partner is found.
         """
         engine, matchmaker = self.engine, self.matchmaker
         sample = self.monitor.sample()
@@ -211,10 +218,11 @@ class ElasticTraining(Training):
             matchmaker.announce(engine.partners.neighbors, engine.round, State.COMPUTING)
 
     def _while_waiting(self, partner: int) -> None:
-        """Answer requests to catch up while this rank waits for `partner`.
+        """Answer the ranks that request an up-to-date model, while this rank waits for `partner`.
 
-        The partner may itself wait for a step of another model that this rank has skipped. Without `patience`, this
-        rank avoids the deadlock by answering the partner's offers for the models that were joined earlier.
+        The partner may itself wait for this rank in an exchange of another model, whose step this rank has skipped.
+        Without `patience`, this rank avoids the deadlock by answering the partner's offers for the models that were
+        passed to `join` before this one.
         """
         self._serve_requests()
         for number, other in self.job.members.items():
@@ -222,9 +230,10 @@ class ElasticTraining(Training):
                 other.answer_offer(partner)
 
     def _rest_stalled_neighbors(self) -> None:
-        """With `patience`, declare a neighbor inactive if it has sent no status for many steps.
+        """With `patience`, exclude a neighbor from the training if it has sent no status for many steps.
 
-        No rank waits for such a neighbor, but its dual variables are missing from the sum.
+        No rank waits for such a neighbor, but without it the dual variables of the others do not sum to zero. The
+        exclusion makes the others reset theirs.
         """
         matchmaker = self.matchmaker
         for name in self.engine.partners.neighbors if matchmaker.patience and self.team.is_member else ():
@@ -240,7 +249,8 @@ class ElasticTraining(Training):
     def skip_to(self, step: int, stop: int) -> int:
         """Return the step that `Peers.range` yields next, which is at most `stop`.
 
-        It is `step`, unless this rank has fallen behind and may skip to the farthest step that any rank has reached.
+        The result is normally `step`. With `patience`, or if this rank is or just was excluded from the training, it is
+        the farthest step that any rank is known to have reached.
         """
         self.roster.poll()
         loop = 2 * self.job.loops
@@ -254,7 +264,10 @@ class ElasticTraining(Training):
     # --- catching up ---
 
     def _catch_up(self) -> None:
-        """Copy the state of an active rank, and become active again. If no rank is active, this rank keeps its own state."""
+        """Copy the model and optimizer states from a rank that is training, and rejoin the training.
+
+        If no rank is training, this rank rejoins with its own state. If the request is refused, it stays excluded.
+        """
         roster, matchmaker = self.roster, self.matchmaker
         if self.iteration is None and roster.holds(AWAY, roster.name) and not self._told_of_return:
             self._told_of_return = True
@@ -286,7 +299,10 @@ class ElasticTraining(Training):
         roster.declare({(RESTING, self.number, roster.name): False, (AWAY, roster.name): False})
 
     def _serve_requests(self, outside_step: bool = False) -> None:
-        """Answer each rank that has newly asked this one for its state, in order to catch up."""
+        """Answer each new request for this rank's model and optimizer states, by sending them or by refusing.
+
+        `outside_step` is true outside a training step, where the script may have replaced the trained weights.
+        """
         matchmaker = self.matchmaker
         for name in self.roster.present():
             position = matchmaker.position(name)
@@ -299,7 +315,7 @@ class ElasticTraining(Training):
                 self._give(name, position, self._may_give(name, position, outside_step))
 
     def _may_give(self, name: int, request: Position, outside_step: bool) -> bool:
-        """Return whether this rank can send its state to the rank `name` now."""
+        """Return whether this rank can now send its model and optimizer states to rank `name`, which has requested them."""
         roster = self.roster
         if request.view != roster.view:  # The loss of a rank might interrupt only one end of the transfer.
             return False
@@ -364,9 +380,10 @@ class ElasticTraining(Training):
             self.roster.declare({(RESTING, self.number, self.roster.name): True})
 
     def _sit_out(self, until: int) -> None:
-        """Advance to the exchange number `until` without a partner.
+        """Skip the exchanges before the one with the number `until`, without communicating.
 
-        Without `patience`, an active rank makes the exchanges before it as idle steps, as in synchronous training.
+        Without `patience`, a rank that is training still runs the local bookkeeping of each skipped exchange, as a rank
+        without gradients does in synchronous training.
         """
         engine = self.engine
         if not self.matchmaker.patience and self.team.is_member:
@@ -379,7 +396,10 @@ class ElasticTraining(Training):
         return False
 
     def depart(self, steps: int) -> None:
-        """Agree on the active ranks and on the number of the next exchange. All ranks of the collective call must call it."""
+        """Agree on which ranks train, on the step count and on the next exchange, once all have reached a collective call.
+
+        `steps` is the highest step count of the participants, all of which must call this method.
+        """
         self.follow_view()
         self._before_call = self.ranks.names, self.team.names
         if not self.team.names:
@@ -394,15 +414,15 @@ class ElasticTraining(Training):
         self._silent_since = {}
 
     def _freshest(self) -> list[int]:
-        """Return the ranks that have trained most recently. All ranks of the collective call must call it."""
+        """Return the ranks whose last training step is the latest. All participants of a collective call must call this."""
         last_steps = self.ranks.all_gather(self._trained_until)
         return [name for name, step in zip(self.ranks.names, last_steps, strict=True) if step == max(last_steps)]
 
     def conclude(self, attended: bool) -> None:
-        """Update the membership view after a collective call, and then adopt it.
+        """Record in the `Roster` which ranks train this model after a collective call, and update the training to match.
 
-        The call may have changed the active ranks, for example by loading a state. `attended` tells whether this rank
-        took part in it.
+        The call may have changed these ranks, for example by loading a checkpoint. `attended` tells whether this rank
+        took part in the call.
         """
         present, members = self._before_call
         if attended and self.team.names != members:
@@ -421,7 +441,7 @@ class ElasticTraining(Training):
         self.settle()
 
     def abandon(self) -> None:
-        """Adopt the membership view after ranks have died. The roster has already switched to MPI's new communicator."""
+        """Continue with the surviving ranks after others have died. The `Roster` already uses MPI's new communicator."""
         self.follow_view()
 
     def close(self) -> None:
