@@ -14,14 +14,14 @@ from decentral.torch.team import Team
 
 
 class Engine(Protocol):
-    """An engine exchanges one rank's parameters with its neighbors, for a fixed set of active ranks and of parameters.
+    """An engine exchanges one rank's parameters with its neighbors, for a fixed set of parameters and of active ranks.
 
-    `Training` creates a new engine whenever either set changes, at a moment when all active ranks have equal
-    parameters. The dual variables are kept in the `Correction`, and outlive the engine. To add a method, implement this
-    protocol and list the class in `engines.INSIDE_OPTIMIZER`.
+    The active ranks are those that currently train the model. `Training` creates a new engine whenever either set
+    changes, at a moment when all active ranks have equal parameters. The dual variables are kept in the `Correction`,
+    and outlive the engine. To add a method, implement this protocol and list the class in `engines.INSIDE_OPTIMIZER`.
 
     Attributes:
-        delay: If this is true, an exchange is completed only after the next gradient has been computed.
+        delay: Whether an exchange is completed only after the next gradient has been computed.
     """
 
     delay: bool
@@ -29,7 +29,7 @@ class Engine(Protocol):
     def __init__(
         self, team: Team, parameters: dict[str, Exchanged], correction: Correction, saved: dict[str, Any] | None = None
     ):
-        """Start the method, or resume it from `saved`, a result of `state_dict`. All active ranks must call it.
+        """Start the method, or resume it from `saved`, a result of `state_dict`. All ranks of `team` must call this.
 
         Raises:
             KeyError, ValueError, RuntimeError: If the saved state belongs to a different model, graph or memory format.
@@ -53,16 +53,19 @@ class Engine(Protocol):
     def finish(self, until: torch.Tensor | None = None) -> None:
         """Wait for the neighbors' messages and update the parameters.
 
-        If `until` is given, the engine may stop after that one.
+        If `until` is given, the engine may return as soon as that parameter has been updated.
         """
 
     def outside_step(self, shadow: Shadow) -> AbstractContextManager[None]:
-        """Return a context in which `exchange` and `finish` do not change the weights that the training script sees."""
+        """Return a context in which `exchange` and `finish` do not change the weights that the training script sees.
+
+        The engine defers its updates of the weights, or applies them to the copy that `shadow` holds.
+        """
 
     def poll(self, shadow: Shadow) -> None:
         """Send any replies that neighbors are waiting for, without blocking.
 
-        It is called while this rank waits for something else.
+        It is called while this rank waits for something else. `shadow` tells whether the script has replaced the weights.
         """
 
     def state_dict(self) -> dict[str, Any]:

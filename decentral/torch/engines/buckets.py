@@ -39,7 +39,7 @@ Spans = list[tuple[Exchanged, Span]]
 
 @dataclass(frozen=True)
 class Piece:
-    """A piece is a range of one parameter's entries, together with the indices of its quantization blocks in a bucket."""
+    """A range of one parameter's entries, and the indices of its quantization blocks (256 entries each) in a bucket."""
 
     parameter: Exchanged
     span: Span
@@ -48,9 +48,10 @@ class Piece:
 
 @dataclass
 class Differences:
-    """This record holds the data from which two partners decode the quantized difference of their parameters in one bucket.
+    """The data from which two partners decode the quantized difference of their parameters in one bucket (one message).
 
-    Its fields are the first arguments of `kernels.pairs.apply`.
+    The fields are the first arguments of `kernels.pairs.apply`: both ranks' 4-bit codes, each block's row in `repaired` or
+    -1, the integer differences of the blocks that needed more bits, and each block's quantization step.
     """
 
     codes: Array
@@ -64,8 +65,9 @@ class Bucket:
     """A bucket holds consecutive ranges of parameters on one device, whose quantized values are sent as one message.
 
     Attributes:
-        reaches: This holds a decaying maximum of the differences from the partner, for each matching of the graph and
-            each block of 256 entries. It determines the quantization step.
+        reaches: A decaying maximum of the differences from the partner, which determines the quantization step. It has
+            a column for each block of 256 entries, and a row (`slot`) for each matching of the graph, that is, for
+            each of the pairings of ranks that the exchanges cycle through.
     """
 
     def __init__(self, spans: Spans, reaches: torch.Tensor):
@@ -102,7 +104,10 @@ class Bucket:
         return copy
 
     def propose(self, slot: int, unit: Array) -> None:
-        """Write into `unit` the quantization step that this rank proposes for each block, in the matching number `slot`."""
+        """Write into `unit` the quantization step that this rank proposes for each block of 256 entries.
+
+        `slot` is the index of the matching (the pairing of ranks) that this exchange uses.
+        """
         reach = tensors.as_array(self.reaches[slot])
         for piece in self.pieces:
             with piece.parameter.array(piece.parameter.tensor, piece.span) as x:
@@ -113,7 +118,10 @@ class Bucket:
         return message[4 * self.blocks :].reshape(self.blocks, BLOCK // 2), message[: 4 * self.blocks].view(np.uint32)
 
     def encode(self, unit: Array, dither: Array) -> Array:
-        """Quantize the bucket's parameters, and return the message with their checksums and 4-bit codes on the bucket's device."""
+        """Quantize the bucket's parameters, and return the message with their checksums and 4-bit codes on the bucket's device.
+
+        `unit` is the quantization step of each block, and `dither` holds the random rounding offsets of both partners.
+        """
         message = self.empty((self.blocks * BYTES_PER_BLOCK,), np.uint8)
         codes, sums = self.split(message)
         for piece in self.pieces:
@@ -122,7 +130,10 @@ class Bucket:
         return message
 
     def integers(self, chosen: Array, unit: Array, dither: Array) -> Array:
-        """Return the full quantized values of the blocks `chosen`, whose indices must be ascending and on the CPU."""
+        """Return the quantized values of the blocks `chosen` as whole integers, of which `encode` keeps only four bits.
+
+        The result has shape (len(chosen), 256). The indices in `chosen` must be ascending and on the CPU.
+        """
         out = self.empty((len(chosen), BLOCK), np.int32)
         starts = np.array([piece.blocks.start for piece in self.pieces])
         their_pieces = np.searchsorted(starts, chosen, side="right") - 1
@@ -135,16 +146,19 @@ class Bucket:
         return out
 
     def mix(self, found: Differences, slot: int, weight: float) -> None:
-        """Move the parameters toward the partner's and update `reaches`, without changing the dual variables."""
+        """Move the parameters toward the partner's by `weight` times their difference, without changing the dual variables.
+
+        This also updates row `slot` of `reaches`, the decaying maximum of the differences.
+        """
         with gpus.using(self.gpu):
             for piece in self.pieces:
                 self._mix(piece, found, slot, weight, None, None, None, 0.0)
 
     def update(self, found: Differences, slot: int, weight: float | None, correction: Correction, gains: Gains) -> None:
-        """Update the dual variables from the differences to the partner.
+        """Update the dual variables from the differences to the partner, with the step sizes `gains`.
 
-        If `weight` is not None, the same kernel call also moves the parameters toward the partner's and updates
-        `reaches`.
+        If `weight` is not None, the same kernel call also does the work of `mix`: it moves the parameters toward the
+        partner's, and updates the decaying maximum of the differences.
         """
         with gpus.using(self.gpu):
             for piece in self.pieces:
@@ -183,7 +197,7 @@ class Bucket:
 
 
 class Segment:
-    """A segment groups consecutive buckets on one device, so that their quantization steps reach the host in one copy."""
+    """A group of consecutive buckets (messages) on one device, whose quantization step sizes are copied to the host at once."""
 
     def __init__(self, groups: list[Spans], slots: int):
         first = groups[0][0][0]
@@ -196,7 +210,10 @@ class Segment:
         ]
 
     def propose(self, slot: int) -> list[Array]:
-        """Return, for each bucket, a host array of the quantization steps that this rank proposes to its partner."""
+        """Return, for each bucket, a host array of the quantization steps that this rank proposes to its partner.
+
+        `slot` is the index of the matching (the pairing of ranks) that this exchange uses.
+        """
         first = self.buckets[0]
         with gpus.using(first.gpu):
             passes.begin(tensors.as_array(self._reaches), slot)
@@ -214,16 +231,16 @@ class Segment:
 
 
 def divide(parameters: Iterable[Exchanged], slots: int) -> list[Segment]:
-    """Split the parameters into buckets, and return them grouped by device.
+    """Split the parameters into buckets of one message each, and return the buckets grouped by device.
 
-    `slots` is the number of matchings of the graph.
+    `slots` is the number of matchings of the graph, that is, of the pairings of ranks that the exchanges cycle through.
     """
     by_device = groupby((one for one in parameters if one.spans), key=lambda one: one.tensor.device)
     return [Segment(_fill(group, device), slots) for device, group in by_device]
 
 
 def _fill(parameters: Iterable[Exchanged], device: torch.device) -> list[Spans]:
-    """Return the parameter ranges of each bucket.
+    """Distribute the parameters' entries over buckets of one message each, and return each bucket's (parameter, range) pairs.
 
     On a GPU, adjacent ranges of a parameter are merged to save kernel launches.
     """

@@ -25,20 +25,20 @@ from decentral.state import rows as arrays_of
 
 
 class Rounds:
-    """This class runs the rounds of a method in a coroutine, and acts as its oracle, so that the caller supplies the gradients.
+    """A driver that runs an optimization method in a coroutine, and suspends it until the caller supplies each gradient.
 
-    A coroutine cannot be saved, but a round can be replayed from the state at its start and the gradients given since.
-    Most methods change no array before their last gradient of a round. The first two rounds show which arrays a method
-    does change, and from then on only those are copied when a round starts.
+    The method sees this object as its gradient oracle. A coroutine cannot be saved, but a round can be replayed from the
+    state at its start and the gradients given since. Most methods change no array before their last gradient of a round.
+    The first two rounds show which arrays a method does change, and from then on only those are copied when a round starts.
 
     Attributes:
-        at: These are the points at which the method needs the next gradient, with shape (n, d).
-        k: This is the current round, or −1 before the first.
-        kept: This holds copies of arrays of the state as they were at the start of the round.
-        given: This lists the gradients that were supplied since the start of the round.
-        again: This lists the saved gradients that have yet to be replayed.
-        early: This names the arrays that the method changes before its last gradient of a round.
-        learning: This is true during the first two rounds, in which `early` is determined.
+        at: The points at which the method needs the next gradient, with one row per agent of this rank, shape (n, d).
+        k: The current round, or −1 before the first.
+        kept: Copies of arrays of the method's state as they were at the start of the round.
+        given: The gradients that were supplied since the start of the round.
+        again: The saved gradients that have yet to be replayed.
+        early: The names of the arrays that the method changes before its last gradient of a round.
+        learning: Whether this is one of the first two rounds, in which `early` is determined.
     """
 
     def __init__(self, setup: Setup, saved: dict[str, Any] | None = None):
@@ -59,7 +59,7 @@ class Rounds:
         self.coroutine.switch(setup, saved)
 
     def give(self, g: Agents) -> None:
-        """Supply the gradient at `at`, and run the method until it needs the next one.
+        """Supply the gradient `g` at the points `self.at`, and run the method until it needs the next one.
 
         Neighboring ranks must call this together.
         """
@@ -116,13 +116,13 @@ class Rounds:
     # --- what a method asks of its oracle ---
 
     def init(self, x: Agents) -> None:
-        """Return None, because this oracle has no estimator memory."""
+        """Return None, because this oracle keeps no state between gradients, unlike a variance-reduced estimator."""
 
     def begin(self, memory: None, x: Agents, k: int, who: Array | None = None) -> None:
-        """Start a round.
+        """Check that all agents take part in round `k`. `who` is a mask of the participants, or None for all.
 
         Raises:
-            ConfigError: If `who` leaves out an agent. The training loop computes a gradient on every rank.
+            ConfigError: If `who` leaves out an agent, because the training loop computes a gradient on every rank.
         """
         if who is not None and not who.all():
             raise ConfigError("algorithm.clients: join does not support client sampling, because all ranks take part")

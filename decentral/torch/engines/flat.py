@@ -32,11 +32,11 @@ log = logs.Logger(__name__)
 
 
 class ParameterShapes:
-    """This class describes the script's model to a method, which finds it as `oracle.problem`.
+    """The layout of the model's parameters in one flat vector, which an optimization method reads as `oracle.problem`.
 
     Attributes:
-        d: This is the number of entries of the flat vector.
-        layers: This lists, for each layer, the slices of that vector and the shapes of its parameters.
+        d: The number of entries of the flat vector.
+        layers: For each layer, a list with the slice of that vector and the shape of each of its parameters.
     """
 
     def __init__(self, parameters: dict[str, Exchanged]):
@@ -45,17 +45,18 @@ class ParameterShapes:
         self.layers = layers_of(shapes)
 
     def constants(self) -> tuple[Array, Array, Array]:
-        """Return NaN for the three constants of `Problem.constants`, which are unknown for the script's loss."""
+        """Return NaN for the smoothness, strong convexity and per-sample smoothness constants of the loss, which are unknown."""
         unknown = np.full(1, np.nan)
         return unknown, unknown, unknown
 
 
 class FlatEngine:
-    """This `Engine` runs the same code of a method as `decentral.run`. An exchange is complete when `exchange` returns.
+    """An `Engine` that runs a method of `decentral.run` on a flat vector of all parameters, and blocks in each exchange.
 
     Attributes:
-        origin: The model is the sum of this vector and the method's own vector.
-        rounds: This runs the method, and suspends it whenever it needs a gradient.
+        origin: The offset that is added to the method's iterate to obtain the parameters. It holds the initial
+            parameters if there is an optimizer and the method does not make the model sparse, and is zero otherwise.
+        rounds: The driver that runs the method, and suspends it whenever it needs a gradient.
     """
 
     delay = False
@@ -117,7 +118,7 @@ class FlatEngine:
         return self._point() + self.origin
 
     def _point(self) -> torch.Tensor:
-        """Return the method's own vector, which is relative to `origin`, without copying it."""
+        """Return the method's current iterate without copying it. Adding `origin` to it gives the model's parameters."""
         with gpus.using(self._gpu):
             return tensors.as_tensor(self.rounds.at)
 
@@ -126,10 +127,10 @@ class FlatEngine:
             p.copy_(part)
 
     def _displacement(self) -> torch.Tensor:
-        """Return the parameters as the method last wrote them, minus their current values.
+        """Return the parameters as the method last wrote them, minus their current values, as a vector of shape (1, d).
 
-        The former are first rounded to the type of each parameter, so that rounding to 16 bits does not count as a
-        step.
+        The method's values are first rounded to the type of each parameter, so that rounding to 16 bits does not count
+        as a change by the optimizer.
         """
         vector = self._model()
         for p, part in self._parts(vector):
@@ -196,9 +197,9 @@ class FlatEngine:
 
 
 def _connect(team: Team, parameters: dict[str, Exchanged], device: str) -> Setup:
-    """Connect the active ranks, and check the kernels if the method runs on a GPU.
+    """Connect the ranks that train the model, and return the method and this rank's neighborhood as a `Setup`.
 
-    The result has no oracle yet, because `Rounds` takes that role.
+    On a GPU, the kernels are checked first. The result has no gradient oracle yet, because `Rounds` takes that role.
     """
     connection = team.connect(parameters, device)
     shapes: Any = ParameterShapes(parameters)

@@ -31,12 +31,13 @@ HostGains = dict[tuple[str, str], Array]
 
 
 class Section(msgspec.Struct, array_like=True):
-    """A section is the part of a message that holds the dual step sizes (gains) of one optimizer.
+    """The part of a message that holds the step sizes (gains) for the dual variables that belong to one optimizer.
 
     Attributes:
-        parameters: This lists the indices of the optimizer's parameters.
-        missed: This lists the count of missing gradients of each parameter; see `Dual.reported`.
-        gains: This holds the concatenated gains of these parameters.
+        parameters: The indices of the optimizer's parameters.
+        missed: For each parameter, the number of steps since the last exchange in which it had no gradient, or one of
+            the negative markers `correction.SILENT` and `correction.UNEVEN`.
+        gains: The concatenated gains of these parameters.
     """
 
     parameters: list[int]
@@ -48,7 +49,7 @@ _DECODER = msgspec.msgpack.Decoder(dict[str, Section])
 
 
 def encode(correction: Correction, dtype: torch.dtype = torch.float32) -> bytes:
-    """Return a message with the dual step sizes that `Dual.close_round` last computed, as float32 or bfloat16."""
+    """Return a message with the current step sizes of all dual variables in `correction`, as float32 or bfloat16."""
     numbers = {name: number for number, name in enumerate(correction.duals)}
     by_label: dict[str, list[Dual]] = defaultdict(list)
     for label, dual in correction.all():
@@ -64,7 +65,11 @@ def encode(correction: Correction, dtype: torch.dtype = torch.float32) -> bytes:
 
 
 def read(message: Array, correction: Correction, dtype: torch.dtype = torch.float32) -> HostGains:
-    """Return the dual step sizes in a message, and pass the sender's counts of missing gradients to `Dual.compare`."""
+    """Return the dual step sizes in a message, by parameter name and optimizer label.
+
+    The message also counts the steps in which each parameter had no gradient. `Dual.compare` receives these counts, to
+    detect parameters that have gradients on some ranks only.
+    """
     parameters = correction.parameters
     found: HostGains = {}
     for label, section in _DECODER.decode(message.data).items():
@@ -101,7 +106,7 @@ def _to_homes(gains: HostGains, correction: Correction) -> Gains:
 
 
 class GainExchange:
-    """This class sends this rank's dual step sizes (gains) to all neighbors, and holds theirs for the current exchange."""
+    """The exchange of dual step sizes (gains) with all neighbors, which keeps the values for the current round."""
 
     def __init__(self, channel: Channel, correction: Correction):
         self._channel = channel
@@ -109,7 +114,10 @@ class GainExchange:
         self._gains: list[Gains] = []
 
     def send(self, dual_step: float, where: str) -> int:
-        """Compute the step sizes of the dual updates, send them to all neighbors, and return the size of the message in bytes."""
+        """Compute the step sizes of the dual updates, send them to all neighbors, and return the size of the message in bytes.
+
+        `dual_step` scales all step sizes. `where` is a phrase such as "in step 5" for the error message after a timeout.
+        """
         own: Gains = defaultdict(dict)
         for label, dual in self._correction.all():
             dual.close_round(dual_step)
@@ -129,9 +137,10 @@ class GainExchange:
         return {label for gains in self._gains for label in gains[parameter.name]}
 
     def rows(self, parameter: Exchanged, span: Span, labels: Iterable[str]) -> Array:
-        """Return the dual step sizes of this rank and its neighbors for a range of a parameter, shape (1 + degree, blocks).
+        """Return the dual step sizes of this rank and its neighbors for the entries `span` of a parameter.
 
-        If `labels` names several optimizers, the maximum over them is taken.
+        The result has a row per rank, this rank first, and a column per block of 256 entries. `labels` names the
+        optimizers whose step sizes are wanted. If there are several, the maximum over them is taken.
         """
         rows = torch.zeros(
             len(self._gains), span.blocks.stop - span.blocks.start, dtype=torch.float32, device=parameter.home

@@ -43,7 +43,7 @@ NOTHING = np.zeros(0, np.uint8)
 
 @dataclass
 class Agreement:
-    """This record holds the quantization steps, dither and dual step sizes that two partners use in one exchange."""
+    """The quantization steps, dither and dual step sizes that two partners use in one exchange."""
 
     link: Link
     slot: int
@@ -53,10 +53,10 @@ class Agreement:
 
 
 class PairsEngine:
-    """This `Engine` implements the method "pairs", which exchanges quantized parameters with one partner at a time.
+    """The `Engine` of the method "pairs", which exchanges quantized parameters with one partner at a time.
 
     Attributes:
-        round: This is the number of the next exchange, which determines the partner.
+        round: The number of the next exchange, which determines the partner.
     """
 
     def __init__(
@@ -106,7 +106,10 @@ class PairsEngine:
         self.exchange_over(link, step, idle)
 
     def exchange_over(self, link: Link | None, step: int, idle: bool) -> None:
-        """Perform the next exchange with the partner at the other end of `link`, or skip it if `link` is None."""
+        """Perform the next exchange with the partner at the other end of `link`, or skip it if `link` is None.
+
+        `idle` means that this rank has computed no gradient. It then declines the exchange unless `has_news` is true.
+        """
         number, self.round = self.round, self.round + 1
         takes_part = not idle or self.has_news()
         self._compute_gains(takes_part)
@@ -132,10 +135,10 @@ class PairsEngine:
             self._refuse_divergence(units, step)
 
     def _compute_gains(self, takes_part: bool) -> None:
-        """Compute the step sizes of the dual updates for this exchange.
+        """Compute the step sizes of the dual updates for this exchange. `takes_part` is false if this rank declines it.
 
-        They are zero for some exchanges after this rank has been idle. Its model then differs from the others because
-        it lags, and not because its data differ, so these exchanges only average the parameters.
+        The step sizes are zero for some exchanges after this rank has declined any. Its model then differs from the others
+        because it lags, and not because its data differ, so these exchanges only average the parameters.
         """
         cycle = self.partners.pairing.cycle
         for _, dual in self.correction.all():
@@ -143,10 +146,10 @@ class PairsEngine:
         self._lag = max(0, self._lag - 1) if takes_part else min(self._lag + 1, 2 * cycle)
 
     def has_news(self) -> bool:
-        """Return whether this rank should take part in an exchange while it is idle.
+        """Return whether this rank should take part in an exchange although it has computed no gradient for it.
 
-        It should if it has stepped since the last exchange, has no deferred update, and the script has not replaced its
-        weights.
+        It should if its optimizer has stepped since the last exchange, no earlier exchange still has to be applied to the
+        parameters, and the script has not replaced the weights.
         """
         stepped = any(dual.progress.travel for _, dual in self.correction.all()) or not any(self.correction.all())
         return stepped and not self._held and self._may_read_weights()
@@ -165,7 +168,11 @@ class PairsEngine:
                     )
 
     def _open(self, link: Link, number: int, slot: int, units: list[Array]) -> Steps[Agreement | None]:
-        """Swap quantization steps and dual step sizes with the partner, and return the agreed values, or None if it declines."""
+        """Swap quantization steps and dual step sizes with the partner, and return the agreed values, or None if it declines.
+
+        Both use the larger quantization step and the smaller dual step size. `number` is the number of the exchange, `slot`
+        the index of its matching (pairing of ranks), and `units` this rank's quantization steps for each bucket.
+        """
         own_units = np.concatenate([NOTHING.view(np.uint16), *units])
         own_gains = np.frombuffer(gains.encode(self.correction, torch.bfloat16), np.uint8)
         link.send(OPENING, np.concatenate([own_units.view(np.uint8), own_gains]))
@@ -183,9 +190,9 @@ class PairsEngine:
         )
 
     def _converse(self, agreement: Agreement) -> Steps[None]:
-        """Run the exchange coroutines of all buckets, `WINDOW` at a time.
+        """Exchange all buckets of parameters with the partner, up to `WINDOW` at a time, and yield whenever this must wait.
 
-        With `delay`, all codes are sent before the first yield.
+        With `delay`, the quantized values of all buckets are sent before the first yield, to overlap with the next gradient.
         """
         waiting = deque(self._swap(number, agreement) for number in range(len(self.buckets)))
         if self.delay:
@@ -205,9 +212,9 @@ class PairsEngine:
         yield from agreement.link.flush()
 
     def _swap(self, number: int, agreement: Agreement) -> Steps[None]:
-        """Exchange the quantized parameters of one bucket with the partner, and apply the update.
+        """Exchange the quantized parameters of the bucket with the index `number` with the partner, and apply the update.
 
-        This coroutine yields after it has sent its codes. With `delay`, it does not yield before that.
+        This coroutine yields after it has sent this rank's values. With `delay`, it does not yield before that.
         """
         bucket, link = self.buckets[number], agreement.link
         unit, dither = bucket.to_home(agreement.units[number]), bucket.to_home(agreement.dither)
@@ -240,9 +247,10 @@ class PairsEngine:
     def _repair(
         self, number: int, link: Link, chosen: Array, own: Array, other: Array, unit: Array, dither: Array
     ) -> Steps[Array | None]:
-        """Exchange more bits of the blocks `chosen`, whose checksums failed, and return their integer differences.
+        """Exchange more bits of the blocks `chosen` in bucket `number`, for which checksums show that four bits were too few.
 
-        It returns None if the script on either rank has replaced the weights meanwhile.
+        `own` and `other` are the two ranks' 4-bit messages. The result is this rank's quantized integers minus the
+        partner's for these blocks, or None if the script on either rank has replaced the weights meanwhile.
         """
         bucket = self.buckets[number]
         with gpus.using(bucket.gpu):
@@ -266,7 +274,10 @@ class PairsEngine:
         return steps
 
     def _trade(self, link: Link, part: tuple[int, int], bucket: Bucket, own: Array) -> Steps[Array | None]:
-        """Send additional bits of some blocks and return the partner's, or None if either rank's weights have been replaced."""
+        """Send `own`, the additional bits of some quantized values, and return the partner's bits of the same values.
+
+        The result is None if the script on either rank has replaced the weights. `part` identifies the message.
+        """
         able = self._may_read_weights()
         link.send(part, (yield from bucket.download(own)) if able else NOTHING)
         message = yield from link.receive(part)
@@ -307,7 +318,7 @@ class PairsEngine:
             self._trusted = before
 
     def poll(self, shadow: Shadow) -> None:
-        """Advance a delayed exchange without blocking, because the partner may be waiting for additional bits from this rank."""
+        """Advance an unfinished exchange without blocking, because the partner may need more bits of this rank's values."""
         if self._under_way is not None and not self._running:
             link, steps = self._under_way
             link.mailbox.advance()

@@ -39,15 +39,16 @@ The part that the method's state does not use limits how many buckets are receiv
 
 
 class Piece:
-    """A piece is a range of one parameter's entries, together with the replicas and the gossip momentum for that range.
+    """A range of n entries of one parameter, together with the replicas and the gossip momentum for that range.
+
+    A replica is the approximation of a rank's parameters that results from the quantized messages it has sent.
 
     Attributes:
-        number: This is the index of the piece in the model, which selects the random numbers of its stochastic
-            rounding.
-        state: The entry "known", shape (1 + degree, n), holds the replicas of this rank and its neighbors. The entry
-            "ball", shape (n,), holds the heavy-ball momentum of the gossip step if `mixing_momentum` is not 0.
-        known, ball: These arrays are views of the entries of `state`, for the kernels.
-        nbytes: This is the size of the piece's quantized values in a message.
+        number: The index of the piece in the model, which selects the random numbers of its stochastic rounding.
+        state: A dictionary whose entry "known", shape (1 + degree, n), holds the replicas of this rank and its neighbors.
+            The entry "ball", shape (n,), holds the heavy-ball momentum of the gossip step if `mixing_momentum` is not 0.
+        known, ball: Views of the entries of `state`, as arrays for the kernels.
+        nbytes: The size in bytes of the piece's quantized values in a message.
     """
 
     def __init__(self, parameter: Exchanged, span: Span, number: int, engine: PrimalDualEngine):
@@ -94,7 +95,7 @@ class Bucket:
 
 
 class PrimalDualEngine:
-    """This `Engine` implements "primal-dual" and "lt-admm-cc-inner", which send compressed differences to all neighbors."""
+    """The `Engine` of "primal-dual" and "lt-admm-cc-inner", which send quantized changes of the parameters to all neighbors."""
 
     def __init__(
         self, team: Team, parameters: dict[str, Exchanged], correction: Correction, saved: dict[str, Any] | None = None
@@ -145,7 +146,7 @@ class PrimalDualEngine:
                 self.buckets[-1].add(piece)
 
     def _prepare_device(self, one: Exchanged) -> None:
-        """Put the mixing weights and the agent's number where the kernels for this parameter can read them."""
+        """Store the mixing weights and this rank's index in the graph on the device whose kernels process the parameter `one`."""
         on_device = tensors.on_device(one.tensor)
         tensors.select_device(one.tensor)
         if (on_device, one.dtype) not in self._constants:
@@ -180,7 +181,7 @@ class PrimalDualEngine:
         return 4 * (2 + 2 * self.hood.m) * sum(one.blocks for one in self._parameters.values())
 
     def nbytes(self) -> int:
-        """Return an upper bound on the bytes of memory for the dual variables, the replicas and the messages in flight."""
+        """Return an upper bound on the bytes of the dual variables, the copies of own and neighbors' parameters, and the messages."""
         largest = max((bucket.nbytes for bucket in self.buckets), default=0)
         incoming = self.hood.m * min(self.message_bytes, self._window * largest)
         return self.correction.nbytes() + self._state_bytes() + self._gain_bytes() + self.message_bytes + incoming
@@ -199,8 +200,9 @@ class PrimalDualEngine:
     def exchange(self, step: int, idle: bool) -> None:
         """Quantize the changes of all parameters, and send them to the neighbors.
 
-        A parameter that has not been stepped since the last exchange is only averaged, and its dual variable does not
-        change. After a divergence, zeros are sent, so that the script can catch the error and call `close`.
+        A parameter that no optimizer has updated since the last exchange is only averaged, and its dual variable does not
+        change. Once a parameter holds NaN or infinity, zeros are sent so that the neighbors do not wait, and the script
+        can catch the `DivergedError` and call `close`. The error is not raised if `idle` is true.
         """
         if not self.buckets:
             return
@@ -243,7 +245,10 @@ class PrimalDualEngine:
             return None
 
     def _codes(self, piece: Piece) -> Array:
-        """Quantize the difference between a range of a parameter and this rank's replica, add it to the replica, and return it encoded."""
+        """Return the encoded, quantized difference between a range of a parameter and the neighbors' copy of that range.
+
+        The quantized difference is also added to this rank's own record of that copy, its replica.
+        """
         one, compressor, own = piece.parameter, self.method.compressor, piece.known[:1]
         _, agent = self._constants[tensors.on_device(one.tensor), one.dtype]
         key = Key(self.hood.seed, Purpose.AGENT_MESSAGE, self.round, agent, piece.number)
@@ -280,15 +285,16 @@ class PrimalDualEngine:
                     at += piece.padded_bytes
 
     def _is_pending(self, tensor: torch.Tensor | None) -> bool:
-        """Return whether an unfinished bucket holds a part of this tensor. For None, the result is always true."""
+        """Return whether this exchange has yet to update a part of `tensor`. For None, the result is always true."""
         waiting = (piece for bucket in self.buckets[self._finished :] for piece in bucket.pieces)
         return tensor is None or any(piece.parameter.tensor is tensor for piece in waiting)
 
     def _mix(self, piece: Piece) -> None:
-        """Update the dual variables of a range of a parameter, and apply the gossip step to it.
+        """Update the dual variables of a range of a parameter, and apply the gossip step to that range.
 
-        These are equations (6) and (7) of `algorithms/primal_dual.py`, which one kernel computes together. Unless there
-        is exactly one dual variable, the kernel runs several times, and one of its two results is discarded each time.
+        One kernel computes both, as equations (6) and (7) of `algorithms/primal_dual.py`. A parameter has a dual variable
+        for each optimizer that updates it. Unless there is exactly one, the kernel runs once for each dual variable and
+        once for the gossip step, and its other result is discarded each time.
         """
         one, span = piece.parameter, piece.span
         duals = self.correction.duals[one.name]
