@@ -53,16 +53,16 @@ STREAMS = 16
 
 
 class Exchange:
-    """This class is a reusable exchange of a fixed sequence of messages, each with a fixed byte layout (its `Message.form`).
+    """A reusable exchange of a fixed sequence of messages, each with a fixed byte layout (its `Message.form`).
 
     This base class serves a single process, where no data has to move.
 
     Attributes:
-        what: This text describes the layout of the messages, for use in error messages.
-        wire_bytes: These are the bytes that one arc carries in one exchange.
-        ideal_bits: This is the size of the same messages in bits, without headers and padding, as papers count it.
-        sent: These are the bytes that one exchange sends to other processes.
-        under_way: This tells whether an exchange was started and is not finished.
+        what: A description of the byte layout of the messages, for use in error messages.
+        wire_bytes: The bytes that one arc carries in one exchange.
+        ideal_bits: The size of the same messages in bits, without headers and padding, as papers count it.
+        sent: The bytes that one exchange sends to other processes.
+        under_way: Whether an exchange was started and is not finished.
     """
 
     sent = 0
@@ -83,7 +83,10 @@ class Exchange:
         """Send the messages."""
 
     def finish(self, messages: Messages) -> list[Blocks]:
-        """Return, for each message, the blocks of rows from other processes, in the order of `known` or `heard`."""
+        """Wait for the other ranks, and return for each message a tuple with one (offset, encoded rows) per sender.
+
+        The offset is the position of the first of these rows in `Layout.known`, or in `Layout.heard` for arc messages.
+        """
         return [()] * len(messages)
 
     def free(self) -> None:
@@ -91,14 +94,14 @@ class Exchange:
 
 
 class Peer(Struct, eq=False):
-    """This record describes another rank that owns neighbors of local agents.
+    """Another rank that owns neighbors of local agents, and the rows that are exchanged with it.
 
-    Its dictionaries have the keys "agents" and "arcs".
+    `give` and `get` have an entry for each kind of message: "agents" (one row per agent) and "arcs" (one row per directed edge).
 
     Attributes:
-        rank: This is the number of that rank.
-        give: These are the indices of the local rows that are sent to it.
-        get: This is the number of rows that are received from it.
+        rank: The number of that rank.
+        give: The indices of the local rows that are sent to it.
+        get: The number of rows that are received from it.
     """
 
     rank: int
@@ -113,22 +116,22 @@ class Layout:
     agents.
 
     Attributes:
-        agents: These are the global ids of the local agents, shape (n,).
-        known: These are the global ids of the local agents and then of the halo agents, shape (n + g,).
-        arcs: These are the global ids of the arcs that leave local agents, shape (m,).
-        heard: These are the global ids of the arcs whose rows are available after an exchange, local arcs first.
-        tail: This is the local row of each arc's tail, shape (m,).
-        head: This is the known row of each arc's head, shape (m,).
-        reverse: This is the position in `heard` of each arc's opposite arc, shape (m,).
-        ptr: These offsets are such that the arcs of local row r are `ptr[r] : ptr[r + 1]`, shape (n + 1,).
-        degree: This is the number of neighbors of each local agent, shape (n, 1).
-        weights: This is the mixing weight w_ij of each arc, shape (m,).
-        now: This is the mixing matrix of the round.
-        peers: These are the other ranks that own neighbors.
-        sending: This is the number of messages that the local agents send in an exchange, including lost ones.
-        asleep: This is a mask of the local agents that skip the round, shape (n,), or None if none does.
-        failed: These are the rows of the arcs i→j whose message does not reach j, and of those on which none arrives
-            from j. It is None unless an asynchronous method runs with failures.
+        agents: The global ids of the local agents, shape (n,).
+        known: The global ids of the local agents and then of the halo agents, shape (n + g,).
+        arcs: The global ids of the arcs that leave local agents, shape (m,).
+        heard: The global ids of the local arcs, and then of the arcs that lead from halo agents to local agents.
+        tail: For each local arc i→j, the position of i in `agents`, shape (m,).
+        head: For each local arc i→j, the position of j in `known`, shape (m,).
+        reverse: The position in `heard` of each arc's opposite arc, shape (m,).
+        ptr: Offsets such that the arcs of local row r are `ptr[r] : ptr[r + 1]`, shape (n + 1,).
+        degree: The number of neighbors of each local agent, shape (n, 1).
+        weights: The mixing weight w_ij of each arc, shape (m,).
+        now: The mixing matrix of the round.
+        peers: The other ranks that own neighbors.
+        sending: The number of messages that the local agents send in an exchange, including lost ones.
+        asleep: A mask of the local agents that skip the round, shape (n,), or None if none does.
+        failed: Two index arrays of local arcs i→j: those whose message does not reach j, and those on which none arrives
+            from j. It is None unless the layout keeps failed arcs (`Neighborhood.asynchronous`).
     """
 
     def __init__(self, now: MixingMatrix, placement: Array, rank: int, dtype: Any, give: Callable[[Array], Any]):
@@ -162,7 +165,8 @@ class Layout:
 def _available_rows(own: Array, needed: Array, ranks: Array) -> tuple[Array, Array]:
     """Return the ids of the rows that are available after an exchange, and the positions of `needed` among them.
 
-    The local rows come first. The others follow in the order of their ranks.
+    `own` and `needed` are global ids of agents or arcs, and `ranks` gives the owner of every id. The ids in `own` come
+    first. The other needed ids follow in the order of their ranks.
     """
     coming = np.zeros(len(ranks), bool)
     coming[needed], coming[own] = True, False
@@ -191,26 +195,26 @@ class Neighborhood(Layout):
         rank: The rank of this process.
 
     Attributes:
-        every: Agent i takes part in the rounds that are multiples of `every[i]`, which lets stragglers skip rounds. If
-            it is None, all agents take part in all rounds.
-        device: This is the device that holds the rows and the layout's arrays, or None for the CPU.
-        wire_bytes: These are the bytes that the local agents have sent, with one header per arc and exchange. A `mean`
+        every: The period of each agent: agent i takes part in the rounds that are multiples of `every[i]`, which lets
+            stragglers skip rounds. If it is None, all agents take part in all rounds.
+        device: The device that holds the rows and the layout's arrays, or None for the CPU.
+        wire_bytes: The bytes that the local agents have sent, with one header per arc and exchange. A `mean`
             counts their traffic to and from a server.
-        down_bytes: This is the part of `wire_bytes` that a server would have sent.
-        ideal_bits: This is the same traffic as `wire_bytes` in bits, without headers and padding, as papers count it.
-        vectors: This is the number of vectors that an agent has exchanged with each neighbor. It is the same on all
+        down_bytes: The part of `wire_bytes` that a server would have sent.
+        ideal_bits: The same traffic as `wire_bytes` in bits, without headers and padding, as papers count it.
+        vectors: The number of vectors that an agent has exchanged with each neighbor. It is the same on all
             ranks.
-        begun: This is the number of exchanges that were started.
-        sent: These are the bytes that this process has actually sent to other processes.
-        waited: These are the seconds that this process has waited for messages.
+        begun: The number of exchanges that were started.
+        sent: The bytes that this process has actually sent to other processes.
+        waited: The seconds that this process has waited for messages.
     """
 
     transport = "none"
-    """This text describes to the user how messages are transported."""
+    """A description for the user of how messages are transported."""
     first = 0
     """The run had completed this many rounds when the method was restarted. Error messages add it to the round."""
     exchange_type: Callable[[Any, Messages], Exchange] = Exchange
-    """This subclass of `Exchange` moves the messages between ranks."""
+    """The subclass of `Exchange` that moves the messages between ranks."""
     keeps = 0
     """Layouts of a randomly changing graph are cached until they hold this many agents and arcs in total."""
 
@@ -220,7 +224,7 @@ class Neighborhood(Layout):
     defer_errors = False
     """If true, rows that are not finite are sent as zeros and set `deferred_error`, instead of raising NonFiniteError."""
     deferred_error: tuple[int, str] | None = None
-    """This holds the round and the message of the first NonFiniteError that `defer_errors` has suppressed."""
+    """The round and the message of the first NonFiniteError that `defer_errors` has suppressed."""
 
     def __init__(
         self,
@@ -248,9 +252,9 @@ class Neighborhood(Layout):
         self.take_part(None)
 
     def turn(self, k: int) -> bool:
-        """Select the layout of round k, and return whether any local agent takes part in that round.
+        """Switch to the edges and weights of round k, and return whether any local agent takes part in that round.
 
-        The layout has the round's arcs between participating agents. It depends only on k, the seed and `every`, so all
+        Edges of agents that skip the round are left out. The choice depends only on k, the seed and `every`, so all
         ranks agree on it without communication.
         """
         if isinstance(self.mixing, Unreliable) or (self.asynchronous and self.graph.changes is not None):
@@ -329,13 +333,16 @@ class Neighborhood(Layout):
         return layout
 
     def keep_arcs(self, asynchronous: bool) -> None:
-        """Choose whether failed arcs stay in the graph, as asynchronous methods need. All ranks must pass the same value."""
+        """Choose whether an arc stays in the graph in rounds in which its message is lost. All ranks must pass the same value.
+
+        Asynchronous methods pass True, and use `unless_lost`. With False, the whole edge is removed for that round.
+        """
         if asynchronous != self.asynchronous and (isinstance(self.mixing, Unreliable) or self.graph.changes):
             self._clear()
         self.asynchronous = asynchronous
 
     def unless_lost(self, received: Sequence[Arcs], sent: Sequence[Arcs] = ()) -> AbstractContextManager[None]:
-        """Return a context for an exchange along arcs, whose in-place updates hold only where the message arrives.
+        """Return a context manager that undoes, at its end, the in-place updates of arcs whose message is lost in this round.
 
         Args:
             received: Arrays whose row i→j changes only if the message from j reaches i.
@@ -500,7 +507,7 @@ class Neighborhood(Layout):
             v: The rows, shape (m, d).
             k: The round.
             stream: A number from 0 to 15 that gives each variable of a method its own random numbers.
-            minus: The arc rows u of a reference. If given, the message holds q = C(v_ij − u_ij).
+            minus: A reference u to subtract, shape (m, d). If given, the message holds q = C(v_ij − u_ij).
             step: If given, the message's `estimate` is u + q, and the reference is updated in place, u ← u + step q.
 
         Returns:
@@ -667,7 +674,7 @@ class Neighborhood(Layout):
     # --- over all agents ---------------------------------------------------------------------------------------
 
     def mean(self, *messages: Message, weights: Agents | None = None, back: Compressor = IDENTITY) -> Any:
-        """Return the mean of the decoded rows of all participating agents (see `take_part`).
+        """Return the mean of the decoded rows of the participating agents: all agents, unless `take_part` has selected some.
 
         This call is COLLECTIVE over all ranks. The graph is not used. Rows are summed in the order of the agents, so
         the result does not depend on the placement. Traffic is counted as with a server: one message from each
@@ -713,9 +720,10 @@ class Neighborhood(Layout):
         return compressor.decode(payloads, d, dtype)
 
     def tell(self, compressor: Compressor, x: Array, k: int, stream: int = 0) -> Array:
-        """Compress a row x of shape (1, d) that all ranks have, as a server would, and return it decoded.
+        """Simulate a server's broadcast of x, shape (1, d), and return x as the agents would decode it after compression.
 
-        It is counted as sent to each participating agent, without a header. The server has its own random stream.
+        All ranks must pass the same x, and nothing is actually sent. The traffic counters grow by one row, without a
+        header, for each participating agent. The compressor's random numbers are independent of those of the agents.
         """
         d, dtype = x.shape[1], x.dtype
         sizes: tuple[Any, Any] = compressor.nbytes(d, dtype), compressor.ideal_bits(d, dtype)
@@ -741,9 +749,10 @@ class Neighborhood(Layout):
             self.down_bytes += nbytes
 
     def sum_rows(self, message: Message, weights: Agents | None) -> Array:
-        """Return Σ_i w_i q_i over the participating agents, in agent order, shape (1, d).
+        """Return Σ_i w_i q_i over the agents selected by `take_part`, added in agent order, shape (1, d).
 
-        This call is COLLECTIVE over all ranks.
+        q_i is agent i's decoded row of `message`, and w_i its weight, or 1 if `weights` is None. This call is COLLECTIVE
+        over all ranks.
         """
         rows = message.compressor.decode(self._all_payloads(message), message.d, message.dtype)
         return in_order(rows if weights is None else rows * self.everybody(weights))
@@ -769,11 +778,11 @@ class Neighborhood(Layout):
         self.taking_part = int(np.count_nonzero(self.who))
 
     def awake_rows(self, rows: Agents) -> Agents:
-        """Return the rows of the participating local agents. An array that has only those is returned unchanged."""
+        """Return the rows of the local agents that `take_part` has selected. An array that has only those is returned unchanged."""
         return rows if len(rows) == len(self.awake) else rows[self.awake]
 
     def everybody(self, rows: Agents) -> Array:
-        """All-gather the rows of the participating agents, in agent order. This call is COLLECTIVE over all ranks."""
+        """All-gather the rows of the agents selected by `take_part`, in agent order. This call is COLLECTIVE over all ranks."""
         return self.awake_rows(rows)
 
     # --- for metrics and set-up: not counted, not for algorithms --------------------------------------------------
@@ -790,10 +799,10 @@ class Neighborhood(Layout):
         return values
 
     def meet(self, steps: int, why: str) -> Iterator[None]:
-        """Wait at a barrier, and yield whenever this rank must first make another step to match the others.
+        """Wait at a barrier that the ranks may reach after different numbers of training steps. This call is COLLECTIVE.
 
-        This call is COLLECTIVE. A step is needed if a neighbor is still training, or if another rank arrives with more
-        steps.
+        Iterate over the result, and make one more step, with its exchange, in each iteration. It yields while a neighbor
+        is still training, or another rank has arrived with more steps, and ends when all ranks have made equally many.
 
         Args:
             steps: The number of steps that this rank has made.
@@ -841,7 +850,7 @@ class Neighborhood(Layout):
 
 
 class InProcess(Neighborhood):
-    """This neighborhood holds all agents in one process. Its results equal those on any number of ranks, bit for bit."""
+    """A neighborhood with all agents in one process. Its results equal those on any number of ranks, bit for bit."""
 
     keeps = 1 << 18  # A step size search repeats the same rounds many times.
 

@@ -37,12 +37,15 @@ SPIN = 2e-4
 
 
 def wants_fragments() -> bool:
-    """Return whether this rank should fragment messages. That needs the background thread, which posts the fragments."""
+    """Return whether this rank should split long messages into pieces of `FRAGMENT` bytes, which keeps them in order.
+
+    This is the case if Open MPI may use TCP, and the background thread, which posts the pieces, may call MPI.
+    """
     return THREADS and may_use_tcp()
 
 
 def split(message: Array, fragmented: bool) -> list[Array]:
-    """Return the parts in which a message travels. An empty message has one."""
+    """Split a byte array into views of at most `FRAGMENT` bytes, or `MOST` if not `fragmented`. An empty array gives one."""
     size = FRAGMENT if fragmented else MOST
     return [message[at : at + size] for at in range(0, max(len(message), 1), size)]
 
@@ -51,11 +54,11 @@ class Link:
     """A link holds the message queues to and from one neighboring rank.
 
     Attributes:
-        fragmented: This tells whether messages are split into fragments. It must be the same at both ends.
-        window: This is the maximum number of posted sends, and of posted receives.
-        room: This is the number of messages for which the neighbor has announced buffers.
-        begun: This is the number of messages that were queued for sending.
-        arrived: This is the number of messages that have arrived and were not taken yet.
+        fragmented: Whether messages are split into fragments. It must be the same at both ends.
+        window: The maximum number of pending MPI send requests, and of pending receive requests.
+        room: The number of messages for which the neighbor has announced buffers.
+        begun: The number of messages whose sending has begun, without those that still wait in `queue`.
+        arrived: The number of messages that have arrived and were not taken yet.
     """
 
     def __init__(self, comm: Any, rank: int, tag: int, paced: bool, fragmented: bool, window: float):
@@ -110,15 +113,15 @@ class Channel:
     """A channel is an ordered stream of messages between this rank and each of its neighbors.
 
     Args:
-        comm: A `Watched` communicator.
+        comm: A communicator, wrapped in `Watched` so that its calls can time out.
         neighbors: The ranks of the neighbors.
         tag: The MPI tag. This tag and the next are reserved for the channel.
-        long: Whether messages need the background thread and a buffer at the receiver. Creating a long channel is
-            collective.
+        long: Whether the messages are large. They then advance in the background thread, and the sender stays at most
+            one message ahead of the buffers that the receiver has allocated. Creating such a channel is collective.
 
     Attributes:
-        sent: These are the bytes that were sent so far.
-        waited: These are the seconds for which the caller was blocked.
+        sent: The bytes that were sent so far.
+        waited: The seconds for which the caller was blocked.
     """
 
     def __init__(self, comm: Any, neighbors: list[int], tag: int, long: bool = False):
@@ -144,7 +147,7 @@ class Channel:
             progress.serve(self)
 
     def expect(self, *sizes: int) -> None:
-        """Allocate receive buffers for the next messages of each neighbor."""
+        """Start receiving the next messages of each neighbor. `sizes` has the length of each message in bytes."""
         self._room += len(sizes)
         with self._lock:
             for link in self._links if sizes else ():
@@ -157,11 +160,11 @@ class Channel:
 
     @property
     def expected(self) -> int:
-        """Return how many messages of each neighbor are expected and not received yet."""
+        """Return how many messages per neighbor were passed to `expect` and not yet returned by `receive`."""
         return len(self._links[0].buffers)
 
     def receive(self, where: str, meanwhile: Callable[[], None] = lambda: None) -> list[Array]:
-        """Wait for the oldest expected message of each neighbor.
+        """Wait for the oldest expected message of each neighbor, and return these byte arrays in the order of `neighbors`.
 
         `where` describes the wait in the error message after a timeout. `meanwhile` is called between polls.
         """
@@ -172,12 +175,12 @@ class Channel:
         return [link.buffers.popleft() for link in self._links]
 
     def send_sized(self, content: bytes) -> None:
-        """Start sending bytes whose number the neighbors do not know. The channel must not be long."""
+        """Start sending the length of `content` and then its bytes, for `receive_sized`. This needs a channel with `long=False`."""
         self.send(np.array([len(content)], np.int64).view(np.uint8))
         self.send(np.frombuffer(content, np.uint8))
 
     def receive_sized(self, where: str) -> list[Array]:
-        """Wait for what each neighbor has sent with `send_sized`."""
+        """Wait for and return the bytes that each neighbor has sent with `send_sized`. `where` is as in `receive`."""
         self.expect(8)
         sizes = self.receive(where)
         with self._lock:
@@ -195,7 +198,7 @@ class Channel:
         return bool(self.comm.Iprobe(rank, self.tag))
 
     def abandon(self) -> None:
-        """Let the pending requests of the revoked communicator complete, after ranks have died."""
+        """Wait for all pending requests and ignore their errors. Call it after ranks have died and the communicator is revoked."""
         with self._lock:
             for link in self._links:
                 for request in [*link.sends, *(request for request, _ in link.receives)]:
@@ -204,7 +207,7 @@ class Channel:
             self._links = []
 
     def late(self) -> dict[int, str]:
-        """Return the ranks whose oldest expected message had not arrived at the last poll, with their arcs."""
+        """Map each rank whose oldest expected message had not arrived at the last poll to the text "sender→receiver"."""
         return {link.rank: f"{link.rank}→{self.rank}" for link in self._links if link.buffers and not link.arrived}
 
     def advance(self) -> bool:
@@ -238,7 +241,7 @@ class Moving(Protocol):
 
 
 class Progress:
-    """This class runs the background thread that calls MPI, so that messages advance during computation."""
+    """The background thread that calls MPI, so that messages advance during computation."""
 
     def __init__(self) -> None:
         self._channels: set[Moving] = set()

@@ -30,7 +30,7 @@ Topic = tuple[Any, ...]
 
 @dataclass
 class Arrival:
-    """This record tracks a message whose header has arrived.
+    """An incoming message whose header has arrived.
 
     `missing` counts its outstanding fragments, and `payload` is None if the header is the whole message.
     """
@@ -41,7 +41,10 @@ class Arrival:
 
 
 def _may_post(posted: dict[int, deque[Any]], name: int) -> bool:
-    """Return whether another request may be posted for a rank. The first always may, so a hung rank blocks no other."""
+    """Return whether the limits allow another MPI request for the rank `name`, given the pending ones of each rank.
+
+    A rank without pending requests is always allowed one, so that a rank that hangs blocks no other.
+    """
     own = len(posted[name])
     return own == 0 or (own < WINDOW and sum(map(len, posted.values())) < POSTED)
 
@@ -51,11 +54,12 @@ class Mailbox:
 
     Args:
         comm: An MPI communicator.
-        names: The launcher's number of each rank of `comm`. The methods address ranks by these numbers.
+        names: For each rank of `comm`, the rank that the launcher gave its process. These integers stay the same when
+            ranks die and `comm` is renumbered. The argument `name` of every method is one of them.
 
     Attributes:
-        received: This counts the messages that have been delivered from each rank.
-        dead: These are the ranks that MPI has reported as dead.
+        received: The number of complete messages from each sender, by its launcher rank.
+        dead: The launcher ranks of the processes that MPI has reported as dead.
     """
 
     def __init__(self, comm: Any, names: list[int]):
@@ -78,7 +82,10 @@ class Mailbox:
         self._lock = threading.RLock()
 
     def send(self, name: int, topic: Topic, payload: Array) -> int:
-        """Start sending a byte buffer, which the caller must not change afterwards. Return the number of bytes sent."""
+        """Start sending an array to the process with launcher rank `name`, and return the number of bytes, with the header.
+
+        The receiver gets the bytes by passing the same tuple `topic` to `take`. Do not change the array afterwards.
+        """
         payload = np.ascontiguousarray(payload).reshape(-1).view(np.uint8)
         fragmented = wants_fragments()
         header = pickle.dumps((topic, len(payload), fragmented))
@@ -89,7 +96,7 @@ class Mailbox:
         return size
 
     def send_note(self, name: int, note: Any) -> int:
-        """Start sending a small Python object, and return the number of bytes sent."""
+        """Start sending a small Python object to the process with launcher rank `name`, and return the number of bytes."""
         with self._lock:
             return self._start(name, np.frombuffer(pickle.dumps((note, None)), np.uint8), Tag.MAIL_HEADER)
 
@@ -125,11 +132,11 @@ class Mailbox:
             progress.serve(self)
 
     def take(self, name: int, topic: Topic) -> Array | None:
-        """Remove and return the byte buffer that rank `name` sent under `topic`, or return None if it has not arrived."""
+        """Remove and return the bytes that the process with launcher rank `name` sent under `topic`, or None if not yet here."""
         return self._letters.pop((name, topic), None)
 
     def take_notes(self) -> list[tuple[int, Any]]:
-        """Remove and return the Python objects that have arrived, each with its sender."""
+        """Remove and return the Python objects that have arrived, as pairs (launcher rank of the sender, object)."""
         with self._lock:
             notes, self._notes = self._notes, []
         return notes
@@ -149,7 +156,7 @@ class Mailbox:
             progress.serve(self)
 
     def advance(self) -> bool:
-        """Let MPI make progress, deliver complete messages, and return whether the background thread should continue."""
+        """Let MPI make progress, deliver complete messages, and return the value last given to `move_in_background`."""
         with self._lock:
             if SURVIVES:
                 self._note_deaths()
@@ -217,7 +224,7 @@ class Mailbox:
                 failed.Free()
 
     def _fail(self, name: int, error: Exception) -> None:
-        """Give up the messages to and from a rank that has died."""
+        """Drop the messages to and from the dead process with launcher rank `name`. Without fault tolerance, raise `error`."""
         if not SURVIVES:
             raise error
         if not self.comm.Is_revoked():

@@ -11,18 +11,18 @@ if TYPE_CHECKING:
 
 
 class Message:
-    """A message holds the compressed rows of one variable in one round. It owns its bytes, so its source may change.
+    """A message holds the compressed rows of one variable in one round. Changing the original array does not affect it.
 
     Attributes:
-        kind: This is "agents" if one row goes to all neighbors of an agent, or "arcs" if each neighbor gets its own
-            row.
-        payload: These are the bytes that are sent, as uint8 of shape (rows, row_bytes).
-        d: This is the width of the decoded rows.
-        dtype: This is the type of the decoded rows.
-        round: This is the round in which the message was made.
-        stream: This is the number of the method's variable that it holds.
-        form: This is a key that is equal for messages with the same byte layout.
-        estimate: This is the updated estimate u + q, if `Neighborhood.along_arcs` was given a `step`.
+        kind: "agents" if one row goes to all neighbors of an agent, or "arcs" if each neighbor gets its own row.
+        payload: The bytes that are sent, as uint8 of shape (rows, row_bytes).
+        d: The width of the decoded rows.
+        dtype: The type of the decoded rows.
+        round: The round in which the message was made.
+        stream: A number from 0 to 15 that identifies the method's variable, and selects the compressor's random numbers.
+        form: A key that is equal for messages with the same byte layout.
+        estimate: The reference u plus the decoded rows q. It is set only if `Neighborhood.along_arcs` was given the
+            reference as `minus`, and a `step`.
     """
 
     __slots__ = ("compressor", "d", "dtype", "estimate", "form", "kind", "payload", "round", "stream")
@@ -42,7 +42,7 @@ class Message:
 
     @property
     def ideal_bits(self) -> float:
-        """Return the size of one row in bits, as papers count it."""
+        """Return the size of one encoded row in bits, without headers and padding, as papers count it."""
         return self.compressor.ideal_bits(self.d, self.dtype)
 
     def decode(self) -> Array:

@@ -58,7 +58,7 @@ UNIT = 16
 MOST = 1 << 30
 """From this many bytes on, a request counts in blocks of `UNIT` bytes, because MPI counts in 32 bits."""
 SURVIVES = survivable()
-"""This is true if the job can continue after ranks die."""
+"""Whether the job can continue after ranks die."""
 FEW = 1 << 16
 """If the rows of a mean have at most this many bytes, one all-gather is faster than summing by columns in two calls."""
 SLOWEST = 1e7
@@ -117,7 +117,7 @@ def _begin() -> str:
 
 THREAD_LEVEL = _begin()
 THREADS = THREAD_LEVEL == "multiple"
-"""This is true if a second thread may call MPI."""
+"""Whether a second thread may call MPI."""
 
 
 def without_threads() -> str:
@@ -131,7 +131,7 @@ def without_threads() -> str:
 
 
 class Watched:
-    """This proxy for a communicator registers each call with the watchdog, so that the call can time out."""
+    """A proxy for a communicator that reports each call to the watchdog thread, which aborts the run after a timeout."""
 
     def __init__(self, comm: Any, where: Callable[[], str] = lambda: "in set-up"):
         self.comm, self.where = comm, where
@@ -152,7 +152,7 @@ class Watched:
 
 
 class ByMPI(Exchange):
-    """This class exchanges messages over MPI, with a buffer and a persistent request in each direction for each neighboring rank.
+    """An exchange of messages over MPI, with a buffer and a persistent request in each direction for each neighboring rank.
 
     Creating it is not collective.
     """
@@ -262,7 +262,7 @@ class ByMPI(Exchange):
         return TransportError(f"rank {self.hood.rank} received from rank {rank} {found}")
 
     def late(self) -> dict[int, str]:
-        """Return the ranks whose expected header has not arrived, each with a description of its arcs."""
+        """Map each rank whose message has not arrived to its arcs as text, such as "3→0, 4→1", for the timeout error."""
         hood, found = self.hood, {}
         graph, ids = hood.now.graph, hood.graph.ids
         for peer, front in zip(hood.peers, self.fronts[1], strict=True):
@@ -276,7 +276,7 @@ class ByMPI(Exchange):
 
     @property
     def slowest(self) -> float:
-        """Return the seconds that this exchange takes on a slow network."""
+        """Return the seconds that sending takes at `SLOWEST` bytes per second. The watchdog adds them to its timeout."""
         return self.sent / SLOWEST
 
     def free(self) -> None:
@@ -286,7 +286,7 @@ class ByMPI(Exchange):
 
 
 class Swap(ByMPI):
-    """This class exchanges messages of equal length with some ranks once. It is not reused, because the lengths vary.
+    """A single exchange in which each of some ranks returns as many bytes as it gets. It is not reused, as the lengths vary.
 
     Args:
         hood: The neighborhood.
@@ -328,7 +328,7 @@ class Swap(ByMPI):
         return {rank: incoming[HEADER:] for rank, (_, incoming) in self.buffers.items()}
 
     def late(self) -> dict[int, str]:
-        """Return the ranks whose expected header has not arrived, each with the arc of its first message."""
+        """Map each rank whose message is missing, or has an unexpected header, to its text in `arcs`."""
         return {
             rank: self.arcs[rank]
             for rank, (outgoing, incoming) in self.buffers.items()
@@ -353,7 +353,7 @@ def row_type(nbytes: int) -> Any:
 
 
 class MPINeighborhood(Neighborhood):
-    """This neighborhood distributes the agents over MPI ranks. Creating it is COLLECTIVE over `comm`.
+    """A neighborhood whose agents are distributed over MPI ranks. Creating it is COLLECTIVE over `comm`.
 
     The arguments that are not listed are those of `Neighborhood`.
 
@@ -373,7 +373,7 @@ class MPINeighborhood(Neighborhood):
     transport = "persistent sends and receives"
     _round = -1  # `_where` reads it before the base class is initialized.
     buffers_there = False
-    """This is true if the MPI buffers are in device memory."""
+    """Whether the MPI buffers are in device memory."""
 
     def __init__(
         self,
@@ -465,7 +465,7 @@ class MPINeighborhood(Neighborhood):
         return self.give(total)
 
     def _sum_columns(self, rows: Array, total: Array) -> None:
-        """Write the sum of the rows of all ranks into `total`."""
+        """Write the sum of the rows of all ranks into `total`. Each rank sums a range of columns. This call is COLLECTIVE."""
         n, d = rows.shape
         (counts, order), cuts = self.clients(), np.arange(self.ranks + 1) * d // self.ranks
         widths, real = np.diff(cuts), row_type(rows.itemsize)
@@ -578,7 +578,11 @@ NEWS = 1.0
 
 
 def lost(error: BaseException) -> bool:
-    """Return whether ranks have died and so explain `error`. A partly received message can cause any exception."""
+    """Return whether fault tolerance is on and MPI reports a dead rank, or a revoked communicator, within `NEWS` seconds.
+
+    The caller then attributes `error` to that, whatever its type, because a partly received message can cause any
+    exception. For KeyboardInterrupt and SystemExit the result is False.
+    """
     if not SURVIVES or not isinstance(error, Exception):
         return False
     end = time.monotonic() + NEWS
@@ -590,7 +594,8 @@ def lost(error: BaseException) -> bool:
 def agree(comm: Watched, whole: bool) -> bool:
     """Return whether all ranks are alive and passed `whole=True`.
 
-    All survivors get the same answer. This call is COLLECTIVE.
+    A rank passes False if it has noticed a dead rank. That revokes the communicator, which wakes the ranks that are
+    blocked in MPI. All survivors get the same answer. This call is COLLECTIVE.
     """
     if not whole:
         watch.comm.Revoke()  # This wakes all ranks that are blocked in MPI calls.
@@ -608,7 +613,8 @@ def shrink(comm: Watched, begun: bool) -> tuple[Watched, list[int], bool]:
     """Build a communicator of the surviving ranks. This call is COLLECTIVE.
 
     Returns:
-        The communicator, the previous numbers of its ranks, and whether all of them passed `begun=True`.
+        The new communicator, the number that each of its ranks had in `comm`, and whether all of them passed
+        `begun=True`, which says that a rank had begun the interrupted work.
     """
     small = comm
     while True:

@@ -40,12 +40,12 @@ SLOW = 5e-3
 
 
 class Ranks:
-    """This class represents the processes of a run. Its collective operations raise an error of one rank on all ranks.
+    """The processes of a run. If a function given to `share`, `gather` or `together` raises a DecentralError, all ranks do.
 
     Attributes:
-        comm: This is the communicator, or None for a single process.
-        rank: This is the number of this process.
-        size: This is the number of processes.
+        comm: The communicator, or None for a single process.
+        rank: The number of this process.
+        size: The number of processes.
     """
 
     def __init__(self, comm: Any = None):
@@ -53,11 +53,11 @@ class Ranks:
         self.rank: int = comm.rank if comm else 0
         self.size: int = comm.size if comm else 1
         self.names = list(range(self.size))
-        """This lists the launcher's number of each rank."""
+        """For each current rank, the rank that the launcher gave its process. The two differ after ranks have died."""
         self.before: tuple[int, list[int], list[int]] = self.rank, self.names, []
-        """After ranks have died, this holds this rank's previous number, those of all survivors, and the `names` of the lost ranks."""
+        """After ranks have died: this rank's previous number, those of all survivors, and the `names` of the dead ranks."""
         self.all_begun = True
-        """This is true if all survivors had begun the function that `surviving` ran when ranks died.
+        """Whether all survivors had begun the function that `surviving` ran when ranks died.
 
         Otherwise some may be a step behind.
         """
@@ -116,8 +116,8 @@ class Ranks:
     def gather(self, make: Callable[[], dict[int, dict[str, Any]]]) -> list[dict[str, Any]]:
         """Call `make` on each rank, and return the dictionaries of all agents in agent order. This call is COLLECTIVE.
 
-        `make` maps each local agent to a dictionary of arrays and JSON values. Errors are raised on all ranks, as by
-        `together`.
+        `make` takes no arguments, and returns a dictionary of arrays and JSON values for each local agent, by agent id.
+        A DecentralError on any rank is raised on all ranks.
         """
         found = self.together(make)
         if self.comm is not None:
@@ -135,8 +135,8 @@ class Ranks:
     def together(self, make: Callable[[], T]) -> T:
         """Call `make` on each rank, and return this rank's result. This call is COLLECTIVE.
 
-        If any rank raises a DecentralError, all ranks raise that of the lowest one. The message names that rank, unless
-        all have failed.
+        If any rank raises a DecentralError, all ranks raise the error of the lowest such rank. The message names that
+        rank, unless all have failed.
         """
         if self.comm is None:
             return make()
@@ -168,7 +168,10 @@ class Ranks:
 
     @contextmanager
     def replaced(self, comm: Any, names: list[int]) -> Iterator[None]:
-        """Use another communicator within the block. None stands for this process alone."""
+        """Use the communicator `comm` within the `with` block. None stands for this process alone.
+
+        `names` has, for each rank of `comm`, the rank that the launcher gave its process.
+        """
         before = self.comm, self.rank, self.size, self.names
         self.comm, self.rank, self.size, self.names = comm, comm.rank if comm else 0, len(names), names
         try:
@@ -203,9 +206,9 @@ class Ranks:
         return mpi.lost(error)
 
     def leave(self, many: int) -> None:
-        """Exit on all but the first `many` ranks.
+        """End the processes of the ranks from `many` upward at once, with exit status 0.
 
-        The remaining ranks get the same exception as if those had died. This call is COLLECTIVE.
+        The remaining ranks get the MPI exception that a crash of these processes would cause. This call is COLLECTIVE.
         """
         if self.rank >= many:
             os._exit(0)
@@ -217,8 +220,8 @@ class Ranks:
         Args:
             make: The work of this rank.
             go_on: If false, the survivors exit with an error message instead of continuing.
-            begun: A function that tells whether `make` has begun, or a collection that `make` fills when it begins. The
-                answers of the survivors are combined in `all_begun`.
+            begun: A function that tells whether `make` has begun its work, or a collection that is empty until then. If
+                ranks die, the attribute `all_begun` is set to whether this holds on all survivors.
 
         Returns:
             The result of `make`, or None if ranks died.
@@ -253,9 +256,9 @@ class Ranks:
         return None
 
     def neighborhood(self, graph: Graph, weights: MixingMatrix, placement: Array, experiment: Any) -> Neighborhood:
-        """Create this rank's neighborhood, with the seed, dtype and [transport] table of an `Experiment`.
+        """Create this rank's `Neighborhood`, through which its agents exchange messages. This call is COLLECTIVE.
 
-        This call is COLLECTIVE.
+        `placement` has the rank of each agent. The seed, dtype and [transport] table come from `experiment`.
         """
         if self.comm is None:
             return InProcess(graph, weights, experiment.draws, experiment.dtype)
@@ -402,8 +405,8 @@ def interruptible() -> Iterator[None]:
 def kernel_threads(asked: int, ranks: Ranks) -> int:
     """Return the number of threads for the compiled kernels. This call is COLLECTIVE.
 
-    DECENTRAL_THREADS takes precedence over `asked`. If the value is 0, a process without a launcher uses
-    OMP_NUM_THREADS if that is set. Otherwise the rank uses its share of the cores.
+    The number is the environment variable DECENTRAL_THREADS if that is set, and otherwise `asked`. The value 0 selects
+    the rank's share of the cores, at most 16, except that a process without a launcher prefers OMP_NUM_THREADS.
 
     Raises:
         ConfigError: On all ranks, if the value is not a valid number of threads.

@@ -20,7 +20,7 @@ class Rendezvous:
     """A rendezvous is one non-blocking all-gather. Creating it announces that this rank has arrived.
 
     Attributes:
-        rows: This holds the integers of every rank. It is valid once `complete` has returned True.
+        rows: The integer vector `own` of every rank, one row per rank. It is valid once `complete` has returned True.
     """
 
     def __init__(self, ranks: Ranks, own: Array):
@@ -49,7 +49,7 @@ class Rendezvous:
         return True
 
     def close(self) -> Array:
-        """Wait until this rank's messages have left, and return the rows."""
+        """Wait until this rank's messages have left, and return the gathered integers, one row per rank."""
         with self.abandoned_on_error():
             for request in self._sends:
                 request.Wait()
@@ -57,7 +57,10 @@ class Rendezvous:
 
     @contextmanager
     def abandoned_on_error(self) -> Iterator[None]:
-        """If ranks die within this context, let the requests end: MPI aborts if any are left pending."""
+        """If ranks die within the block, revoke the communicator and wait for the pending requests, then raise the error.
+
+        MPI would abort if any request were left pending.
+        """
         try:
             yield
         except Exception as error:

@@ -15,11 +15,11 @@ LOOKED = 20
 
 
 class Patience:
-    """This class computes the schedule by which stragglers skip rounds. Each rank holds a copy.
+    """The schedule by which stragglers (slow ranks) skip rounds. Each rank holds a copy.
 
     Attributes:
-        limit: A rank skips rounds if it takes more than this multiple of the median rank's time. 0 disables skipping.
-        every: Rank r takes part in the rounds that are multiples of `every[r]`.
+        limit: The multiple of the median rank's time per round above which a rank skips rounds. 0 disables skipping.
+        every: The period of each rank: rank r takes part in the rounds that are multiples of `every[r]`.
     """
 
     def __init__(self, limit: float, rank: int, ranks: int, k: int):
@@ -28,7 +28,7 @@ class Patience:
 
     @property
     def rounds(self) -> int:
-        """Return the minimum number of rounds that the next timing must cover."""
+        """Return the number of rounds over which the ranks must be timed before `decide` can change the schedule."""
         return LOOKED * int(self.every.max()) if self.limit else 1
 
     def measured(self, k: int, worked: float) -> Array:
@@ -42,7 +42,10 @@ class Patience:
         return found
 
     def decide(self, k: int, worked: float, seconds: Array) -> bool:
-        """Update `every` from the seconds per round of all ranks, and return whether it changed."""
+        """Update `every` from `seconds`, the sum of `measured` over all ranks, and return whether it changed.
+
+        `k` and `worked` are as in `measured`. Nothing changes until `rounds` rounds have passed since the last update.
+        """
         if not self.limit or k - self.since[0] < self.rounds:
             return False
         self.since = k, worked

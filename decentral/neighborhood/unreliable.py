@@ -24,12 +24,12 @@ LOSSES, SLEEP = 0, 1
 
 @dataclass(frozen=True)
 class Failures:
-    """This record tells which agents are awake in one round, and which of their messages are sent and delivered.
+    """The agents that take part in one round, and which of their messages are sent and delivered.
 
     Attributes:
-        awake: This tells whether each agent computes and sends, shape (N,).
-        sent: This tells whether each arc of the whole graph carries a message, shape (M,).
-        delivered: This tells whether that message arrives, shape (M,).
+        awake: Whether each agent computes and sends, shape (N,).
+        sent: Whether each arc of the whole graph carries a message, shape (M,).
+        delivered: Whether that message arrives, shape (M,).
     """
 
     awake: Array
@@ -38,14 +38,14 @@ class Failures:
 
 
 class Unreliable(MixingMatrix):
-    """This mixing matrix also models lost messages and sleeping agents.
+    """A mixing matrix that also models lost messages, and agents that sleep (skip a round) at random.
 
     Its weights and spectrum are those without failures.
 
     Args:
         reliable: The mixing matrix, of a static or a time-varying graph.
         loss: The probability that an arc loses the messages of a round.
-        burst: The mean number of consecutive rounds in which it does, or 0 for independent rounds.
+        burst: The mean number of consecutive rounds in which an arc loses them, or 0 for independent rounds.
         sleep: The probability that an agent skips a round.
     """
 
@@ -128,7 +128,10 @@ def on_working_edges(now: MixingMatrix, whole: Graph, delivered: Array) -> Mixin
 
 
 def working_partners(network: Unreliable, partners: Array, seed: int, k: int) -> Array:
-    """Return a matching without the pairs whose edge fails in round k, in either direction. Their agents sit out."""
+    """Return the partner of each agent, as in `partners`, without the pairs whose edge fails in round k in either direction.
+
+    An agent that is left without a partner is listed as its own partner.
+    """
     graph = network.graph
     delivered = failures(network, network, seed, k).delivered
     works = delivered & delivered[graph.reverse] & (partners[graph.tail] == graph.head)
@@ -138,9 +141,10 @@ def working_partners(network: Unreliable, partners: Array, seed: int, k: int) ->
 
 
 class TypicalPairing(Pairing):
-    """This pairing omits the pairs whose edge fails under seed 0.
+    """A sequence of matchings without the pairs whose edge fails, in a typical sample of failures (that of seed 0).
 
-    Its `cycle` keeps the dual step stable on an unreliable network.
+    It serves to compute `cycle`, the number of rounds over which a pairwise method spreads the step of its dual
+    variable, so that the step is stable on an unreliable network too.
     """
 
     def __init__(self, network: Unreliable):

@@ -38,16 +38,16 @@ TURN = 3
 
 
 class Watchdog(threading.Thread):
-    """This thread aborts the run if its process waits too long for another rank.
+    """A thread that aborts the run if its process waits too long for another rank.
 
     Attributes:
-        limit: This is the timeout in seconds. 0 disables it.
-        waiting: This is the current wait, or None. It holds the start time, the round or a description of the place,
+        limit: The timeout in seconds. 0 disables it.
+        waiting: The current wait, or None. It is a tuple of the start time, the round or a text such as "in set-up",
             and the exchange that is awaited (None in a collective call).
-        comm: This is the communicator of all surviving ranks, or None before MPI has started.
-        names: This is the launcher's number of each rank of `comm`.
-        heartbeats: This tells whether this thread may call MPI.
-        setting: This is the name of the option that sets `limit`, for error messages.
+        comm: The communicator of all surviving ranks, or None before MPI has started.
+        names: For each rank of `comm`, the rank that the launcher gave its process.
+        heartbeats: Whether this thread may call MPI, which it needs to ask the other ranks whether they are alive.
+        setting: The name of the option that sets `limit`, for error messages.
     """
 
     def __init__(self) -> None:
@@ -116,7 +116,7 @@ class Watchdog(threading.Thread):
         self.end(f"decentral: {waits} for {self._describe(missing, late)}. {cause} {self._limit()}")
 
     def _describe(self, missing: list[int], late: dict[int, str]) -> str:
-        """Name the ranks that are awaited, and the arcs on which the message of the first is missing."""
+        """Return text that lists the awaited ranks `missing`, and the first one's arcs from `late` if it has any there."""
         names = [str(self.names[rank]) for rank in missing]
         if len(names) > 8:
             names[8:] = ["…"]
@@ -186,7 +186,10 @@ class Watchdog(threading.Thread):
                 self._send(rank, Tag.WATCHDOG_ASK, 0)
 
     def ask_for_heartbeat(self, name: int) -> None:
-        """Request a heartbeat from a rank, to be counted in `answers`. Without heartbeats it is counted at once."""
+        """Ask the process with launcher rank `name` whether it is alive. Its reply increments `answers[name]`.
+
+        If this thread may not call MPI, nothing is sent, and the counter is incremented at once.
+        """
         if not self.heartbeats:
             self.answers[name] += 1
             return
@@ -229,7 +232,7 @@ class Watchdog(threading.Thread):
 
 
 def _place(where: str | int) -> str:
-    """Describe the place of a wait, which is given as a text or as a round."""
+    """Return `where` for an error message: a text unchanged, and a number k as "in round k"."""
     return where if isinstance(where, str) else f"in round {where}"
 
 

@@ -50,7 +50,7 @@ SAMPLES = 1 << 14
 HELD = 1 << 28
 """At most this many bytes of activations are held at once, unless the batch of one agent needs more."""
 MODELS = ("mlp", "cnn", "lenet", "resnet18", "gpt", "lstm")
-"""These are the built-in models, which `networks` defines."""
+"""The built-in models, which `networks` defines."""
 CONVOLVED = 500_000
 """Above this many bytes of activations per agent, a CPU computes convolutions faster in a loop than with vmap."""
 LARGE = 1 << 20
@@ -108,9 +108,9 @@ class TorchLoss:
     """The keys of the [problem] table for a PyTorch module.
 
     Attributes:
-        model: A name in MODELS, "file.py:function" or "package.module:function". It is called as `model(features,
-            outputs, **params)`.
-        loss: "cross-entropy", "mse", or a function that is named like the model.
+        model: The name of a built-in model (`MODELS`), "file.py:function" or "package.module:function". The function is
+            called as `model(features, outputs, **params)` with the input and output sizes, and returns the module.
+        loss: "cross-entropy", "mse", or a function of (outputs, targets), as "file.py:function" or "package.module:function".
         l2: The coefficient of the L2 regularizer.
         params: Keyword arguments for the model function.
     """
@@ -131,7 +131,8 @@ class TorchLoss:
 class TorchModule(Problem):
     """A user-defined PyTorch module and loss.
 
-    The `coefficients` of this problem are full per-sample gradients, shape (S, d).
+    The n local agents have S samples of p features in total, and the module has d trainable parameters. `coefficients`,
+    which gives what estimators such as SAGA store for each sample, returns full gradients, shape (S, d).
 
     Args:
         X: The samples of all local agents, concatenated, shape (S, p).
@@ -242,7 +243,7 @@ class TorchModule(Problem):
 
     @property
     def layers(self) -> list[list[tuple[slice, tuple[int, ...]]]]:
-        """Return the position and shape of each layer's tensors in the parameter vector, as `layers_of` does."""
+        """Return, for each layer, a list with each tensor's slice of the flat parameter vector and its shape."""
         return layers_of(self._shapes)
 
     def _wrap_data(self) -> None:
@@ -601,7 +602,8 @@ LOSSES = ("cross-entropy", "mse")
 def cross_entropy(outputs: Tensor, targets: Tensor) -> Tensor:
     """Return the mean of −log softmax(outputs)[target] over the samples.
 
-    `outputs` has shape (B, classes), and `targets` is int64 of shape (B,). Text has a further axis after B.
+    `outputs` has shape (B, classes), and `targets` is int64 of shape (B,). For text, the shapes are (B, T, classes)
+    and (B, T), with T positions.
     """
     # PyTorch's implementation is slower under vmap.
     return (outputs.logsumexp(dim=-1) - outputs.gather(-1, targets[..., None])[..., 0]).mean()
