@@ -31,7 +31,10 @@ def version_of(content: Mapping[str, Any]) -> str:
 
 
 def check(kind: str, content: Mapping[str, Any], where: str | Path) -> None:
-    """Raise FormatError unless this release can read the format of `content`."""
+    """Raise FormatError unless this release can read the format number `content["format"]` of a stored file.
+
+    `kind` is a key of `FORMATS`, such as "checkpoint", and `where` is the path for the error message.
+    """
     number = content.get("format", 1)
     if type(number) is not int or not 1 <= number <= FORMATS[kind]:
         raise FormatError(

@@ -157,7 +157,7 @@ def note_exit(code: object) -> None:
 
 
 def exit_status() -> int | None:
-    """The status that `note_exit` has recorded: 0 for a good end, another number for an error, None while it is unknown."""
+    """The status from `note_exit`: 0 for a normal end of the script, another number for an error, None while it is unknown."""
     return _exit_status
 
 

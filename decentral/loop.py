@@ -51,7 +51,7 @@ class Setup:
         f_star: The optimal value F*, or None if it is unknown.
         parameters: The hyperparameters that `decentral.setup` chose, as recorded in run.json.
         expected: Rounds that the step-size search predicts for reducing the error by ten orders of magnitude, or None.
-        first: Rounds completed before agents were lost. The method restarts, and k continues from this number.
+        first: Rounds completed before agents crashed or were removed. The method then restarts, and counts rounds from here.
         warnings: Settings that the convergence theory of the method does not cover.
         search_failed: Whether the step-size search found nothing that converges, so that formulas are used.
         forecast: The prediction of the step-size search in words, such as "120 rounds for gap = 1e-08", or "".

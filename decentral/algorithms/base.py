@@ -268,9 +268,10 @@ def open_choices(method: Any) -> dict[str, Any]:
 
 
 def begin(method: Any, s: Any, k: int, hood: Neighborhood, oracle: Oracle, who: Array | None = None) -> Any:
-    """Begin round k of a federated method. Agents that are not among its clients compute and send nothing.
+    """Select the clients of round k of a federated method. The other agents compute and send nothing in that round.
 
-    The clients are drawn at random according to ``method.clients``, unless `who`, a boolean mask of shape (N,), gives them.
+    ``method.clients`` agents (0 means all) are drawn at random, unless `who`, a boolean mask of shape (N,), gives them.
+    `s` is the method's state, whose `memory` and `x` are passed to `oracle.begin`.
 
     Returns:
         An index of the local rows that take part. Pass only these rows to the oracle and to `hood.mean`.

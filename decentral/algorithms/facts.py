@@ -27,7 +27,8 @@ class Facts:
         lambda_min: The smallest eigenvalue of W.
         estimator: The name of the gradient estimator. "full" stands for exact gradients.
         batch: The batch size of the estimator, or 1 if it has none.
-        published: Whether the configuration has ``published = true``. The step-size search then does not over-relax.
+        published: Whether the configuration has ``published = true``. "auto" then chooses no value that would
+            over-relax a method that comes from a paper.
     """
 
     L: float

@@ -50,8 +50,9 @@ def local_training(method: Any, s: Any, c: Agents, k: int, oracle: Oracle) -> No
 
 
 def tune(method: Any, facts: Facts, c: float) -> dict[str, Any]:
-    """Return step_size γ and dual_step β for a given c = τ β ρ l_u/2, where they are "auto".
+    """Return a dictionary of step_size γ and dual_step β. Those that `method` has on "auto" are computed, the others kept.
 
+    β solves c = τ β ρ l_u/2, for τ local steps, the penalty ρ and the largest Laplacian eigenvalue l_u.
     γ is 1/(τ L), or 0.9 times the stability limit (4 − 3c)/(2L) if τ = 1. Stochastic gradients may reduce it further.
     """
     tau, rho = method.local_steps, method.penalty

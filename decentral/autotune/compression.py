@@ -111,10 +111,12 @@ def choose(predictions: list[Prediction]) -> Prediction:
 def predict(
     made: Setup, tables: list[dict[str, Any]], methods: list[Any], auto: Auto, facts: Facts
 ) -> tuple[list[Prediction], str]:
-    """Predict the cost of each candidate. COLLECTIVE.
+    """Predict, for each candidate compressor, the seconds per round and the rounds per tenfold error reduction. COLLECTIVE.
+
+    `tables` has the configuration of each compressor, and `methods` the method that is tuned for it.
 
     Returns:
-        The predictions and "". If the rounds per digit are unknown, the predictions of the first two candidates and the reason.
+        The predictions and "". If the rounds cannot be predicted, only the seconds of the first two candidates, and the reason.
     """
     hood = made.hood
     seconds, needed = measure(made, methods, auto, facts.L)

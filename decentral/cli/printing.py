@@ -130,7 +130,7 @@ def _backend(record: dict[str, Any]) -> str:
 
 
 def parameters(table: dict[str, Any]) -> list[str]:
-    """The parameters and components of a method as text."""
+    """Return a string "key value" for each entry of a method's configuration table, except its name and label."""
     return [f"{key} {value_text(value)}" for key, value in table.items() if key not in ("name", "label")]
 
 

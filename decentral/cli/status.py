@@ -47,7 +47,7 @@ class Status:
 
 
 def report(status: Status) -> None:
-    """Write a record to the standard output, if the program that started this one has asked for records."""
+    """Write `status` as a marked JSON line to the standard output, if the environment variable named by `VARIABLE` is set."""
     if VARIABLE in os.environ:
         sys.stdout.flush()  # the record is then a single write, which the output of other ranks cannot split
         sys.stdout.write(f"{MARKER.decode()}{json.dumps(asdict(status))}\n")

@@ -34,8 +34,8 @@ class Compressor(Protocol):
     - contractive with 0 < δ ≤ 1: E‖C(v) − v‖² ≤ (1 − δ)‖v‖².
 
     Sender and receiver must decode identical values. Unless `relative` is False, C(0) = 0, and C(c v) = c C(v) holds
-    bitwise for the same key if c is a power of two. This applies to magnitudes from 2^-110 to 2^126; smaller entries
-    have an absolute error of about 2^-110.
+    bitwise for the same random numbers (`key`) if c is a power of two. This applies to magnitudes from 2^-110 to 2^126;
+    smaller entries have an absolute error of about 2^-110.
     """
 
     name: ClassVar[str]

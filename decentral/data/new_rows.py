@@ -15,10 +15,13 @@ from decentral.state import Array
 
 
 def encode(rows: Any, inputs: Sequence[dict[str, Any]]) -> Array:
-    """Encode rows of shape (n, len(inputs)) as features; see `Dataset.inputs`.
+    """Convert n table rows to a float array (n, features), as in training: categories to one-hot columns, booleans to 0 or 1.
+
+    `inputs` has a dictionary for each column (`Dataset.inputs`). Missing cells are filled if those of the training column were.
 
     Raises:
-        ConfigError: If the shape is wrong or cells are invalid. One message names all bad columns.
+        ConfigError: If the shape is not (n, len(inputs)), or a cell is not what its column holds: a category seen in
+            training, True or False, or a number. One message names the first such cell of each column.
     """
     cells = np.asarray(rows, object)
     if cells.ndim != 2 or cells.shape[1] != len(inputs):

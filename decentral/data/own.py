@@ -26,7 +26,10 @@ from decentral.state import Array
 
 
 def own(name: str, params: dict[str, Any]) -> Raw:
-    """Call "file.py:function" or "package.module:function" and convert its result. Raises ConfigError or DataError."""
+    """Call the user's data function with the keyword arguments `params`, and return its samples and targets as arrays in a `Raw`.
+
+    `name` is "file.py:function" or "package.module:function". Raises ConfigError or DataError.
+    """
     what = f'data.name = "{name}"'
     try:
         found = own_function(name, what)(**params)

@@ -57,7 +57,7 @@ def is_per_agent(table: Mapping[str, Any]) -> bool:
 
 
 def check(table: Mapping[str, Any]) -> None:
-    """Refuse keys of [data] that do not suit one file per agent."""
+    """Raise DataError if the table [data] has a key or value that is invalid when each agent reads a file of its own."""
     if table.get("name") != "file":
         raise DataError(f'data.path with {AGENT} needs data.name = "file"')
     if not is_pattern(table.get("path")):
@@ -92,14 +92,16 @@ def load(
     numbers: bool = False,
     needs_dense: str = "",
 ) -> tuple[Dataset, Shares]:
-    """Load the rows of the local agents. The call is collective, and raises DataError on all ranks.
+    """Read the file of each local agent (a site). The call is collective, and raises DataError on all ranks.
+
+    The result is the data set of the local rows, and a summary of the data of all sites.
 
     Args:
         table: The table [data].
         names: The name of every agent, in agent order.
-        own: The local agents.
-        numbers: Whether the problem treats labels as numbers, so that the sites need not share their values.
-        needs_dense: As in `data.load`.
+        own: The ids of the local agents.
+        numbers: Whether the problem treats labels as numbers, so that the sites need not share their distinct labels.
+        needs_dense: The name of something that needs dense samples, or "". If it is given, sparse ones are converted.
     """
     scale = table.get("scale", "none")
     sites = {agent: Site(table, names, agent) for agent in own}

@@ -107,7 +107,7 @@ def dense(X: Sparse, what: str, advice: str = "") -> Array:
 
 
 def nbytes(X: Any) -> int:
-    """The memory of dense or sparse samples."""
+    """Return the number of bytes that a dense or sparse matrix occupies."""
     return int(X.data.nbytes + X.indices.nbytes + X.indptr.nbytes if is_sparse(X) else X.nbytes)
 
 

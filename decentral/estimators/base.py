@@ -22,7 +22,8 @@ class Memory:
     In the shapes, n is the number of local agents, S the number of their samples, and d the number of parameters.
 
     Attributes:
-        table: The stored gradient of each sample, as its coefficients (see `Problem`), shape (S, ...).
+        table: The stored gradient of each sample, shape (S, ...). It is kept as coefficients, from which `Problem.combine`
+            rebuilds the gradient: a single number per sample for a generalized linear model.
         mean: Each agent's mean of the stored gradients, or its full gradient at `point`, shape (n, d).
         point: The snapshot of SVRG, shape (n, d). It replaces `table` if the coefficients are too large to store.
         moment: The momentum buffer or first moment of a local optimizer, shape (n, d).

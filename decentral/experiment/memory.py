@@ -76,9 +76,10 @@ def _bytes(dataset: data.Dataset) -> float:
 
 
 def check(e: Experiment, agents: int, arcs: float, ranks: int, here: int, dataset: data.Dataset | None = None) -> None:
-    """Raise ConfigError if the ranks on this machine, `here` of `ranks`, would exceed the available memory.
+    """Raise ConfigError if the ranks on this machine would need more memory for the experiment than is available.
 
-    Pass `dataset` once this process has read it. The check is then repeated only if its size was unknown before.
+    `agents`, `arcs` (directed edges) and `ranks` are the totals of the run, and `here` is the number of ranks on this machine.
+    Pass `dataset` once this process has read it. The check then runs only if the configuration did not tell the data's size.
     """
     if dataset is not None and data.size(e.data, agents)[0]:
         return

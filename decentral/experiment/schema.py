@@ -168,10 +168,10 @@ class Experiment(Top, frozen=True, dict=True):
         problem: The `name` of the loss, and its parameters.
         data: The `name` of the data set, and its parameters.
         algorithm: The `name` of the method, and its parameters.
-        published: Whether methods run as published, so that neither defaults nor "auto" select one of our variants.
+        published: Whether methods run as published, so that neither defaults nor "auto" deviate from their papers.
         graph: The topology and the mixing matrix.
         record: The metrics of the trace, and the intervals between its rows and between checkpoints.
-        transport: The placement of agents on ranks, and what happens if a rank is slow or lost.
+        transport: The placement of agents on ranks, and what happens if a rank is slow, hangs or dies.
         time: The modelled cost of a gradient and of an exchange.
         faults: The agents to remove on purpose, and when.
         network: The probabilities that a message is lost and that an agent skips a round.

@@ -33,7 +33,7 @@ def compared(graph: Graph) -> tuple[str, ...]:
 
 
 def facts(graph: Graph, weights: MixingMatrix | None = None) -> dict[str, Any]:
-    """Return the properties of a graph that ``run.json`` records.
+    """Return a graph's size, degrees, diameter and spectral properties, as the dictionary that ``run.json`` records.
 
     Args:
         graph: The graph. If it is time-varying, the properties are those of the union of all rounds.

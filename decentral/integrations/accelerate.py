@@ -46,7 +46,7 @@ lockstep.announce()
 
 
 class Accelerator(accelerate.Accelerator):
-    """This `accelerate.Accelerator` calls `decentral.torch.join` on a model as soon as it and its optimizer are prepared.
+    """An `accelerate.Accelerator` that calls `decentral.torch.join` on a model as soon as it and its optimizer are prepared.
 
     The ranks' models differ slightly until `end_training`. `averaged`, `get_state_dict`, `save_model` and `save_state` give
     their mean. Call these, `load_state`, `free_memory` and `end_training` on all ranks.
@@ -55,8 +55,7 @@ class Accelerator(accelerate.Accelerator):
         join: The keyword arguments of `decentral.torch.join`. All other arguments go to `accelerate.Accelerator`.
 
     Attributes:
-        all_peers: This lists the `Peers` object of each call of `join`. Models that share an optimizer are joined as
-            one.
+        all_peers: The `Peers` object of each call of `join`. Models that share an optimizer are joined as one.
     """
 
     def __init__(self, *args: Any, join: Mapping[str, Any] | None = None, **kwargs: Any):

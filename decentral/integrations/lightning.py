@@ -62,7 +62,7 @@ def _derived(methods: Any, base: type) -> Any:
 
 
 class DecentralStrategy(DDPStrategy):
-    """This Lightning strategy trains with `decentral.torch.join` in place of DistributedDataParallel.
+    """A Lightning strategy that trains with `decentral.torch.join` in place of DistributedDataParallel.
 
     Start the script with `mpirun`, `srun` or `decentral launch`, and create the strategy on all ranks. Validation and
     checkpoints use the mean of the ranks' models. After `fit`, the module holds this mean model.
@@ -304,7 +304,7 @@ class DecentralStrategy(DDPStrategy):
 
 
 class _Hooks:
-    """This mixin implements the `Callback` that runs first during `fit`, to log metrics and restore the weights after validation."""
+    """The methods of the `Callback` that runs first during `fit`, to log metrics and restore the weights after validation."""
 
     def on_train_batch_end(self, trainer: Any, module: Any, *_: Any) -> None:
         if trainer.loggers and trainer.world_size > 1:

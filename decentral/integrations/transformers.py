@@ -47,7 +47,7 @@ else:
 
 
 class PeersMixin(_Base):
-    """This mixin makes a subclass of `transformers.Trainer` train with `decentral.torch.join`.
+    """A mixin that makes a subclass of `transformers.Trainer` train with `decentral.torch.join`.
 
     List it first among the base classes, as in `class MyTrainer(PeersMixin, SFTTrainer)`. Evaluations, predictions and
     saved models use the mean of the ranks' models. After `train`, every rank holds this mean model.
@@ -56,7 +56,7 @@ class PeersMixin(_Base):
         join: The keyword arguments of `decentral.torch.join`. All other arguments go to the trainer.
 
     Attributes:
-        peers: This is the `Peers` object of the current or last call of `train`, or None before the first.
+        peers: The `Peers` object of the current or last call of `train`, or None before the first.
     """
 
     model_wrapped: Any
@@ -213,11 +213,17 @@ class PeersMixin(_Base):
 
 
 class Trainer(PeersMixin, transformers.Trainer):
-    """This is `transformers.Trainer` with `join` in place of DistributedDataParallel; see `PeersMixin`."""
+    """A `transformers.Trainer` that trains with `decentral.torch.join` in place of DistributedDataParallel.
+
+    The argument `join` has the keyword arguments of that function. Evaluation and saving use the mean of the ranks' models.
+    """
 
 
 class Seq2SeqTrainer(PeersMixin, transformers.Seq2SeqTrainer):
-    """This is `transformers.Seq2SeqTrainer` with `join` in place of DistributedDataParallel; see `PeersMixin`."""
+    """A `transformers.Seq2SeqTrainer` that trains with `decentral.torch.join` in place of DistributedDataParallel.
+
+    The argument `join` has the keyword arguments of that function. Evaluation and saving use the mean of the ranks' models.
+    """
 
 
 def _is_complete(checkpoint: Path) -> bool:

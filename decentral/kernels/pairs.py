@@ -53,7 +53,10 @@ MULTIPLIERS = np.array([pow(0x9E3779B1, k + 1, 2**32) for k in range(BLOCK)], np
 
 
 def begin(reaches: Array, slot: int) -> Array:
-    """Return the row of reaches (slots, blocks) for a matching. At its first use it starts from those of the others."""
+    """Return a view of row `slot` of `reaches`, shape (matchings, blocks), whose values r set the grid spacing of each block.
+
+    Entries that are still 0, before the first exchange of that matching, are set to twice the largest r of their block.
+    """
     reach = reaches[slot]
     guess = 2 * np.minimum(reaches.max(axis=0), np.float32(LARGEST))
     reach += (reach == 0) * guess
@@ -91,7 +94,7 @@ def plain_propose(x: Array, reach: Array, unit: Array) -> None:
 
 
 def encode(x: Array, unit: Array, dither: Array, codes: Array, sums: Array) -> None:
-    """See `plain_encode`."""
+    """Quantize x to integers on the grid `unit`. Write their four lowest bits to `codes`, and each block's checksum to `sums`."""
     fused = _fused(x, unit, dither, codes, sums)
     (fused.pairs_encode if fused else plain_encode)(x, unit, dither, codes, sums)
 

@@ -46,7 +46,7 @@ def resolved(table: dict[str, Any]) -> dict[str, Any]:
 
 
 def build(table: dict[str, Any], own: OwnData) -> Problem:
-    """Create the losses of the local agents from a [problem] table. This may raise ConfigError or ProblemError."""
+    """Create the losses of the local agents from a [problem] table and their data `own`. Raises ConfigError or ProblemError."""
     values = dict(table)
     kind = load(values.pop("name"))
     keys = keys_of(kind, values)

@@ -22,7 +22,9 @@ LETTERS |= {"grad_norm_sq_worst": "maxᵢ ‖∇F(xᵢ)‖²", "gap_worst": "max
 
 
 def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> str:
-    """Return the data as JSON that can be embedded in HTML. `looks` is the result of `looks_of`.
+    """Return the data of the interactive plots as JSON that can be embedded in HTML.
+
+    `looks` has the line style of each label, from `looks_of`, and `to` is the target level of each metric.
 
     Each entry of "groups" has the quartiles of its costs, its varied settings, and its curves. "x" has, for each cost, either its
     value at each of the "rounds" or a single cost per round. "y" has, for each metric, the three quartiles or the only curve, as

@@ -75,7 +75,7 @@ class Row:
 
 
 def table(runs: Sequence[Run], to: Mapping[str, float] | None = None, *, sort: str = "rounds") -> list[Row]:
-    """Return one row for each group of runs, with its costs to reach the target.
+    """Return one row for each group of runs that differ only in their seeds, with its costs to reach the target.
 
     Args:
         runs: The result of `read_runs`.

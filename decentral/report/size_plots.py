@@ -109,7 +109,10 @@ def _looks(lines: Sequence[Line]) -> dict[str, dict[str, Any]]:
 
 
 def draw(panel: Axes, lines: Sequence[Line], cost: str) -> list[Any]:
-    """Draw one cost onto a panel, and return the handles for a legend. A line has a gap where the target was missed."""
+    """Plot a cost to reach the target, such as "rounds", against the number of agents, and return the legend handles.
+
+    A line has a gap where the target was missed.
+    """
     looks, rows = _looks(lines), [row for line in lines for row in line.rows]
     missed = cost_plots.lanes(panel, rows, cost, [line.label for line in lines for _ in line.rows])
     handles = []

@@ -110,7 +110,10 @@ def check_faults(e: Experiment, graph: Graph, placement: Array, ranks: int) -> N
 
 
 def check_problem(e: Experiment, method: Algorithm, problem: Problem, data: Data | None, hood: Neighborhood) -> None:
-    """The problem must suit the compressor, the metrics and the method, and start alike on all ranks. COLLECTIVE."""
+    """Raise ConfigError if the problem does not suit the compressor, the metrics or the method. COLLECTIVE.
+
+    The error is also raised if the problem's initial model differs between ranks.
+    """
     check_variable_length(e, method, problem.d)
     if problem.start is not None and e.x0 != "random":
         digest = float(crc32(problem.start.tobytes()))

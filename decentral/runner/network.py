@@ -83,7 +83,7 @@ def log_graph_file(e: Experiment, graph: Graph) -> None:
 def neighborhood(e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatrix, cublas: bool) -> Neighborhood:
     """Place the agents on the ranks, and return the neighborhood of this rank on its device. COLLECTIVE.
 
-    `cublas` says whether a GPU must also multiply matrices, as the built-in losses do.
+    `cublas` says whether the chosen GPU also needs cuBLAS, which the built-in losses use to multiply matrices.
     """
     if not e.network.is_reliable:
         weights = Unreliable(weights, e.network.loss, e.network.burst, e.network.sleep)

@@ -84,14 +84,14 @@ class Outcome:
         why: The explanation of the status "diverged", "interrupted" or "failed".
         rounds: The round at which the run ended.
         row: The last row of the trace, by column name.
-        x: The final models of the agents that were not lost, one row each in the order of their ids. It is None on all
-            ranks but rank 0.
+        x: The final models of the agents that have not crashed or been removed, one row each in the order of their ids.
+            It is None on all ranks but rank 0.
         record: The content of run.json, on rank 0. Its entry "attempts" lists the restarts with other step sizes.
         again: Whether the run had ended earlier, so that this result was read from its folder.
         signal: The number of the signal that interrupted the run, or 0.
         expected: The number of rounds that the step-size search predicted for reducing the error by ten orders of
             magnitude. It is None if there is no such prediction, or if the result was read from the folder.
-        lost: Always empty in the result of `run`. The lost agents are listed in `record["lost"]`.
+        lost: Always empty in the result of `run`. Agents that crashed or were removed are listed in `record["lost"]`.
     """
 
     folder: Path

@@ -96,11 +96,14 @@ def build(
     searches: dict[str, Any] | None = None,
     first_reader: bool = False,
 ) -> Setup:
-    """Do the work of `setup`, also for an attempt of a run. COLLECTIVE.
+    """Build the method, the neighborhood and the oracle, for `setup` and for each start or restart of a run. COLLECTIVE.
+
+    The arguments that are not listed are those of `setup`, where `with_optimum` is `optimum` and `restart` is `again`.
 
     Args:
-        searches: A dictionary that keeps the results of step-size searches between the attempts.
-        first_reader: Whether to read a data file as version 0.1.0 did, even if the checkpoint does not ask for it.
+        searches: A dictionary that keeps the results of step-size searches between the restarts.
+        first_reader: Whether to parse a data file by the rules of version 0.1.0, which a run begun by that version needs.
+            A checkpoint of such a run has the same effect.
     """
     e = e if isinstance(e.data, SiteTable) else sites.hashed(e, ranks)
     stored = _stored_graph(e, ranks, checkpoint)

@@ -80,7 +80,10 @@ def _known(constant: float) -> float | None:
 
 
 def constants(problem: dict[str, Any]) -> str:
-    """The problem of a run.json in a line: description, d, and L and mu where they are known."""
+    """Format the entry "problem" of run.json in one line.
+
+    The line has the description, the number of parameters d, and, if known, the smoothness L and strong convexity mu.
+    """
     known = "".join(f", {name} = {problem[name]:.3g}" for name in ("L", "mu") if problem[name] is not None)
     return f"{problem['description']}; d = {problem['d']}{known}"
 

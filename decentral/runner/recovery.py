@@ -26,7 +26,10 @@ if TYPE_CHECKING:
 
 
 def without(e: Experiment, lost: list[int], placement: str | list[int] = "block") -> Experiment:
-    """Return the configuration of the agents that remain if `lost` are removed too. Their data stay the same."""
+    """Return a copy of `e` in which the agents with the ids `lost` are absent from round 0, like those removed earlier.
+
+    The remaining agents keep their data, and `placement` assigns them to ranks.
+    """
     later = [
         Fault(fault.round, [agent for agent in fault.agents if agent not in lost]) for fault in e.faults if fault.round
     ]

@@ -28,7 +28,10 @@ def _folders(folder: Path, setup: Setup) -> list[Path]:
 
 
 def save(folder: Path, setup: Setup, k: int, token: str, tables: Mapping[str, Array]) -> str:
-    """Write the tables of the own agents after round k. Return why that failed, or ""."""
+    """Write each local agent's rows of the per-sample gradient `tables` to its file "round-K.TOKEN", where K is the round k.
+
+    `token` is the random string by which the checkpoint refers to these files. Return the error text, or "" on success.
+    """
     try:
         for place, samples in zip(_folders(folder, setup), setup.problem.slices(), strict=True):
             place.mkdir(parents=True, exist_ok=True)
@@ -39,7 +42,10 @@ def save(folder: Path, setup: Setup, k: int, token: str, tables: Mapping[str, Ar
 
 
 def prune(folder: Path, setup: Setup, k: int, token: str, kept: list[str]) -> None:
-    """Remove this rank's old tables. Those just saved stay, as do those of the other checkpoints whose stems are in `kept`."""
+    """Delete the local agents' old files of per-sample gradients.
+
+    The files with the suffix `token` stay, as do those of rounds other than k whose stems, such as "round-100", are in `kept`.
+    """
     for place in _folders(folder, setup):
         with suppress(OSError):
             for file in place.iterdir():

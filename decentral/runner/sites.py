@@ -62,10 +62,10 @@ def staying(e: Experiment, ranks: Ranks) -> Experiment:
 
 
 def load(e: Experiment, ranks: Ranks, graph: Graph, placement: Array) -> Data:
-    """The data of this rank's agents. COLLECTIVE.
+    """Read the file of each of this rank's agents, and return their data. COLLECTIVE.
 
-    Columns, classes and scaling are those of all agents with which the run began. The files are read once, unless agents
-    have moved to other ranks.
+    Columns, classes and scaling are derived from the files of all agents with which the run began, even removed ones.
+    The files are read once, unless agents have moved to other ranks.
     """
     table = e.data
     assert isinstance(table, SiteTable)

@@ -92,10 +92,11 @@ def first_error(error: BaseException) -> str:
 
 
 def check(case: Case, functions: Any = gpu) -> Verdict:
-    """Run a case on the current device and on the CPU, and compare all of its arrays. This waits for the device.
+    """Run a GPU function and its CPU version on the same sample input, and return whether and how the results differ.
 
     Args:
-        functions: `gpu` for the CUDA kernels, or `gpu_fallback`.
+        case: The name of the function, followed by the parameters of its sample input.
+        functions: The module to test: `gpu` for the CUDA kernels, or `gpu_fallback`. The call waits for the device.
     """
     name, cupy = case[0], gpu.cupy()
     with gpu.recording() as recorded:

@@ -244,7 +244,10 @@ def part(runs: Sequence[Planned], only: str) -> list[Planned]:
 
 
 def begin(study: Study) -> int:
-    """Write the list of runs into the study's folder and update their labels. Return the number of other runs in that folder."""
+    """Write the list of runs into the study's folder, and update the display labels of runs that are already stored.
+
+    Return the number of runs in that folder that are not part of the study.
+    """
     check_study(study.folder)
     for run in study.runs:
         read_record(run.experiment.folder)  # refuses a newer format before any worker meets it

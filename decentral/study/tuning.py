@@ -67,7 +67,8 @@ def tune(
         vary: Other keys to tune, such as "algorithm.local_steps=1,2,5" or "algorithm.estimator.batch=8..128".
         workers: The number of processes on this machine. 0 uses one per core (at most 16), or a single one under a
             launcher, on a GPU, or if the goal is "seconds".
-        join: Whether only to help other processes, and to return once they have taken all remaining trials.
+        join: Whether this process only helps with a tuning that another process runs in the same folder. It then returns
+            once no trial is left to start, without waiting for those of other processes.
         printer: Receives progress and messages. Without one, warnings are issued as `RunWarning`.
         samples_per_round: If not 0, each trial's batch size is set so that a round uses this many samples.
 

@@ -64,7 +64,10 @@ def model_bytes(model: torch.nn.Module) -> int:
 
 @dataclass
 class Trainer:
-    """Trains a model of tokens in one of `VARIANTS`, inside `process_group`. All ranks must call each method."""
+    """A trainer of a language model that communicates as `variant` says: not at all, by DistributedDataParallel or by `join`.
+
+    Use it inside the context `process_group`. All ranks must call each method.
+    """
 
     variant: str
     model: torch.nn.Module

@@ -31,7 +31,7 @@ SELF_TEST_ROUNDS = 30
 
 
 def start(timeout: float) -> Ranks:
-    """The ranks of the launcher. No wait for a missing rank takes much longer than `timeout` seconds. COLLECTIVE."""
+    """Start MPI and return the launched ranks. Waiting for a missing rank aborts after about `timeout` seconds. COLLECTIVE."""
     watch.limit, watch.setting = timeout / GRACE_FACTOR, f"1/{GRACE_FACTOR} of --timeout"
     with logs.listening(mute=True):  # the report has the thread level
         ranks = Ranks.start()
@@ -42,7 +42,10 @@ def start(timeout: float) -> Ranks:
 
 
 def check(ranks: Ranks, config: Path | None, overrides: list[str], graph: str | None) -> bool:
-    """Print the report on rank 0. Returns whether nothing was found that would break a run. COLLECTIVE."""
+    """Check the hosts, folders and network, run a self-test, and print a report on rank 0. COLLECTIVE.
+
+    The result is True, on all ranks, if nothing was found that would break a run.
+    """
     from decentral.neighborhood import mpi
 
     report, hosts, timeout = Report(prints=ranks.rank == 0), ranks.hosts(), watch.limit

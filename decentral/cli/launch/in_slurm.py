@@ -36,7 +36,10 @@ def after_requeue(request: Request) -> Request:
 
 
 def launcher(request: Request, path: str) -> Mpirun:
-    """srun with the protocol of the MPI on `path`, or mpirun where srun cannot do what is asked."""
+    """Return the program, flags and environment that start the ranks in a Slurm job. `path` is searched like PATH.
+
+    It is srun with the `--mpi` value that the MPI library needs, or mpirun if srun cannot serve the request.
+    """
     command, srun, mpirun = subcommand(request.command), shutil.which("srun", path=path), find(path)
     variables = rank_variables(path)
     version = open_mpi_version(mpirun, variables) if mpirun else 0

@@ -64,7 +64,7 @@ class StopSignals:
 
 
 def exit_status(child: subprocess.Popen[bytes]) -> int:
-    """Wait for a process, and return its status as a shell does."""
+    """Wait for a process, and return its exit status, or 128 + N if signal N ended it."""
     status = child.wait()
     return status if status >= 0 else 128 - status
 

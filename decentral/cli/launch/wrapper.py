@@ -18,7 +18,7 @@ INTERRUPTED = 130
 
 
 def run(arguments: list[str]) -> None:
-    """Run the program that these arguments of Python name."""
+    """Run a script, `-m MODULE` or `-c CODE` in this process, as the command `python` would with these arguments."""
     interpreter = sys.orig_argv[: -len(sys.argv)]
     sys.orig_argv = [*interpreter, *arguments]
     if arguments[0] == "-m":
