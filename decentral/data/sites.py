@@ -100,6 +100,7 @@ def load(
         table: The table [data].
         names: The name of every agent, in agent order.
         own: The ids of the local agents.
+        gather: A function that calls its argument on every rank, and returns the summaries of all sites.
         numbers: Whether the problem treats labels as numbers, so that the sites need not share their distinct labels.
         needs_dense: The name of something that needs dense samples, or "". If it is given, sparse ones are converted.
     """

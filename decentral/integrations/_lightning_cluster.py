@@ -18,8 +18,8 @@ class LauncherEnvironment:
     """This class implements Lightning's `ClusterEnvironment` for ranks of `mpirun` or `srun`. All ranks must create it.
 
     Attributes:
-        nodes: This is the number of hosts.
-        local_size: This is the number of ranks on this host.
+        nodes: The number of hosts.
+        local_size: The number of ranks on this host.
     """
 
     creates_processes_externally = True

@@ -54,12 +54,12 @@ class Mailbox:
 
     Args:
         comm: An MPI communicator.
-        names: For each rank of `comm`, the rank that the launcher gave its process. These integers stay the same when
-            ranks die and `comm` is renumbered. The argument `name` of every method is one of them.
+        names: For each rank of `comm`, the world rank of its process, which is its rank in MPI_COMM_WORLD. It stays the same
+            when ranks die and `comm` is renumbered. The argument `name` of every method is one of them.
 
     Attributes:
-        received: The number of complete messages from each sender, by its launcher rank.
-        dead: The launcher ranks of the processes that MPI has reported as dead.
+        received: The number of complete messages from each sender, by its world rank.
+        dead: The world ranks of the processes that MPI has reported as dead.
     """
 
     def __init__(self, comm: Any, names: list[int]):
@@ -82,7 +82,7 @@ class Mailbox:
         self._lock = threading.RLock()
 
     def send(self, name: int, topic: Topic, payload: Array) -> int:
-        """Start sending an array to the process with launcher rank `name`, and return the number of bytes, with the header.
+        """Start sending an array to the process with world rank `name`, and return the number of bytes, with the header.
 
         The receiver gets the bytes by passing the same tuple `topic` to `take`. Do not change the array afterwards.
         """
@@ -96,7 +96,7 @@ class Mailbox:
         return size
 
     def send_note(self, name: int, note: Any) -> int:
-        """Start sending a small Python object to the process with launcher rank `name`, and return the number of bytes."""
+        """Start sending a small Python object to the process with world rank `name`, and return the number of bytes."""
         with self._lock:
             return self._start(name, np.frombuffer(pickle.dumps((note, None)), np.uint8), Tag.MAIL_HEADER)
 
@@ -132,11 +132,11 @@ class Mailbox:
             progress.serve(self)
 
     def take(self, name: int, topic: Topic) -> Array | None:
-        """Remove and return the bytes that the process with launcher rank `name` sent under `topic`, or None if not yet here."""
+        """Remove and return the bytes that the process with world rank `name` sent under `topic`, or None if not yet here."""
         return self._letters.pop((name, topic), None)
 
     def take_notes(self) -> list[tuple[int, Any]]:
-        """Remove and return the Python objects that have arrived, as pairs (launcher rank of the sender, object)."""
+        """Remove and return the Python objects that have arrived, as pairs (world rank of the sender, object)."""
         with self._lock:
             notes, self._notes = self._notes, []
         return notes
@@ -224,7 +224,7 @@ class Mailbox:
                 failed.Free()
 
     def _fail(self, name: int, error: Exception) -> None:
-        """Drop the messages to and from the dead process with launcher rank `name`. Without fault tolerance, raise `error`."""
+        """Drop the messages to and from the dead process with world rank `name`. Without fault tolerance, raise `error`."""
         if not SURVIVES:
             raise error
         if not self.comm.Is_revoked():

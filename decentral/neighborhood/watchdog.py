@@ -186,7 +186,7 @@ class Watchdog(threading.Thread):
                 self._send(rank, Tag.WATCHDOG_ASK, 0)
 
     def ask_for_heartbeat(self, name: int) -> None:
-        """Ask the process with launcher rank `name` whether it is alive. Its reply increments `answers[name]`.
+        """Ask the process with world rank `name` whether it is alive. Its reply increments `answers[name]`.
 
         If this thread may not call MPI, nothing is sent, and the counter is incremented at once.
         """

@@ -54,8 +54,9 @@ def setup(
     again: int = 0,
     losses: Any = None,
 ) -> Setup:
-    """Build the method, the neighborhood and the oracle of an experiment, for `rounds`. Under MPI, all ranks must call it.
+    """Build what `rounds` needs: the method, the connections to the neighbors and the gradient oracle of an experiment.
 
+    Under MPI, all ranks must call it.
     Consecutive set-ups of one process that differ only in their method share graph, data, spectrum and F*. From this call on, the
     compiled kernels use the number of threads that the configuration gives.
 
@@ -96,14 +97,17 @@ def build(
     searches: dict[str, Any] | None = None,
     first_reader: bool = False,
 ) -> Setup:
-    """Build the method, the neighborhood and the oracle, for `setup` and for each start or restart of a run. COLLECTIVE.
-
-    The arguments that are not listed are those of `setup`, where `with_optimum` is `optimum` and `restart` is `again`.
+    """Build what a run needs: its method, its connections to the neighbors and its gradient oracle. All ranks must call it.
 
     Args:
+        checkpoint: A checkpoint from which the method takes its parameters.
+        with_optimum: Whether to compute the optimal value F* if the configuration records the optimality gap.
+        formulas: Whether step sizes on "auto" come from the formulas of the method instead of a search.
+        restart: How often the run has restarted with other step sizes because the earlier ones failed.
+        losses: A `Problem` for the agents of this rank, in place of the one that the configuration describes.
         searches: A dictionary that keeps the results of step-size searches between the restarts.
         first_reader: Whether to parse a data file by the rules of version 0.1.0, which a run begun by that version needs.
-            A checkpoint of such a run has the same effect.
+            They are also used if `checkpoint` belongs to such a run.
     """
     e = e if isinstance(e.data, SiteTable) else sites.hashed(e, ranks)
     stored = _stored_graph(e, ranks, checkpoint)

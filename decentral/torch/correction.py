@@ -117,7 +117,11 @@ class Dual:
         return optimizers.Moments() if self.handle is None else self.handle.moments(self.parameter.tensor)
 
     def add_to_gradient(self, handle: Handle, ranks: int) -> None:
-        """Add the dual variable to the parameter's gradient, as in equation (2) of `algorithms/primal_dual.py`."""
+        """Add the dual variable to the parameter's gradient, so that the optimizer's own step is the primal-dual step.
+
+        `handle` refers to that optimizer. For Adam, the noise of the gradient is also scaled by 1/√`ranks`, so that the second
+        moment is about that of a gradient averaged over all ranks. This is equation (2) of `algorithms/primal_dual.py`.
+        """
         parameter, p = self.parameter, self.parameter.tensor
         optimizer, group = handle.optimizer, handle.group_of(p)
         sign = -1.0 if group.get("maximize") else 1.0

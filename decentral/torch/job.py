@@ -251,8 +251,8 @@ class Job:
     def collective(self, call: str, number: int, work: Callable[[], T]) -> T:
         """Wait until all ranks have reached this collective call, and return `work()`.
 
-        `call` is a name from `CALLS`, and `number` identifies the model. If ranks die meanwhile, the survivors repeat
-        the call.
+        `call` names the operation, such as "save", and `number` identifies the model. All ranks must pass the same two. If
+        ranks die meanwhile, the survivors start again, so `work` may run more than once.
         """
         self.current_call = call
         try:

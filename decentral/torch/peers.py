@@ -371,7 +371,8 @@ class Peers:
             others: The objects that were passed to `save`, in the same order.
 
         Returns:
-            The `done` value of the checkpoint, or 0 if there is no checkpoint.
+            The integer that was passed to `save` as `done`, such as the number of finished epochs, or 0 if there is no
+            checkpoint.
 
         Raises:
             ConfigError: If the folder has checkpoint files, but no complete checkpoint.

@@ -17,8 +17,9 @@ class Engine(Protocol):
     """An engine exchanges one rank's parameters with its neighbors, for a fixed set of parameters and of active ranks.
 
     The active ranks are those that currently train the model. `Training` creates a new engine whenever either set
-    changes, at a moment when all active ranks have equal parameters. The dual variables are kept in the `Correction`,
-    and outlive the engine. To add a method, implement this protocol and list the class in `engines.INSIDE_OPTIMIZER`.
+    changes. All active ranks then have equal parameters, except in the elastic mode of `pairs`. The dual variables are
+    kept in the `Correction`, and outlive the engine.
+    To add a method, implement this protocol and list the class in `engines.INSIDE_OPTIMIZER`.
 
     Attributes:
         delay: Whether an exchange is completed only after the next gradient has been computed.

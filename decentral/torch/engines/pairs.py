@@ -108,7 +108,8 @@ class PairsEngine:
     def exchange_over(self, link: Link | None, step: int, idle: bool) -> None:
         """Perform the next exchange with the partner at the other end of `link`, or skip it if `link` is None.
 
-        `idle` means that this rank has computed no gradient. It then declines the exchange unless `has_news` is true.
+        `idle` means that this rank is waiting for the others, and has computed no gradient in this step. It then declines the
+        exchange, unless it has updates from earlier steps that it has not exchanged yet.
         """
         number, self.round = self.round, self.round + 1
         takes_part = not idle or self.has_news()
