@@ -64,7 +64,7 @@ def setup(
         experiment: The configuration, from `load`, `parse` or `configure`.
         ranks: The processes of the run. By default, those that the launcher started.
         say: A function that receives the log messages, on rank 0.
-        checkpoint: A checkpoint from which the method takes its parameters.
+        checkpoint: A checkpoint whose step sizes and other hyperparameters are used.
         optimum: Whether to compute the optimal value F* if the configuration records the optimality gap. This may take
             longer than the rest of the set-up.
         formulas: Whether step sizes on "auto" come from the formulas of the method instead of a search.
@@ -100,11 +100,12 @@ def build(
     """Build what a run needs: its method, its connections to the neighbors and its gradient oracle. All ranks must call it.
 
     Args:
-        checkpoint: A checkpoint from which the method takes its parameters.
+        e: The configuration.
+        checkpoint: A checkpoint whose step sizes and other hyperparameters are used.
         with_optimum: Whether to compute the optimal value F* if the configuration records the optimality gap.
         formulas: Whether step sizes on "auto" come from the formulas of the method instead of a search.
-        restart: How often the run has restarted with other step sizes because the earlier ones failed.
-        losses: A `Problem` for the agents of this rank, in place of the one that the configuration describes.
+        restart: How often the run has failed and restarted. Each restart selects other values for step sizes on "auto".
+        losses: The loss functions of the graph nodes that this rank simulates, in place of the configured problem.
         searches: A dictionary that keeps the results of step-size searches between the restarts.
         first_reader: Whether to parse a data file by the rules of version 0.1.0, which a run begun by that version needs.
             They are also used if `checkpoint` belongs to such a run.

@@ -211,10 +211,11 @@ def _continue(training: Training, state: dict[str, Any]) -> str:
 
 
 def _load_method(training: Training, state: dict[str, Any]) -> bool:
-    """Load the dual variables and what the method keeps between exchanges, such as its round counter, and return whether that worked.
+    """Load the state of the training algorithm, such as its dual variables and round counter. All ranks must call this.
 
-    Loading fails if the saved state does not match this training, as with another memory format. The method then restarts from the
-    mean model if it works inside the optimizer. For other methods, `_continue` raises ConfigError. All ranks must call this function.
+    Returns:
+        False if the saved state does not match this training, for example if the model had another `torch.memory_format`.
+        The caller then restarts the algorithm from the mean model, or raises ConfigError if the algorithm cannot do that.
     """
     fits = True
     try:

@@ -119,8 +119,8 @@ class Dual:
     def add_to_gradient(self, handle: Handle, ranks: int) -> None:
         """Add the dual variable to the parameter's gradient, so that the optimizer's own step is the primal-dual step.
 
-        `handle` refers to that optimizer. For Adam, the noise of the gradient is also scaled by 1/√`ranks`, so that the second
-        moment is about that of a gradient averaged over all ranks. This is equation (2) of `algorithms/primal_dual.py`.
+        `handle` refers to that optimizer. For Adam, the gradient's deviation from its running mean is also scaled by 1/√`ranks`,
+        so that the second moment is about that of a gradient averaged over all ranks. `algorithms/primal_dual.py` has the equations.
         """
         parameter, p = self.parameter, self.parameter.tensor
         optimizer, group = handle.optimizer, handle.group_of(p)

@@ -129,8 +129,8 @@ class Roster:
     def numbering(self) -> list[int]:
         """Return the launcher's numbers of the ranks, in the order that defines `Peers.rank`.
 
-        A rank that crashed or timed out is omitted by the others until it has an up-to-date model again. Meanwhile it
-        lists itself last.
+        Ranks that crashed or timed out are omitted. One that returns after a timeout lists itself last, and the others
+        omit it, until it has an up-to-date model again.
         """
         names = [name for name in self.mailbox.names if not self.holds(AWAY, name)]
         return names if self.name in names else [*names, self.name]
