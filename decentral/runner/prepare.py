@@ -104,11 +104,11 @@ def build(
         checkpoint: A checkpoint whose step sizes and other hyperparameters are used.
         with_optimum: Whether to compute the optimal value F* if the configuration records the optimality gap.
         formulas: Whether step sizes on "auto" come from the formulas of the method instead of a search.
-        restart: How often the run has failed and restarted. Each restart selects other values for step sizes on "auto".
+        restart: How often the run has diverged or stalled, and was restarted. Each count selects other step sizes for "auto".
         losses: The loss functions of the graph nodes that this rank simulates, in place of the configured problem.
         searches: A dictionary that keeps the results of step-size searches between the restarts.
-        first_reader: Whether to parse a data file by the rules of version 0.1.0, which a run begun by that version needs.
-            They are also used if `checkpoint` belongs to such a run.
+        first_reader: Whether to parse a data file as decentral 0.1.0 did, to continue a run that it began.
+            This is implied if `checkpoint` belongs to such a run.
     """
     e = e if isinstance(e.data, SiteTable) else sites.hashed(e, ranks)
     stored = _stored_graph(e, ranks, checkpoint)

@@ -81,9 +81,9 @@ class Team:
         names: The active ranks, as the launcher numbered them.
         ranks: The group of the active ranks, for collective calls. On an inactive rank, it holds only that rank.
         hood: This rank's connection to its neighbors in the graph, as built by the last call of `connect`.
-        direct: The bytes sent and the seconds waited in exchanges with a single partner, which bypass `hood`.
-        rotates: Whether the repeating schedule of partners skips an entry now and then. This is needed if several optimizers
-            update one parameter. Each optimizer's step uses the next entry, so it might otherwise always meet the same partner.
+        direct: The bytes sent and the seconds waited by the method `pairs`, which talks to one partner at a time and not through `hood`.
+        rotates: Whether `pairs` skips an entry now and then as it cycles through its list of partners. Two optimizers that update
+            one parameter in turn need this: with a list of two, each optimizer would always meet the same partner.
     """
 
     hood: Neighborhood

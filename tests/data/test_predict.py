@@ -146,5 +146,5 @@ def test_error_messages(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="final.npz is damaged: run again with --force"):
         decentral.predict(outcome, np.ones((2, 3)))
     outcome = trained(tmp_path, {}, {"name": "quadratic", "d": 3}, "loss")
-    with pytest.raises(ConfigError, match="no data of rows"):
+    with pytest.raises(ConfigError, match="not trained on features and targets"):
         decentral.predict(outcome, np.ones((2, 3)))

@@ -230,7 +230,7 @@ FULL = """if True:
 def test_a_full_disk_of_another_rank_is_a_warning() -> None:
     """What the others have written for such a checkpoint goes."""
     status, _, err = mpirun(3, "-c", FULL, *RUN[2:], "--set", "record.checkpoint=40")
-    assert status == 0 and err.count("rank 1: No space left on device. The run goes on") == 1, err
+    assert status == 0 and err.count("rank 1: No space left on device. The run continues") == 1, err
     assert len(list(Path("results").glob("*/checkpoint/*"))) == 3
 
 
@@ -342,7 +342,7 @@ def test_a_full_disk_is_a_warning() -> None:
     watch = Fills()
     outcome = runner.run(chosen(**{"record.checkpoint": 10}), watch=watch)
     same(outcome, runner.run(chosen(out="straight")))
-    assert len(watch.said) == 1 and "The run goes on" in watch.said[0]
+    assert len(watch.said) == 1 and "The run continues" in watch.said[0]
 
 
 def test_a_disk_that_stays_full_is_said_at_the_end() -> None:

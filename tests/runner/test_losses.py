@@ -360,7 +360,7 @@ def test_a_run_that_lost_ranks_does_not_pass_for_a_whole_one(here: Path) -> None
     first = decentral.run(experiment.load("small.toml", sets))
     loss = {"round": 20, "agents": [5, 6], "ranks": [2], "edges": 7}
     write_record(first.folder, first.record | {"lost": [loss]})
-    with pytest.warns(decentral.errors.RunWarning, match="agents 5 and 6 were lost in this run"):
+    with pytest.warns(decentral.errors.RunWarning, match="agents 5 and 6 were lost in this stored run"):
         assert decentral.run(experiment.load("small.toml", sets)).again
 
 

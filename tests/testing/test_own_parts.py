@@ -89,7 +89,7 @@ def test_a_state_that_cannot_be_saved_is_refused_before_the_run(tmp_path: Path) 
     assert runner.run(configured(tmp_path, algorithm=method, rounds=3, target={})).status == "finished"
     (other := tmp_path / "other.py").write_text(STATE.format(kind="object"))
     with pytest.raises(
-        ConfigError, match=r"other.State.x: give Agents, Known, Arcs or Samples of decentral.state as its type"
+        ConfigError, match=r"other.State.x: give Agents, Known, Arcs or Samples from decentral.state as its type"
     ):
         runner.run(configured(tmp_path, algorithm=method | {"name": f"{other}:Own"}, rounds=3, target={}))
 

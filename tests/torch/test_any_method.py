@@ -355,7 +355,7 @@ def test_wrong_calls_say_so() -> None:
     model, other = model_of(), model_of()
     with pytest.raises(ConfigError, match="the optimizer has no parameter of this model"):
         decentral.torch.join(model, torch.optim.SGD(other.parameters(), lr=0.1))
-    with pytest.raises(ConfigError, match="every = 3: .* but no optimizer was passed"):
+    with pytest.raises(ConfigError, match="every = 3 .* but no optimizer was passed"):
         decentral.torch.join(model, every=3)
     with pytest.raises(ConfigError, match="makes steps of its own: leave the optimizer out"):
         decentral.torch.join(model, torch.optim.SGD(model.parameters(), lr=0.1), algorithm="gossip-adamw")

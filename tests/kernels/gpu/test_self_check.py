@@ -291,7 +291,8 @@ def test_the_command_says_what_is_missing():
     command, hidden = [sys.executable, "-m", "decentral", "check", "--gpu"], {"CUDA_VISIBLE_DEVICES": ""}
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, env=os.environ | hidden)
     assert done.returncode == 2 and len(done.stderr.splitlines()) == 1
-    assert "check --gpu" in done.stderr and "device =" not in done.stderr
+    assert "CuPy" in done.stderr or "no GPU" in done.stderr
+    assert "device =" not in done.stderr
 
 
 @pytest.mark.mpi
