@@ -357,13 +357,13 @@ def test_wrong_calls_say_so() -> None:
         decentral.torch.join(model, torch.optim.SGD(other.parameters(), lr=0.1))
     with pytest.raises(ConfigError, match="every = 3 .* but no optimizer was passed"):
         decentral.torch.join(model, every=3)
-    with pytest.raises(ConfigError, match="makes steps of its own: leave the optimizer out"):
+    with pytest.raises(ConfigError, match="has a built-in optimizer: leave the optimizer out"):
         decentral.torch.join(model, torch.optim.SGD(model.parameters(), lr=0.1), algorithm="gossip-adamw")
     with pytest.raises(ConfigError, match='did you mean "lead"'):
         decentral.torch.join(model, algorithm="leat")
     with pytest.raises(GraphError, match='did you mean "ring"'):
         decentral.torch.join(model, graph="rng")
-    with pytest.raises(ConfigError, match='compressor "auto" measures the runs of a configuration'):
+    with pytest.raises(ConfigError, match='join does not support compressor "auto"'):
         decentral.torch.join(model, compressor="auto")
     with pytest.raises(ConfigError, match=r"an optimizer as its second argument, and got 'ring'.* join\(model, graph="):
         decentral.torch.join(model, "ring")
