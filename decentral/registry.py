@@ -56,6 +56,10 @@ class Registry(Struct, frozen=True):
                 unknown(self.what, name, self.known, f'decentral list {self.what}s; your own: "file.py:Class"')
             )
         module, attribute = name.rsplit(":", 1)
+        if attribute[:1].isdigit():  # as in "saga:10", by analogy with "quantize:8"
+            raise ConfigError(
+                f'{self.key} = "{name}": there is no such short form: give the parameters in a table, as {{ name = "{module}", ... }}'
+            )
         found = own_module(module, f'{self.key} = "{name}"')
         if not hasattr(found, attribute):
             classes = [n for n, v in vars(found).items() if isinstance(v, type)]

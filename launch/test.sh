@@ -3,7 +3,7 @@
 # same bits, jobs on a real Slurm, and a part of the tests with the oldest versions that setup.py allows.
 # A skip that tests/skips.py does not list is a failure, and so is a failed C build on a machine with a compiler.
 #
-#   bash launch/test.sh                      # everything, 15 to 25 minutes on two cores
+#   bash launch/test.sh                      # everything
 #   bash launch/test.sh --quick              # style, and a part of the serial tests, about a minute
 #   bash launch/test.sh tests/graph          # the checks, and these tests only
 set -euo pipefail

@@ -128,8 +128,10 @@ def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
     if chosen.expected is None:
         succeeds = "reaches the target" if e.target else "converges"
         given = getattr(method, "step_size", "auto")
-        searched = "step sizes" if given == "auto" else f"values of the step sizes other than step_size = {given:g}"
-        failure = f"the search found no {searched} with which the method {succeeds}"
+        if given == "auto":
+            failure = f"the search found no step sizes with which the method {succeeds}"
+        else:
+            failure = f'with step_size = {given:g}, the search found no values for the keys on "auto" with which the method {succeeds}'
         return "", [f"{failure}, so their defaults are used: better ones may exist{hint}"]
     goal, rounds = "an error reduction by a factor of 1e10", chosen.expected
     if chosen.to_target is not None:

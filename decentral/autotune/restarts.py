@@ -130,6 +130,5 @@ def describe(first: Mapping[str, Any], now: Mapping[str, Any]) -> str:
         for name, value in now.items()
         if isinstance(value, float) and isinstance(first.get(name), float) and value != first[name]
     ]
-    return (
-        f"the automatically chosen step sizes failed, so the run restarted with {', '.join(changes) or 'other values'}"
-    )
+    values = ", ".join(changes) or "other values"
+    return f"the automatically chosen step sizes failed, so the run restarted with {values}, from round 0"

@@ -123,7 +123,7 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add("program", nargs="+", metavar="COMMAND", help=text + "or any program, with its arguments")
         case "run":
             add("config", type=Path, help=config)
-            add("--force", action="store_true", help="run again even if the run has finished")
+            add("--force", action="store_true", help="start at round 0, and replace the result or the checkpoints")
             add("--resume", action="store_true", help="continue from the last checkpoint, possibly with more rounds")
         case "study":
             add("file", type=Path, help="TOML file with a table [study]")

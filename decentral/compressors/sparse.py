@@ -49,7 +49,7 @@ class Sparse(Compressor):
         if (self.k is None) == (self.fraction is None):
             example = f'{{ name = "{self.name}", fraction = 0.1 }}'
             raise ConfigError(
-                f"compressor {self.name} needs either k (the number of entries to keep) or fraction, but not both: e.g. {example}"
+                f"compressor {self.name} needs exactly one of k (the number of entries to keep) and fraction: e.g. {example}"
             )
         if self.k is not None and self.k < 1:
             raise ConfigError(

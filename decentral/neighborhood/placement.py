@@ -28,7 +28,7 @@ def place(agents: int, ranks: int, how: str | list[int] = "block", seed: int = 0
     """
     if ranks > agents:
         raise ConfigError(
-            f"{agents} agents on {ranks} ranks: give at most one rank per agent, or set graph.agents = {ranks}"
+            f"{agents} agents on {ranks} ranks: give at most one rank per agent, or use a graph with {ranks} agents"
         )
     if isinstance(how, list):
         if len(how) != agents or set(how) != set(range(ranks)):

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 import numpy as np
 
 from decentral.experiment.metrics import WORST
-from decentral.report.groups import TUNED, Group, listed
+from decentral.report.groups import SETTING, TUNED, Group, listed
 from decentral.report.runs import Run
 from decentral.report.targets import first_row
 
@@ -18,6 +18,8 @@ ALIKE = 1.05
 """Ratio up to which two numbers of samples count as equal."""
 BEHIND = 10.0
 """How many times above the level of the target the worst agent must be for a note."""
+COARSE = 0.25
+"""Share of a run's rounds that may lie between its first record at the target and the record before, without a note."""
 APART = 0.1
 """Distance of the agents from x̄, as a share of ‖x̄‖, that is worth a note."""
 
@@ -35,7 +37,35 @@ def uneven(together: Sequence[Group], to: Mapping[str, float]) -> list[str]:
     for methods in places.values():
         for reason, text in (*_samples(methods), *_freedoms(methods), *_compression(methods, to)):
             notes.setdefault(reason, text)
-    return [*notes.values(), *_disagreement(together, to)]
+    return [*_settings(together), *notes.values(), *_coarse_records(together, to), *_disagreement(together, to)]
+
+
+def _settings(together: Sequence[Group]) -> Iterator[str]:
+    """Yield a note if methods are compared although their graphs, problems, data or networks differ."""
+    values: dict[str, dict[str, set[str]]] = {}  # by key, then by method
+    for group in together:
+        for key, value in group.own.items():
+            if key.partition(".")[0] in SETTING:
+                values.setdefault(key, {}).setdefault(group.method, set()).add(repr(value))
+    differing = [key for key, by_method in values.items() if len(set(map(frozenset, by_method.values()))) > 1]
+    if differing:
+        yield f"the methods ran with different values of {listed(differing)}"
+
+
+def _coarse_records(together: Sequence[Group], to: Mapping[str, float]) -> Iterator[str]:
+    """Name the groups whose costs may be much too high, because no round shortly before their arrival was recorded."""
+    coarse = [group.label for group in together if _median(_unrecorded_share(run, to) for run in group.runs) > COARSE]
+    if coarse and len(together) > 1:
+        yield f"{listed(coarse)} may have reached the target well before it was recorded: lower record.every"
+
+
+def _unrecorded_share(run: Run, to: Mapping[str, float]) -> float | None:
+    """Return the share of the rounds to the target that the run may not have needed, or None if it did not reach it."""
+    row = first_row(run, to)
+    if not row:
+        return None
+    before, arrival = run.trace["round"][row - 1 : row + 1]
+    return float((arrival - before - 1) / arrival)
 
 
 def _samples(methods: Methods) -> Iterator[tuple[str, str]]:

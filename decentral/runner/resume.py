@@ -89,6 +89,8 @@ def done(e: Experiment) -> dict[str, Any] | None:
 def _warn_if_outdated(e: Experiment, record: dict[str, Any]) -> None:
     if died := [agent for loss in record.get("lost", []) if loss["ranks"] for agent in loss["agents"]]:
         log.warning(f"{several('agent', died, 'was', 'were')} lost in this stored run: {RERUN} with all agents")
+    if record["status"] != "diverged" and not (e.folder / "final.npz").exists():
+        log.warning(f"{e.folder / 'final.npz'} is missing, so this result has no models: {RERUN}")
     if other := formats.other_version(record):
         log.warning(f"this result was computed by {other}, and may differ now: {RERUN}")
         if "group" in e.data and (record.get("versions") or {}).get("decentral") == "0.1.0":
@@ -101,6 +103,9 @@ def _warn_if_outdated(e: Experiment, record: dict[str, Any]) -> None:
 
 def _checkpoint(e: Experiment, force: bool, resume: bool) -> Checkpoint | None:
     """Return the checkpoint to continue from, or None. Raise ConfigError if one exists and neither option was given."""
+    if force and resume:
+        log.warning("--force overrides --resume: the run starts at round 0")
+        return None
     status = (read_record(e.folder) or {}).get("status")
     force |= status in DONE  # it ended on fallback data
     if checkpoints(e.folder) and not resume and not force:

@@ -107,6 +107,7 @@ CASES = [
         'algorithm.name = "json:Mine": a configuration runs code of files',
         "DECENTRAL_TRUST=json",
     ),
+    (["algorithm.estimator=saga:99"], "no such short form", '{ name = "saga", ... }'),
     (["algorithm.name=trusted:Mine"], "class in trusted", "Mine"),
     (["algorithm.name=trusted:Path"], "Path is not a dataclass", "its fields"),
     (

@@ -37,6 +37,27 @@ def test_an_even_comparison_says_nothing(ran):
     assert not said(*(ran(name, local_steps=steps) for name in ("lead", "cedas") for steps in (1, 5)))  # a grid
 
 
+def test_other_problems(ran):
+    weak, strong = ({"problem": {"l2": l2}} for l2 in (0.1, 10.0))
+    lead, cedas = ran("lead", config=weak), ran("cedas", config=strong)
+    assert said(lead, cedas) == ["the methods ran with different values of problem.l2"]
+    assert not said(lead, ran("lead", config=strong))  # a study of one method
+    assert not said(lead, ran("lead", config=strong), cedas, ran("cedas", config=weak))
+
+
+def test_rarely_recorded_rounds(ran):
+    def recorded(name, every):
+        return ran(
+            name, config={"rounds": 300, "problem": {"l2": 0.1}, "record": {"metrics": list(TO), "every": every}}
+        )
+
+    lead = recorded("lead", 1)
+    to = {"grad_norm_sq_worst": lead.trace["grad_norm_sq_worst"][50]}
+    assert not said(lead, recorded("cedas", 1), to=to)
+    (note,) = said(lead, recorded("cedas", 300), to=to)
+    assert note == "CEDAS may have reached the target well before it was recorded: lower record.every"
+
+
 def test_other_samples(ran):
     assert said(ran("lead", 40), ran("cedas", 8)) == ["samples per round differ: 40 for LEAD; 8 for CEDAS"]
 

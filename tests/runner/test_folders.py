@@ -194,6 +194,21 @@ def test_only_the_same_run_is_extended() -> None:
     assert watch.first == 0 and "nothing to resume" in watch.said[0]
 
 
+def test_force_says_that_it_overrides_resume() -> None:
+    runner.run(chosen(rounds=50))
+    watch = Watch()
+    runner.run(chosen(rounds=100), force=True, resume=True, watch=watch)
+    assert watch.first == 0 and watch.said == ["warning: --force overrides --resume: the run starts at round 0"]
+
+
+def test_a_stored_result_without_models_says_so() -> None:
+    folder = runner.run(chosen(rounds=50)).folder
+    (folder / "final.npz").unlink()
+    watch = Watch()
+    assert runner.run(chosen(rounds=50), watch=watch).x is None
+    assert len(watch.said) == 1 and "final.npz is missing" in watch.said[0]
+
+
 SLOW = """if True:
     import sys, time
     from decentral.experiment import checkpoint

@@ -84,7 +84,7 @@ def test_a_slow_rank_rests_and_all_reach_the_optimum(
 
 def test_more_ranks_than_agents(tmp_path: Path, ranks: Ranks) -> None:
     with pytest.raises(
-        DecentralError, match=f"1 agents on {ranks.size} ranks: give at most one rank per agent, or set graph.agents"
+        DecentralError, match=f"1 agents on {ranks.size} ranks: give at most one rank per agent, or use a graph with"
     ):
         runner.run(chosen(tmp_path, ranks, "graph.agents=1"), ranks=ranks)
 
