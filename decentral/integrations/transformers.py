@@ -66,6 +66,8 @@ class PeersMixin(_Base):
         self._join_arguments = lockstep.checked_join(join)
         self._staging: Path | None = None
         super().__init__(*args, **kwargs)
+        self._notify_of_save = self.callback_handler.on_save
+        self.callback_handler.on_save = self._on_save
 
     def create_accelerator_and_postprocess(self) -> None:
         lockstep.refuse_engines(
@@ -196,6 +198,11 @@ class PeersMixin(_Base):
             self._push_from_checkpoint(str(destination))
         limit, best = self.args.save_total_limit, self.state.best_model_checkpoint
         checkpoints.on_each_host(destination, lambda: rotate_checkpoints(run_dir, limit, best, use_mtime=True))
+
+    def _on_save(self, *args: Any, **kwargs: Any) -> Any:
+        """Call the callbacks' `on_save` with the mean model, because they often write the model into the checkpoint again."""
+        with self.averaged():
+            return self._notify_of_save(*args, **kwargs)
 
     def _note_best_checkpoint(self, run_dir: str) -> None:
         """Record the final path of the best checkpoint. The base class has looked for it in the staging folder."""

@@ -72,7 +72,8 @@ def test_checkpoints_evaluations_and_result_are_the_mean_model(jobs, tmp_path):
 
     results = jobs["whole"]
     assert not torch.equal(results[0]["own"][8], results[1]["own"][8])
-    torch.testing.assert_close(weights(load(jobs.folder / "whole/checkpoint-8")), mean_at(results, 8))
+    for saved in "checkpoint-8", "by-model-8", "by-trainer-8":
+        torch.testing.assert_close(weights(load(jobs.folder / "whole" / saved)), mean_at(results, 8))
     final = load(jobs.folder / "whole/final")
     torch.testing.assert_close(weights(final), mean_at(results, 16))
     assert all(torch.equal(result["end"], weights(final)) for result in results)

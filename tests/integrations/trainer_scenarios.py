@@ -98,11 +98,24 @@ def overflow(kind, scenario, **changes):
     train(scenario, trainer, scale=scaler.get_scale, schedule=lambda: trainer.lr_scheduler.last_epoch)
 
 
+class ExportOnSave(transformers.TrainerCallback):
+    """Exports the model on rank 0 alone, as scripts for DDP do."""
+
+    def __init__(self, trainer):
+        self.trainer = trainer
+
+    def on_save(self, args, state, control, model, **kwargs):
+        if state.is_world_process_zero:
+            model.save_pretrained(f"{args.output_dir}/by-model-{state.global_step}")
+            self.trainer.save_model(f"{args.output_dir}/by-trainer-{state.global_step}")
+
+
 def first_job():
     from decentral.integrations.transformers import PeersMixin, Seq2SeqTrainer, Trainer
 
     train("ddp", make_trainer(transformers.Trainer, "ddp", use_cpu=True))
     trainer = make_trainer(Trainer, "whole", report_to="tensorboard")
+    trainer.add_callback(ExportOnSave(trainer))
     train("whole", trainer)
     trainer.save_model("whole/final")
     trainer.args.output_dir = "again"
