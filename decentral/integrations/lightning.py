@@ -11,7 +11,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from copy import deepcopy
+from copy import copy, deepcopy
 from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
@@ -166,6 +166,7 @@ class DecentralStrategy(DDPStrategy):
             self._peers = join(self.lightning_module, self.optimizers[0], **self._arguments)
             self._fitting = True
             trainer.callbacks = [self._callback, *trainer.callbacks]
+            trainer._checkpoint_connector.dump_checkpoint = self._dump_checkpoint
 
     def teardown(self) -> None:
         if self._fitting:
@@ -225,13 +226,17 @@ class DecentralStrategy(DDPStrategy):
 
     # --- checkpoints ---
 
-    def lightning_module_state_dict(self) -> dict[str, Any]:
-        """Return the state of the mean model on rank 0, which writes it. This call is COLLECTIVE during `fit`."""
+    def _dump_checkpoint(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        """Let Lightning and the `on_save_checkpoint` hooks build a checkpoint from the mean model. COLLECTIVE during `fit`."""
+        connector = self._trainer._checkpoint_connector
+        dump = type(connector).dump_checkpoint
         if not self._exchanging:
-            return super().lightning_module_state_dict()
+            return dump(connector, *args, **kwargs)
         with self._own_model(), self.peers.averaged():
-            state = super().lightning_module_state_dict()
-            return _copy_to_cpu(state) if self.is_global_zero else state
+            checkpoint = dump(connector, *args, **kwargs)
+            if self.is_global_zero:  # it writes the file after its own weights have returned
+                _copy_weights(checkpoint)
+        return checkpoint
 
     def save_checkpoint(self, checkpoint: dict[str, Any], filepath: str | Path, storage_options: Any = None) -> None:
         """Write the states of the ranks, and then Lightning's file. This call is COLLECTIVE, except after an exception."""
@@ -334,6 +339,15 @@ def _local_path(filepath: str | Path) -> Path:
 def _finite(gradients: list[torch.Tensor]) -> bool:
     dense = [g.coalesce().values() if g.is_sparse else g for g in gradients]
     return not dense or bool(torch.stack([g.isfinite().all() for g in dense]).all())
+
+
+def _copy_weights(checkpoint: dict[str, Any]) -> None:
+    """Replace the tensors and the dictionaries of tensors in a checkpoint by copies, also those that hooks have added."""
+    for key, value in checkpoint.items():
+        if isinstance(value, torch.Tensor):
+            checkpoint[key] = value.detach().clone()
+        elif isinstance(value, dict) and any(isinstance(entry, torch.Tensor) for entry in value.values()):
+            checkpoint[key] = _copy_to_cpu(copy(value))
 
 
 def _copy_to_cpu(state: dict[str, Any]) -> dict[str, Any]:

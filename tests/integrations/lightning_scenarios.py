@@ -78,6 +78,10 @@ class Model(pl.LightningModule):
         self.seen["losses"].append(self.trainer.callback_metrics["val_loss"].item())
         self.seen["counts"].append(self.trainer.callback_metrics["count"].item())
 
+    def on_save_checkpoint(self, checkpoint):
+        checkpoint["seen_by_hook"] = row(self.net)
+        checkpoint["added_by_hook"] = self.net.state_dict()
+
     def test_step(self, batch, _):
         self.log("test_loss", self.loss(batch), sync_dist=True)
 

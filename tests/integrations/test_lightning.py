@@ -138,6 +138,13 @@ def test_lightning_alone_loads_the_mean_model(jobs):
     assert torch.equal(jobs.weights("inside/model.ckpt"), jobs.seen("saved_inside")[0]["end"])
 
 
+def test_on_save_checkpoint_sees_the_mean_model(jobs):
+    checkpoint = torch.load(jobs.folder / "ours/epoch=5.ckpt", weights_only=False)
+    mean = jobs.seen("ours")[0]["end"]
+    assert torch.equal(checkpoint["seen_by_hook"], mean)
+    assert torch.equal(torch.cat([tensor.flatten() for tensor in checkpoint["added_by_hook"].values()]), mean)
+
+
 def test_states_are_removed_with_their_checkpoint(jobs):
     kept = ["epoch=2.ckpt", "epoch=2.ckpt.ranks", "epoch=3.ckpt", "epoch=3.ckpt.ranks", "last.ckpt"]
     assert jobs.names("best") == kept
