@@ -106,6 +106,12 @@ show("slow", means=means, epoch=schedule.last_epoch, mean=run.mean())
 show("own steps", count=own)
 run.peers.close()
 
+run = Run(patience=1.5)
+for k in run.peers.range(301):
+    run.step(0.005 if name == 2 else 0.02)
+show("two are slow", own=run.own())
+run.peers.close()
+
 # With the learning rate 0 the mean must stay, and an exchange at one end alone would move it.
 run = Run(patience=1.01)
 run.optimizer.param_groups[0]["lr"] = 0.0
@@ -149,10 +155,24 @@ def test_patience(tmp_path):
     assert shown["slow"] == on_each(range(3), means=[0, 100, 200, 300], epoch=301, mean=approx(10, abs=2)), err
     counts = [shown["own steps"][name]["count"] for name in range(3)]
     assert counts[2] < min(counts[:2])
+    assert shown["two are slow"] == on_each(range(3), own=approx(10, abs=2.5)), err  # rank 2 alone would stay at 16
     assert shown["jitter"] == on_each(range(3), error=approx(0, abs=1e-3), exchanged=True)
     assert shown["stale"] == on_each(range(3), mean=approx(10, abs=15))
     assert shown["returned"] == on_each(range(3), mean=approx(10, abs=2))
     assert "rank 1 has not answered for 3 s, which ends all ranks" in err
+
+
+ONE_PARTNER = """
+run = Run(patience=1.5)
+for k in run.peers.range(300):
+    run.step(0.005 if name else 0.025)
+show("end", own=run.own())
+"""
+
+
+def test_a_rank_whose_only_partner_is_slow_does_not_diverge(tmp_path):
+    shown, err = run(launched(2), ONE_PARTNER, tmp_path)
+    assert shown["end"] == on_each(range(2), own=approx(5, abs=2)), err
 
 
 EVERYDAY = """

@@ -5,7 +5,8 @@ When it sees the partner's offer, it confirms by sending its first message. The 
 confirm. A rank that gives up moves on without confirming, so both ends always reach the same decision.
 
 With the option `patience`, a rank waits only for a partner that is known to keep up. A straggler skips ahead to the
-exchange that its neighbors have reached, and waits there.
+exchange that its neighbors have reached, and waits there. It meets its neighbors in turn, because stragglers would
+otherwise keep meeting each other, and leave a fast rank to train alone.
 """
 
 from __future__ import annotations
@@ -122,6 +123,7 @@ class Matchmaker:
         self._last_step = self._busy_time()
         self._last_target = -1
         self._missed: dict[int, Position] = {}  # It holds the last status of each partner that was too late.
+        self._met: set[int] = set()  # These neighbors have had their turn.
 
     def _busy_time(self) -> float:
         return time.monotonic() - self.roster.waited
@@ -177,12 +179,19 @@ class Matchmaker:
         if behind:
             exchange = self._frontier(partners) - 1
         last = exchange + 2 * partners.pairing.cycle if behind else exchange
+        if self._met.issuperset(partners.neighbors):
+            self._met.clear()
         while True:
             partner = partners.of(exchange)
+            if behind and partner in self._met:
+                partner = None
             if partner is not None and self._meet(partners, partner, exchange, sample, wait, meanwhile):
+                self._met.add(partner)
                 return exchange, self.link(partner, (exchange,))
             declined = partner is not None and self.position(partner).state is State.WAITING
             if exchange == last or declined or self._is_out_of_patience(wait):
+                if behind:  # the neighbors whose turn it was are not available
+                    self._met.clear()
                 return exchange, None
             exchange += 1
 

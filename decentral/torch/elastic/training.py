@@ -81,6 +81,7 @@ class ElasticTraining(Training):
         self._departures = self._count_departures()
         self._trained_until = 0  # This is the last step that this rank made while it was active.
         self._since_exchange = 0
+        self._skipped = 0  # With `patience`, this counts the exchanges in a row for which this rank found no partner.
         self._silent_since: dict[int, tuple[Position, int]] = {}
         self._requests = 0
         self._served: dict[int, Position] = {}
@@ -213,7 +214,8 @@ class ElasticTraining(Training):
             if link is not None:
                 self.monitor.compare(self.steps, sample, {link.partner: matchmaker.position(link.partner).sample})
             with suppress(Interrupted):
-                engine.exchange_over(link, self.steps, idle)
+                engine.exchange_over(link, self.steps, idle, self._skipped)
+            self._skipped = self._skipped + 1 if link is None and matchmaker.patience else 0
         finally:
             matchmaker.announce(engine.partners.neighbors, engine.round, State.COMPUTING)
 

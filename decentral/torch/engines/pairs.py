@@ -105,15 +105,16 @@ class PairsEngine:
         link = None if partner is None else self.team.link(partner, self.round, f"in step {step}")
         self.exchange_over(link, step, idle)
 
-    def exchange_over(self, link: Link | None, step: int, idle: bool) -> None:
+    def exchange_over(self, link: Link | None, step: int, idle: bool, skipped: int = 0) -> None:
         """Perform the next exchange with the partner at the other end of `link`, or skip it if `link` is None.
 
         `idle` means that this rank is waiting for the others, and has computed no gradient in this step. It then declines the
-        exchange, unless it has updates from earlier steps that it has not exchanged yet.
+        exchange, unless it has updates from earlier steps that it has not exchanged yet. `skipped` is the number of exchanges
+        in a row that it has just skipped because it did not wait for a late partner.
         """
         number, self.round = self.round, self.round + 1
         takes_part = not idle or self.has_news()
-        self._compute_gains(takes_part)
+        self._compute_gains(takes_part, skipped)
         if link is None:
             return
         if not takes_part:
@@ -135,15 +136,19 @@ class PairsEngine:
         if not idle:
             self._refuse_divergence(units, step)
 
-    def _compute_gains(self, takes_part: bool) -> None:
+    def _compute_gains(self, takes_part: bool, skipped: int) -> None:
         """Compute the step sizes of the dual updates for this exchange. `takes_part` is false if this rank declines it.
 
         The step sizes are zero for some exchanges after this rank has declined any. Its model then differs from the others
         because it lags, and not because its data differ, so these exchanges only average the parameters.
+
+        A rank that has `skipped` a whole cycle of partners or more applies each dual update for that many more optimizer
+        steps. The step sizes shrink accordingly, or else the dual variable would overshoot and diverge.
         """
         cycle = self.partners.pairing.cycle
+        slowdown = max(1, skipped - cycle + 2)
         for _, dual in self.correction.all():
-            dual.close_round(0.0 if self._lag else self.method.dual_step / cycle)
+            dual.close_round(0.0 if self._lag else self.method.dual_step / (cycle * slowdown))
         self._lag = max(0, self._lag - 1) if takes_part else min(self._lag + 1, 2 * cycle)
 
     def has_news(self) -> bool:
