@@ -14,22 +14,20 @@ import sys
 from pathlib import Path
 from unittest import mock
 
-gc.set_threshold(1_000_000)  # the collector takes a third of the time of the imports
+import pytorch_lightning as pl
+import torch
+import torchmetrics
+from pytorch_lightning.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint
+from pytorch_lightning.loggers import TensorBoardLogger
+from pytorch_lightning.plugins import MixedPrecision
+from pytorch_lightning.plugins.environments import TorchElasticEnvironment
+from pytorch_lightning.strategies import DDPStrategy
+from torch import nn
+from torch.utils.data import DataLoader, TensorDataset
 
-import pytorch_lightning as pl  # noqa: E402
-import torch  # noqa: E402
-import torchmetrics  # noqa: E402
-from pytorch_lightning.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint  # noqa: E402
-from pytorch_lightning.loggers import TensorBoardLogger  # noqa: E402
-from pytorch_lightning.plugins import MixedPrecision  # noqa: E402
-from pytorch_lightning.plugins.environments import TorchElasticEnvironment  # noqa: E402
-from pytorch_lightning.strategies import DDPStrategy  # noqa: E402
-from torch import nn  # noqa: E402
-from torch.utils.data import DataLoader, TensorDataset  # noqa: E402
-
-from decentral.errors import ConfigError  # noqa: E402
-from decentral.integrations.lightning import DecentralStrategy  # noqa: E402
-from decentral.launcher import launched_rank  # noqa: E402
+from decentral.errors import ConfigError
+from decentral.integrations.lightning import DecentralStrategy
+from decentral.launcher import launched_rank
 
 RANK = launched_rank()
 EXAMPLE = Path(__file__).parents[2] / "launch" / "examples" / "lightning_strategy.py"
