@@ -183,9 +183,15 @@ def _restore(state: Any, checkpoint: Checkpoint, hood: Neighborhood) -> None:
         for part in path:
             owner = getattr(owner, part)
         setattr(owner, last, hood.give(np.ascontiguousarray(checkpoint.arrays[name][index[kind]])))
-    c = checkpoint
-    totals = (c.wire_bytes, c.ideal_bits, c.vectors, c.transport_bytes, c.saturated, c.down_bytes)
+    if checkpoint.arrays:  # Without them the method restarts, and what its `init` has sent counts.
+        hood.count_from()
+    hood.vectors += checkpoint.vectors
     if hood.rank == 0:  # the totals are sums over the ranks, so only one rank continues them
-        hood.count_from(*totals)
-    else:
-        hood.count_from(0, 0.0, c.vectors)
+        hood.count_from(
+            hood.wire_bytes + checkpoint.wire_bytes,
+            hood.ideal_bits + checkpoint.ideal_bits,
+            hood.vectors,
+            hood.sent + checkpoint.transport_bytes,
+            checkpoint.saturated,
+            hood.down_bytes + checkpoint.down_bytes,
+        )

@@ -378,7 +378,17 @@ MEMBERS = {
     "Experiment": ["folder", "digest", "metrics", "table", "toml"],
     "Graph": ["from_networkx", "to_networkx", "edges", "neighbors", "distances", "diameter", "without"],
     "Neighborhood": [
-        *["own", "zeros_known", "zeros_arcs", "spread", "heads", "total", "disagreement", "laplacian"],
+        *[
+            "own",
+            "starting_points",
+            "zeros_known",
+            "zeros_arcs",
+            "spread",
+            "heads",
+            "total",
+            "disagreement",
+            "laplacian",
+        ],
         *["to_neighbors", "along_arcs", "exchange", "start", "finish", "swap", "mean", "gather"],
     ],
     "Compressor": ["encode", "decode", "nbytes", "ideal_bits", "omega", "delta"],

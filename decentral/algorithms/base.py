@@ -17,7 +17,7 @@ from decentral.algorithms.checks import *  # noqa: F403  # user-defined methods 
 from decentral.compressors import Identity
 from decentral.neighborhood import Neighborhood
 from decentral.random import some_of
-from decentral.state import Agents, Array
+from decentral.state import Agents, Array, Known
 
 if TYPE_CHECKING:
     from decentral.algorithms.facts import Facts
@@ -128,6 +128,9 @@ class Algorithm(Protocol):
     @abstractmethod
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> Any:
         """Create the state of the method before the first round.
+
+        If all agents start at one point and all gradients are zero, no round should change this state. In particular,
+        references of the models start at `hood.starting_points(x)`.
 
         Args:
             x: The starting points of the local agents, shape (n, d).
@@ -282,6 +285,13 @@ def begin(method: Any, s: Any, k: int, hood: Neighborhood, oracle: Oracle, who: 
     hood.take_part(who)
     oracle.begin(s.memory, s.x, k, None if who is None else who[hood.agents])
     return slice(None) if who is None else np.flatnonzero(who[hood.agents])
+
+
+def first_references(method: Any, x: Agents, hood: Neighborhood) -> Known:
+    """Return `hood.starting_points(x)`, or zeros if the method's field ``zero_references`` asks for its paper's start."""
+    if method.zero_references:
+        return hood.zeros_known(x)
+    return hood.starting_points(x)
 
 
 def scale_at(method: Any, k: int, dtype: Any) -> float:

@@ -6,6 +6,8 @@
 Symbols    x (n, d) iterate;  v (n, d) tracker, mean v = mean gradient;  h, G (n + g, d) what neighbors know of x and v;
            g (n, d) the last gradient
 Parameters step_size > 0: η.  mixing_step in (0, 1]: γ.  compressor: C, contractive.
+Start      h_i = x_i. With zero_references or `published`, h_i = 0 as in the authors' code: the first message is then
+           the whole model, and its compression error moves the agents.
 Per round  one gradient, two compressed vectors to all neighbors.
 Converges  exactly with full gradients: O(1/T) nonconvex, linearly under the P-Ł condition.
 Reduces    identity, γ = 1: DIGing after its first step.
@@ -18,10 +20,20 @@ References
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, contraction, departures
+from decentral.algorithms.base import (
+    AUTO,
+    PLAIN,
+    Algorithm,
+    Codec,
+    Number,
+    auto,
+    contraction,
+    departures,
+    first_references,
+)
 from decentral.algorithms.checks import check_positive, warn_contractive
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
@@ -44,6 +56,7 @@ class BEER(Algorithm):
     step_size: Number = AUTO
     mixing_step: Number = AUTO
     compressor: Codec = PLAIN
+    zero_references: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = "beer"
     label: ClassVar[str] = "BEER"
     origin: ClassVar[str] = "paper"
@@ -61,16 +74,22 @@ class BEER(Algorithm):
         delta = contraction(self.compressor, facts.d)
         gamma = auto(self.mixing_step, 1.0 if delta > 0.99 else 0.5 * delta)
         eta = min(0.3, 2 * facts.gap * gamma) * facts.step
-        return replace(self, step_size=auto(self.step_size, eta), mixing_step=gamma)
+        return replace(
+            self,
+            step_size=auto(self.step_size, eta),
+            mixing_step=gamma,
+            zero_references=self.zero_references or facts.published,
+        )
 
     def check(self, facts: Facts) -> list[str]:
         return warn_contractive(self, facts.d)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
+        h = first_references(self, x, hood)
         memory = oracle.init(x)
         oracle.begin(memory, x, 0)
         g = oracle(memory, x, 0)
-        return State(x, g.copy(), g, hood.zeros_known(x), hood.zeros_known(x), memory)
+        return State(x, g.copy(), g, h, hood.zeros_known(x), memory)
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         s.x -= self.mixing_step * hood.disagreement(s.h) + self.step_size * s.v

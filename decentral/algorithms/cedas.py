@@ -14,6 +14,7 @@ Symbols    x (n, d) iterate;  dual (n, d) d_i, in units of step times gradient, 
 Parameters step_size > 0: η.  decay ≥ 0: η_k = η/(1 + decay·k), the paper's θ/(μ(k + k₀)) with decay = 1/k₀.
            mixing_step: γ, O(1/(1 + ω)).  reference_step: α.  warm_start: first x ← x − η g(x).  compressor: C, unbiased.
            local_steps ≥ 1: τ.  momentum in [0, 1): β.  dual_step > 0: κ, with κβ < 1.
+Start      d_i = 0 and h_i = x_i, also with `published`: the method converges from any h.
 Per round  τ gradients, one compressed vector to all neighbors.
 Converges  constant step: linearly and exactly with full or variance-reduced gradients; decaying: the centralized SGD rate.
 Reduces    constant step: LEAD, d_CEDAS = η d_LEAD;  α = 1: COLD (tests/reductions).
@@ -108,7 +109,7 @@ class CEDAS(Algorithm):
         return warn_unbiased(self, facts.d)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
-        s = State(x, np.zeros_like(x), hood.zeros_known(x), oracle.init(x))
+        s = State(x, np.zeros_like(x), hood.starting_points(x), oracle.init(x))
         if self.warm_start:
             oracle.begin(s.memory, x, 0)
             x -= self.step_size * oracle(s.memory, x, 0)

@@ -8,6 +8,8 @@
 Symbols    x (n, d) iterate;  xh (n + g, d) the estimates x̂, of which an agent and its neighbors hold equal copies
 Parameters step_size > 0: η.  mixing_step in (0, 1]: γ.  decay ≥ 0: η_k = η/(1 + decay·k).
            compressor: C, contractive with δ > 0 (or unbiased with ω < 1).
+Start      x̂_i = x_i. With zero_references or `published`, x̂_i = 0 as in the paper: the first message is then
+           the whole model, and its compression error moves the agents.
 Per round  one gradient, one compressed vector to all neighbors.
 Converges  to an O(η²) neighborhood with constant steps; exactly, O(1/T), with decaying ones.
 Reduces    identity and γ = 1: ATC diffusion (tests/reductions).
@@ -20,10 +22,20 @@ References
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, contraction, departures
+from decentral.algorithms.base import (
+    AUTO,
+    PLAIN,
+    Algorithm,
+    Codec,
+    Number,
+    auto,
+    contraction,
+    departures,
+    first_references,
+)
 from decentral.algorithms.checks import check_decay, check_positive, warn_contractive
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
@@ -44,6 +56,7 @@ class ChocoSGD(Algorithm):
     mixing_step: Number = AUTO
     decay: float = 0.0
     compressor: Codec = PLAIN
+    zero_references: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = "choco-sgd"
     label: ClassVar[str] = "CHOCO-SGD"
     origin: ClassVar[str] = "paper"
@@ -63,13 +76,14 @@ class ChocoSGD(Algorithm):
             self,
             step_size=auto(self.step_size, 0.3 * facts.step),
             mixing_step=auto(self.mixing_step, min(1.0, contraction(self.compressor, facts.d))),
+            zero_references=self.zero_references or facts.published,
         )
 
     def check(self, facts: Facts) -> list[str]:
         return warn_contractive(self, facts.d)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
-        return State(x, hood.zeros_known(x), oracle.init(x))
+        return State(x, first_references(self, x, hood), oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)

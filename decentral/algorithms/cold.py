@@ -11,6 +11,7 @@ Where s_k shrinks faster than the innovation, Q clips and the method stalls; a r
 Symbols    x (n, d) iterate;  dual (n, d) d_i, Σ_i d_i = 0;  yh (n + g, d) estimates ŷ, own and neighbors'
 Parameters step_size > 0: η.  mixing_step in (0, 1]: γ.  compressor: C, contractive (unbiased with ω > 1 diverges).
            Dyna-COLD: scale s₀ > 0, scale_decay ω₀ in (0, 1); the fewer levels Q has, the smaller γ must be.
+Start      d_i = 0 and ŷ_i = x_i, also with `published`: the paper's start is not known to us.
 Per round  one gradient, one compressed vector to all neighbors.
 Converges  linearly to the optimum with full or variance-reduced gradients.
 Reduces    CEDAS with constant step and α = 1, bitwise;  identity, γ = 1: NIDS (tests/reductions).
@@ -75,7 +76,7 @@ class COLD(Algorithm):
         hood.exchange(hood.to_neighbors(self.compressor, y, k, minus=yh), onto=yh)  # (1), (2)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
-        return State(x, np.zeros_like(x), hood.zeros_known(x), oracle.init(x))
+        return State(x, np.zeros_like(x), hood.starting_points(x), oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)

@@ -11,6 +11,8 @@ Algorithm 3   x̂_j ← x̂_j + s_k Q((x_j − x̂_j)/s_k), s_k = s₀ wᵏ, Lx�
 Symbols    x (n, d) iterate;  v (n, d) dual, Σ_i v_i = 0;  a (n + g, d) references;  e (n, d) compression error
 Parameters step_size: η.  penalty: α.  dual_step: β.  reference_step: ψ.  error_decay: σ (algorithm 2).
            scale: s₀, scale_decay: w (algorithm 3).  compressor: C.
+Start      a_i = x_i. With zero_references or `published`, a_i = 0 as in the authors' code: the first message is then
+           the whole model, and its compression error moves the agents.
 Per round  one gradient; one compressed vector to all neighbors (algorithm 2: two).
 Converges  linearly under the P-Ł condition, O(1/T) to a stationary point for smooth nonconvex F.
 Reduces    algorithm 2 with σ = 0 is algorithm 1 (tests/reductions).
@@ -25,12 +27,12 @@ References
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import ClassVar, TypeVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, scale_at
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, first_references, scale_at
 from decentral.algorithms.checks import check_positive, check_scale, warn_absolute, warn_relative
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
@@ -75,6 +77,7 @@ class DPDC(Algorithm):
     dual_step: Number = AUTO
     reference_step: Number = AUTO
     compressor: Codec = PLAIN
+    zero_references: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = "dpdc"
     label: ClassVar[str] = "DPDC"
     origin: ClassVar[str] = "paper"
@@ -94,13 +97,14 @@ class DPDC(Algorithm):
             penalty=penalty,
             dual_step=auto(self.dual_step, largest_dual_step(eta, penalty, facts)),
             reference_step=auto(self.reference_step, 0.5 / noise),
+            zero_references=self.zero_references or facts.published,
         )
 
     def check(self, facts: Facts) -> list[str]:
         return check_product(self, facts) + warn_absolute(self)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
-        return State(x, np.zeros_like(x), hood.zeros_known(x), None, oracle.init(x))
+        return State(x, np.zeros_like(x), first_references(self, x, hood), None, oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         q = hood.to_neighbors(self.compressor, s.x, k, minus=s.a)
@@ -131,7 +135,7 @@ class DPDC2(DPDC):
             raise ConfigError(f"algorithm.error_decay = {self.error_decay}: give a number from 0 to below 1")
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
-        return State(x, np.zeros_like(x), hood.zeros_known(x), np.zeros_like(x), oracle.init(x))
+        return State(x, np.zeros_like(x), first_references(self, x, hood), np.zeros_like(x), oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         assert s.e is not None
@@ -170,6 +174,7 @@ class DPDC3(DPDC):
             penalty=penalty,
             dual_step=auto(self.dual_step, largest_dual_step(eta, penalty, facts)),
             reference_step=1.0,
+            zero_references=self.zero_references or facts.published,
         )
 
     def check(self, facts: Facts) -> list[str]:

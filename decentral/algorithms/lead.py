@@ -17,6 +17,7 @@ Symbols    x (n, d) iterate;  dual (n, d) d_i, in gradient units, Σ_i d_i = 0; 
 Parameters step_size in (0, 2/(μ + L)]: η.  mixing_step: γ < 2/((3ω + 1) λ_max(I − W)).  reference_step in (0, 1]: α.
            warm_start: first x ← x − η g(x), as the paper does.  compressor: C, unbiased.
            local_steps ≥ 1: τ.  momentum in [0, 1): β.  dual_step > 0: κ, with κβ < 1.
+Start      d_i = 0 and h_i = x_i, also with `published`: the method converges from any h.
 Per round  τ gradients, one compressed vector to all neighbors.
 Converges  linearly to the optimum with full or variance-reduced gradients; to a neighborhood with SGD.
 Reduces    identity, no warm start: NIDS; d_i in other units: CEDAS with constant step;
@@ -129,7 +130,7 @@ class LEAD(Algorithm):
         return warnings
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
-        s = State(x, np.zeros_like(x), hood.zeros_known(x), oracle.init(x))
+        s = State(x, np.zeros_like(x), hood.starting_points(x), oracle.init(x))
         if self.warm_start:
             oracle.begin(s.memory, x, 0)
             x -= self.step_size * oracle(s.memory, x, 0)

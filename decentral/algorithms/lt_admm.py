@@ -10,11 +10,13 @@ Symbols    x (n, d) iterate;  z (m, d) edge variables z_ij on the arcs i→j
 Parameters local_steps ≥ 1: τ.  step_size > 0: γ.  penalty > 0: ρ.  dual_step > 0: β; c = τ β ρ l_u / 2 < 1 in the paper's
            lemma (stable to 4/3); "auto": c = 0.9.  relaxation in (0, 1]: α, 1/2 in the paper and by default; "auto"
            searches it.  Only β ρ matters.
+Start      z_ij = ρ x_i, so that c_i = 0 in the first round. Any z is admissible, but z = 0 would multiply the model
+           by 1 − τ β ρ d_i.
 Per round  τ gradients, one exchange of d numbers on each arc.
 Converges  linearly to the optimum for strongly convex f_i with full or variance-reduced gradients, no client drift for any τ.
            On an unreliable network or a time-varying graph, (5) is made only where m_ji arrives.
 Reduces    τ = 1: EXTRA with W = I − β ρ Lap, and DLM (tests/reductions).
-Differs    z_0 = 0 whatever x_0 (any z_0 is admissible).
+Differs    nothing.
 
 References
     Ren, Bastianello, Johansson, Parisini. Communication-efficient stochastic distributed learning. arXiv 2501.13516.
@@ -110,7 +112,7 @@ class LTADMM(Algorithm):
         return check_c(self, facts)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
-        return State(x, hood.zeros_arcs(x), oracle.init(x))
+        return State(x, hood.spread(self.penalty * x), oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         rho, alpha = self.penalty, self.relaxation

@@ -23,11 +23,13 @@ Symbols    x (n, d) iterate;  z (m, d) z_ij;  u (n + g, d) references of x, own 
            r (m, d) replica of the neighbor's s_ji;  xh (n, d) x̂_i, form B only;  dual, p (n, d) λ and p, form E only
 Parameters local_steps ≥ 1: τ.  step_size > 0: γ.  dual_step > 0: β.  penalty > 0: ρ.  reference_step in (0, 1]: η_x = η_s,
            1/(1 + ω) on "auto".  form.  relaxation in (0, 1]: α of forms C, D, E.  compressor: C, unbiased.
+Start      z_ij = ρ x_i as in `lt_admm`, and each reference equals what it tracks. `published` keeps this start,
+           because the paper's is not known to us.
 Per round  τ gradient estimates; two compressed vectors on each arc (D, E: one).
 Converges  linearly to the optimum for strongly convex f_i with full or variance-reduced gradients; to a neighborhood with SGD.
 Reduces    identity compressor: LT-ADMM, any η, all forms at α = 1/2 (tests/reductions).
 Differs    the algorithm box of the paper was not at hand: placement of η and the compression of z by itself are inferred
-           (A), and B to E are named variants of ours. z_0 = 0, references 0.
+           (A), and B to E are named variants of ours.
 
 References
     Ren, Bastianello, Johansson, Parisini. Jointly computation- and communication-efficient distributed learning.
@@ -39,8 +41,6 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from math import sqrt
 from typing import Any, ClassVar, Literal
-
-import numpy as np
 
 from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Codec, Count, Number, auto, departures
 from decentral.algorithms.checks import check_local_steps, check_positive, warn_unbiased
@@ -152,18 +152,19 @@ class LTADMMCC(Algorithm):
         return Sums if self.form == "E" else State
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State | Sums:
-        arcs, form = hood.zeros_arcs, self.form
-        if form == "E":
-            return Sums(x, hood.zeros_known(x), np.zeros_like(x), np.zeros_like(x), oracle.init(x))
-        return State(
-            x,
-            z=arcs(x),
-            u=None if form == "D" else hood.zeros_known(x),
-            s=arcs(x),
-            r=arcs(x),
-            xh=np.zeros_like(x) if form == "B" else None,
-            memory=oracle.init(x),
-        )
+        rho = self.penalty
+        u = hood.starting_points(x)
+        memory = oracle.init(x)
+        if self.form == "E":
+            dual = hood.laplacian(-rho / 2 * u)
+            p = rho * hood.degree * x + dual
+            return Sums(x, u, dual, p, memory)
+        z = hood.spread(rho * x)
+        z_in = hood.heads(rho * u)  # z_ji
+        if self.form == "D":  # the references are those of z_ij − 2ρ x_i
+            return State(x, z, u=None, s=-z, r=-z_in, xh=None, memory=memory)
+        xh = x.copy() if self.form == "B" else None
+        return State(x, z, u, s=z.copy(), r=z_in, xh=xh, memory=memory)
 
     def round(self, s: Any, k: int, hood: Neighborhood, oracle: Oracle) -> State | Sums:
         if self.form == "E":

@@ -18,6 +18,7 @@ neighbors' values is an array of known rows, from which the disagreement Σ_j w_
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from copy import copy
@@ -643,6 +644,40 @@ class Neighborhood(Layout):
             compressor.decode(payload, message.d, message.dtype) if u is None else compressor.advance(payload, u, step)
         )
         return rows if then is None else then(rows)
+
+    def starting_points(self, x: Agents) -> Known:
+        """Return the starting points of the local agents and their neighbors. This call is COLLECTIVE over all ranks.
+
+        Call it in `init` to start the references of a method that compresses differences. From references of zero, the
+        first message would hold the whole model, and its compression error would enter the iterates.
+
+        A start that all agents share costs no traffic. Otherwise the agents exchange their points once, uncompressed.
+        That exchange is counted, and a simulated unreliable network does not lose it.
+
+        Args:
+            x: The starting points of the local agents, shape (n, d).
+
+        Returns:
+            A new array with a row for each local agent, and then one for each neighbor on another rank.
+        """
+        points = self.zeros_known(x)
+        if self._is_common(self.take(x)):
+            points[...] = x[:1]
+            return points
+        self.sending = self.m  # Sleeping agents send too. The next `turn` resets this.
+        self.exchange(self.to_neighbors(IDENTITY, x, 0), onto=points)
+        self.forget()  # The buffers of an uncompressed message are large.
+        return points
+
+    def _is_common(self, x: Agents) -> bool:
+        """Return whether all agents of all ranks have the same row in the host array x. This call is COLLECTIVE."""
+        rows_differ = bool((x[1:] != x[:1]).any())
+        if self.ranks == 1:
+            return not rows_differ
+        first_row = x[0] + 0.0  # The sum turns −0 into 0.
+        digest = int.from_bytes(hashlib.sha256(first_row).digest()[:7])
+        any_differ, largest, minus_smallest = self.max(np.array([rows_differ, digest, -digest], np.int64))
+        return not any_differ and largest == -minus_smallest
 
     def swap(self, partners: Array, messages: dict[int, Array], k: int) -> dict[int, Array]:
         """Exchange raw bytes between pairs of agents. This call is COLLECTIVE between the ranks of partners.

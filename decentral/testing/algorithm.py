@@ -338,6 +338,7 @@ def _state(method: Any, case: Case, count: int) -> list[str]:
         return ["the state is not a dataclass"]
     if not hasattr(state, "x") or state.x.shape != case.x0.shape:
         return ["state.x must hold the agents' models, as an array of shape (agents, parameters)"]
+    hood.count_from()  # `init` may exchange the starting points
     *_, (_, state) = under_way
     found = []
     sizes = {"agents": hood.n, "known": hood.n + hood.g, "arcs": hood.m, "samples": hood.n}

@@ -36,6 +36,7 @@ class Defaults(Enum):
 
     CURRENT = "pairs"
     V0_2 = "primal-dual"
+    """It also serves states of release 0.3 in which "lt-admm-cc" ran inside the optimizer despite ``published=True``."""
     V0_1 = "lead"
     """Release 0.1 applied LEAD to the change that the optimizer makes to the parameters."""
 
@@ -183,7 +184,8 @@ class Options:
         given = self._given()
         if self.config or given & {"algorithm", "name"}:
             e = self._parsed("lead")
-            if e.algorithm["name"] != "lt-admm-cc":
+            as_published = e.published and self.defaults is Defaults.CURRENT
+            if e.algorithm["name"] != "lt-admm-cc" or as_published:
                 return e
             method = e.method()[0]
             if given & {f.name for f in fields(method)} <= {"compressor"} and suits(method.compressor):

@@ -35,6 +35,7 @@ def test_vectors_are_counted_as_a_method_states_them(name: str, more: dict[str, 
     case, rounds = Case(algorithms.load(name)), 50
     method = algorithms.build({"name": name, **more}).tuned(case.facts())
     hood = case.alone()
+    case.x0[:] = case.x0[0]  # unequal starts cost one more vector
     case.run(method, hood, rounds)
     if name == "proxskip":  # it communicates only in some rounds
         assert 0 < hood.vectors < rounds and hood.wire_bytes == hood.vectors * hood.m * (HEADER + 4 * 8)

@@ -95,7 +95,8 @@ class Rounds:
         elif saved is not None:
             none = np.zeros(setup.graph.n_agents, np.int64)
             checkpoint = Checkpoint(saved["round"], 0.0, 0, 0.0, 0, {}, {}, evaluations=none, sizes=none)
-            # The method's `init` may ask for a gradient. It gets zeros, because the saved arrays replace its result.
+            # The saved arrays replace the result of the method's `init`, so it gets zeros as its start and its gradients.
+            setup.start = np.zeros_like(setup.start)
             self.again = [self.hood.give(np.zeros_like(self.at))] * 2
         with np.errstate(over="ignore", invalid="ignore"):
             for done, (self.k, self.state) in enumerate(rounds(setup, checkpoint=checkpoint)):

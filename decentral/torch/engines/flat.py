@@ -91,14 +91,14 @@ class FlatEngine:
             setup.start = start.cpu().numpy()
         if saved:
             self.origin = saved["origin"].to(start, copy=True)
-            if self.origin.numel() not in (1, size):
-                raise ValueError("the saved state belongs to a model of a different size")
             arrays = {name: t.numpy().copy() for name, t in saved["arrays"].items()}
             saved = saved | {"arrays": arrays, "given": [g.numpy().copy() for g in saved["given"]]}
         with gpus.using(self._gpu):
             self.rounds = Rounds(setup, saved)
         self._release = weakref.finalize(self, self.rounds.close)  # A suspended coroutine is never garbage-collected.
         self._release.atexit = False
+        if self.origin.numel() not in (1, size):  # Only now may one rank fail alone: starting a method is collective.
+            raise ValueError("the saved state belongs to a model of a different size")
         if not self.has_optimizer and not saved:
             self._write_parameters()
 

@@ -1,0 +1,48 @@
+"""Recognize stored results that the initialization of releases 0.1.0 to 0.3.0 has harmed.
+
+Those releases set edge variables and references to zero wherever the models started. That is right only for models
+that start at zero, and so neither for a neural network nor for the restart after a loss of agents.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from decentral import formats
+
+RELEASES = ("0.1.0", "0.2.0", "0.3.0")
+WITH_EDGE_VARIABLES = ("lt-admm", "lt-admm-cc")
+PUBLISHED_FROM_ZERO = ("choco-sgd", "beer", "dpdc", "dpdc2", "dpdc3")
+WITH_REFERENCES = ("lead", "cedas", "cold", "dyna-cold", *PUBLISHED_FROM_ZERO)
+
+
+def notice(config: Mapping[str, Any], record: Mapping[str, Any]) -> str:
+    """Return how the initialization has harmed a stored run, or "" if it has not. Running it again corrects it.
+
+    Args:
+        config: The run's config.toml, or `Experiment.table()`.
+        record: The run's run.json.
+    """
+    version = record.get("begun_by") or formats.version_of(record)
+    harm = _harm(config)
+    if version not in RELEASES or not harm:
+        return ""
+    if config.get("x0", "zero") != "zero":
+        return f"decentral {version} initialized this method wrongly, which {harm} in the first round"
+    if any(loss.get("round") for loss in record.get("lost") or ()):
+        return f"decentral {version} restarted this method wrongly after the loss of agents, which {harm}"
+    return ""
+
+
+def _harm(config: Mapping[str, Any]) -> str:
+    """Return what variables of zero did to models that were not zero, or "" if they were right for this method."""
+    algorithm = config.get("algorithm", {})
+    name = algorithm.get("name")
+    if name in WITH_EDGE_VARIABLES:
+        return "shrank the models toward zero"
+    if name in PUBLISHED_FROM_ZERO and config.get("published"):
+        return ""
+    if name in WITH_REFERENCES and algorithm.get("compressor", {}).get("name", "identity") != "identity":
+        return "added the compression error of a whole model"
+    return ""
