@@ -619,6 +619,7 @@ def config_items():
 
     lead = {"algorithm.name": "lead"}
     yield from (line({**lead, "algorithm.compressor": "quantize:4"}), line({**lead, "algorithm.estimator": "saga"}))
+    yield line({**lead, "algorithm.label": "x"})
     registries = {
         "algorithm": algorithms,
         "algorithm.compressor": compressors,

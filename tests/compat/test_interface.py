@@ -12,6 +12,7 @@ import pickle
 import subprocess
 import sys
 import warnings
+from importlib.util import find_spec
 from pathlib import Path
 from types import ModuleType
 
@@ -28,9 +29,11 @@ ROOT = HERE.parents[1]
 # Each list has what its commit adds to the earlier ones.
 LISTS = {
     commit: (HERE / f"interface-{commit}.txt").read_text(encoding="utf-8").splitlines()
-    for commit in ("ff8da3e", "793cd3e")
+    for commit in ("ff8da3e", "793cd3e", "054a11c")
 }
-RELEASED = [item for items in LISTS.values() for item in items]
+FRAMEWORKS = {"accelerate": "accelerate", "lightning": "pytorch_lightning", "transformers": "transformers"}
+UNAVAILABLE = tuple(f"decentral.integrations.{name}" for name, package in FRAMEWORKS.items() if not find_spec(package))
+RELEASED = [item for items in LISTS.values() for item in items if not item.split()[1].startswith(UNAVAILABLE)]
 # An item of the list, and a part of it to replace so that it describes something the package does not offer.
 MUTATIONS = [
     ("module decentral.mixing", "mixing", "blending"),
@@ -66,6 +69,7 @@ MUTATIONS = [
     ("module decentral.torch.rows", "rows", "lines"),
     ("command launch --dry-run --ranks 1 check", "--ranks 1 ", ""),
     ('config data.name="file"; data.header=true', "header", "heading"),
+    ("config network.loss=0.0", "loss", "leak"),
 ]
 
 

@@ -1,0 +1,230 @@
+"""A training script as users of the releases from 0.2.0 on wrote it. It works in the folder "states".
+
+    released_training.py ACTION RELEASE RANKS
+
+"check" resumes each state half way, and compares the end with that of the run that was not stopped.
+"write" made the states and the ends, with the code of the release, on 1, 2 and 3 ranks. "write-resized" then made the
+ends of the states that continue on another number of ranks. Never write them with later code.
+"""
+
+import sys
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+
+import decentral
+
+SAVED_AFTER = 7
+STEPS = 14
+RELATIVE_TOLERANCE = 1e-6
+ABSOLUTE_TOLERANCE = 1e-7
+"""The method sends its gains in float32, so a processor's rounding can show from the eighth digit on."""
+
+
+@dataclass(frozen=True)
+class Case:
+    """One way to train.
+
+    ranks : the numbers of ranks that have a state
+    keys : the arguments of `join`
+    scheduled : whether the learning rate falls. 793cd3e cannot resume a schedule on another number of ranks
+    """
+
+    ranks: tuple[int, ...]
+    optimizer: str = "adamw"
+    keys: dict[str, Any] = field(default_factory=dict)
+    scheduled: bool = True
+
+
+CASES_793CD3E = {
+    "adamw": Case((1, 2, 3), scheduled=False),
+    "sgd": Case((1, 2), "sgd", scheduled=False),
+    "path": Case((3,), keys={"graph": "path"}),  # this graph gets mixing momentum
+    "path-sgd": Case((3,), "sgd", {"graph": "path"}),
+    "every": Case((2,), keys={"every": 3}),  # saved between two exchanges
+    "called": Case((2,)),  # the script calls peers.step() after every second step
+    "delay": Case((2, 3), keys={"delay": True}),
+    "admm": Case((1, 2, 3), keys={"algorithm": "lt-admm-cc"}),
+    "lead": Case((1, 2), keys={"algorithm": "lead"}, scheduled=False),
+    "gradients": Case((1, 2), "none"),
+    "two-optimizers": Case((2,), "two"),
+    "thawed": Case((1, 2)),
+    "state-dict": Case((2,)),
+}
+CASES_054A11C = {
+    "adamw": Case((1, 2, 3)),  # "pairs"; one of three ranks has no partner
+    "sgd": Case((2,), "sgd"),
+    "every": Case((2,), keys={"every": 3}),
+    "delay": Case((2,), keys={"delay": True}),
+    "elastic": Case((3,), keys={"on_loss": "continue"}),  # with `patience`, the end would depend on the timing
+    "path": Case((3,), keys={"graph": "path"}),  # "primal-dual"
+    "overlap": Case((2,), keys={"algorithm": "primal-dual", "overlap": True}),
+    "admm": Case((2,), keys={"algorithm": "lt-admm-cc"}),  # "lt-admm-cc-inner"
+    "admm-published": Case((1, 2), keys={"algorithm": "lt-admm-cc", "published": True}),  # also "lt-admm-cc-inner"
+    "admm-form-A": Case((2,), keys={"algorithm": "lt-admm-cc", "form": "A"}),
+    "lead": Case((2,), keys={"algorithm": "lead"}),
+    "gradients": Case((2,), "none"),  # LEAD
+    "gradients-admm": Case((3,), "none", {"algorithm": "lt-admm-cc", "graph": "path"}),
+    "gradients-admm-published": Case((2,), "none", {"algorithm": "lt-admm-cc", "published": True}),
+    "gradients-first-round": Case((2,), "none", {"algorithm": "lt-admm", "local_steps": SAVED_AFTER + 2}),
+    "gradients-choco": Case((2,), "none", {"algorithm": "choco-sgd"}),
+    "two-optimizers": Case((2,), "two"),
+    "thawed": Case((2,)),
+    "without-frozen": Case((2,)),  # the others have a file with the frozen weights
+    "state-dict": Case((2,)),
+}
+CASES = {"793cd3e": CASES_793CD3E, "054a11c": CASES_054A11C}
+RESIZED = {
+    "793cd3e": {1: [("adamw", 2)], 2: [("adamw", 3), ("sgd", 1)], 3: [("adamw", 2), ("lead", 2)]},
+    "054a11c": {1: [("adamw", 2)], 2: [("elastic", 3), ("path", 3)], 3: [("sgd", 2), ("admm-published", 2)]},
+}
+"""For each release and number of ranks, the states of another number that it continues."""
+
+
+def make_model(name: str, seed: int) -> torch.nn.Sequential:
+    torch.manual_seed(seed)
+    layers = torch.nn.Linear(3, 4), torch.nn.Tanh(), torch.nn.BatchNorm1d(4), torch.nn.Linear(4, 2)
+    model = torch.nn.Sequential(*layers).double()
+    with torch.no_grad():
+        for parameter in model.parameters():  # integers are drawn alike on all processors
+            parameter.copy_(torch.randint(1, 1000, parameter.shape).double() / 997 - 0.5)
+    model[3].bias.requires_grad_(False)
+    if name == "without-frozen":
+        model[3].bias.fill_(0.25)
+    if name == "thawed":
+        model[0].requires_grad_(False)
+    return model
+
+
+def make_optimizers(kind: str, model: torch.nn.Sequential) -> list[torch.optim.Optimizer]:
+    """In the order of their steps. The last is the one that `join` gets."""
+    if kind == "none":
+        return []
+    if kind == "sgd":
+        return [torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.9)]
+    if kind == "two":
+        head = torch.optim.SGD(model[3].parameters(), lr=0.05, momentum=0.9)
+        body = torch.optim.AdamW(model[:3].parameters(), lr=0.05, eps=1e-3)
+        return [head, body]
+    return [torch.optim.AdamW(model.parameters(), lr=0.05, eps=1e-3)]
+
+
+class Script:
+    """One training, from `join` on."""
+
+    def __init__(self, release: str, name: str, seed: int):
+        case = CASES[release][name]
+        self.name = name
+        self.model = make_model(name, seed)
+        self.optimizers = make_optimizers(case.optimizer, self.model)
+        self.others = list(self.optimizers)
+        if case.scheduled:
+            self.others += [torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.9) for optimizer in self.optimizers]
+        joined = self.optimizers[-1] if self.optimizers else None
+        self.peers = decentral.torch.join(self.model, joined, **case.keys)
+        torch.manual_seed(seed + 1 + self.peers.rank)
+
+    def train(self, begin: int, end: int) -> None:
+        steps = self.peers.range(end) if self.name == "elastic" else range(begin, end)
+        for step in steps:
+            if self.name == "thawed" and step == 2:
+                self.model[0].requires_grad_(True)
+            if self.name == "thawed" and step == 4:
+                self.model[2].requires_grad_(False)
+            inputs = torch.randint(9, (8, 3)).double() / 4 - 1
+            targets = inputs[:, :2] * (1 + self.peers.rank)
+            self.model.zero_grad()
+            loss = (self.model(inputs) - targets).square().mean()
+            loss.backward()
+            for other in self.others:
+                other.step()
+            if not self.optimizers or (self.name == "called" and step % 2 == 0):
+                self.peers.step()
+
+    def save(self, folder: Path) -> None:
+        if self.name == "without-frozen":
+            self.peers.save(folder, *self.others, done=SAVED_AFTER, frozen=False)
+            return
+        if self.name != "state-dict":
+            self.peers.save(folder, *self.others, done=SAVED_AFTER)
+            return
+        content = {
+            "peers": self.peers.state_dict(),
+            "model": self.model.state_dict(),
+            "others": [other.state_dict() for other in self.others],
+            "random": torch.get_rng_state(),
+        }
+        folder.mkdir(parents=True, exist_ok=True)
+        torch.save(content, folder / f"rank-{self.peers.rank}.pt")
+
+    def resume(self, folder: Path) -> None:
+        if self.name != "state-dict":
+            done = self.peers.resume(folder, *self.others)
+            assert done == SAVED_AFTER
+            return
+        content = torch.load(folder / f"rank-{self.peers.rank}.pt", weights_only=True)
+        self.model.load_state_dict(content["model"])
+        self.peers.load_state_dict(content["peers"])
+        for other, state in zip(self.others, content["others"], strict=True):
+            other.load_state_dict(state)
+        torch.set_rng_state(content["random"])
+
+    def finish(self) -> np.ndarray:
+        """Make the steps after the save, and return the parameters and buffers of the mean model."""
+        self.train(SAVED_AFTER, STEPS)
+        mean = self.peers.average()
+        entries = [tensor.double().reshape(-1) for tensor in mean.state_dict().values()]
+        end = torch.cat(entries).numpy()
+        self.peers.close()
+        return end
+
+
+def folder_of(name: str, ranks: int) -> Path:
+    return Path("states") / f"{name}-{ranks}"
+
+
+def uninterrupted_end(release: str, name: str, ranks: int) -> np.ndarray:
+    script = Script(release, name, seed=0)
+    script.train(0, SAVED_AFTER)
+    script.save(folder_of(name, ranks))
+    return script.finish()
+
+
+def resumed_end(release: str, name: str, saved_ranks: int) -> np.ndarray:
+    script = Script(release, name, seed=100)  # other weights and random numbers: all must come from the state
+    script.resume(folder_of(name, saved_ranks))
+    return script.finish()
+
+
+def check(release: str, states: list[tuple[str, int]], ranks: int) -> list[str]:
+    """Resume these states, and describe those that end elsewhere."""
+    failures = []
+    for name, saved_ranks in states:
+        print(f"resuming {name}-{saved_ranks}", file=sys.stderr, flush=True)
+        end = resumed_end(release, name, saved_ranks)
+        expected = np.loadtxt(folder_of(name, saved_ranks) / f"end-on-{ranks}.txt")
+        if not np.allclose(end, expected, rtol=RELATIVE_TOLERANCE, atol=ABSOLUTE_TOLERANCE):
+            failures.append(f"{name}-{saved_ranks} on {ranks} ranks differs by {np.abs(end - expected).max():.3g}")
+    return failures
+
+
+def main(action: str, release: str, ranks: int) -> None:
+    own = [(name, ranks) for name, case in CASES[release].items() if ranks in case.ranks]
+    if action == "check":
+        failures = check(release, own + RESIZED[release][ranks], ranks)
+        assert not failures, "\n".join(failures)
+        return
+    if action == "write":
+        states, compute_end = own, uninterrupted_end
+    else:
+        states, compute_end = RESIZED[release][ranks], resumed_end
+    for name, saved_ranks in states:
+        end = compute_end(release, name, saved_ranks)
+        np.savetxt(folder_of(name, saved_ranks) / f"end-on-{ranks}.txt", end)  # all ranks write the same
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], sys.argv[2], int(sys.argv[3]))

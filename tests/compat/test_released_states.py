@@ -1,0 +1,31 @@
+"""The training states of 0.2.0 (format 2) and 0.3.0 (format 3) resume, and end as the runs that were not stopped."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.runner.test_ranks import MPIRUN, mpirun
+
+pytest.importorskip("torch", reason="PyTorch is not installed")
+HERE = Path(__file__).parent
+
+
+@pytest.fixture(params=["793cd3e", "054a11c"])
+def release(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    shutil.copytree(HERE / request.param / "states", tmp_path / "states")
+    monkeypatch.chdir(tmp_path)
+    return request.param
+
+
+def test_states_resume_on_one_rank(release: str) -> None:
+    from tests.compat.released_training import main
+
+    main("check", release, 1)
+
+
+@pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
+@pytest.mark.parametrize("ranks", [2, 3])
+def test_states_resume_on_several_ranks(release: str, ranks: int) -> None:
+    status, _, err = mpirun(ranks, str(HERE / "released_training.py"), "check", release, str(ranks), seconds=180)
+    assert status == 0, err
