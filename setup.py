@@ -118,7 +118,7 @@ setup(
             extra_link_args=["-pthread"],
             optional=True,  # without a compiler the NumPy code of the same functions runs
         )
-        for name in ("dense", "sparse", "training", "pairs")
+        for name in ("dense", "sparse", "training", "pairs", "eden")
     ],
     classifiers=[
         "License :: OSI Approved :: Apache Software License",

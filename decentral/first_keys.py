@@ -78,6 +78,7 @@ COMPONENTS = {
     "compressor": {
         "identity": "",
         "quantize": "bits norm block symbols rounding",
+        "eden": "bits",
         "low-bit": "bits",
         "qsgd": "levels contracted block",
         "rand-k": "k fraction contracted",

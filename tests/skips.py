@@ -86,7 +86,7 @@ def build_failure() -> str:
     if os.environ.get("DECENTRAL_KERNELS") == "numpy":
         return ""
     if kernels.c is not None:
-        modules = kernels.c, kernels.sparse, kernels.training, kernels.exchange
+        modules = kernels.c, kernels.sparse, kernels.training, kernels.exchange, kernels.eden
         built = min(Path(module.__file__).stat().st_mtime for module in modules)
         if all(source.stat().st_mtime <= built for source in KERNELS.glob("*.[ch]")):
             return ""

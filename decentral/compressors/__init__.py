@@ -12,6 +12,7 @@ from decentral.registry import Registry, construct, named
 _REGISTRY = Registry("compressor", "algorithm.compressor.name", {
     "identity": "identity:Identity",
     "quantize": "quantize:Quantize",
+    "eden": "eden:Eden",
     "low-bit": "low_bit:LowBit",
     "qsgd": "qsgd:QSGD",
     "rand-k": "sparse:RandK",

@@ -26,8 +26,9 @@ c: Any = None
 sparse: Any = None
 training: Any = None
 exchange: Any = None
+eden: Any = None
 why = ""
-"""The extensions `c`, `sparse`, `training` and `exchange` are None if they are not in use. `why` then holds the reason."""
+"""The extensions above are None if they are not in use. `why` then holds the reason."""
 device: Any = None
 """The `Device` of the run, which has the GPU versions of the extensions' functions, or None on the CPU."""
 
@@ -39,8 +40,8 @@ if disabled:
     why = "DECENTRAL_KERNELS=numpy"
 else:
     try:
-        c, sparse, training, exchange = (
-            import_module(f"decentral.kernels._{name}") for name in ("dense", "sparse", "training", "pairs")
+        c, sparse, training, exchange, eden = (
+            import_module(f"decentral.kernels._{name}") for name in ("dense", "sparse", "training", "pairs", "eden")
         )
     except ImportError as error:  # no compiler at installation
         why = f"the compiled kernels are not installed ({error})"
@@ -73,6 +74,7 @@ def use_threads(count: int) -> None:
     sparse.use_threads(count)
     training.use_threads(count)
     exchange.use_threads(count)
+    eden.use_threads(count)
     threads = count
 
 
@@ -120,3 +122,8 @@ def training_of(v: Any) -> Any:
 def exchange_of(v: Any) -> Any:
     """Return the provider of the kernels of `pairs` for the array v: `exchange`, the `Device`, or None for the NumPy code."""
     return exchange if device is None or isinstance(v, np.ndarray) else device
+
+
+def eden_of(v: Any) -> Any:
+    """Return the provider of the kernels of `eden` for the array v: `eden`, the `Device`, or None for the NumPy code."""
+    return eden if device is None or isinstance(v, np.ndarray) else device

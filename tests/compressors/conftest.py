@@ -20,6 +20,7 @@ SETTINGS = {
         {"bits": 9, "norm": "2", "rounding": "nearest"},
         {"bits": 1, "norm": "2", "rounding": "nearest"},
     ],
+    "eden": [{"bits": 1}, {"bits": 4}],
     "low-bit": [{"bits": 1}, {"bits": 2}, {"bits": 3}, {"bits": 4}],
     "qsgd": [{"levels": 1}, {"levels": 16}, {"levels": 5, "contracted": True}, {"levels": 100, "block": 64}],
     "rand-k": [{"k": 1}, {"fraction": 0.5}, {"fraction": 0.1}, {"fraction": 0.3, "contracted": True}],
@@ -60,6 +61,7 @@ def use_numpy(monkeypatch):
     """Disable the compiled kernels until the patch is undone."""
     monkeypatch.setattr(kernels, "c", None)
     monkeypatch.setattr(kernels, "sparse", None)
+    monkeypatch.setattr(kernels, "eden", None)
 
 
 @pytest.fixture(name="use_numpy")
