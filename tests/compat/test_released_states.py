@@ -1,6 +1,8 @@
 """The training states of 0.2.0 (format 2) and 0.3.0 (format 3) resume, and end as the runs that were not stopped."""
 
 import shutil
+import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -28,4 +30,18 @@ def test_states_resume_on_one_rank(release: str) -> None:
 @pytest.mark.parametrize("ranks", [2, 3])
 def test_states_resume_on_several_ranks(release: str, ranks: int) -> None:
     status, _, err = mpirun(ranks, str(HERE / "released_training.py"), "check", release, str(ranks), seconds=180)
+    assert status == 0, err
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
+@pytest.mark.skipif(not find_spec("pytorch_lightning"), reason="Lightning is not installed")
+@pytest.mark.skipif(
+    not find_spec("transformers") or not find_spec("accelerate"), reason="Transformers is not installed"
+)
+def test_checkpoints_of_the_integrations_resume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(shutil.copytree(HERE / "054a11c" / "frameworks", tmp_path / "work"))
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
+    monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo0" if sys.platform == "darwin" else "lo")
+    status, _, err = mpirun(2, str(HERE / "released_frameworks.py"), "check", seconds=300)
     assert status == 0, err
