@@ -81,10 +81,10 @@ def refuse_other_ends(columns: list[list[str]], ends: tuple[int, int], header: l
         else:
             doubtful = _fits_better(other, chosen)
         if doubtful:
-            first, second = label(i, header), label(j, header)
+            choices = [f"{{ source = {label(a, header)}, target = {label(b, header)} }}" for a, b in (ends, (i, j))]
             raise GraphError(
-                f"{what} is ambiguous: the endpoints of its edges may be columns {label(ends[0], header)} and {label(ends[1], header)}, "
-                f"or {first} and {second}. Name them, as in graph.params = {{ source = {first}, target = {second} }}. "
+                f"{what} is ambiguous: two pairs of columns may hold the endpoints of its edges. "
+                f"Set graph.params = {choices[0]} or {choices[1]}. "
                 'If a row lists a node and its neighbors, set graph.params.format = "neighbors"'
             )
 

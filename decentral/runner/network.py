@@ -26,7 +26,10 @@ log = logs.Logger(__name__)
 
 
 def graph_and_weights(
-    e: Experiment, ranks: Ranks, check_memory: Callable[[int, float], None]
+    e: Experiment,
+    ranks: Ranks,
+    check_memory: Callable[[int, float], None],
+    make_graph: Callable[[Experiment], Graph] = build_graph,
 ) -> tuple[Graph, MixingMatrix]:
     """Build the graph and its mixing matrix. COLLECTIVE.
 
@@ -39,7 +42,7 @@ def graph_and_weights(
         size = topologies.size(e.graph.topology, e.graph.agents, e.graph.params)
         if size:
             check_memory(*size)
-        graph = build_graph(e)
+        graph = make_graph(e)
         if not size:
             check_memory(graph.n_agents, graph.n_arcs)
         # Refuse a wrong placement before the weights, which may take long.
@@ -56,7 +59,7 @@ def graph_and_weights(
     if built is not None:
         return built
     if shared["changes"]:  # each rank computes the edges of a round by itself
-        graph = build_graph(e)
+        graph = make_graph(e)
         return graph, build_mixing(e, graph)
     graph = Graph(shared["agents"], shared["tail"], shared["head"], shared["name"])
     graph.ids, graph.reading, graph.order = shared["ids"], shared["reading"], shared["order"]

@@ -10,7 +10,6 @@ from contextlib import suppress
 from typing import Any
 
 import numpy as np
-from msgspec.structs import replace
 
 from decentral import host, kernels, logs
 from decentral.algorithms.facts import Facts
@@ -20,7 +19,7 @@ from decentral.data import sparse
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
 from decentral.experiment import Experiment, memory
-from decentral.experiment.assembly import Data, without_data
+from decentral.experiment.assembly import Data, build_graph, without_data
 from decentral.experiment.checkpoint import Checkpoint
 from decentral.experiment.metrics import GAPS
 from decentral.experiment.records import read_record
@@ -33,14 +32,15 @@ from decentral.problems import Problem
 from decentral.problems.reference import optimum
 from decentral.runner import checks, network, sites
 from decentral.runner.cache import MAX_DATA, Cache, cache_for
+from decentral.runner.stored_graph import StoredGraph
 from decentral.state import Array
 
 log = logs.Logger(__name__)
 OVERDETERMINED = 50
 """With at least this many samples per parameter, the optimum of a subsample is a good start for finding F*."""
 MAX_CURVATURE = 1e100
-TEXT_ORDER = "text order"
-"""The key in `searches` by which the later attempts of a resumed run keep its numbering."""
+STORED_GRAPH = "stored graph"
+"""The key in `searches` by which the later attempts of a resumed run keep its graph."""
 
 
 def setup(
@@ -111,16 +111,15 @@ def build(
             This is implied if `checkpoint` belongs to such a run.
     """
     e = e if isinstance(e.data, SiteTable) else sites.hashed(e, ranks)
-    stored = _stored_graph(e, ranks, checkpoint)
-    e = _with_stored_order(e, stored, searches)
+    stored = _stored_graph(e, ranks, checkpoint, restart, searches)
+    if stored is not None:
+        e = stored.with_order(e)
     first_reader = _uses_first_reader(e, checkpoint, first_reader)
-    # Other runs of the same setting have other rows than one with the first reader.
-    cache = cache_for(e, ranks) if losses is None and not first_reader else Cache()
+    # A run that another version began may have other rows or another graph than new runs of the same setting.
+    cache = cache_for(e, ranks) if losses is None and not first_reader and stored is None else Cache()
     kernels.use_threads(kernel_threads(e.transport.threads, ranks))
     with host.single_threaded():
-        graph, weights = cache.once("network", lambda: _network(e, ranks, cache))
-        if checkpoint is not None and stored:
-            _check_same_graph(checkpoint, stored, graph)
+        graph, weights = cache.once("network", lambda: _network(e, ranks, cache, stored))
         network.log_graph_file(e, graph)
         method, estimator = e.method()
         method = checks.with_needed_form(e, method, graph)
@@ -161,15 +160,6 @@ def build(
     return resolved
 
 
-def _with_stored_order(e: Experiment, stored: dict[str, Any], searches: dict[str, Any] | None) -> Experiment:
-    """The experiment with the numbering of nodes with which a resumed run began. `searches` keeps it for later attempts."""
-    if stored.get("order") == "text" and searches is not None:
-        searches[TEXT_ORDER] = True
-    if stored.get("order") == "text" or TEXT_ORDER in (searches or ()):
-        return replace(e, graph=replace(e.graph, params=e.graph.params | {"order": "text"}))
-    return e
-
-
 def _uses_first_reader(e: Experiment, checkpoint: Checkpoint | None, requested: bool) -> bool:
     """Whether the run reads its data file as version 0.1.0 did. If so, the user is told."""
     wanted = requested or (checkpoint is not None and checkpoint.first_reader)
@@ -199,39 +189,18 @@ def _check_device_and_warn(resolved: Setup, ranks: Ranks) -> None:
         log.warning(warning)
 
 
-def _stored_graph(e: Experiment, ranks: Ranks, checkpoint: Checkpoint | None) -> dict[str, Any]:
-    """Return what the run of a checkpoint recorded about its graph file, or {} without a checkpoint or file. COLLECTIVE.
-
-    The digest covers the bytes of the file and not how they are read. Version 0.1.0 sorted the names of nodes as text,
-    so its runs get the order "text" and keep their numbering.
-    """
-    if checkpoint is None or not checkpoint.path.name or not e.graph.topology.startswith("file:"):
-        return {}
-
-    def read() -> dict[str, Any]:
-        record = read_record(checkpoint.path.parents[1]) or {}
-        graph = record.get("graph") or {}
-        older = "read" not in graph if graph else (checkpoint.begun_by or checkpoint.version) == "0.1.0"
-        keys = ("read",) if e.gone or record.get("lost") else ("agents", "edges", "arcs")
-        return {key: graph[key] for key in keys if key in graph} | {"order": "text" if older else graph.get("order")}
-
-    return ranks.share(read)
-
-
-def _check_same_graph(checkpoint: Checkpoint, stored: dict[str, Any], graph: Graph) -> None:
-    """Refuse the checkpoint of a run that read the same file as another graph."""
-    # After a loss the edges differ anyway, and only the description of the file can be compared.
-    then, today = (text.replace("; weights ignored", "") for text in (stored.get("read", graph.reading), graph.reading))
-    if then != today:
-        raise checkpoint.unusable(f"was computed with {graph.name} read as ({then}), and it is now read as ({today})")
-    now = {"agents": graph.n_agents, "edges": graph.n_arcs // 2, "arcs": "arcs" in stored and graph.edges.tolist()}
-    if any(stored.get(key, value) != value for key, value in now.items()):
-        raise checkpoint.unusable(
-            f"was computed on {stored['agents']} agents and {stored['edges']} edges, and {graph.name} is now read as another "
-            f"graph, with {now['agents']} agents and {now['edges']} edges"
-        )
-    if graph.order == "text":
-        log.info("the run keeps the numbering with which it began, with the names of the nodes sorted as text")
+def _stored_graph(
+    e: Experiment, ranks: Ranks, checkpoint: Checkpoint | None, restart: int, searches: dict[str, Any] | None
+) -> StoredGraph | None:
+    """Return what the run has recorded about its graph file, or None if it has no such file or is new. COLLECTIVE."""
+    if not e.graph.topology.startswith("file:"):
+        return None
+    remembered: dict[str, StoredGraph] = {} if searches is None else searches
+    if checkpoint is not None and checkpoint.path.name:
+        remembered[STORED_GRAPH] = StoredGraph.read(e, ranks, checkpoint)
+    elif restart > 0 and searches == {}:  # a loss of agents clears `searches`
+        remembered[STORED_GRAPH] = StoredGraph.read(e, ranks, None)
+    return remembered.get(STORED_GRAPH)
 
 
 def _check_same_rows(checkpoint: Checkpoint, data: Data) -> dict[str, Any]:
@@ -245,7 +214,7 @@ def _check_same_rows(checkpoint: Checkpoint, data: Data) -> dict[str, Any]:
     return {}
 
 
-def _network(e: Experiment, ranks: Ranks, cache: Cache) -> tuple[Graph, MixingMatrix]:
+def _network(e: Experiment, ranks: Ranks, cache: Cache, stored: StoredGraph | None) -> tuple[Graph, MixingMatrix]:
     """Return the graph and its weights, once rank 0 has checked that its machine has the memory for the run. COLLECTIVE.
 
     If the previous setting had the same graph, that object is returned, because its spectrum is known.
@@ -255,7 +224,7 @@ def _network(e: Experiment, ranks: Ranks, cache: Cache) -> tuple[Graph, MixingMa
     def check_memory(agents: int, arcs: float) -> None:
         memory.check(e, agents, arcs, ranks.size, hosts.count(hosts[0]))
 
-    graph, weights = network.graph_and_weights(e, ranks, check_memory)
+    graph, weights = network.graph_and_weights(e, ranks, check_memory, stored.build if stored else build_graph)
     old, old_weights = cache.reuse_network(graph, weights)
     same = (old.names, old.reading, old.note) == (graph.names, graph.reading, graph.note)
     return (old, old_weights) if same else (graph, weights)

@@ -16,7 +16,7 @@ import scipy.io
 import scipy.sparse
 
 import decentral
-from decentral.errors import ConfigError, GraphError
+from decentral.errors import GraphError
 from decentral.experiment.checkpoint import checkpoints
 from decentral.graph import Graph
 from decentral.graph.summary import card
@@ -220,24 +220,11 @@ def test_a_checkpoint_keeps_its_numbering(tmp_path: Path, monkeypatch: pytest.Mo
     assert continued.names == sorted(f"n{i}" for i in range(12)) and (continued.x == whole.x).all()
 
 
-def test_a_checkpoint_of_a_misread_graph_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_checkpoint_of_a_misread_graph_keeps_that_graph(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     checkpoint_of_older_version(tmp_path, monkeypatch, build("path:12"))
-    with pytest.raises(ConfigError, match="is now read as another graph"):
-        decentral.run(configured(tmp_path, rounds=9, record={"checkpoint": 3}), resume=True)
-
-
-def test_a_checkpoint_of_a_misread_graph_is_refused_after_a_loss(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    more = {"faults": [{"round": 1, "agents": [1]}], "record": {"checkpoint": 3}}
-    decentral.run(configured(tmp_path, **more))
-    decentral.run(configured(tmp_path, rounds=9, **more), resume=True)
-    misread = build("path:12")
-    misread.reading = "neighbor lists"
-    monkeypatch.setattr("topologies.from_file.read", lambda path: misread)
-    monkeypatch.setattr("decentral.runner.prepare.cache_for", lambda e, ranks: decentral.runner.cache.Cache())
-    with pytest.raises(ConfigError, match="is now read as"):
-        decentral.run(configured(tmp_path, rounds=12, **more), resume=True)
+    with pytest.warns(match="keeps the graph with which it began"):
+        continued = decentral.run(configured(tmp_path, rounds=9, record={"checkpoint": 3}), resume=True)
+    assert continued.record["graph"]["arcs"] == build("path:12").edges.tolist()
 
 
 def test_a_run_takes_weights_with_names(tmp_path: Path) -> None:

@@ -1,0 +1,146 @@
+"""Rebuild the graph with which a run began, if its graph file is read in another way now.
+
+The digest of a run covers the bytes of the file and not how they are read. Its run.json has the resulting graph.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+
+from decentral import logs
+from decentral.errors import ConfigError, GraphError
+from decentral.experiment import Experiment
+from decentral.experiment.assembly import build_graph
+from decentral.experiment.checkpoint import Checkpoint, kept
+from decentral.experiment.graphs import topologies
+from decentral.experiment.records import read_record
+from decentral.graph import Graph
+from decentral.neighborhood.ranks import Ranks
+
+log = logs.Logger(__name__)
+FORMATS = {"edge list": "edges", "neighbor lists": "neighbors", "adjacency matrix": "matrix"}
+"""The value of graph.params.format for the first clause of `Graph.reading`."""
+
+
+@dataclass(frozen=True)
+class StoredGraph:
+    """What a run has recorded about the graph from its file.
+
+    Attributes:
+        folder: The run folder.
+        facts: The entry "graph" of run.json. Only "order" is certain: large graphs lack "arcs", and run.json may be lost.
+        gone: The agents that the recorded graph lacks, in order of removal.
+    """
+
+    folder: Path
+    facts: dict[str, Any]
+    gone: list[int]
+
+    @classmethod
+    def read(cls, e: Experiment, ranks: Ranks, checkpoint: Checkpoint | None) -> StoredGraph:
+        """Read the record of the run of `checkpoint`, or else that in the folder of `e`. COLLECTIVE."""
+
+        def read_entries() -> dict[str, Any]:
+            folder = checkpoint.path.parents[1] if checkpoint else e.folder
+            record = read_record(folder) or {}
+            return {"folder": str(folder), "graph": record.get("graph") or {}, "lost": record.get("lost", [])}
+
+        entries = ranks.share(read_entries)
+        facts = entries["graph"]
+        version = checkpoint and (checkpoint.begun_by or checkpoint.version)
+        is_first_version = "read" not in facts if facts else version == "0.1.0"
+        facts["order"] = "text" if is_first_version else facts.get("order")
+        lost_later = _agents(checkpoint.lost) if checkpoint else []
+        never_there = [agent for agent in e.gone if agent not in lost_later]
+        return cls(Path(entries["folder"]), facts, never_there + _agents(entries["lost"]))
+
+    def with_order(self, e: Experiment) -> Experiment:
+        """Return the experiment with the recorded numbering. Version 0.1.0 sorted the names of nodes as text."""
+        return _with_params(e, {"order": "text"}) if self.facts["order"] == "text" else e
+
+    def build(self, e: Experiment) -> Graph:
+        """Return the graph of the run, without the agents `e.gone`. Raise ConfigError if it cannot be rebuilt."""
+        if "agents" not in self.facts:
+            return build_graph(e)
+        graph = self._from_file(e)
+        if graph is None:
+            # The file comes first, because only it has the edges of lost agents and the nodes of other components.
+            graph = self._from_file(_with_params(e, self._layout())) or self._from_edges(e)
+            log.warning(
+                f"the run keeps the graph with which it began, although {e.graph.topology} is read differently now. "
+                f"{self.folder / 'run.json'} describes that graph"
+            )
+        elif graph.order == "text":
+            log.info("the run keeps the numbering with which it began, with the names of the nodes sorted as text")
+        return graph.without(e.gone) if e.gone else graph
+
+    def _layout(self) -> dict[str, Any]:
+        """Return the graph.params that select the recorded format and columns."""
+        reading = self.facts.get("read", "edge list")
+        layout: dict[str, Any] = {"format": FORMATS.get(reading.partition(";")[0], "edges")}
+        if layout["format"] != "edges":
+            return layout
+        columns = re.search(r'columns (".*?"|\d+) and (".*?"|\d+) used', reading)
+        for key, column in zip(("source", "target"), columns.groups() if columns else ("1", "2"), strict=True):
+            layout[key] = int(column) if column.isdecimal() else column[1:-1]
+        if "without an edge" not in reading:
+            layout["mask"] = False
+        return layout
+
+    def _from_file(self, e: Experiment) -> Graph | None:
+        """Return the graph of all agents, if reading the file with the parameters of `e` gives the recorded one."""
+        with suppress(GraphError):
+            graph = build_graph(replace(e, faults=[]))
+            if self._matches(graph.without(self.gone) if self.gone else graph):
+                return graph
+        return None
+
+    def _matches(self, graph: Graph) -> bool:
+        found: dict[str, Any] = {
+            "agents": graph.n_agents,
+            "edges": graph.n_arcs // 2,
+            "names": list(graph.names or ()),
+            "degree_min": int(graph.degree.min()),
+            "degree_max": int(graph.degree.max()),
+        }
+        if "arcs" in self.facts:
+            found["arcs"] = graph.edges.tolist()
+        return all(self.facts.get(key, value) == value for key, value in found.items())
+
+    def _from_edges(self, e: Experiment) -> Graph:
+        """Return the graph of the recorded edges. Each lost agent is a leaf, whose removal changes no other edge."""
+        if "arcs" not in self.facts or not set(self.gone) <= set(e.gone):
+            raise ConfigError(
+                f"{self.folder} was computed on {self.facts['agents']} agents and {self.facts['edges']} edges. "
+                f"{e.graph.topology} is now read as another graph, and run.json does not list all edges: continue the "
+                f"run with the version that began it. {kept(self.folder / 'checkpoint')}"
+            )
+        agents = self.facts["agents"] + len(self.gone)
+        ids = np.setdiff1d(np.arange(agents), self.gone)
+        edges = [(ids[i], ids[j]) for i, j in self.facts["arcs"]]
+        edges += [(ids[0], agent) for agent in self.gone]
+        tails = [i for i, _ in edges]
+        heads = [j for _, j in edges]
+        graph = Graph(agents, tails + heads, heads + tails, e.graph.topology)
+        graph.names = tuple(self.facts.get("names", ())) or None
+        graph.reading = self.facts.get("read", "")
+        graph.order = self.facts["order"]
+        if "active" not in e.graph.params:
+            return graph
+        seed = e.graph.params.get("seed", e.seed if e.graph.seed is None else e.graph.seed)
+        return topologies.changing.activated(graph, e.graph.params["active"], seed)
+
+
+def _agents(losses: list[dict[str, Any]]) -> list[int]:
+    return [agent for loss in losses for agent in loss["agents"]]
+
+
+def _with_params(e: Experiment, params: dict[str, Any]) -> Experiment:
+    return replace(e, graph=replace(e.graph, params=e.graph.params | params))
