@@ -142,12 +142,20 @@ TINY_STEP = 300
 
 # --- Learning rates of neural networks --------------------------------------------------------------------------------
 
-LEARNING_RATES = (0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0)
-"""Half-decades over the range that is usual for SGD."""
-RATE_GRADIENTS, RATE_SAMPLES = 40, 64
-"""Gradients per trial, and samples per agent unless a batch is larger: a trial must cost far less than the run."""
-RATE_GAIN = 0.95
-"""The next learning rate is taken only if its loss is below this fraction of the current one, since minibatches are noisy."""
+LEARNING_RATES = tuple(2.0**exponent for exponent in range(-7, 5))
+"""The values of 1/L. The best rate is often half of one that diverges, so a coarser grid would miss it."""
+FIRST_RATE = 0.5
+"""The rate at which the climb begins."""
+RATE_GRADIENTS = (40, 160)
+"""Gradients per agent in a short and in a long trial."""
+RATE_MARGIN = 0.75
+"""The share of the best trial's rate that the run takes. That rate is near instability, and the run is longer."""
+RATE_ROUNDS = 10
+"""The fewest rounds of a trial, however many local steps a round has."""
+RATE_SAMPLES = 64
+"""The fewest samples per agent in a trial. A subset keeps full gradients and evaluations cheap."""
+RATE_BATCHES = 8
+"""The fewest minibatches that the subset holds, so that gradients are about as noisy as in the run."""
 
 # --- compressor = "auto" ----------------------------------------------------------------------------------------------
 

@@ -152,7 +152,11 @@ def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
 def _with_learning_rate(searches: Searches) -> Facts:
     """Return the facts with L = 1 / the best learning rate, for a loss whose smoothness is unknown. COLLECTIVE."""
     began = time.perf_counter()
-    L = searches.on_rank_zero(lambda losses: step_sizes.raced(searches.setup, searches.facts, losses))
+    setup = searches.setup
+    all_starts = setup.hood.collect("agents", np.ascontiguousarray(setup.start))
+    if all_starts is not None:
+        setup = replace(setup, start=all_starts)
+    L = searches.on_rank_zero(lambda losses: step_sizes.raced(setup, searches.facts, losses))
     log.info(f"step sizes chosen in {time.perf_counter() - began:.1f} s: they reduce the loss most in the first rounds")
     return replace(searches.facts, L=L, L_max=L, mu=L / 100)
 
