@@ -27,13 +27,16 @@ STOPPED = {
 }
 NETWORK = NAMED + TABLE + 'dtype = "float64"\nproblem = { name = "torch", model = "mlp", params = { hidden = [2] } }\n'
 """A problem whose agents have a common start other than zero."""
+COMPRESSED = 'algorithm.step_size = 0.05\nalgorithm.compressor = "quantize:4"\n'
+"""Without compression, the stored references would hardly affect the end."""
 STOPPED_SINCE_0_3 = {
     **{
-        f"network-{name}": NETWORK + f'algorithm = {{ name = "{name}", step_size = 0.05 }}\n'
-        for name in ("lt-admm-cc", "lt-admm", "lead", "cedas", "cold", "dpdc", "choco-sgd", "beer")
+        f"network-{name}": NETWORK + COMPRESSED + f'algorithm.name = "{name}"\n'
+        for name in ("lt-admm-cc", "lead", "cedas", "cold", "dpdc", "choco-sgd", "beer")
     },
-    "network-published": NETWORK + 'published = true\nalgorithm = { name = "lt-admm-cc", step_size = 0.05 }\n',
-    "unequal-starts": NAMED + 'problem = { name = "consensus", d = 3 }\nalgorithm = "choco-sgd"\n',
+    "network-lt-admm": NETWORK + 'algorithm = { name = "lt-admm", step_size = 0.05 }\n',
+    "network-published": NETWORK + COMPRESSED + 'algorithm.name = "lt-admm-cc"\npublished = true\n',
+    "unequal-starts": NAMED + COMPRESSED + 'algorithm.name = "choco-sgd"\nproblem = "consensus"\n',
     "lossy": RING + 'network = { loss = 0.2, sleep = 0.1 }\nalgorithm = "lt-admm-cc"\n',
     "pairs": SMALL + 'graph = "one-peer:4"\nalgorithm = { name = "pairs", step_size = 0.05, label = "Ours" }\n',
 }

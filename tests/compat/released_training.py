@@ -67,10 +67,10 @@ CASES_054A11C = {
     "admm-form-A": Case((2,), keys={"algorithm": "lt-admm-cc", "form": "A"}),
     "lead": Case((2,), keys={"algorithm": "lead"}),
     "gradients": Case((2,), "none"),  # LEAD
-    "gradients-admm": Case((3,), "none", {"algorithm": "lt-admm-cc", "graph": "path"}),
+    "gradients-admm": Case((3,), "none", {"algorithm": "lt-admm-cc", "graph": "path", "compressor": "quantize"}),
     "gradients-admm-published": Case((2,), "none", {"algorithm": "lt-admm-cc", "published": True}),
     "gradients-first-round": Case((2,), "none", {"algorithm": "lt-admm", "local_steps": SAVED_AFTER + 2}),
-    "gradients-choco": Case((2,), "none", {"algorithm": "choco-sgd"}),
+    "gradients-choco": Case((2,), "none", {"algorithm": "choco-sgd", "compressor": "quantize:4"}),
     "two-optimizers": Case((2,), "two"),
     "thawed": Case((2,)),
     "without-frozen": Case((2,)),  # the others have a file with the frozen weights
