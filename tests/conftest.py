@@ -20,6 +20,7 @@ from tests.skips import StrictSkips
 
 pytest_plugins = ["tests.commands"]
 offline.install()
+os.environ["DECENTRAL_ADVICE_SECONDS"] = "0"  # many tests diverge on purpose; those of the advice allow its trials
 gc.disable()  # until all tests are collected: looking for garbage among them takes half of the time
 
 SIZE = launched()

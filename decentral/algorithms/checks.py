@@ -75,6 +75,16 @@ def check_scale(method: Any) -> None:
         raise ConfigError(f"algorithm.scale_decay = {method.scale_decay}: give a number between 0 and 1")
 
 
+def warn_mixing_step(method: Any, limit: float) -> list[str]:
+    """Return a warning if mixing_step has reached the limit from which the method is unstable with every step size."""
+    if method.mixing_step < limit:
+        return []
+    return [
+        f"{method.label}: mixing_step {method.mixing_step:.3g} is not below the stability limit {limit:.3g} for this "
+        "mixing matrix, so the run may diverge: reduce mixing_step"
+    ]
+
+
 def warn_unbiased(method: Any, d: int) -> list[str]:
     """Return a warning if the method's compressor is biased on vectors of d entries, or is an absolute quantizer."""
     c = method.compressor

@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from typing import ClassVar
 
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures, scaled
-from decentral.algorithms.checks import check_decay, check_positive
+from decentral.algorithms.checks import check_decay, check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -64,6 +64,8 @@ class DPSGD(Algorithm):
         )
 
     def check(self, facts: Facts) -> list[str]:
+        if warnings := warn_mixing_step(self, 2 / facts.beta_w):
+            return warnings
         limit = (1 + facts.lambda_min_at(self.mixing_step)) / facts.L
         if self.step_size > limit:
             return [

@@ -26,7 +26,7 @@ from typing import ClassVar
 import numpy as np
 
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures
-from decentral.algorithms.checks import check_positive
+from decentral.algorithms.checks import check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -61,12 +61,8 @@ class ExactDiffusion(Algorithm):
         return replace(self, step_size=auto(self.step_size, facts.step), mixing_step=auto(self.mixing_step, 1.0))
 
     def check(self, facts: Facts) -> list[str]:
-        limit = 4 / (3 * self.share * facts.beta_w)
-        if self.mixing_step >= limit:
-            return [
-                f"{self.label}: mixing_step {self.mixing_step:.3g} is not below the stability limit {limit:.3g} for this "
-                "mixing matrix, so the run may diverge: reduce mixing_step"
-            ]
+        if warnings := warn_mixing_step(self, 4 / (3 * self.share * facts.beta_w)):
+            return warnings
         if self.step_size >= 2 / facts.L:
             return [
                 f"{self.label}: step_size {self.step_size:.3g} is not below 2/L = {2 / facts.L:.3g}, where L is the "

@@ -28,7 +28,7 @@ from typing import ClassVar
 import numpy as np
 
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures, scaled
-from decentral.algorithms.checks import check_positive
+from decentral.algorithms.checks import check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -65,6 +65,8 @@ class EXTRA(Algorithm):
         )
 
     def check(self, facts: Facts) -> list[str]:
+        if warnings := warn_mixing_step(self, 8 / (3 * facts.beta_w)):
+            return warnings
         limit = (5 + 3 * facts.lambda_min_at(self.mixing_step)) / (4 * facts.L)
         if self.step_size >= limit:
             return [

@@ -133,11 +133,11 @@ class LTADMMCC(Algorithm):
     def check(self, facts: Facts) -> list[str]:
         warnings = check_c(self, facts) + warn_unbiased(self, facts.d)
         omega = self.compressor.omega(facts.d) or 0.0
-        if self.form in "AB" and omega > 2:
+        if self.form in "AB" and omega >= 1:
             warnings.append(
-                f"{self.label} form {self.form} feeds the compression noise back into its edge variables, and cannot converge "
-                f"if the compressor has a relative variance ω ≥ 1 + √5; {self.compressor.name} has ω = {omega:.3g}: "
-                'use form = "E" or "C", or compress less'
+                f"{self.label} form {self.form} feeds the compression noise back into its edge variables, so the run "
+                f"may diverge with every step size: {self.compressor.name} has a worst-case relative variance of "
+                f'ω = {omega:.3g}. Use a compressor with ω below 1, such as "eden:2", or the variant form = "E"'
             )
         if self.form in "CD" and omega and self.relaxation**2 >= 1 / (omega * (1 + omega)):
             warnings.append(

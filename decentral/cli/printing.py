@@ -157,10 +157,16 @@ def outcome_text(outcome: Outcome, chosen: Experiment) -> str:
     return text
 
 
+def _print_advice(outcome: Outcome) -> None:
+    if outcome.advice:
+        print(f"advice    {outcome.advice}")
+
+
 def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
     """Print how a run ended, what it cost, and the command to type next."""
     if outcome.again:
         print(f"{outcome.folder} was run already: {outcome_text(outcome, chosen)}; use --force to run it again")
+        _print_advice(outcome)
         print(f"next      {shell.command('report', outcome.folder)}")
         return
     lost = _lost_agents(outcome)
@@ -178,6 +184,7 @@ def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
         print(f"          {metrics}")
         spent = f"modelled time {row['modelled_seconds']:,.6g}, {row['seconds']:.3g} s"
         print(f"          {row['gradients']:,.0f} gradients per agent, {per_arc}{spent}")
+    _print_advice(outcome)
     print(f"folder    {outcome.folder}")
     if outcome.status in ("interrupted", "failed"):
         again = [part for part in sys.argv[1:] if part not in ("--force", "--resume")]

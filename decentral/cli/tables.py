@@ -29,6 +29,8 @@ from decentral.study.tuning import COSTS, spent, write_results
 if TYPE_CHECKING:
     from decentral.torch.pruning import Pruned
 
+NOTES = 12
+"""Maximum number of notes below the outcome of a study."""
 COLUMNS = 6
 """Maximum number of varied keys that get a column each in the plan of a study."""
 
@@ -88,8 +90,12 @@ def print_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str],
     if missing := runs - ended.total():
         counts.append(f"{missing} unfinished (run the same command to continue)")
     print(f"outcome   {runs} runs: {', '.join(counts) or 'the study has fewer runs than parts'}")
-    for note, count in why.most_common(8):
+    for note, count in why.most_common(NOTES):
         print(f"          {count} x {note}")
+    if len(why) > NOTES:
+        print(f"          and {len(why) - NOTES} more: see the column why of {folder / 'study.csv'}")
+    if any("--set" in note for note in why):
+        print("          if the study varies one of these keys, change it in the study's file")
     if others:
         print(f"          {others} runs of an earlier version of the study remain in {folder}; reports ignore them")
     if ended:

@@ -50,6 +50,13 @@ def settled(folder: Path, record: dict[str, Any]) -> dict[str, Any]:
     return record
 
 
+def without_old_advice(text: str) -> str:
+    """Remove from a stored reason or warning the advice that releases up to 0.3.0 gave whatever the cause was."""
+    for advice in ("; try a smaller step_size", ": try a smaller step_size", ": the step sizes are too large"):
+        text = text.removesuffix(advice)
+    return text
+
+
 def _lines(path: Path) -> Iterator[list[str]]:
     """The cells of each complete line of a CSV file. Lines are parsed singly, so that damage does not spread."""
     if path.is_file():

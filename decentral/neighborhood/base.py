@@ -555,7 +555,7 @@ class Neighborhood(Layout):
                 rows = v[error.rows] if u is None else v[error.rows] - u[error.rows]
             count = f" ({np.count_nonzero(~np.isfinite(rows)):,} of {rows.size:,})"
         what = f"round {k + self.first}: agent {who} would send NaN or infinite entries{count}"
-        message = f"{what}: the method diverged; try a smaller step_size"
+        message = f"{what}: the method diverged"
         return type(error)(error.rows, message)
 
     def exchange(

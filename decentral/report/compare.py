@@ -84,7 +84,7 @@ def show(
             notes.append((row.group.label, f"lost {agents}, and continued towards the optimum of the remaining agents"))
     notes += [("Note:", caution) for caution in cautions(rows)]
     for label, note in notes:
-        console.print(text.assemble((label, "bold"), f" {note}"))
+        console.print(text.assemble((label, "bold"), f" {note}"), soft_wrap="--set" in note)  # options are copied
     if verdict := summary(rows, to, first):
         console.print(text(verdict))
     for reason in uneven([row.group for row in rows], to):

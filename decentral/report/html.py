@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from decentral.experiment import shell
+from decentral.experiment.records import without_old_advice
 from decentral.report import compare, notes, page_data
 from decentral.report.extras import need
 from decentral.report.figures import COLORS, MARK, looks_of
@@ -204,9 +205,10 @@ def _remarks(together: Sequence[Group]) -> list[tuple[str, str, str]]:
     found: Counter[tuple[str, str, str]] = Counter()
     for group in together:
         for run in group.runs:
-            remarks = [("warning", str(text)) for text in run.fact("warnings", default=[])]
+            remarks = [("warning", without_old_advice(str(text))) for text in run.fact("warnings", default=[])]
             if run.status in ("failed", "diverged", "interrupted"):
-                remarks.insert(0, (run.status, str(run.fact("why", default="no reason was recorded"))))
+                why = str(run.fact("why", default="no reason was recorded"))
+                remarks.insert(0, (run.status, without_old_advice(why)))
             if run.fact("exact") is False and run.fact("floor_reason"):
                 remarks.append(("floor", str(run.fact("floor_reason"))))
             remarks += [("note", str(text)) for text in run.fact("notes", default=[])]

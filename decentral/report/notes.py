@@ -34,13 +34,13 @@ def footnotes(together: Sequence[Group]) -> list[str]:
 
 
 def cautions(rows: Sequence[Row], reasons: bool = True) -> list[str]:
-    """Return notes on results that could mislead: methods that coincide, runs that sent nothing, and crashes.
+    """Return notes on results that could mislead: coinciding methods, silent runs, crashes and wrong starts.
 
     Args:
         rows: The rows of the table or figure.
         reasons: Whether to quote the error of a crash.
     """
-    return [*twins([row.group for row in rows]), *_silent(rows), *_crashes(rows, reasons)]
+    return [*twins([row.group for row in rows]), *_silent(rows), *_crashes(rows, reasons), *_spoiled(rows)]
 
 
 def _located(row: Row) -> str:
@@ -68,6 +68,25 @@ def _crashes(rows: Sequence[Row], reasons: bool) -> Iterator[str]:
             yield f"{method} crashed{count}{why}. A crash counts as a miss, but says nothing about convergence."
 
 
+def _spoiled(rows: Sequence[Row]) -> Iterator[str]:
+    notices = [(row.group.method, run.spoiled) for row in rows for run in row.group.runs if run.spoiled]
+    for method, notice in dict.fromkeys(notices):
+        yield f"{method}: {notice}. Run it again before you compare it."
+
+
+def advice(together: Sequence[Group]) -> list[tuple[str, str, int]]:
+    """Return (label, advice, number of runs) for the failed runs. Seeds with the same remedy share an entry."""
+    found = []
+    for group in together:
+        by_remedy: dict[tuple[str, ...], list[Run]] = {}
+        for run in group.runs:
+            if run.advice:
+                by_remedy.setdefault(tuple(run.fact("advice", "set", default=())), []).append(run)
+        place = f"on {group.where} " if group.where else ""
+        found += [(group.label, place + runs[0].advice, len(runs)) for runs in by_remedy.values()]
+    return found
+
+
 def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
     """Describe the compressors and local steps that no label shows, because they are the same in all runs of a method.
 
@@ -93,7 +112,8 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
     """Notes on the table as (label, text), e.g. ``LEAD``, ``on ring: not reached: error floor 3.6e-05 (a bias)``.
 
     A label gets one note for the places where all its runs missed the target, and one for those where some did. With more
-    than `FEW` labels the notes are per method. Runs that reached the target and then failed or diverged get a note too.
+    than `FEW` labels the notes are per method. Runs that reached the target and then failed or diverged get a note too,
+    and so does each remedy for a failed run.
     """
     missed = [row for row in rows if row.reached < len(row.costs)]
     many = len({row.group.label for row in missed}) > FEW
@@ -113,7 +133,7 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
         stable = run.status != "failed" and not any(grown(run, metric) for metric in to)
         if stable and run.fact("exact") is False and run.fact("floor_reason"):
             text += f" ({run.fact('floor_reason')})"
-        if run.search_failed:
+        if run.search_failed and not (run.advice or run.spoiled):
             text += (
                 "; the step-size search failed, so the run used the method's default formulas: better ones may exist"
             )
@@ -124,6 +144,7 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
                 named = f"on {' and on '.join(places)}"
             text += f"; some seeds also missed it {named}" if partly else f"; also missed {named}"
         notes.append((name, text))
+    notes += [(label, text) for label, text, _ in advice([row.group for row in rows])]
     return notes + _after_the_target(rows, to)
 
 

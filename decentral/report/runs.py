@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 
 from decentral import estimators, formats
 from decentral.errors import BEGAN_AGAIN, ConfigError, nearest, unknown
-from decentral.experiment import marks, shell
+from decentral.experiment import marks, shell, wrong_start
 from decentral.experiment.records import DONE, load_record, read_trace
 from decentral.experiment.samples import freedoms_of
 
@@ -156,6 +156,16 @@ class Run:
         """Whether the step-size search found nothing. Version 0.1.0 recorded that only as a warning."""
         in_words = any("better ones may exist" in warning for warning in self.fact("warnings", default=[]))
         return bool(self.record.get("search_failed", in_words))
+
+    @property
+    def advice(self) -> str:
+        """The cause and a remedy if the run failed, as in "diverged because of ...", and otherwise ""."""
+        return str(self.fact("advice", "text", default=""))
+
+    @cached_property
+    def spoiled(self) -> str:
+        """How the initialization of an earlier release has harmed this result, or "" if it has not."""
+        return wrong_start.notice(tomllib.loads(self.config), self.record) if self.settings and self.rows else ""
 
     @property
     def status(self) -> str:

@@ -8,12 +8,13 @@ import numpy as np
 
 from decentral.errors import ConfigError, unknown
 from decentral.experiment.metrics import METRICS, WORST
+from decentral.experiment.records import without_old_advice
 from decentral.report.runs import FloatArray, Run
 
 DEFAULT_TARGET = {"grad_norm_sq": 1e-10}
 OTHER_METRICS = ("gap", "test_error", "test_loss", "loss", "error_rate", *WORST.values(), "consensus")
 GROWN = 100.0
-"""Growth of a metric that indicates too large a step size. Noise around an error floor stays below it."""
+"""Growth of a metric that indicates an instability. Noise around an error floor stays below it."""
 
 
 def parse_target(text: str) -> dict[str, float]:
@@ -131,7 +132,7 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
     rounds = "1 round" if run.rounds == 1 else f"{run.rounds:,} rounds"
     match run.status:
         case "diverged" | "failed":
-            return f"{run.status} after {rounds}: {run.fact('why', default=best)}"
+            return f"{run.status} after {rounds}: {without_old_advice(str(run.fact('why', default=best)))}"
         case "running":
             return f"still running, {rounds} so far: {best}"
         case "interrupted":
@@ -140,7 +141,7 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
             own = target_text(run.fact("target", default={}))
             return f"not reached: stopped after {rounds} at its own target, {own}"
     if grown(run, worst):
-        return f"not reached in {rounds}: {worst} rose again to {values[-1]:.2g}; the step size may be too large"
+        return f"not reached in {rounds}: {worst} rose again to {values[-1]:.2g}"
     if run.fact("exact") is False:
         floor, before = _last_tenths(values)
         if floor > 0.95 * before:  # the error has stopped falling

@@ -59,7 +59,7 @@ def _outcome_columns(runs: Sequence[Run], target: Mapping[str, float]) -> dict[s
     errors = [finite(run, next(iter(target))) for run in runs]
     return {
         "status": [run.status for run in runs],
-        "why": [None if cost else why_not(run, target) for run, cost in zip(runs, costs, strict=True)],
+        "why": [_why(run, target, reached=bool(cost)) for run, cost in zip(runs, costs, strict=True)],
         "reached": [bool(cost) for cost in costs],
         **{name: [cost.get(name) for cost in costs] for name in COSTS},
         "best": [float(values.min()) if values.size else None for values in errors],
@@ -143,6 +143,13 @@ def to_json(table: Mapping[str, Sequence[Any]], to: Mapping[str, float]) -> dict
     return {"target": dict(to), "rows": rows}
 
 
+def _why(run: Run, target: Mapping[str, float], reached: bool) -> str | None:
+    """Why a run missed the target, and the cause and remedy of a failure. None if there is nothing to say."""
+    cause = f"the run {run.advice}" if run.advice else run.spoiled
+    miss = "" if reached else why_not(run, target)
+    return "; ".join(filter(None, (miss, cause))) or None
+
+
 def results(*places: str | os.PathLike[str], to: Mapping[str, float] | None = None) -> DataFrame:
     """Return a pandas.DataFrame with one row per run: the varied keys, the status, and the costs to reach the target.
 
@@ -161,6 +168,7 @@ def results(*places: str | os.PathLike[str], to: Mapping[str, float] | None = No
     except ImportError:
         raise ConfigError("decentral.results requires pandas: pip install pandas, or read study.csv instead") from None
     runs = read_runs(*places)
-    for note in other_versions(runs):
+    spoiled = dict.fromkeys(f"{run.label}: {run.spoiled}" for run in runs if run.spoiled)
+    for note in [*other_versions(runs), *spoiled]:
         warnings.warn(note, RunWarning, stacklevel=2)
     return DataFrame(tidy(runs, to))

@@ -242,7 +242,7 @@ class Attempt:
         if ending.reason is not Reason.FINISHED or not ratio > 1:
             return []
         how = f"ended {ratio:.2g} times as large as it began" if ratio >= 1.05 else "did not fall"
-        return [f"{metric} {how}: try a smaller step_size"]
+        return [f"{metric} {how}"]
 
     def remains(self) -> Left:
         """The models and costs of this rank's agents, from which the next attempt starts when agents are lost."""

@@ -11,6 +11,7 @@ A rank that fails alone prints its error, notes it in run.json and aborts the jo
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from copy import copy
 from functools import partial
 from pathlib import Path
@@ -22,21 +23,21 @@ from msgspec.structs import replace
 from decentral import host, kernels, logs
 from decentral.autotune import restarts
 from decentral.data.sites import is_per_agent
-from decentral.errors import DecentralError, DivergedError
-from decentral.experiment import Experiment, load
+from decentral.errors import ConfigError, DecentralError, DivergedError
+from decentral.experiment import Experiment, load, wrong_start
 from decentral.experiment.checkpoint import Checkpoint
 from decentral.experiment.folder import Lock
+from decentral.experiment.recorder import write_record
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner import recovery, site_tables, sites
+from decentral.runner import advice, recovery, site_tables, sites
 from decentral.runner.attempt import Attempt
-from decentral.runner.health import ADVICE
 from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.output import Output, data_name, note_failure
 from decentral.runner.prepare import build
 from decentral.runner.progress import Silent, Watch
 from decentral.runner.recovery import Left, several
-from decentral.runner.resume import starting_point, take
+from decentral.runner.resume import RERUN, starting_point, take
 from decentral.runner.signals import Interrupts
 
 log = logs.Logger(__name__)
@@ -49,6 +50,7 @@ def run(
     resume: bool = False,
     watch: Watch | None = None,
     ranks: Ranks | None = None,
+    try_remedies: bool = True,
 ) -> Outcome:
     """Run an experiment, or return the result that its folder already holds. Under MPI, all ranks must call it.
 
@@ -60,6 +62,8 @@ def run(
         resume: Whether to continue from the latest checkpoint.
         watch: An object that receives progress and messages. Without it, warnings are issued as `RunWarning`.
         ranks: The processes of the run. By default, those that the launcher started.
+        try_remedies: Whether a run that diverges, stalls or does not learn tests its `Outcome.advice` by further runs.
+            It does so only in one process on the CPU, and for at most DECENTRAL_ADVICE_SECONDS (default: 20).
 
     Returns:
         The `Outcome`, also of a run that has diverged or was interrupted.
@@ -82,13 +86,22 @@ def run(
             hashed = ranks.surviving(
                 partial(sites.hashed, experiment, ranks), experiment.transport.on_loss == "continue"
             )
-        return Driver(hashed, ranks, watch or Silent(), force, resume).run()
+        seconds = advice.allowed_seconds() if try_remedies else 0.0
+        outcome = Driver(hashed, ranks, watch or Silent(), force, resume, seconds).run()
+        if watch is None and outcome.advice and ranks.rank == 0:
+            log.warning(outcome.advice)
+        return outcome
+
+
+def _trial(experiment: Experiment, watch: Watch) -> Outcome:
+    return run(experiment, watch=watch, ranks=Ranks(), try_remedies=False)
 
 
 class Driver:
     """The state of a run between its attempts, on one rank.
 
     Attributes:
+        trial_seconds: The processor time for testing remedies if the run fails.
         restart: How often the step sizes have failed.
         history: The entries of run.json for the attempts that have ended.
         first_reader: Whether the resumed checkpoint read its data file as version 0.1.0 did. Later attempts do the
@@ -99,8 +112,11 @@ class Driver:
         attempt: The current attempt, or None during the set-up.
     """
 
-    def __init__(self, experiment: Experiment, ranks: Ranks, watch: Watch, force: bool, resume: bool):
+    def __init__(
+        self, experiment: Experiment, ranks: Ranks, watch: Watch, force: bool, resume: bool, trial_seconds: float = 0.0
+    ):
         self.experiment, self.ranks, self.watch, self.force, self.resume = experiment, ranks, watch, force, resume
+        self.trial_seconds = trial_seconds
         self.survives = experiment.transport.on_loss == "continue"
         self.lock = Lock(experiment.folder if self.survives or ranks.rank == 0 else Path())  # the digest takes 4 ms
         self.interrupts = Interrupts()
@@ -126,6 +142,9 @@ class Driver:
                 self.output = self.attempt = None
                 result = ranks.surviving(self._guarded_attempt, self.survives, lambda: self.attempt is not None)
                 if isinstance(result, Outcome):
+                    self.output = self.attempt = None  # trials need the memory
+                    if ranks.rank == 0:
+                        self._advise(result)
                     return result
                 if result is None or result.reason is Reason.AGENTS_LOST:  # None: ranks have died
                     self._continue_without_lost(result)
@@ -133,6 +152,24 @@ class Driver:
                     self._restart(result)
         finally:
             self.lock.release()
+
+    def _advise(self, outcome: Outcome) -> None:
+        """Add advice to the record of a failed run. A guess is stored first, since the trials may be interrupted."""
+        e = self.experiment
+        if notice := wrong_start.notice(e.table(), outcome.record):
+            log.warning(f"{notice}: {RERUN}")
+            return
+        if outcome.again:
+            return
+        with suppress(OSError, ConfigError):  # the result stands, even if its folder has become unusable
+            guess = advice.untried(e, outcome)
+            if guess is None:
+                return
+            outcome.record["advice"] = guess
+            write_record(outcome.folder, outcome.record)
+            if self.ranks.size == 1 and e.device == "cpu":
+                outcome.record["advice"] = advice.tried(e, outcome, _trial, self.trial_seconds) or guess
+                write_record(outcome.folder, outcome.record)
 
     def _guarded_attempt(self) -> Outcome | Ending:
         """`_attempt`, and the handling of errors that only this rank may see."""
@@ -237,7 +274,7 @@ class Driver:
         """Prepare an attempt from round 0, with all agents and the next step sizes."""
         assert self.attempt is not None and ending.detail is not None
         if self.ranks.rank == 0:
-            log.warning(ending.detail.removesuffix(ADVICE))
+            log.warning(ending.detail)
         if self.left is not None or self.attempt.experiment is not self.experiment:
             self._searches = {}
         self.restart, self.history = self.restart + 1, self.attempt.output.attempts

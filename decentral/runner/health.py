@@ -23,8 +23,7 @@ WARM_UP = 100
 """Rounds before the error is expected to fall."""
 REGROWN = 100.0
 """The error has grown again when it is this many times its maximum over a recent span of rounds from k to 2k."""
-ADVICE = "; try a smaller step_size"
-DIVERGED = f": the method diverged{ADVICE}"
+DIVERGED = ": the method diverged"
 
 
 class Health:
@@ -101,7 +100,7 @@ class Health:
             reason, what = Reason.STALLED, f"has stayed at {error:.1e} for half of the rounds"
         else:
             return None
-        return Ending(reason, k, f"round {k}: {self.watched} {what}: the step sizes are too large")
+        return Ending(reason, k, f"round {k}: {self.watched} {what}")
 
 
 def _watched(experiment: Experiment) -> str:

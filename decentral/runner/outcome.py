@@ -116,6 +116,16 @@ class Outcome:
         return {"diverged": 1, "failed": 1, "interrupted": 128 + self.signal}.get(self.status, 0)
 
     @property
+    def advice(self) -> str:
+        """The cause and a remedy if the run diverged, stalled or did not learn, and otherwise "". Use it on rank 0."""
+        return f"the run {self.record['advice']['text']}" if "advice" in self.record else ""
+
+    @property
+    def remedy(self) -> list[str]:
+        """The settings that `advice` names, as overrides for `load`, such as ["algorithm.mixing_step=auto"]."""
+        return list(self.record.get("advice", {}).get("set", ()))
+
+    @property
     def names(self) -> list[str] | None:
         """The name of the graph node that each row of `x` belongs to, on rank 0.
 

@@ -14,7 +14,7 @@ from decentral.experiment.checkpoint import Checkpoint, checkpoints, latest
 from decentral.experiment.folder import LOCK_TIMEOUT, Lock
 from decentral.experiment.parsing import read
 from decentral.experiment.recorder import unwritable
-from decentral.experiment.records import DONE, read_final, read_last, read_record
+from decentral.experiment.records import DONE, read_final, read_last, read_record, without_old_advice
 from decentral.experiment.relabel import relabel
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
@@ -49,7 +49,8 @@ def starting_point(e: Experiment, ranks: Ranks, lock: Lock, force: bool, resume:
     if record := plan.get("record"):
         x = ranks.together(lambda: read_final(e.folder / "final.npz") if ranks.rank == 0 else None)
         status, rounds = record["status"], record.get("rounds_run", 0)
-        return Outcome(e.folder, status, record.get("why"), rounds, plan["row"], x, record, again=True)
+        why = without_old_advice(record["why"]) if record.get("why") else None
+        return Outcome(e.folder, status, why, rounds, plan["row"], x, record, again=True)
     if "path" in plan:
         path, content = Path(plan["path"]), None
         if ranks.sum(np.array([float(not path.exists())]))[0]:  # the hosts do not share the run folder

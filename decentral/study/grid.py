@@ -42,6 +42,8 @@ from decentral.experiment.samples import with_samples
 from decentral.loop import rounds
 from decentral.neighborhood.ranks import Ranks
 from decentral.registry import construct
+from decentral.report.groups import groups
+from decentral.report.notes import advice
 from decentral.report.runs import LISTED, STUDY, check_study, read_runs
 from decentral.report.tidy import tidy, to_csv
 from decentral.runner.prepare import setup
@@ -269,13 +271,18 @@ def summary(study: Study) -> Counter[str]:
     for run in runs:
         if run.began_again:
             notes['restarted because the first "auto" step sizes failed'] += 1
-        if run.status != "failed" and (other := formats.other_version(run.record)):
+        if run.spoiled:
+            notes[f"{run.label}: {run.spoiled}: remove its folder to run it again"] += 1
+        elif run.status != "failed" and (other := formats.other_version(run.record)):
             notes[f"was computed by {other}, and may differ now: remove its folder to run it again"] += 1
         if (run.folder / "unused").is_dir():
             notes["has unused checkpoints in its subfolder unused/"] += 1
         if (asked := run.settings.get("data.name")) and (used := run.fact("data", "name")) not in (None, asked):
             notes[f'used the data "{used}" because "{asked}" was unavailable: run the same command to retry'] += 1
-    missed = [run for run in runs if run.status == "finished" and run.fact("target")]
+    if any(run.advice for run in runs):
+        for label, text, count in advice(groups(runs)):
+            notes[f"{label} {text}"] += count
+    missed = [run for run in runs if run.status == "finished" and run.fact("target") and not run.advice]
     if short := [run for run in missed if run.fact("expected_rounds", default=0) > run.rounds]:
         short.sort(key=lambda run: run.fact("expected_rounds"))
         most = {run.label: run.fact("expected_rounds") for run in short}

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from decentral import formats
 from decentral.autotune.step_sizes import SINGLE
 from decentral.errors import ConfigError, DecentralError
-from decentral.experiment import Experiment, parse
+from decentral.experiment import Experiment, parse, wrong_start
 from decentral.experiment.folder import Lock, busy
 from decentral.experiment.metrics import METRICS
 from decentral.experiment.parsing import value_of
@@ -301,6 +301,8 @@ class Tuning:
         """A note if another version of decentral began this tuning, else ""."""
         other = formats.other_version(self.study.user_attrs["start"])
         note = f"the trials of {self.name} were begun by {other}, and may differ now"
+        if other and (notice := wrong_start.notice(self.base.table(), self.study.user_attrs["start"])):
+            note = f"the trials of {self.name} are not valid, because {notice}"
         return f"{note}: remove {self.folder} to run them again" if other else ""
 
     @property
@@ -454,7 +456,7 @@ class Tuning:
 
 def ran(e: Experiment) -> Run:
     """Run an experiment to its end."""
-    outcome = continued(e)
+    outcome = continued(e, try_remedies=False)
     if outcome.signal:
         raise KeyboardInterrupt if outcome.signal == signal.SIGINT else SystemExit(outcome.exit_status)
     if outcome.status == "failed":

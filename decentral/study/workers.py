@@ -136,7 +136,7 @@ def fail(e: Experiment, why: str) -> None:
     lock.release()
 
 
-def continued(e: Experiment) -> runner.Outcome:
+def continued(e: Experiment, try_remedies: bool = True) -> runner.Outcome:
     """Run an experiment in this process, from its own last checkpoint, or that of a run with fewer rounds, if it can be used.
 
     Raises ConfigError if the run has checkpoints and none of them can be used.
@@ -144,8 +144,8 @@ def continued(e: Experiment) -> runner.Outcome:
     own = bool(checkpoints(e.folder))
     if not own and checkpoints(Path(e.out), "*/"):
         with suppress(ConfigError):  # the checkpoints of other runs may not fit
-            return runner.run(e, resume=True, ranks=Ranks(), watch=runner.Silent())
-    return runner.run(e, resume=own, ranks=Ranks(), watch=runner.Silent())
+            return runner.run(e, resume=True, ranks=Ranks(), watch=runner.Silent(), try_remedies=try_remedies)
+    return runner.run(e, resume=own, ranks=Ranks(), watch=runner.Silent(), try_remedies=try_remedies)
 
 
 @contextmanager

@@ -388,7 +388,7 @@ def test_growth_beyond_all_reason_is_divergence(metrics: str, every: int) -> Non
     sets = {"algorithm.step_size": 100, "rounds": 60, "record.every": every, "record.metrics": metrics}
     outcome = runner.run(chosen(**sets))
     assert outcome.status == "diverged" and outcome.exit_status == 1
-    assert f"round {outcome.rounds}: agent " in str(outcome.why) and "step_size" in str(outcome.why)
+    assert f"round {outcome.rounds}: agent " in str(outcome.why) and "step_size" in outcome.advice
     assert (read_trace(outcome.folder / "trace.csv")["round"] <= outcome.rounds).all()
 
 

@@ -521,7 +521,7 @@ def test_a_run_that_chooses_its_compressor(cuda, tmp_path):
 def test_a_run_that_diverges(cuda, tmp_path):
     table = {"name": "lead", "step_size": 1e160, "compressor": {"name": "quantize", "bits": 7}}
     outcome = run_of(experiment(tmp_path, device="cuda", algorithm=table, record={"every": 1}))
-    assert outcome.status == "diverged" and "try a smaller step_size" in outcome.why
+    assert outcome.status == "diverged" and "algorithm.step_size=auto" in outcome.remedy
 
 
 # --- error messages ------------------------------------------------------------------------------------------------------

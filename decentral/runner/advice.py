@@ -1,0 +1,219 @@
+"""Advice after a run that diverged, stalled or did not learn: the cause, and settings that cure it.
+
+The run is repeated in a temporary folder with all suspected keys changed (see `remedies`). If that works, the changes
+are taken back one by one. Those that cannot be taken back are the remedy, and name the cause.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import shlex
+import signal
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+
+from decentral import logs
+from decentral.errors import ConfigError
+from decentral.experiment import Experiment, parse
+from decentral.experiment.metrics import Row
+from decentral.runner.outcome import Outcome
+from decentral.runner.progress import Silent, Watch
+from decentral.runner.remedies import Change, remedies
+
+log = logs.Logger(__name__)
+SECONDS = "DECENTRAL_ADVICE_SECONDS"
+"""The environment variable that limits the processor time of the trials after one run."""
+DEFAULT_SECONDS = 20.0
+ERRORS = ("grad_norm_sq_worst", "gap_worst", "grad_norm_sq", "gap")
+"""The metrics that an exact method takes to zero."""
+LOSSES = ("loss", "test_loss")
+UNCHANGED = 0.98
+"""A metric that keeps this share of its value has not fallen."""
+ROUNDS_TO_LEARN = 20
+EARLY_GROWTH = 2.0
+"""The factor by which a metric may grow in fewer than `ROUNDS_TO_LEARN` rounds."""
+ROUNDS_TO_STALL = 100
+
+Runner = Callable[[Experiment, Watch], Outcome]
+
+
+def allowed_seconds() -> float:
+    """Return the processor time for the trials after one run. Raise ConfigError if its variable is invalid."""
+    text = os.environ.get(SECONDS) or DEFAULT_SECONDS
+    with suppress(ValueError):
+        if float(text) >= 0:
+            return float(text)
+    raise ConfigError(f"{SECONDS}={text}: give a number of seconds, at least 0")
+
+
+def symptom(e: Experiment, outcome: Outcome) -> str:
+    """Return "diverged", "did not learn" or "stalled", or "" if nothing is wrong with the run."""
+    if outcome.status == "diverged":
+        return "diverged"
+    if outcome.status != "finished":
+        return ""
+    metric = _metric(e, outcome)
+    if not metric:
+        return ""
+    values = outcome.trace[metric]
+    allowed = UNCHANGED if outcome.rounds >= ROUNDS_TO_LEARN else EARLY_GROWTH
+    if values[-1] > allowed * values[0]:
+        return "did not learn"
+    should_vanish = metric in ERRORS and outcome.record.get("exact") and not outcome.record.get("lost")
+    if not should_vanish or outcome.rounds < ROUNDS_TO_STALL or len(values) < 4:
+        return ""
+    enough = e.target.get(metric, 100 * np.finfo(e.dtype).eps * max(values[0], 1.0))
+    _, second, _, last = (np.median(quarter) for quarter in np.array_split(values, 4))
+    # An error that fluctuates around a floor may fall by chance, but then it also rises.
+    fluctuates = np.mean(np.diff(values[len(values) // 2 :]) > 0) > 1 / 3
+    share = 0.5 if fluctuates else UNCHANGED
+    return "stalled" if last > max(share * second, enough) else ""
+
+
+def _metric(e: Experiment, outcome: Outcome) -> str:
+    """The recorded metric that shows progress best, or "". The gradient of a network may grow while it learns."""
+    names = LOSSES if e.x0 == "model" else (*(name for name in ERRORS if name in e.target), *ERRORS, *LOSSES)
+    return next((name for name in names if name in outcome.trace and outcome.trace[name][0] > 1e-12), "")
+
+
+def untried(e: Experiment, outcome: Outcome) -> dict[str, Any] | None:
+    """Return the entry "advice" of run.json with the most promising remedy, or None if the run needs or has none."""
+    what = symptom(e, outcome)
+    if not what or not (options := remedies(e, outcome.record)):
+        return None
+    return _guess(what, options[0])
+
+
+def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> dict[str, Any] | None:
+    """Return the entry "advice" of run.json as trials establish it, or None if one would exceed `seconds`."""
+    pace = outcome.record.get("seconds", 0.0) / max(outcome.rounds, 1)
+    least_rounds = min(e.rounds, ROUNDS_TO_STALL) if e.target else e.rounds
+    if pace * least_rounds >= seconds:
+        return None
+    what = symptom(e, outcome)
+    log.info(f"the run {what}: testing remedies for up to {seconds:g} s ({SECONDS})")
+    # A smaller step size must not count as a cure because it only postpones a stall.
+    level = outcome.trace[_metric(e, outcome)][-1] / 10 if what == "stalled" else math.inf
+    trials = Trials(e, run, time.process_time() + seconds, level)
+    options = remedies(e, outcome.record)
+    cures = []
+    can_reach_target = e.target and outcome.record["exact"]
+    while options and not trials.expired:
+        if cure := trials.test(options[0]):
+            cures.append(cure)
+            if cure.digits == math.inf or not can_reach_target:
+                break
+        if not trials.expired:
+            options.pop(0)
+    if cures:
+        cure = trials.smallest(max(cures, key=lambda cure: cure.digits))
+        causes = " and ".join(change.cause for change in cure.changes)
+        return _entry(f"{what} because of {causes}. A trial {cure.result} with", cure.changes, tried=True)
+    if options:
+        return _guess(what, options[0])
+    text = "neither the defaults nor other step sizes helped: check the data and the target, or change the method"
+    return _entry(f"{what}, and {text}", [], tried=True)
+
+
+def _guess(what: str, changes: list[Change]) -> dict[str, Any]:
+    causes = " or ".join(change.cause for change in changes)
+    return _entry(f"{what}, probably because of {causes}. Untested remedy:", changes, tried=False)
+
+
+def _entry(text: str, changes: list[Change], tried: bool) -> dict[str, Any]:
+    overrides = [change.override for change in changes]
+    options = [f"--set {shlex.quote(override)}" for override in overrides]
+    return {"text": " ".join([text, *options]), "set": overrides, "tried": tried}
+
+
+@dataclass(frozen=True)
+class Cure:
+    """Changes with which a trial succeeded.
+
+    Attributes:
+        result: What the trial achieved, in words.
+        digits: The orders of magnitude by which its metric fell. It is infinite if the trial reached the target.
+    """
+
+    changes: list[Change]
+    result: str
+    digits: float
+
+
+@dataclass
+class Trials(Silent):
+    """Repeats a run with changes. As the watch of these runs, it ends them at the deadline.
+
+    Attributes:
+        deadline: A value of `time.process_time`.
+        level: The value below which the metric of a trial must end.
+    """
+
+    experiment: Experiment
+    run: Runner
+    deadline: float
+    level: float
+
+    @property
+    def expired(self) -> bool:
+        return time.process_time() > self.deadline
+
+    def progress(self, k: int, row: Row) -> None:
+        if self.expired:
+            raise TimeoutError
+
+    def test(self, changes: list[Change]) -> Cure | None:
+        """Run with these changes. Return None if that fails, or if the time is up."""
+        if not changes or self.expired:
+            return None
+        overrides = [change.override for change in changes]
+        try:
+            with tempfile.TemporaryDirectory(prefix="decentral-") as folder, logs.listening(mute=True):
+                e = parse(self.experiment.table() | {"out": folder}, overrides)
+                outcome = self.run(e, self)
+                cure = _cure(e, outcome, changes, self.level)
+        except Exception:  # whatever a trial raises, also in the user's code, must not cost the result of the run
+            return None
+        if outcome.signal:  # it was meant for the program
+            signal.raise_signal(outcome.signal)
+        return cure
+
+    def smallest(self, cure: Cure) -> Cure:
+        """Drop each change that is not needed, and then give the others their preferred values where those work."""
+        enough = 0.7 * cure.digits
+        for change in cure.changes:
+            fewer = self.test([other for other in cure.changes if other != change])
+            if fewer and fewer.digits >= enough:
+                cure = fewer
+        for change in cure.changes:
+            for value in change.preferred:
+                better = self.test([replace(one, value=value) if one == change else one for one in cure.changes])
+                if better and better.digits >= enough:
+                    cure = better
+                    break
+        return cure
+
+
+def _cure(e: Experiment, outcome: Outcome, changes: list[Change], level: float) -> Cure | None:
+    """Return the cure if a trial reached the target, or has no symptom and ends below `level`."""
+    if outcome.status == "target":
+        return Cure(changes, f"reached the target in {outcome.rounds:,} rounds", math.inf)
+    if outcome.status != "finished" or symptom(e, outcome):
+        return None
+    metric = _metric(e, outcome)
+    if not metric:
+        return Cure(changes, "ran all rounds", 0.0)
+    first, last = outcome.trace[metric][[0, -1]]
+    if last >= min(first, level):
+        return None
+    result = f"lowered {metric} from {first:.2g} to {last:.2g}"
+    if e.target:
+        result += ", short of the target,"
+    return Cure(changes, result, -math.log10(max(last / first, np.finfo(e.dtype).eps)))

@@ -1,0 +1,133 @@
+"""The changes to a configuration that may cure a failed run. `advice` finds out which of them are needed.
+
+They follow from the fields of the method and from its compressor, so they cover user-defined methods too.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, fields
+from typing import Any
+
+from decentral.algorithms.base import compressor_of
+from decentral.estimators import LOCAL
+from decentral.experiment import Experiment
+from decentral.experiment.published import paper_values
+
+HARMLESS_VARIANCE = 0.05
+"""An unbiased compressor with at most this relative variance is not suspected at first."""
+COMPRESSORS = ("eden:2", "eden:4", "quantize:8")
+"""Replacements for a compressor, from the fewest bytes to the smallest error."""
+STEP_FACTORS = (0.1, 0.01, 10.0)
+"""The multiples of a failed step size that are tried if the defaults fail too."""
+
+
+@dataclass(frozen=True)
+class Change:
+    """Another value for one key.
+
+    Attributes:
+        key: The dotted key.
+        value: The value that is most likely to work.
+        cause: What is wrong if the change is needed, as a noun phrase.
+        preferred: Values that are better if they work too, the best first.
+    """
+
+    key: str
+    value: object
+    cause: str
+    preferred: tuple[object, ...] = ()
+
+    @property
+    def override(self) -> str:
+        """The change as an argument of --set."""
+        text = self.value if isinstance(self.value, str) else json.dumps(self.value)
+        return f"{self.key}={text}"
+
+
+def remedies(e: Experiment, record: Mapping[str, Any]) -> list[list[Change]]:
+    """Return sets of changes for a failed run with this run.json, the most promising set first.
+
+    Within a set, the changes that alter the experiment most come first.
+    """
+    method, estimator = e.method()
+    published = paper_values(method, {}, e.network.is_reliable) if e.published else {}
+    likely = [*_from_warnings(record), *_other_compressor(method, record["problem"]["d"])]
+    unlikely = list(_easier_setting(e))
+    resets = [*_defaults(method, "algorithm", published), *_defaults(estimator, "algorithm.estimator", {})]
+    for change in resets:
+        is_step_size = change.value == "auto" or isinstance(change.value, float)
+        if is_step_size or change.key == "algorithm.form":
+            likely.append(change)
+        else:
+            unlikely.append(change)
+    if (name := compressor_of(method).name) != "identity":
+        unlikely.append(Change("algorithm.compressor", "identity", f"the error of the compressor {name}"))
+    additions = [[], *([step] for step in _other_step_sizes(record)), unlikely]
+    found: list[list[Change]] = []
+    for added in additions:
+        keys = {change.key for change in added}
+        remedy = added + [change for change in likely if change.key not in keys]
+        if remedy and remedy not in found:
+            found.append(remedy)
+    return found
+
+
+def _defaults(component: Any, table: str, published: Mapping[str, Any]) -> Iterator[Change]:
+    """Reset each given hyperparameter of a method or an estimator. A smaller batch would only add noise."""
+    for field in fields(component):
+        default = published.get(field.name, field.default)
+        if not field.init or field.name == "batch" or not isinstance(default, str | float | int):
+            continue
+        given = getattr(component, field.name)
+        if given not in (default, "auto"):
+            yield Change(f"{table}.{field.name}", default, f"{field.name} = {json.dumps(given)}")
+
+
+def _other_compressor(method: Any, d: int) -> Iterator[Change]:
+    """Replace a compressor that the user chose, if it is biased or noisy on vectors of d entries."""
+    compressor = compressor_of(method)
+    if compressor.name == "auto" or compressor == compressor_of(type(method)):
+        return
+    omega = compressor.omega(d)
+    if not compressor.relative:
+        cause = f"the compressor {compressor.name}, whose error does not shrink with the messages"
+    elif omega is None:
+        cause = f"the bias of the compressor {compressor.name}"
+    elif omega > HARMLESS_VARIANCE:
+        cause = f"the noise of the compressor {compressor.name} (relative variance ω ≤ {omega:.3g})"
+    else:
+        return
+    yield Change("algorithm.compressor", COMPRESSORS[-1], cause, COMPRESSORS[:-1])
+
+
+def _from_warnings(record: Mapping[str, Any]) -> Iterator[Change]:
+    """The changes outside [algorithm] that the warnings of the run ask for."""
+    known = (
+        Change("data.scale", "standard", "features of very different magnitudes"),
+        Change("graph.weights", "lazy", "the negative eigenvalues of the mixing matrix"),
+    )
+    for change in known:
+        if any(f'{change.key} = "{change.value}"' in warning for warning in record.get("warnings", ())):
+            yield change
+
+
+def _easier_setting(e: Experiment) -> Iterator[Change]:
+    if not e.network.is_reliable:
+        yield Change("network", {}, "the lost messages or sleeping agents of [network]")
+    if e.dtype != "float64" and e.problem["name"] != "torch":
+        yield Change("dtype", "float64", f"the rounding errors of {e.dtype}")
+
+
+def _other_step_sizes(record: Mapping[str, Any]) -> Iterator[Change]:
+    """Multiples of the step size that the run used. With a local optimizer, that is the optimizer's."""
+    table = "algorithm"
+    parameters = record["parameters"]
+    if parameters["estimator"]["name"] in LOCAL:
+        table = "algorithm.estimator"
+        parameters = parameters["estimator"]
+    step = parameters.get("step_size")
+    if isinstance(step, float):
+        for factor in STEP_FACTORS:
+            yield Change(f"{table}.step_size", float(f"{factor * step:.2g}"), f"step_size = {step:.3g}")

@@ -1,0 +1,170 @@
+"""Advice after a failed run. The tests take the remedy from the output, and follow it."""
+
+import html
+import re
+import shlex
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+
+import decentral
+from decentral import formats
+from decentral.errors import RunWarning
+from decentral.experiment import load
+from decentral.runner import advice
+
+CONFIG = """
+rounds = 600
+target = { grad_norm_sq_worst = 1e-6 }
+record.every = 5
+graph = "ring:6"
+data = { name = "synthetic", features = 40, samples = 30 }
+algorithm = "lt-admm-cc"
+"""
+NETWORK = "target= rounds=30 problem=torch problem.model=mlp problem.params.hidden=[8,8] graph=ring:3"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv(advice.SECONDS, "inf")
+    Path("run.toml").write_text(CONFIG)
+
+
+def remedy_in(text):
+    (options,) = re.findall(r"because of .*? (--set [^<\n\",]*)", text)
+    return shlex.split(options)[1::2]
+
+
+@pytest.mark.parametrize(
+    "settings, cause, keys",
+    [
+        ("published=true algorithm.compressor=rand-k:8", "noise of the compressor rand-k", ["compressor"]),
+        ("algorithm=lead algorithm.compressor=absolute", "compressor absolute", ["compressor"]),
+        ("algorithm.dual_step=5 algorithm.step_size=0.05 network.loss=0.2", "dual_step = 5", ["dual_step"]),
+        ("algorithm=extra algorithm.mixing_step=50 algorithm.step_size=99", "= 50", ["step_size", "mixing_step"]),
+        ("algorithm=nids algorithm.step_size=1e-7", "did not learn because of step_size", ["step_size"]),
+        ("algorithm=d2 graph=torus:16", "mixing matrix", ["weights"]),
+        ("dtype=float32 target.grad_norm_sq_worst=1e-22", "stalled because of the rounding", ["dtype"]),
+    ],
+)
+def test_the_remedy_changes_only_the_cause_and_reaches_the_target(command, settings, cause, keys):
+    printed = command("run", "run.toml", *(f"--set={setting}" for setting in settings.split())).out
+    remedy = remedy_in(printed)
+    assert cause in printed
+    assert [re.search(r"(\w+)=", setting)[1] for setting in remedy] == keys
+    assert len(list(Path("results").iterdir())) == 1  # trials leave nothing behind
+    assert decentral.run(load("run.toml", settings.split() + remedy)).status == "target"
+
+
+def test_a_network_learns_with_the_remedy_of_the_python_api():
+    pytest.importorskip("torch")
+    settings = [*NETWORK.split(), "algorithm=d-psgd", "algorithm.step_size=0.5", "algorithm.mixing_step=9"]
+    with pytest.warns(RunWarning, match="because of mixing_step = 9"):
+        failed = decentral.run(load("run.toml", settings))
+    assert failed.remedy == remedy_in(failed.advice) == ["algorithm.mixing_step=1.0"]
+    loss = decentral.run(load("run.toml", settings + failed.remedy)).trace["loss"]
+    assert loss[-1] < loss[0] / 2
+
+
+def test_without_trials_all_suspects_are_changed_and_the_remedy_is_marked():
+    settings = ["algorithm=lead", "algorithm.compressor=top-k:2", "algorithm.mixing_step=1", "algorithm.step_size=0.5"]
+    failed = decentral.run(load("run.toml", settings), try_remedies=False)
+    assert "the bias of the compressor top-k" in failed.advice and "Untested" in failed.advice
+    assert decentral.run(load("run.toml", settings)).advice == failed.advice  # from the folder
+    assert decentral.run(load("run.toml", settings + failed.remedy)).status == "target"
+
+
+@pytest.mark.parametrize("settings", ["algorithm=d-psgd", "algorithm=nids target=", "algorithm=extra rounds=120"])
+def test_an_error_floor_convergence_and_too_few_rounds_are_no_failures(settings):
+    outcome = decentral.run(load("run.toml", settings.split()))
+    assert (outcome.status, outcome.advice, outcome.remedy) == ("finished", "", [])
+
+
+def test_a_trial_that_runs_out_of_time_proves_nothing(monkeypatch):
+    progress = advice.Trials.progress
+
+    def expire(trials, k, row):
+        trials.deadline = 0
+        progress(trials, k, row)
+
+    monkeypatch.setattr(advice.Trials, "progress", expire)
+    outcome = decentral.run(load("run.toml", ["algorithm=extra", "algorithm.step_size=99"]))
+    assert outcome.advice.endswith("Untested remedy: --set algorithm.step_size=auto")
+
+
+def test_an_interrupt_during_a_trial_stops_the_program_and_keeps_the_result(monkeypatch):
+    monkeypatch.setattr(advice.Trials, "start", lambda *_: signal.raise_signal(signal.SIGINT))
+    experiment = load("run.toml", ["algorithm=extra", "algorithm.step_size=99"])
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            decentral.run(experiment)
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    stored = decentral.run(experiment)
+    assert stored.again and stored.remedy == ["algorithm.step_size=auto"]
+
+
+def test_a_wrong_time_limit_is_refused_before_the_run(command, monkeypatch):
+    monkeypatch.setenv(advice.SECONDS, "soon")
+    found = command("run", "run.toml")
+    assert found.status == 2 and "=soon: give a number" in found.err and not Path("results").exists()
+
+
+def views(command, study):
+    """What the commands show of a study."""
+    folder = f"results/{study}"
+    yield command("study", f"{study}.toml", "--workers", 1).out
+    yield Path(folder, "study.csv").read_text()
+    yield command("compare", folder).out
+    yield command("compare", folder, "--latex").out
+    yield html.unescape(Path(command("report", folder).out.strip()).read_text())
+
+
+def test_study_compare_and_report_show_the_remedy(command):
+    vary = '[study.vary]\nalgorithm.compressor = ["quantize:8", "rand-k:8"]\n'
+    Path("grid.toml").write_text(f"published = true\n{CONFIG}{vary}")
+    (remedy,) = {tuple(remedy_in(text)) for text in views(command, "grid")}
+    cured = decentral.run(load("run.toml", ["published=true", "algorithm.compressor=rand-k:8", *remedy]))
+    assert cured.status == "target" and not cured.record["variant"]
+
+
+@pytest.fixture
+def spoiled():
+    """A study of one network, as release 0.3.0 stored it. Its run advises a smaller step size."""
+    pytest.importorskip("torch")
+    shutil.copytree(Path(__file__).with_name("wrong_start"), ".", dirs_exist_ok=True)
+    return next(Path("results/old").glob("*/config.toml"))
+
+
+def test_a_result_of_the_wrong_start_says_so_until_it_is_run_again(command, spoiled):
+    returned = command("run", spoiled)
+    for text in (returned.out + returned.err, *views(command, "old")):
+        words = " ".join(text.split())
+        assert "0.3.0 initialized this method wrongly" in words and "smaller step" not in words
+    assert "wrongly" not in command("run", spoiled, "--force").err + command("compare", "results/old").out
+
+
+def test_a_tuning_that_began_with_the_wrong_start_says_so(command, spoiled, monkeypatch):
+    pytest.importorskip("optuna")
+    tune = ("tune", spoiled, "--set=algorithm.step_size=0.1", "--for=loss", "--trials=1", "--workers=1")
+    with monkeypatch.context() as patch:
+        patch.setattr(formats, "__version__", "0.3.0")
+        command(*tune)
+    assert "not valid, because decentral 0.3.0 initialized" in command(*tune).err
+
+
+@pytest.mark.parametrize(
+    "settings, warning",
+    [
+        ("algorithm=d-psgd algorithm.mixing_step=50", "mixing_step 50 is not below the stability limit 1.5 "),
+        ("algorithm=extra algorithm.mixing_step=50", "mixing_step 50 is not below the stability limit 2 "),
+        ("published=true algorithm.compressor=rand-k:16", "ω = 1.5. Use a compressor with ω below 1"),
+    ],
+)
+def test_a_warning_names_a_limit_that_the_setting_exceeds(settings, warning):
+    (found,) = decentral.setup(load("run.toml", settings.split()), formulas=True).warnings
+    assert warning in found
