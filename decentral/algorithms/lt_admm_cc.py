@@ -137,7 +137,7 @@ class LTADMMCC(Algorithm):
             warnings.append(
                 f"{self.label} form {self.form} feeds the compression noise back into its edge variables, so the run "
                 f"may diverge with every step size: {self.compressor.name} has a worst-case relative variance of "
-                f'ω = {omega:.3g}. Use a compressor with ω below 1, such as "eden:2", or the variant form = "E"'
+                f'ω = {omega:.3g}. Use a compressor with ω below 1, such as "quantize:8", or the variant form = "E"'
             )
         if self.form in "CD" and omega and self.relaxation**2 >= 1 / (omega * (1 + omega)):
             warnings.append(

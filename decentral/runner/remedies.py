@@ -46,6 +46,10 @@ class Change:
         return f"{self.key}={text}"
 
 
+LAZY_WEIGHTS = Change("graph.weights", "lazy", "the negative eigenvalues of the mixing matrix")
+SCALED_DATA = Change("data.scale", "standard", "features of very different magnitudes")
+
+
 def remedies(e: Experiment, record: Mapping[str, Any]) -> list[list[Change]]:
     """Return sets of changes for a failed run with this run.json, the most promising set first.
 
@@ -53,7 +57,7 @@ def remedies(e: Experiment, record: Mapping[str, Any]) -> list[list[Change]]:
     """
     method, estimator = e.method()
     published = paper_values(method, {}, e.network.is_reliable) if e.published else {}
-    likely = [*_from_warnings(record), *_other_compressor(method, record["problem"]["d"])]
+    likely = [*_if_warned(LAZY_WEIGHTS, record), *_other_compressor(method, record["problem"]["d"])]
     unlikely = list(_easier_setting(e))
     resets = [*_defaults(method, "algorithm", published), *_defaults(estimator, "algorithm.estimator", {})]
     for change in resets:
@@ -64,7 +68,7 @@ def remedies(e: Experiment, record: Mapping[str, Any]) -> list[list[Change]]:
             unlikely.append(change)
     if (name := compressor_of(method).name) != "identity":
         unlikely.append(Change("algorithm.compressor", "identity", f"the error of the compressor {name}"))
-    additions = [[], *([step] for step in _other_step_sizes(record)), unlikely]
+    additions = [[], _if_warned(SCALED_DATA, record), *([step] for step in _other_step_sizes(record)), unlikely]
     found: list[list[Change]] = []
     for added in additions:
         keys = {change.key for change in added}
@@ -102,15 +106,10 @@ def _other_compressor(method: Any, d: int) -> Iterator[Change]:
     yield Change("algorithm.compressor", COMPRESSORS[-1], cause, COMPRESSORS[:-1])
 
 
-def _from_warnings(record: Mapping[str, Any]) -> Iterator[Change]:
-    """The changes outside [algorithm] that the warnings of the run ask for."""
-    known = (
-        Change("data.scale", "standard", "features of very different magnitudes"),
-        Change("graph.weights", "lazy", "the negative eigenvalues of the mixing matrix"),
-    )
-    for change in known:
-        if any(f'{change.key} = "{change.value}"' in warning for warning in record.get("warnings", ())):
-            yield change
+def _if_warned(change: Change, record: Mapping[str, Any]) -> list[Change]:
+    """Return the change if a warning of the run asks for it."""
+    setting = f'{change.key} = "{change.value}"'
+    return [change] if any(setting in warning for warning in record["warnings"]) else []
 
 
 def _easier_setting(e: Experiment) -> Iterator[Change]:
