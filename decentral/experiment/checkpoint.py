@@ -254,7 +254,7 @@ def latest(e: Experiment) -> Checkpoint | None:
     name = escape(e.folder.name.rpartition("-")[0])
     for path in chain(checkpoints(e.folder), checkpoints(Path(e.out), f"{name}-*/")):
         beside = path.parents[1] != e.folder
-        if _round(path) > e.rounds and beside:
+        if _round(path) > e.rounds and beside and not e.faults:  # after a fault, the rounds are counted anew
             continue
         try:
             found = Checkpoint.load(path, wanted)

@@ -11,10 +11,11 @@ from typing import Any
 import numpy as np
 import pytest
 
+import decentral
 from decentral import algorithms
 from decentral.errors import ConfigError
 from decentral.estimators import SAGA, Oracle
-from decentral.experiment.checkpoint import Checkpoint, save_part
+from decentral.experiment.checkpoint import Checkpoint, latest, save_part
 from decentral.loop import Setup, rounds
 from decentral.neighborhood import InProcess, Neighborhood
 from decentral.problems import Logistic, Problem
@@ -138,3 +139,10 @@ def test_the_state_of_an_older_version_is_refused() -> None:
     old = Checkpoint(5, 0.0, 0, 0.0, 0, {}, {"x": "agents", "z": "arcs"}, {"x": x, "z": np.zeros((16, x.shape[1]))})
     with pytest.raises(ConfigError, match="of an older version"):
         next(rounds(case.setup(method, case.alone()), 10, old))
+
+
+def test_a_run_with_faults_is_extended_from_its_end(tmp_path):
+    keys = {"graph": "ring:4", "problem": "quadratic", "algorithm": "nids", "step_size": 0.1, "out": str(tmp_path)}
+    keys["faults"] = [{"round": 30, "agents": [1]}]
+    decentral.run(decentral.configure(rounds=40, **keys))
+    assert latest(decentral.configure(rounds=50, **keys)).round == 70
