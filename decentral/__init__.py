@@ -20,7 +20,7 @@ from decentral._version import __version__
 
 __all__ = [
     "DecentralError", "Experiment", "Graph", "Outcome", "Setup", "__version__", "check_algorithm", "check_compressor",
-    "check_problem", "configure", "load", "mixing", "parse", "predict", "results", "rounds", "run", "setup", "tune",
+    "check_problem", "check_properties", "configure", "load", "mixing", "parse", "predict", "results", "rounds", "run", "setup", "tune",
 ]  # fmt: skip
 _MODULES = {
     "errors": ("DecentralError",),
@@ -33,7 +33,7 @@ _MODULES = {
     "runner.prediction": ("predict",),
     "runner.prepare": ("setup",),
     "study.tuning": ("tune",),
-    "testing": ("check_algorithm", "check_compressor", "check_problem"),
+    "testing": ("check_algorithm", "check_compressor", "check_problem", "check_properties"),
 }
 _PACKAGES = ("algorithms", "compressors", "data", "estimators", "problems", "report", "torch")
 
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from decentral.runner.prediction import predict
     from decentral.runner.prepare import setup
     from decentral.study.tuning import tune
-    from decentral.testing import check_algorithm, check_compressor, check_problem
+    from decentral.testing import check_algorithm, check_compressor, check_problem, check_properties
 else:
 
     def __getattr__(name: str) -> Any:

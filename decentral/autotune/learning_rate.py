@@ -58,7 +58,8 @@ def raced(made: Setup, facts: Facts, losses: Losses) -> float:
         except (DecentralError, ArithmeticError, ValueError):
             return math.inf
 
-    short, long = (max(gradients // local_steps_of(made.method), RATE_ROUNDS) for gradients in RATE_GRADIENTS)
+    local_steps = local_steps_of(made.method.tuned(replace(facts, L=1.0, L_max=1.0, mu=0.01)))  # they may be "auto"
+    short, long = (max(gradients // local_steps, RATE_ROUNDS) for gradients in RATE_GRADIENTS)
     best = LEARNING_RATES.index(FIRST_RATE)
     while loss(best + 1, short) < loss(best, short):
         best += 1

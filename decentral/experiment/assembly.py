@@ -186,7 +186,8 @@ class Data(Struct, eq=False):
         if sparse.is_sparse(X):
             X = sparse.dense(X, "data.public", "Public samples are stored as a dense array: lower data.public")
         classes = y if self.dataset.text else replace(self.dataset, y=y).indices()
-        return data.numbers(X, self.dataset.unit, experiment.dtype), classes
+        features = data.numbers(X, self.dataset.unit, experiment.dtype)
+        return np.require(features, requirements="W"), classes  # PyTorch warns about read-only arrays
 
     def held_out(self, experiment: Experiment) -> HeldOut | None:
         """The test set, as the problem takes it."""

@@ -291,7 +291,7 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
     Raises:
         ContractError: Lists every violated rule.
     """
-    method = _method(algorithm, parameters)
+    method = method_from(algorithm, parameters)
     found = [
         f"it has no method {name}" for name in ("tuned", "init", "round") if not callable(getattr(method, name, None))
     ]
@@ -308,7 +308,8 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
         raise ContractError(str(method.name), found)
 
 
-def _method(algorithm: Any, parameters: dict[str, Any]) -> Any:
+def method_from(algorithm: Any, parameters: dict[str, Any]) -> Any:
+    """Build a method from the arguments of `check_algorithm`."""
     if isinstance(algorithm, str):
         return algorithms.build({"name": algorithm, **parameters})
     if isinstance(parameters.get("compressor"), dict):

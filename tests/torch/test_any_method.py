@@ -85,6 +85,37 @@ def test_the_trajectory_is_that_of_a_configured_run(name: str) -> None:
 
 
 @pytest.mark.mpi
+@pytest.mark.parametrize("name", ["lt-admm", "lt-admm-cc", "lead", "beer"])
+def test_zero_gradients_keep_the_weights_also_after_a_restart(name):
+    model = model_of()
+    before = row(model)
+    model[0].requires_grad_(False)
+    with decentral.torch.join(model, graph="path", algorithm=table(name)) as peers:
+        for step in range(30):
+            model[0].requires_grad_(step >= 5)  # a new trainable layer restarts the method
+            (0 * model(torch.ones(5, dtype=torch.float64)).sum()).backward()
+            peers.step()
+        assert "0.weight" in peers.state_dict()["parameters"]
+        np.testing.assert_allclose(row(model), before, rtol=0, atol=1e-14)
+
+
+@pytest.mark.mpi
+def test_published_lt_admm_cc_is_form_a_with_an_optimizer_too(rank):
+    def trained(**keys):
+        model = model_of()
+        optimizer = torch.optim.SGD(model.parameters(), 0.1)
+        with decentral.torch.join(model, optimizer, algorithm="lt-admm-cc", **keys):
+            for step in range(20):
+                pull(model, rank, step)
+                optimizer.step()
+            return row(model)
+
+    published = trained(published=True)
+    np.testing.assert_array_equal(published, trained(form="A"))
+    assert not np.allclose(published, trained())
+
+
+@pytest.mark.mpi
 @pytest.mark.parametrize("name", ANYWHERE)
 def test_a_saved_state_goes_on_with_the_same_bits(name: str, rank: int, tmp_path: Path) -> None:
     model, found = model_of(), []
