@@ -199,7 +199,7 @@ class Trials:
         counts["message"] = hood.vectors
         counts |= {"mean": hood.vectors} if hood.down_bytes else {"arc entry": hood.vectors * hood.m * d}
         if (compressor := compressor_of(method)).name != "identity":
-            has_kernel = hasattr(compressor, "grid") or compressor.name in ("top-k", "scaled-sign", "norm-sign")
+            has_kernel = hasattr(compressor, "grid") or compressor.name in ("eden", "top-k", "scaled-sign", "norm-sign")
             kind = "kernel" if has_kernel else "other"
             counts |= {f"{kind} message": hood.vectors, f"{kind} entry": entries}
         return counts | {name: passes * count for name, count in self._gradient_counts.items()}
