@@ -82,7 +82,7 @@ def eden_encode(seeds: Array, v: Array, minus: Array | None, payload: Array, bit
         codes = np.concatenate((codes, tail_codes), axis=1)
         scales = np.concatenate((scales, tail_scale[:, None]), axis=1)
     payload[:, :4] = seeds.astype("<u4").view(np.uint8).reshape(rows, 4)
-    payload[:, 4 : header_bytes(d)] = scales.astype("<f4", order="C").view(np.uint8)
+    payload[:, 4 : header_bytes(d)] = scales.astype("<f4").view(np.uint8)
     payload[:, header_bytes(d) :] = pack(codes, bits)
     return None
 
@@ -145,7 +145,7 @@ def _signs(seeds: Array, blocks: int, size: int) -> Array:
 
 
 def _hadamard(x: Array) -> Array:
-    """Return the unnormalized Hadamard transform of the last axis, by butterflies at the distances 1, 2, 4 and so on."""
+    """Return the unnormalized Hadamard transform of the last axis, by butterflies at distances 1, 2, 4 and so on."""
     for _ in range(x.shape[-1].bit_length() - 1):
         even = x[..., 0::2]
         odd = x[..., 1::2]
@@ -177,7 +177,7 @@ def _quantize(y: Array, bits: int) -> tuple[Array, Array]:
         index += z > threshold
     inner = _total(xp.asarray(levels)[index] * z)
     scales = _total(z * z) / np.maximum(inner, SMALLEST_SUM) / inverse
-    sign = np.signbit(y).astype(np.uint8) << np.uint8(bits - 1)
+    sign = (y.view(np.int32) < 0).astype(np.uint8) << np.uint8(bits - 1)
     return sign | index, np.minimum(scales, SCALE_LIMIT)
 
 

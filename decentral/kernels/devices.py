@@ -195,6 +195,9 @@ class Device:
     def absolute_encode(self, seed: int, round: int, tag: int, ids: Array, *rest: Any) -> None:
         self._encode(ids, self.functions.absolute_encode, seed, round, tag, ids, *rest)
 
+    def eden_encode(self, seeds: Array, *rest: Any) -> None:
+        self._encode(seeds, self.functions.eden_encode, seeds, *rest)
+
     def sign_encode(self, v: Array, *rest: Any) -> None:
         self._encode(v, self.functions.sign_encode, v, *rest)
 
@@ -243,6 +246,9 @@ class Device:
 
     def absolute_decode(self, payload: Array, *rest: Any) -> bool:
         return self._decode(self.functions.absolute_decode, payload, *rest)
+
+    def eden_decode(self, payload: Array, *rest: Any) -> bool:
+        return self._decode(self.functions.eden_decode, payload, *rest)
 
     def sign_decode(self, payload: Array, *rest: Any) -> bool:
         return self._decode(self.functions.sign_decode, payload, *rest)

@@ -108,12 +108,10 @@ INLINE void hadamard(Floats *y, int size, float factor, Words before, Words afte
     const int groups = size / SHORTEST;
     Floats x[8];
     for (int group = 0; group < groups; group++) {
-        UNROLLED for (int i = 0; i < 8; i++) {
-            x[i] = flip(y[8 * group + i] * factor, before << i);
-            x[i] = lookup(x[i], LANE ^ 1) + flip(x[i], LANE << 31);
-            x[i] = lookup(x[i], LANE ^ 2) + flip(x[i], LANE << 30);
-            x[i] = lookup(x[i], LANE ^ 4) + flip(x[i], LANE << 29);
-        }
+        UNROLLED for (int i = 0; i < 8; i++) x[i] = flip(y[8 * group + i] * factor, before << i);
+        UNROLLED for (int i = 0; i < 8; i++) x[i] = lookup(x[i], LANE ^ 1) + flip(x[i], LANE << 31);
+        UNROLLED for (int i = 0; i < 8; i++) x[i] = lookup(x[i], LANE ^ 2) + flip(x[i], LANE << 30);
+        UNROLLED for (int i = 0; i < 8; i++) x[i] = lookup(x[i], LANE ^ 4) + flip(x[i], LANE << 29);
         butterflies(x, 8);
         UNROLLED for (int i = 0; i < 8; i++) y[8 * group + i] = x[i];
         before <<= 8;
@@ -191,12 +189,12 @@ INLINE void prefetch(const Layout *layout, const void *array, int64_t start) {
         __builtin_prefetch((const void *)((uintptr_t)array + (uintptr_t)((start + 2 * BLOCK) * item + byte)));
 }
 
-#define LOAD(Real)                                                                  \
-    const Real *v = job->v, *minus = job->minus;                                    \
-    for (int64_t e = 0; e < count; e++) {                                           \
+#define LOAD(Real)                                                                           \
+    const Real *v = job->v, *minus = job->minus;                                             \
+    for (int64_t e = 0; e < count; e++) {                                                    \
         const float entry = (float)(minus ? v[start + e] - minus[start + e] : v[start + e]); \
-        refused |= !(fabsf(entry) <= LARGEST_SCALE);                                \
-        x[e] = entry / HEADROOM;                                                    \
+        refused |= !(fabsf(entry) <= LARGEST_SCALE);                                         \
+        x[e] = entry / HEADROOM;                                                             \
     }
 
 /* Read `count` entries into x, and return whether all may be sent. */
@@ -280,13 +278,13 @@ INLINE float restored(float x) {
     return product.value;
 }
 
-#define STORE(Real)                                           \
-    Real *u = job->u, *out = job->out;                        \
-    const Real step = (Real)job->step;                        \
-    for (int64_t e = 0; e < count; e++) {                     \
-        const Real q = restored(x[e]);                        \
-        if (out) out[start + e] = u ? u[start + e] + q : q;   \
-        if (u) u[start + e] += step * q;                      \
+#define STORE(Real)                                                                          \
+    Real *u = job->u, *out = job->out;                                                       \
+    const Real step = (Real)job->step;                                                       \
+    for (int64_t e = 0; e < count; e++) {                                                    \
+        const Real q = restored(x[e]);                                                       \
+        if (out) out[start + e] = u ? u[start + e] + q : q;                                  \
+        if (u) u[start + e] += step * q;                                                     \
     }
 
 INLINE void store(const Decode *job, int64_t start, int count, const float *restrict x) {
@@ -332,7 +330,8 @@ static int lay_out(Layout *layout, int64_t d, int64_t bits, int64_t row_bytes, c
     if (d < SHORTEST || bits < 1 || bits > 4) return 0;
     int size = BLOCK;
     while (size > d) size /= 2;
-    *layout = (Layout){d, d / size, 4 + 4 * ceil_div(d, size), row_bytes, size, (int)(d % size), (int)bits, real == 'd'};
+    const int64_t header_bytes = 4 + 4 * ceil_div(d, size);
+    *layout = (Layout){d, d / size, header_bytes, row_bytes, size, (int)(d % size), (int)bits, real == 'd'};
     return row_bytes == layout->header_bytes + ceil_div(d * bits, 8);
 }
 

@@ -14,12 +14,13 @@ from typing import Any
 import numpy as np
 
 from decentral import kernels
+from decentral.compressors import rotated
 from decentral.compressors.absolute import Absolute
 from decentral.compressors.grid import grid_of
 from decentral.compressors.places import places_of
 from decentral.compressors.sign import NormSign, ScaledSign
 from decentral.compressors.sparse import plain_scatter, plain_write_largest
-from decentral.errors import NonFiniteError, TransportError
+from decentral.errors import NonFiniteError, TransportError, damaged
 from decentral.kernels import pairs
 from decentral.kernels.primal_dual import plain_correct, plain_gain, plain_pull
 from decentral.random import Key, sample_batches
@@ -120,6 +121,21 @@ def absolute_encode(seed: int, round: int, tag: int, ids: Array, v: Array, paylo
 def absolute_decode(payload: Array, out: Array, top: int, width: int, step: float) -> None:
     out[...] = 0
     out[...] = Absolute(width, step).plain_decode(payload, out.shape[1], out.dtype)
+
+
+@_marking
+def eden_encode(seeds: Array, v: Array, minus: Array | None, payload: Array, bits: int) -> None:
+    payload[...] = 0
+    if refused := rotated.eden_encode(seeds, v, minus, payload, bits):
+        raise NonFiniteError(refused)
+
+
+@_marking
+def eden_decode(payload: Array, u: Array | None, out: Array | None, bits: int, step: float) -> None:
+    if out is not None:
+        out[...] = 0
+    if not rotated.eden_decode(payload, u, out, bits, step):
+        raise damaged("a scale is out of range")
 
 
 @_marking

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import random
+from decentral.compressors import rotated
 from decentral.compressors.base import stream_bytes
 from decentral.compressors.grid import grid_of, pack_tiles
 from decentral.compressors.places import Places, places_of
@@ -59,6 +60,8 @@ _PARAMETERS: dict[str, Callable[..., tuple[Any, ...]]] = {
     "quantize_mix": lambda payload, u, ptr, head, weights, out, top, width, block, *_: _grid(out, top, width, block),
     "absolute_encode": lambda s, r, t, ids, v, payload, top, width, step, dithered, bad: (_real(v), top, width, dithered),
     "absolute_decode": lambda payload, out, top, width, *_: (_real(out), top, width),
+    "eden_encode": lambda seeds, v, minus, payload, bits, bad: (_real(v), bits),
+    "eden_decode": lambda payload, u, out, bits, *_: (_real(out if u is None else u), bits),
     "sign_encode": lambda v, minus, payload, mean, bad: (_real(v), mean),
     "sign_decode": lambda payload, out, bad: (_real(out),),
     "top_k": lambda v, minus, payload, start, k, low, *_: (_real(v), low < 0, v.shape[1] > SAMPLES),
@@ -80,7 +83,7 @@ def case_of(function: str, call: tuple[Any, ...]) -> Case:
 
 
 def all_cases(widths: tuple[int, ...]) -> Iterator[Case]:
-    """Cases that launch every kernel in both types, and the quantizer's for codes of these widths."""
+    """Cases that launch every kernel in both types, and the quantizers' for codes of these widths."""
     yield from (("words",), ("halves",), ("sample_places",), ("pairs_verify",), ("pairs_widen",))
     yield from product(("pack_places", "unpack_places"), (False, True))
     for real in "fd":
@@ -89,6 +92,7 @@ def all_cases(widths: tuple[int, ...]) -> Iterator[Case]:
         yield from product(("scatter", "sign_encode"), real, (False, True))
         yield from (("top_k", real, True, False), ("top_k", real, False, True))
         yield from (("absolute_encode", real, 30, 5, True), ("absolute_decode", real, 30, 5))
+        yield from product(("eden_encode", "eden_decode"), real, [bits for bits in widths if bits in rotated.LEVELS])
         for width in widths:
             grid = real, max(1, 2**width - 2), width, LONG
             for minus, (block, two_norm) in product((False, True), ((512, False), (512, True), (LONG, True))):
@@ -196,6 +200,18 @@ class _Samples:
     def absolute_decode(self, real: str, top: int, width: int) -> Calls:
         payload = pack_tiles(self.rng.integers(0, top + 1, (ROWS, LONG), np.uint32), width)
         yield payload, _unwritten((ROWS, LONG), real), top, width, 0.3, _marks()
+
+    def eden_encode(self, real: str, bits: int) -> Calls:
+        for d, minus in (77, None), (589, self._rows(real, 589)):  # the smallest block and two of the largest
+            seeds = self.rng.integers(0, 2**32, ROWS, np.uint32)
+            payload = _unwritten((ROWS, rotated.row_bytes(d, bits)), np.uint8)
+            yield seeds, self._rows(real, d), minus, payload, bits, _marks()
+
+    def eden_decode(self, real: str, bits: int) -> Calls:
+        for seeds, v, u, payload, *_ in self.eden_encode(real, bits):
+            rotated.eden_encode(seeds, v, None, payload, bits)
+            yield payload, u, _unwritten(v.shape, real), bits, 0.3, _marks()
+            yield payload, v, None, bits, 1.0, _marks()
 
     def sign_encode(self, real: str, mean: bool) -> Calls:
         for minus in None, self._rows(real):

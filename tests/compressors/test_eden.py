@@ -78,10 +78,13 @@ def test_kernels_give_the_bits_of_numpy(bits, vectors, monkeypatch):
 @pytest.mark.parametrize("shape", [(1, 9 * 2**15 + 5), (900, 300)])
 def test_threads_change_no_bit(shape):
     v = np.random.default_rng(0).standard_normal(shape, np.float32)
-    expected = round_trip(Eden(3), v)
+    key = key_of(len(v))
+    payload = Eden(3).encode(v, key)  # kept, so that the next payload does not reuse its memory
+    expected = Eden(3).decode(payload, shape[1], v.dtype)
     kernels.eden.use_threads(2)
     try:
-        assert round_trip(Eden(3), v).tobytes() == expected.tobytes()
+        assert np.array_equal(Eden(3).encode(v, key), payload)
+        assert np.array_equal(Eden(3).decode(payload, shape[1], v.dtype), expected)
     finally:
         kernels.eden.use_threads(kernels.threads)
 

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from decentral.cli.bench.kernels import BLOCK, best_of
-from decentral.compressors import NormSign, Quantize, RandK, TopK
+from decentral.compressors import Eden, NormSign, Quantize, RandK, TopK
 from decentral.compressors.absolute import Absolute
 from decentral.kernels import primal_dual
 from decentral.kernels.devices import Device
@@ -41,9 +41,10 @@ def bodies(device: Device, n: int, bits: int) -> Iterator[tuple[str, Body]]:
     yield COPY, partial(np.copyto, out, x)
     yield "random words", partial(key.words, n)
     quantize = Quantize(bits=bits, block=BLOCK)
+    eden = Eden(min(bits, 4))
     for name, compressor in (
         (f"quantize, {bits} bits", quantize), (f"absolute, {bits} bits", Absolute(bits)), ("sign", NormSign()),
-        ("rand-k, 1 %", RandK(fraction=0.01)), ("top-k, 1 %", TopK(fraction=0.01)),
+        (f"eden, {eden.bits} bits", eden), ("rand-k, 1 %", RandK(fraction=0.01)), ("top-k, 1 %", TopK(fraction=0.01)),
     ):  # fmt: skip
         yield f"{name}: encode", partial(compressor.encode, x, key)
         yield f"{name}: decode", partial(compressor.decode, compressor.encode(x, key), n, real)

@@ -53,6 +53,8 @@ def kernel_names(widths=WIDTHS, differences=("false", "true")):
             norms = (gpu.LARGEST, gpu.TWO_NORM, gpu.GIVEN)
             yield from (f"quantize_encode<{real}, {width}, {minus}, {norm}>" for minus in differences for norm in norms)
             yield from (f"quantize_decode<{real}, {width}, {advance}>" for advance in ("false", "true"))
+            if width <= 4:
+                yield from (f"eden_{name}<{real}, {width}>" for name in ("encode", "decode"))
             yield f"quantize_mix<{real}, {width}>"
 
 

@@ -172,6 +172,7 @@ int launch(void (*kernel)(A...), long long first, long long last, int threads, v
 #define blockIdx emulator::block_index
 #define blockDim emulator::block_size
 
+inline void __syncwarp() { emulator::gather("__syncwarp", 0xFFFFFFFFu, 0); }
 inline void __syncthreads() { emulator::meet(emulator::block.barrier, "__syncthreads", 0, 0); }
 
 template <typename T> T __shfl_sync(unsigned mask, T value, int lane) {

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from decentral import kernels
-from decentral.compressors import QSGD, Absolute, LowBit, NormSign, Quantize, ScaledSign
+from decentral.compressors import QSGD, Absolute, Eden, LowBit, NormSign, Quantize, ScaledSign
 from decentral.compressors.base import LARGEST_SCALE, SMALLEST_SCALE, pack
 from decentral.compressors.grid import grid_of, pack_tiles
 from decentral.compressors.places import places_of
@@ -27,6 +27,7 @@ KEY = Key(seed=0xDEADBEEF12345678, purpose=Purpose.ARC_MESSAGE, round=70000, ids
 def oracle(monkeypatch):
     """What everything is compared with: the NumPy code."""
     monkeypatch.setattr(kernels, "c", None)
+    monkeypatch.setattr(kernels, "eden", None)
     monkeypatch.setattr(kernels, "sparse", None)
 
 
@@ -376,6 +377,33 @@ def test_absolute_refuses_what_the_cpu_refuses(device, dtype, d):
     assert gpu.absolute_decode(device.give(damaged), out, *grid) is False
     assert gpu.absolute_decode(device.give(damaged), out, *grid, bad=bad) is None
     assert device.take(bad).tolist() == [0, 0, 1, 0, 0]
+
+
+# --- the rotated quantizer --------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("bits, d", [(1, 64), (2, 123), (3, 255), (4, 257), (1, 511), (2, 512), (3, 803)])
+def test_eden(device, dtype, bits, d):
+    v = rows_of(d, dtype)
+    u = rows_of(d, dtype, 1) / 2
+    seeds = device.give(KEY.words(1)[:, 0])
+    expected = Eden(bits).encode_difference(v, u, KEY)
+    payload, kept = guarded(device, expected.shape, np.uint8)
+    assert gpu.eden_encode(seeds, device.give(v), device.give(u), payload, bits) is None
+    np.testing.assert_array_equal(device.take(payload), expected)
+    out, kept_out = guarded(device, v.shape, dtype)
+    assert gpu.eden_decode(payload, None, out, bits, 0.0)
+    assert same_bits(device.take(out), Eden(bits).decode(expected, d, dtype))
+    moved = device.give(u)
+    assert gpu.eden_decode(payload, moved, out, bits, 0.3)
+    assert same_bits(device.take(out), Eden(bits).advance(expected, u, 0.3))
+    assert same_bits(device.take(moved), u)
+    assert kept() and kept_out()
+    payload[2, 7] = 255  # a negative scale
+    assert not gpu.eden_decode(payload, None, out, bits, 0.0)
+    v[1, -1] = np.nan
+    v[3, 0] = 2.0**127
+    assert gpu.eden_encode(seeds, device.give(v), None, payload, bits) == [1, 3]
 
 
 # --- signs ---------------------------------------------------------------------------------------------------------------

@@ -91,9 +91,9 @@ def figures(log):
 
 
 def part_of(every, real, first):
-    """Every other template of a type, and all of the primal-dual method and of pairs; of the encoders, the one that holds most."""
+    """Every other template of a type, and all of primal-dual, pairs and eden; of the encoders, the one that holds most."""
     templates = [n for n in every if real in n and ("quantize_encode" not in n or n.endswith(f" {gpu.TWO_NORM}>"))]
-    return [n for i, n in enumerate(templates) if i % 2 == first or n.startswith(("primal_dual", "pairs"))]
+    return [n for i, n in enumerate(templates) if i % 2 == first or n.startswith(("primal_dual", "pairs", "eden"))]
 
 
 @pytest.mark.parametrize("arch", ARCHS or ["70", "90"])

@@ -35,6 +35,7 @@ COMPRESSORS = (
     {"name": "low-bit", "bits": 2},
     {"name": "absolute", "bits": 5, "rounding": "dithered"},
     {"name": "norm-sign"},
+    {"name": "eden", "bits": 2},
     {"name": "scaled-sign"},
     {"name": "top-k", "k": 2},
     {"name": "top-k", "fraction": 0.5},
@@ -146,7 +147,7 @@ def test_the_fallback_has_the_bytes_of_the_cpu_on_long_rows(cupy, c, dtype):
 @each_compressor
 def test_the_fallback_raises_at_the_next_fetch_as_the_kernels_do(cupy, c):
     cupy(forced=True)
-    device, codec, v = gpu_kernels.choose("cuda"), compressor(c), np.ones((3, 40))
+    device, codec, v = gpu_kernels.choose("cuda"), compressor(c), np.ones((3, 70))
     payload = codec.encode(v, Key(1, Purpose.TEST, 0, np.arange(3)))
     v[1, 3], payload[1] = np.nan, 0xFF
     with np.errstate(invalid="ignore"):
@@ -154,7 +155,7 @@ def test_the_fallback_raises_at_the_next_fetch_as_the_kernels_do(cupy, c):
     with pytest.raises(NonFiniteError) as caught:
         device.fetch()
     assert caught.value.rows == [1]
-    codec.decode(device.give(payload), 40, np.float64)
+    codec.decode(device.give(payload), 70, np.float64)
     with pytest.raises(TransportError, match="damaged"):
         device.fetch()
 

@@ -1,0 +1,176 @@
+/* The rotated quantizer: compressors/rotated.py, which has the equations (1) to (4).
+ *
+ * One warp serves one block of `size` entries in shared memory. The warp of a row's last whole block also has the tail.
+ */
+#include "tile.cuh"
+
+namespace eden {
+
+constexpr int LARGEST_BLOCK = 256, PER_LANE = LARGEST_BLOCK / LANES;
+[[maybe_unused]] constexpr float MEAN_MAGNITUDE = 0.7979f, HEADROOM = 256;
+[[maybe_unused]] constexpr float SMALLEST_SUM = 0x1p-119f, SCALE_LIMIT = 0x1p122f;
+
+/* `index` must be a constant, or the table is copied to local memory. */
+template <int BITS> INLINE float level(int index) {
+    const float levels[4][8] = {
+        {0.7979f},
+        {0.4528f, 1.5104f},
+        {0.2451f, 0.7560f, 1.3439f, 2.1519f},
+        {0.1284f, 0.3880f, 0.6568f, 0.9423f, 1.2562f, 1.6180f, 2.0690f, 2.7326f},
+    };
+    return levels[BITS - 1][index];
+}
+
+INLINE float size_of(float x) { return __uint_as_float(magnitude(x)); }
+INLINE float divisor(float sum) { return less(SMALLEST_SUM, sum) ? sum : SMALLEST_SUM; }
+
+/* Negate x if the highest bit of `signs` is set. */
+INLINE float flip(float x, u32 signs) { return __uint_as_float(__float_as_uint(x) ^ (signs & 0x80000000u)); }
+
+INLINE float sum_of_lanes(float x) {
+    for (int half = LANES / 2; half; half /= 2) x = add(x, __shfl_xor_sync(ALL, x, half));
+    return x;
+}
+
+/* Bit 31 − 4 r is the sign of entry 32 r + lane. */
+INLINE u32 signs_of(u32 seed, i64 block, int turn) {
+    u32 word = seed + (u32)(16 * block + 8 * turn + lane_of() % 8) * 0x9E3779B9u;
+    word = (word ^ word >> 16) * 0x85EBCA6Bu;
+    word = (word ^ word >> 13) * 0xC2B2AE35u;
+    return (word ^ word >> 16) << lane_of() / 8;
+}
+
+/* y ← H D y with an unnormalized H, where y[r] is entry 32 r + lane. */
+INLINE void hadamard(float y[PER_LANE], int size, u32 signs) {
+#pragma unroll
+    for (int r = 0; r < PER_LANE; r++) {
+        y[r] = flip(y[r], signs << 4 * r);
+        for (int stage = 0; stage < 5; stage++)
+            y[r] = add(__shfl_xor_sync(ALL, y[r], 1 << stage), flip(y[r], (u32)lane_of() << (31 - stage)));
+    }
+#pragma unroll
+    for (int stage = 0; stage < 3; stage++) {
+#pragma unroll
+        for (int low = 0; low < PER_LANE; low++) {
+            const int high = low | 1 << stage;
+            if (high == low || LANES * high >= size) continue;
+            const float difference = sub(y[low], y[high]);
+            y[low] = add(y[low], y[high]);
+            y[high] = difference;
+        }
+    }
+}
+
+/* (1) or its inverse, in place. */
+INLINE void rotate(float *x, int size, u32 seed, i64 block, bool back) {
+    const u32 first = signs_of(seed, block, 0), second = signs_of(seed, block, 1);
+    const float factor = divide(1.0f, (float)size);
+    float y[PER_LANE];
+    __syncwarp();
+#pragma unroll
+    for (int r = 0; r < PER_LANE; r++) y[r] = LANES * r < size ? mul(x[LANES * r + lane_of()], factor) : 0.0f;
+    hadamard(y, size, back ? 0 : first);
+    hadamard(y, size, second);
+#pragma unroll
+    for (int r = 0; r < PER_LANE; r++)
+        if (LANES * r < size) x[LANES * r + lane_of()] = flip(y[r], back ? first << 4 * r : 0);
+    __syncwarp();
+}
+
+/* Write the codes (2) and the scale (3) of `count` entries. */
+template <int BITS> INLINE void write_block(const float *y, int count, u8 *scale_bytes, u8 *codes) {
+    const int lane = lane_of();
+    float magnitudes = 0, squares = 0, inner = 0;
+    for (int e = lane; e < count; e += LANES) magnitudes = add(magnitudes, size_of(y[e]));
+    const float inverse = divide(mul(MEAN_MAGNITUDE, (float)count), divisor(sum_of_lanes(magnitudes)));
+    for (int start = 0; start < count; start += LANES) {
+        const float entry = start + lane < count ? y[start + lane] : 0.0f;
+        const float z = mul(size_of(entry), inverse);
+        u32 code = __float_as_uint(entry) >> 31 << (BITS - 1);
+        float nearest = level<BITS>(0);
+#pragma unroll
+        for (int i = 1; i < 1 << (BITS - 1); i++) {
+            if (less(mul(add(level<BITS>(i - 1), level<BITS>(i)), 0.5f), z)) {
+                nearest = level<BITS>(i);
+                code++;
+            }
+        }
+        squares = add(squares, mul(z, z));
+        inner = add(inner, mul(nearest, z));
+        const u32 word = pack_row<BITS>(code);
+        const int to = start / 8 * BITS + 4 * lane;
+        if (lane < BITS) store_word(codes + to, word, ceil_div(count * BITS, 8) - to);
+    }
+    squares = sum_of_lanes(squares);
+    inner = sum_of_lanes(inner);
+    const float scale = divide(divide(squares, divisor(inner)), inverse);
+    if (lane == 0) store_word(scale_bytes, __float_as_uint(less(scale, SCALE_LIMIT) ? scale : SCALE_LIMIT));
+}
+
+/* x · HEADROOM, or the largest float of that sign if the product overflows. */
+INLINE float restored(float x) {
+    const float product = mul(x, HEADROOM);
+    return __uint_as_float(__float_as_uint(product) - (magnitude(product) == 0x7F800000u));
+}
+
+} // namespace eden
+
+/* Encode v (rows, d), or v − minus where that is not null. */
+template <typename Real, int BITS>
+KERNEL eden_encode(const u32 *seeds, const Real *v, const Real *minus, u8 *payload, i64 rows, i64 d, i64 row_bytes,
+                   int size, int *bad) {
+    __shared__ float entries[WARPS][2 * eden::LARGEST_BLOCK];
+    i64 row, block;
+    if (!own_tile(rows, d / size, &row, &block)) return;
+    const int tail = block == d / size - 1 ? (int)(d % size) : 0;
+    const i64 start = row * d + block * size;
+    const u32 seed = seeds[row];
+    float *x = entries[warp_of()];
+    for (int e = lane_of(); e < size + tail; e += LANES) {
+        const float entry = convert<float>(minus ? sub(v[start + e], minus[start + e]) : v[start + e]);
+        if (!at_most(eden::size_of(entry), 0x1p126f)) bad[row] = 1;
+        x[e] = mul(entry, 1 / eden::HEADROOM);
+    }
+    payload += row * row_bytes;
+    u8 *scales = payload + 4 + 4 * block;
+    u8 *codes = payload + 4 + 4 * ceil_div(d, size) + block * size / 8 * BITS;
+    if (block == 0 && lane_of() == 0) store_word(payload, seed);
+    if (tail) {
+        eden::rotate(x + tail, size, seed, block + 1, false);
+        eden::write_block<BITS>(x + size, tail, scales + 4, codes + size / 8 * BITS);
+    }
+    eden::rotate(x, size, seed, block, false);
+    eden::write_block<BITS>(x, size, scales, codes);
+}
+
+/* With q the decoded rows: out = q if u is null. Otherwise out = u + q unless out is null, and u ← u + step · q. */
+template <typename Real, int BITS>
+KERNEL eden_decode(const u8 *payload, Real *u, Real *out, Real step, i64 rows, i64 d, i64 row_bytes,
+                   int size, int *bad) {
+    __shared__ float entries[WARPS][2 * eden::LARGEST_BLOCK];
+    i64 row, block;
+    if (!own_tile(rows, d / size, &row, &block)) return;
+    const int tail = block == d / size - 1 ? (int)(d % size) : 0, lane = lane_of();
+    payload += row * row_bytes;
+    const u32 seed = load_word(payload);
+    float *x = entries[warp_of()];
+    for (int e = 0; e < size + tail; e += LANES) {
+        const float scale = __uint_as_float(load_word(payload + 4 + 4 * (block + (e >= size))));
+        if (!(at_most(0.0f, scale) && at_most(scale, eden::SCALE_LIMIT))) bad[row] = 1;
+        const i64 from = 4 + 4 * ceil_div(d, size) + (block * size + e) / 8 * BITS + 4 * lane;
+        const u32 code = unpack_row<BITS>(lane < BITS ? load_word(payload + from, row_bytes - from) : 0);
+        float level = 0;
+#pragma unroll
+        for (u32 i = 0; i < 1 << (BITS - 1); i++)
+            if (code % (1 << (BITS - 1)) == i) level = eden::level<BITS>(i);
+        x[e + lane] = eden::flip(mul(level, scale), code << (32 - BITS));
+    }
+    eden::rotate(x, size, seed, block, true);
+    if (tail) eden::rotate(x + tail, size, seed, block + 1, true);
+    const i64 start = row * d + block * size;
+    for (int e = lane; e < size + tail; e += LANES) {
+        const Real q = convert<Real>(eden::restored(x[e]));
+        if (out) out[start + e] = u ? add(u[start + e], q) : q;
+        if (u) u[start + e] = add(u[start + e], mul(step, q));
+    }
+}
