@@ -31,6 +31,7 @@ from decentral.autotune import constants as c
 from decentral.autotune.forecast import crossing
 from decentral.autotune.surrogate import ExactOracle
 from decentral.compressors.auto import Auto
+from decentral.compressors.rotated import SHORTEST
 from decentral.errors import DecentralError
 from decentral.estimators import Oracle
 from decentral.graph import Graph, MixingMatrix
@@ -54,7 +55,8 @@ def candidates(method: Any, facts: Facts) -> tuple[list[dict[str, Any]], list[An
     tables: list[dict[str, Any]] = []
     methods: list[Any] = []
     excluded = []
-    quantizers: list[dict[str, Any]] = [{"name": "quantize", "bits": bits} for bits in (8, 4, 2)]
+    quantizers: list[dict[str, Any]] = [{"name": "quantize", "bits": bits} for bits in (8, 4)]
+    quantizers.append({"name": "eden" if facts.d >= SHORTEST else "quantize", "bits": 2})
     for table in [{"name": "identity"}, *quantizers]:
         tuned = replace(method, compressor=compressors.build(table)).tuned(facts)
         if methods and len(warnings := tuned.check(facts)) > len(methods[0].check(facts)):

@@ -57,7 +57,7 @@ def test_a_slow_network_favors_quantization(method: str, tmp_path: Path) -> None
     """At 1 kB/s each byte takes a millisecond, so the bytes dominate the time of a round."""
     watch = Collector()
     slow = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}, method), watch=watch)
-    assert slow.record["parameters"]["compressor"]["name"] == "quantize"
+    assert slow.record["parameters"]["compressor"]["name"] in ("quantize", "eden")
     lines = [s for s in watch.messages if s.startswith("compressor auto: ")]
     assert len(lines) == 4 and sum(s.endswith("<- chosen") for s in lines) == 1
 
@@ -224,7 +224,7 @@ def test_the_error_is_the_loss_if_the_smoothness_is_unknown() -> None:
     assert compression._rounds(made, [Apart(0.1)], [1.0], np.nan, 60.0) == []
 
 
-@pytest.mark.parametrize("method, left", [("cold", 2), ("dyna-cold", 1), ("lead", 4)])
+@pytest.mark.parametrize("method, left", [("cold", 3), ("dyna-cold", 1), ("lead", 4)])
 def test_compressors_that_cause_a_warning_are_skipped(method: str, left: int, tmp_path: Path) -> None:
     """COLD needs a contraction, which 4 bits on 300 entries are not. Dyna-COLD allows only its own scaling."""
     watch, data = Collector(), {"name": "synthetic", "rows": 100, "features": 300}
@@ -232,8 +232,8 @@ def test_compressors_that_cause_a_warning_are_skipped(method: str, left: int, tm
     lines = [s for s in watch.messages if s.startswith("compressor auto: ")]
     assert sum("is skipped" in s for s in lines) == 4 - left and sum(s.count("<- chosen") for s in lines) == 1
     assert not done.record["warnings"]
-    allowed = [{"name": "identity"}, *({"name": "quantize", "bits": bits} for bits in (8, 4, 2))][:left]
-    assert done.record["parameters"]["compressor"] in allowed
+    allowed = [{"name": "identity"}, {"name": "eden", "bits": 2}, *({"name": "quantize", "bits": b} for b in (8, 4))]
+    assert done.record["parameters"]["compressor"] in allowed[:left]
 
 
 def test_what_costs_more_than_another_is_stopped() -> None:

@@ -127,7 +127,7 @@ def test_the_suggestion_follows_the_network(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(advice, "_round", timed)
     monkeypatch.setattr(advice, "LONG", 1024)
     made = setup(reference, ranks=Ranks(), optimum=False, formulas=True)
-    for bandwidth, name in (1e11, "identity"), (25e6, "quantize"):
+    for bandwidth, name in (1e11, "identity"), (25e6, "eden"):
         network = Auto(1e-5, bandwidth)
         found = advice.by_size(reference.method()[0], made.facts, made.graph, made.weights, network, [10**6])[10**6]
         assert compression.choose(found).table["name"] == name

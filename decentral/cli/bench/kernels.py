@@ -5,6 +5,7 @@
 x copy   The time divided by that of `numpy.copyto` of the same float32 array.
 stock    The baseline: the NumPy version of the quantizer, `numpy.argpartition` for top-k, `numpy.packbits` for signs, or two
          separate passes for a fused kernel. If PyTorch is installed, also unsorted `torch.topk` and an eager quantizer, on one thread.
+         The baseline of `eden` is the same operation of `quantize:4`.
 / ideal  The bytes divided by the ideal size: b bits per entry without scales for a b-bit quantizer, and for top-k 32 bits per value
          plus the entropy of the indices. Blocks have 1024 entries here; the default of 512 needs twice as many scales.
 
@@ -26,7 +27,7 @@ from typing import Any
 import numpy as np
 
 from decentral import kernels
-from decentral.compressors import Identity, NormSign, Quantize, RandK, TopK, TopKQuantize
+from decentral.compressors import Eden, Identity, NormSign, Quantize, RandK, TopK, TopKQuantize
 from decentral.random import Key
 from decentral.state import Array
 
@@ -63,11 +64,11 @@ class numpy_only:
     """A context in which the NumPy versions of the kernels run."""
 
     def __enter__(self) -> None:
-        self.kept = kernels.c, kernels.sparse
-        kernels.c = kernels.sparse = None
+        self.kept = kernels.c, kernels.sparse, kernels.eden
+        kernels.c = kernels.sparse = kernels.eden = None
 
     def __exit__(self, *exc: object) -> None:
-        kernels.c, kernels.sparse = self.kept
+        kernels.c, kernels.sparse, kernels.eden = self.kept
 
 
 class Timings:
@@ -116,6 +117,7 @@ def rows(seconds: float, n: int = 10_000_000) -> list[dict[str, Any]]:
     table = Timings(seconds, x, copy)
     torch = _torch()
     _time_quantizers(table, torch)
+    _time_eden(table)
     _time_error_feedback_and_mixing(table)
     _time_sparsifiers(table, torch, rng)
     return table.rows
@@ -140,6 +142,26 @@ def _time_quantizers(table: Timings, torch: ModuleType | None) -> None:
             table.twice("quantize 4 bits", encode)
     if ordinary is not None:
         ordinary.end()
+
+
+def _time_eden(table: Timings) -> None:
+    n = table.x.shape[1]
+    u = np.zeros_like(table.x)
+
+    def operations(compressor: Eden | Quantize) -> dict[str, Callable[[], Any]]:
+        payload = compressor.encode(table.x, table.key)
+        return {
+            "encode": partial(compressor.encode, table.x, table.key),
+            "decode": partial(compressor.decode, payload, n, np.float32),
+            "decode and accumulate": partial(compressor.advance, payload, u, 1.0),
+        }
+
+    baseline = operations(Quantize(bits=4))
+    for bits in (2, 4):
+        eden = Eden(bits)
+        for name, body in operations(eden).items():
+            stock = {"quantize:4": baseline[name]}
+            table.add(f"eden {bits} bits, {name}", body, stock, eden.nbytes(n, np.float32), bits * n)
 
 
 def _time_error_feedback_and_mixing(table: Timings) -> None:
