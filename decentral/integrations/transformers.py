@@ -166,11 +166,12 @@ class PeersMixin(_Base):
     def evaluation_loop(self, *args: Any, **kwargs: Any) -> Any:
         """Run the evaluation or prediction loop with the mean model.
 
-        All ranks get the metrics of rank 0, so that they agree on early stopping and on the best checkpoint.
+        All ranks get the numeric metrics of rank 0, so that they agree on early stopping and on the best checkpoint.
         """
         with self._evaluating():
             output = super().evaluation_loop(*args, **kwargs)
-        return output._replace(metrics=the_job().ranks.all_gather(output.metrics)[0])
+        numbers = {name: value for name, value in output.metrics.items() if isinstance(value, int | float)}
+        return output._replace(metrics=output.metrics | the_job().ranks.all_gather(numbers)[0])
 
     def save_model(self, *args: Any, **kwargs: Any) -> None:
         """Save the mean model. During training, call it on all ranks."""

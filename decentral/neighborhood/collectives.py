@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.neighborhood import serialization
 from decentral.neighborhood.tags import Tag
 from decentral.state import Array
 
@@ -55,6 +56,14 @@ def all_gather(comm: Any, rows: Array, counts: Array) -> Array:
             part[...] = _bytes(rows)
         broadcast(comm, part, rank)
     return whole
+
+
+def all_gather_values(comm: Any, value: Any) -> list[Any]:
+    """Return the values of all ranks in rank order. Unlike mpi4py's `allgather`, it does not use pickle."""
+    message = serialization.encode(value)
+    sizes = counts_of(comm, len(message))
+    messages = np.split(all_gather(comm, message, sizes), np.cumsum(sizes)[:-1])
+    return [serialization.decode(one) for one in messages]
 
 
 def gather(comm: Any, rows: Array, counts: Array) -> Array | None:

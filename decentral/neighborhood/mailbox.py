@@ -8,7 +8,6 @@ Only a limited number of fragments is posted to MPI at a time, and the backgroun
 
 from __future__ import annotations
 
-import pickle
 import threading
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable
@@ -18,6 +17,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.neighborhood import serialization
 from decentral.neighborhood.channel import POSTED, progress, split, wants_fragments
 from decentral.neighborhood.mpi import MPI, SURVIVES
 from decentral.neighborhood.tags import Tag
@@ -88,9 +88,9 @@ class Mailbox:
         """
         payload = np.ascontiguousarray(payload).reshape(-1).view(np.uint8)
         fragmented = wants_fragments()
-        header = pickle.dumps((topic, len(payload), fragmented))
+        header = serialization.encode((topic, len(payload), fragmented))
         with self._lock:
-            size = self._start(name, np.frombuffer(header, np.uint8), Tag.MAIL_HEADER)
+            size = self._start(name, header, Tag.MAIL_HEADER)
             for part in split(payload, fragmented):
                 size += self._start(name, part, Tag.MAIL_PAYLOAD)
         return size
@@ -98,7 +98,7 @@ class Mailbox:
     def send_note(self, name: int, note: Any) -> int:
         """Start sending a small Python object to the process with world rank `name`, and return the number of bytes."""
         with self._lock:
-            return self._start(name, np.frombuffer(pickle.dumps((note, None)), np.uint8), Tag.MAIL_HEADER)
+            return self._start(name, serialization.encode((note, None)), Tag.MAIL_HEADER)
 
     def _start(self, name: int, buffer: Array, tag: int) -> int:
         self._to_send.setdefault(name, deque()).append((buffer, tag))
@@ -194,7 +194,7 @@ class Mailbox:
     def _complete(self, name: int) -> None:
         sends, headers, arrivals = self._sends[name], self._headers[name], self._arrivals[name]
         while headers and headers[0][0].Test():
-            self._expect(name, *pickle.loads(headers.popleft()[1]))
+            self._expect(name, *serialization.decode(headers.popleft()[1]))
         self._post_receives(name)
         receives = self._receives[name]
         while receives and receives[0][0].Test():

@@ -136,6 +136,10 @@ class Watched:
     def __init__(self, comm: Any, where: Callable[[], str] = lambda: "in set-up"):
         self.comm, self.where = comm, where
 
+    def allgather(self, value: Any) -> list[Any]:
+        """Return the values of all ranks, which must be plain data: see `serialization`."""
+        return collectives.all_gather_values(self, value)
+
     def __getattr__(self, name: str) -> Any:
         found = getattr(self.comm, name)
         if not callable(found):

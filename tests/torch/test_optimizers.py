@@ -94,7 +94,7 @@ def fit_with_muon(algorithm, **settings):
             schedule.step()
         optimum = torch.tensordot(weights / weights.sum(), targets, dims=1)
         error = (peers.average().weight - optimum).norm() / optimum.norm()
-        return error.item(), peers._training.ranks.all_gather(list(duals(peers).values()))
+        return error.item(), peers._training.ranks.comm.comm.allgather(list(duals(peers).values()))
 
 
 @needs_muon

@@ -39,6 +39,7 @@ from decentral.cli.bench.trainers import (
     process_group,
 )
 from decentral.host import keep_freed_memory
+from decentral.neighborhood.collectives import all_gather_values
 
 LARGE, SMALL = (4, 512), (1, 128)
 """Layers and width of the transformer."""
@@ -96,7 +97,11 @@ def timing(comm: Any, variant: str, shape: tuple[int, int], steps: int) -> tuple
     trainer.close()
     clock.mark()
     seconds = np.diff(clock.slowest()[WARM_UP - 1 :])
-    return float(np.median(seconds[:-1])), float(seconds.sum() / steps), max(comm.allgather(trainer.bytes_per_step()))
+    return (
+        float(np.median(seconds[:-1])),
+        float(seconds.sum() / steps),
+        max(all_gather_values(comm, trainer.bytes_per_step())),
+    )
 
 
 def peak_memory(comm: Any, shape: tuple[int, int]) -> dict[str, float]:
@@ -108,7 +113,7 @@ def peak_memory(comm: Any, shape: tuple[int, int]) -> dict[str, float]:
         for x, y in batches(comm.rank, WARM_UP):
             trainer.step(x, y)
         trainer.close()
-        return float(np.max(comm.allgather(before if math.isnan(before) else high_water_mark() - before)))
+        return float(np.max(all_gather_values(comm, before if math.isnan(before) else high_water_mark() - before)))
 
     for variant in VARIANTS:  # loads the code that each needs
         peak(variant, SMALL)

@@ -17,6 +17,7 @@ import torch.distributed as dist
 from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook
 
 from decentral.cli.bench import four_bits
+from decentral.neighborhood.collectives import all_gather_values
 from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.state import Array
 from decentral.torch import join
@@ -43,13 +44,13 @@ def process_group() -> Iterator[Any]:
     comm = Ranks.start().comm.comm
     fail_together()
     torch.set_num_threads(1)
-    hosts = comm.allgather(socket.gethostname())
+    hosts = all_gather_values(comm, socket.gethostname())
     host = hosts[0] if len(set(hosts)) > 1 else "127.0.0.1"
     if comm.rank == 0:
         store = dist.TCPStore(host, 0, comm.size, is_master=True, timeout=TIMEOUT, wait_for_workers=False)
-        comm.bcast(store.port)
+        all_gather_values(comm, store.port)
     else:
-        store = dist.TCPStore(host, comm.bcast(None), comm.size, timeout=TIMEOUT)
+        store = dist.TCPStore(host, all_gather_values(comm, None)[0], comm.size, timeout=TIMEOUT)
     dist.init_process_group("gloo", store=store, rank=comm.rank, world_size=comm.size, timeout=TIMEOUT)
     gc.freeze()  # no variant pays for a scan of the objects that the imports have made
     yield comm
@@ -135,5 +136,5 @@ class Stopwatch:
 
     def slowest(self) -> Array:
         """For each mark, the seconds after which the last rank reached it."""
-        seconds: Array = np.max(self._comm.allgather(self._marks), axis=0)
+        seconds: Array = np.max(all_gather_values(self._comm, self._marks), axis=0)
         return seconds

@@ -8,7 +8,6 @@ the call alone.
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
@@ -16,6 +15,7 @@ from typing import Any, Generic, TypeVar
 import numpy as np
 
 from decentral.errors import DecentralError
+from decentral.neighborhood import serialization
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 from decentral.torch.elastic.roster import AWAY, Clock, Commit, Interrupted, Roster, Wait
@@ -69,9 +69,9 @@ class Group:
             raise Interrupted
 
     def allgather(self, value: Any, serving: bool = False) -> list[Any]:
-        own = np.frombuffer(pickle.dumps(value), np.uint8)
+        own = serialization.encode(value)
         letters = self._swap(dict.fromkeys(self._others, own), self._others, serving)
-        return [pickle.loads(letters[name].data) if name in letters else value for name in self.names]
+        return [serialization.decode(letters[name].data) if name in letters else value for name in self.names]
 
     def Allgather(self, own: Array, every: Array) -> None:
         every[...] = np.reshape(self.allgather(own), every.shape)

@@ -6,7 +6,6 @@ each chunk.
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -14,6 +13,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from decentral.neighborhood import serialization
 from decentral.torch import tensors
 from decentral.torch.link import Link, Steps
 from decentral.torch.optimizers import Handle
@@ -22,6 +22,7 @@ from decentral.torch.parameters import ModelParameters, named
 LIST, WANTED, PIECE, TAKEN = "list", "wanted", "piece", "taken"
 AHEAD = 2
 """At most this many chunks of a state transfer are in flight without an acknowledgment."""
+DTYPES = {str(value): value for value in vars(torch).values() if isinstance(value, torch.dtype)}
 Key = tuple[str, ...]
 """A key identifies a value in a state transfer.
 
@@ -35,13 +36,13 @@ class Description:
     """The shape, type and hash of a tensor on the sending rank, from which the receiver tells whether its own differs."""
 
     shape: tuple[int, ...]
-    dtype: torch.dtype
+    dtype: str
     on_cpu: bool
     fingerprint: int
 
     @classmethod
     def of(cls, t: torch.Tensor) -> Description:
-        return cls(tuple(t.shape), t.dtype, t.device.type == "cpu", tensors.fingerprint([t]))
+        return cls(tuple(t.shape), str(t.dtype), t.device.type == "cpu", tensors.fingerprint([t]))
 
 
 def _entries(parameters: ModelParameters, handles: Iterable[Handle]) -> Iterator[tuple[Key, Any]]:
@@ -58,12 +59,8 @@ def _is_dense(value: Any) -> bool:
     return isinstance(value, torch.Tensor) and value.layout == torch.strided
 
 
-def _pack(value: Any) -> Any:
-    return np.frombuffer(pickle.dumps(value), np.uint8)
-
-
 def refuse(link: Link) -> None:
-    link.send(LIST, _pack(None))
+    link.send(LIST, serialization.encode(None))
 
 
 def give(link: Link, parameters: ModelParameters, handles: Iterable[Handle], counters: Any) -> Steps[None]:
@@ -71,8 +68,8 @@ def give(link: Link, parameters: ModelParameters, handles: Iterable[Handle], cou
     own = dict(_entries(parameters, handles))
     listed = {key: Description.of(value) for key, value in own.items() if _is_dense(value)}
     listed |= {key: value for key, value in own.items() if isinstance(value, int | float)}  # type: ignore[misc]
-    link.send(LIST, _pack((counters, listed)))
-    wanted = pickle.loads((yield from link.receive(WANTED)).data)
+    link.send(LIST, serialization.encode((counters, listed)))
+    wanted = serialization.decode((yield from link.receive(WANTED)).data)
     count = 0
     for key in wanted:
         for part in tensors.chunks(own[key]):
@@ -89,7 +86,7 @@ def take(link: Link, parameters: ModelParameters, handles: dict[str, Handle]) ->
 
     This coroutine returns the sender's step counters, or None if the sender refuses to send its state.
     """
-    answer = pickle.loads((yield from link.receive(LIST)).data)
+    answer = serialization.decode((yield from link.receive(LIST)).data)
     if answer is None:
         return None
     counters, listed = answer
@@ -102,7 +99,7 @@ def take(link: Link, parameters: ModelParameters, handles: dict[str, Handle]) ->
             description = Description.of(t)
             if (description.shape, description.dtype) == (entry.shape, entry.dtype) and description != entry:
                 wanted[key] = t
-    link.send(WANTED, _pack(list(wanted)))
+    link.send(WANTED, serialization.encode(list(wanted)))
     count = 0
     for t in wanted.values():
         for part in tensors.chunks(t, write=True):
@@ -127,7 +124,7 @@ def _make_room(key: Key, entry: Any, own: Any, parameters: ModelParameters, hand
     if not isinstance(entry, Description):
         own = entry
     elif not _is_dense(own):
-        own = torch.zeros(entry.shape, dtype=entry.dtype, device="cpu" if entry.on_cpu else p.device)
-        own = torch.zeros_like(p.data, dtype=entry.dtype) if own.shape == p.shape else own
+        own = torch.zeros(entry.shape, dtype=DTYPES[entry.dtype], device="cpu" if entry.on_cpu else p.device)
+        own = torch.zeros_like(p.data, dtype=DTYPES[entry.dtype]) if own.shape == p.shape else own
     optimizer.state[p][state_key] = own
     return own
