@@ -9,10 +9,10 @@ from decentral.report.runs import Run
 from results.build import band, by, markdown, runs
 
 METHODS = {
-    "lt-admm-cc": "LT-ADMM-CC, form E (our variant)",
-    "lead": "LEAD, 5 local steps (our variant)",
-    "cedas": "CEDAS, 5 local steps (our variant)",
-    "cold": "COLD (our reading)",
+    "lt-admm-cc": "LT-ADMM-CC, form E (variant)",
+    "lead": "LEAD, 5 local steps (variant)",
+    "cedas": "CEDAS, 5 local steps (variant)",
+    "cold": "COLD (reconstructed)",
     "all-reduce": "All-reduce, uncompressed",
 }
 ESTIMATORS = ("sgd", "svrg")

@@ -103,7 +103,7 @@ def ratios() -> str:
 
     gaps = (next(iter(methods.values()))[0].fact("graph", "gap") for methods in graphs.values())
     rows = [["spectral gap", "", *(f"{gap:.2g}" for gap in gaps)]]
-    for form, label in (("E", "form E (our variant)"), ("A", "form A (our reading of the paper)")):
+    for form, label in (("E", "form E (variant)"), ("A", "form A (reconstructed)")):
         for name, word in zip(COSTS, ("rounds", "bytes", "gradients"), strict=True):
             rows.append([label * (name == "rounds"), word, *(ratio(one, form, name) for one in graphs.values())])
     return markdown(["LT-ADMM-CC / best rival", "cost", *graphs], rows, 2)

@@ -206,7 +206,7 @@ def energy() -> str:
     for (layer, fraction), found in by(runs("federated/energy.toml"), way).items():
         orders = by(found, lambda run: key(run, "compressor.exponent"))
         rows.append([layer, f"{100 * fraction:g} %", *(percent(map(last("test_error"), orders[n])) for n in range(3))])
-    header = ["expensive layer", "budget", "top-k", "CWMP (our reading), abs(v)/c", "CWMP (our reading), v²/c"]
+    header = ["expensive layer", "budget", "top-k", "CWMP (reconstructed), abs(v)/c", "CWMP (reconstructed), v²/c"]
     return markdown(header, rows)
 
 

@@ -25,10 +25,10 @@ ROWS = {
     "primal-dual-10": "Primal-dual, 4 bits, H = 10 (ours)",
     "lt-admm-cc-inner": "LT-ADMM-CC inside AdamW, 4 bits (ours)",
     "gossip-adamw": "Gossip AdamW, 1 bit (ours)",
-    "diloco": "DiLoCo, H = 10 (our reading)",
-    "diloco-4": "DiLoCo, 4 bits, H = 10 (our variant)",
+    "diloco": "DiLoCo, H = 10 (reconstructed)",
+    "diloco-4": "DiLoCo, 4 bits, H = 10 (variant)",
     "noloco": "NoLoCo, H = 10",
-    "sparseloco": "SparseLoCo, H = 10 (our reading)",
+    "sparseloco": "SparseLoCo, H = 10 (reconstructed)",
     "powergossip": "PowerGossip with AdamW",
 }
 LABELS = {

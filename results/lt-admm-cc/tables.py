@@ -74,7 +74,7 @@ def local_steps() -> str:
         [f"{steps} × {40 // steps}", *(cost(seeds(keys | {"local_steps": steps})) for keys in ({}, LEAD))]
         for steps in (1, 2, 5, 10, 20)
     ]
-    return markdown(["local steps × batch", "rounds, form E (our variant)", "rounds, LEAD (our variant)"], rows)
+    return markdown(["local steps × batch", "rounds, form E (variant)", "rounds, LEAD (variant)"], rows)
 
 
 def paired(corner: str, settings: dict[str, dict[str, Any]], names: dict[str, dict[str, Any]]) -> str:
@@ -89,7 +89,7 @@ def paired(corner: str, settings: dict[str, dict[str, Any]], names: dict[str, di
 
 def compressors() -> str:
     settings = {f"{bits} bits": {"compressor.bits": bits} for bits in (8, 4, 2)}
-    names = {"form A (our reading)": {"form": "A"}, "form E (our variant)": {}, "LEAD (our variant)": LEAD}
+    names = {"form A (reconstructed)": {"form": "A"}, "form E (variant)": {}, "LEAD (variant)": LEAD}
     return paired("compressor", settings | {"top 25 %": {"compressor.name": "top-k"}}, names)
 
 
@@ -100,7 +100,7 @@ def estimators() -> str:
         "L-SVRG": {"estimator.name": "l-svrg"},
         "plain minibatches": {"estimator.name": "sgd"},
     }
-    return paired("estimator", settings, {"form E (our variant)": {}, "LEAD (our variant)": LEAD})
+    return paired("estimator", settings, {"form E (variant)": {}, "LEAD (variant)": LEAD})
 
 
 def figures() -> None:

@@ -15,7 +15,7 @@ REFINED = ("wanda+dsnot-authors", "wanda+dsnot", "ria+r2-dsnot")
 
 
 def title(method: str) -> str:
-    return f"`{method}`" + " (our reading)" * bool(readings([method]))
+    return f"`{method}`" + " (reconstructed)" * bool(readings([method]))
 
 
 def smollm2() -> str:

@@ -22,7 +22,7 @@ LABELS = {
     "d2": "D²",
     "d2-nesterov": "D², Nesterov",
     "d2-lazy": "D² with (I + W)/2",
-    "lead": "LEAD on local momentum (our variant), 4 bits",
+    "lead": "LEAD on local momentum (variant), 4 bits",
     "tracking": "Momentum Tracking",
     "qg": "quasi-global momentum",
     "qg-nesterov": "quasi-global momentum, Nesterov",
@@ -36,7 +36,7 @@ LABELS = {
     "exponential": '`primal-dual`, `graph="exponential"`',
     "inner": "`lt-admm-cc-inner` (ours)",
     "gossip-adamw": "`gossip-adamw` (ours), one bit",
-    "local-adamw": "LEAD on local AdamW (our variant), uncompressed",
+    "local-adamw": "LEAD on local AdamW (variant), uncompressed",
 }
 """The cases of the studies by their names, in the order of the tables."""
 MEAN, WORST = "test_error", "test_error_worst"
