@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
 import networkx as nx
 import numpy as np
 import pytest
 
 from decentral import algorithms
+from decentral.compressors import RandK
 from decentral.compressors import build as compressor
 from decentral.estimators import Full, Oracle
 from decentral.problems import gradient
@@ -163,3 +166,31 @@ def test_duals_end_at_the_local_gradients(name: str) -> None:
     factor = {"lead": 1.0, "dpdc": 1 / m.dual_step if name == "dpdc" else 0}.get(name, m.step_size)
     np.testing.assert_allclose(getattr(s, DUALS[name]), -factor * gradient(problem, X), atol=1e-10)
     np.testing.assert_allclose(s.x, X, atol=1e-11)
+
+
+@dataclass(frozen=True)
+class RecordingRandK(RandK):
+    """Records what determines the random draws of each row that it encodes."""
+
+    draws: list = field(default_factory=list, compare=False, repr=False)
+
+    def encode(self, v, key):
+        self.draws.extend((*key.constants, row) for row in key.ids.tolist())
+        return super().encode(v, key)
+
+
+@pytest.mark.parametrize(
+    ("name", "keys"),
+    [
+        *((name, {}) for name in COMPRESSED if name != "dpdc2"),
+        ("gossip-adamw", {"exchanges": 3}),
+        ("lt-admm-cc", {"form": "A"}),
+    ],
+    ids=str,
+)
+def test_no_two_messages_share_their_random_draws(name: str, keys: dict) -> None:
+    """Otherwise their compression errors would be correlated. DPDC 2 shares them on purpose, to reduce to DPDC 1."""
+    recorder = RecordingRandK(k=4)
+    run(algorithms.load(name)(compressor=recorder, **keys), 10)
+    assert recorder.draws
+    assert len(set(recorder.draws)) == len(recorder.draws)

@@ -98,13 +98,13 @@ def test_fedavg_may_send_changes_and_weigh_by_samples() -> None:
     np.testing.assert_array_equal(iterates("fedavg"), iterates("fedprox", penalty=0.0))
 
 
-def test_weights_by_samples_make_the_agents_one_data_set() -> None:
+@pytest.mark.parametrize("sends", ["model", "change"])
+def test_weights_by_samples_make_the_agents_one_data_set(sends: str) -> None:
     """One local step on 10, 30 and 60 samples is a step of gradient descent on all 100."""
     rng, ptr = np.random.default_rng(0), np.array([0, 10, 40, 100])
     X, y = rng.normal(size=(100, 5)), np.sign(rng.normal(size=100))
-    found = run(
-        algorithms.load("fedavg")(local_steps=1, step_size=0.3, weights="samples"), 40, Logistic(X, y, ptr), keep=True
-    ).x
+    method = algorithms.load("fedavg")(local_steps=1, step_size=0.3, weights="samples", sends=sends)
+    found = run(method, 40, Logistic(X, y, ptr), keep=True).x
     whole, x, central = Logistic(X, y, np.array([0, 100])), np.zeros((1, 5)), [np.zeros((1, 5))]
     for _ in range(40):
         x = x - 0.3 * gradient(whole, x)

@@ -140,6 +140,22 @@ def test_identity_makes_choco_and_deepsqueeze_atc(graph: str) -> None:
     close(atc, iterates("deepsqueeze", graph=graph, step_size=0.1, mixing_step=1.0))
 
 
+def test_deepsqueeze_sends_later_what_compression_left_out() -> None:
+    hood = hood_of(GRAPHS["random"])
+    problem = p100()
+    x = np.random.default_rng(0).normal(size=(10, 5))
+    top_1 = compressor({"name": "top-k", "k": 1})
+    found = run(method("deepsqueeze", step_size=0.1, mixing_step=0.2, compressor=top_1), 10, problem, hood, x0=x.copy())
+    error = np.zeros_like(x)
+    for _ in range(10):
+        x = x - 0.1 * gradient(problem, x)
+        v = x + error
+        sent = np.where(np.abs(v) == np.abs(v).max(axis=1, keepdims=True), v, 0)
+        error = v - sent
+        x = x + 0.2 * (hood.mixing.dense() @ sent - sent)
+    close(found.state.x, x)
+
+
 def test_identity_makes_beer_diging() -> None:
     """After BEER's first step, whose references are still zero, both run the same recursion."""
     problem, hood = p100(), hood_of(GRAPHS["ring"])

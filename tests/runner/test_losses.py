@@ -92,6 +92,21 @@ def test_every_method_goes_on_to_the_optimum_of_those_who_are_left(
         np.testing.assert_allclose(outcome.x - solution([2, 5], sets), 0, atol=1e-10)
 
 
+def test_survivors_with_one_common_model_agree_on_it_again(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """When a rank dies, some survivors may have finished a round that others have not. Their models then differ."""
+    remains = runner.attempt.Attempt.remains
+
+    def with_different_models(attempt):
+        left = remains(attempt)
+        left.start[:3] += 0.1
+        return left
+
+    monkeypatch.setattr(runner.attempt.Attempt, "remains", with_different_models)
+    sets = [*EASY, "rounds=100", "algorithm.name=scaffold", "algorithm.step_size=0.1"]
+    outcome = runner.run(experiment.load("small.toml", [*sets, ("faults", [{"round": 5, "agents": [5]}])]))
+    np.testing.assert_allclose(outcome.x - solution([5], sets), 0, atol=1e-10)
+
+
 def test_the_others_take_over_the_data(here: Path) -> None:
     """Then the optimum stays that of all."""
     sets: list[Any] = [
