@@ -216,6 +216,8 @@ def test_exact_diffusion_steps_are_bounded_by_two_over_l_whatever_the_graph() ->
         with np.errstate(all="ignore"):
             trace = run(algorithms.load("exact-diffusion")(step_size=eta), 800, problem)
         assert (trace.grad[-1] < 1e-10) == fine
+        if fine:  # with equal curvatures, the mean converges even without communication
+            assert trace.consensus[-1] < 1e-10
 
 
 def test_extra_bound_is_tight() -> None:

@@ -15,11 +15,13 @@ from decentral.errors import ConfigError
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 DIGITS = {"name": "digits", "test": 100, "rows": 400, "split": "iid"}
+SORTED_DIGITS = DIGITS | {"split": "sorted"}
 
 
 def configured(folder: Path, model: str, table: dict[str, Any], **more: Any) -> experiment.Experiment:
     problem = {"name": "torch", "model": model, "params": more.pop("params", {})}
     algorithm = {"name": "atc", "step_size": more.pop("step_size", 0.2), "estimator": {"name": "sgd", "batch": 16}}
+    algorithm["mixing_step"] = more.pop("mixing_step", 1.0)
     graph = {"topology": "ring", "agents": 3}
     return experiment.parse(
         {
@@ -44,9 +46,21 @@ NETWORKS = [
 @pytest.mark.parametrize(("model", "params", "step", "rounds"), NETWORKS, ids=[case[0] for case in NETWORKS])
 def test_images(tmp_path: Path, model: str, params: dict[str, Any], step: float, rounds: int) -> None:
     pytest.importorskip("sklearn", reason="the digits come with scikit-learn")
-    outcome = decentral.run(configured(tmp_path, model, DIGITS, params=params, rounds=rounds, step_size=step))
-    assert outcome.row["test_error"] < 0.65 < 0.8 < outcome.trace["test_error"][0]
+    record = {"every": rounds, "metrics": ["test_error_worst", "test_loss"]}
+    chosen = configured(tmp_path, model, SORTED_DIGITS, params=params, rounds=rounds, step_size=step, record=record)
+    outcome = decentral.run(chosen)
+    assert outcome.row["test_error_worst"] < 0.5 < 0.8 < outcome.trace["test_error_worst"][0]
     assert outcome.row["test_loss"] < outcome.trace["test_loss"][0]
+
+
+def test_agents_that_train_alone_miss_the_bound_for_images(tmp_path: Path) -> None:
+    """Each has seen about a third of the ten digits."""
+    pytest.importorskip("sklearn", reason="the digits come with scikit-learn")
+    record = {"metrics": ["test_error_agents"]}
+    chosen = configured(
+        tmp_path, "mlp", SORTED_DIGITS, params={"hidden": [32]}, rounds=60, mixing_step=1e-9, record=record
+    )
+    assert 0.5 < decentral.run(chosen).row["test_error_agents"] < 0.8
 
 
 @pytest.mark.parametrize(
@@ -55,14 +69,19 @@ def test_images(tmp_path: Path, model: str, params: dict[str, Any], step: float,
 def test_text_by_role(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, model: str, params: dict[str, Any], step: float
 ) -> None:
-    """Each of six roles says its own words, again and again; agents have two of them."""
+    """Each of six roles says its own words, again and again; agents have two of them, and must learn all six."""
     lines = [(word * 200)[:900] for word in ("to be ", "or not ", "that is ", "the ques", "tion ay ", "words, ")]
     text = np.frombuffer("".join(lines).encode(), np.uint8)[:, None]
     monkeypatch.setattr(data, "obtain", lambda name: Raw(text, np.repeat(np.arange(6), 900), unit=0.0))
     table = {"name": "shakespeare", "block": 16, "split": "group"}
-    chosen = configured(tmp_path, model, table, params=params, rounds=60, step_size=step)
+    record = {"every": 60, "metrics": ["test_error_worst"]}
+    chosen = configured(tmp_path, model, table, params=params, rounds=60, step_size=step, record=record)
     outcome = decentral.run(chosen)
-    assert outcome.row["test_error"] < 0.6 < 0.8 < outcome.trace["test_error"][0]
+    assert outcome.row["test_error_worst"] < 0.4 < 0.8 < outcome.trace["test_error_worst"][0]
+    alone = configured(
+        tmp_path, model, table, params=params, rounds=60, step_size=step, record=record, mixing_step=1e-9
+    )
+    assert decentral.run(alone).row["test_error_worst"] > 0.4
     assert outcome.record["data"]["test"] == 36 and {one["samples"] for one in outcome.record["data"]["agents"]} == {
         100
     }

@@ -368,6 +368,8 @@ def test_a_run_trains_and_does_so_again(config: Path, dtype: str) -> None:
     header, first, *_, last = [line.split(",") for line in (chosen.folder / "trace.csv").read_text().splitlines()]
     start, end = (dict(zip(header, row, strict=True)) for row in (first, last))
     assert float(end["loss"]) < 0.5 * float(start["loss"]) and float(end["error_rate"]) < 0.1
+    alone = runner.run(experiment.load(config, [f"dtype={dtype}", "rounds=50", "algorithm.mixing_step=1e-9"]))
+    assert outcome.x.var(axis=0).sum() < 0.1 * alone.x.var(axis=0).sum()  # their mean has a low loss too
     assert outcome.record["problem"]["L"] is None and experiment.load(chosen.folder / "config.toml") == chosen
     np.testing.assert_array_equal(runner.run(chosen, force=True).x, outcome.x)
     other = runner.run(experiment.load(config, [f"dtype={dtype}", "rounds=0", "seed=6"])).x

@@ -26,9 +26,7 @@ def iterates(name: str, graph: nx.Graph = GRAPH, estimator: Any = None, **keys: 
 
 
 def mixing_matrix() -> np.ndarray:
-    hood, W = hood_of(GRAPH), np.zeros((10, 10))
-    W[hood.tail, hood.head] = hood.weights
-    return W + np.diag(1 - W.sum(axis=1))
+    return hood_of(GRAPH).mixing.dense()
 
 
 def decayed_gradient(x: np.ndarray) -> np.ndarray:

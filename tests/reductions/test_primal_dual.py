@@ -45,8 +45,7 @@ def by_the_equations(o: Any, rounds: int, problem: Problem, graph: nx.Graph, x: 
     """The iterates from the equations with a dense W, replicas that start at x, and 15 levels per block."""
     hood, inner, K = hood_of(graph), o.name == "lt-admm-cc-inner", o.local_steps
     o, N = o.tuned(facts_of(hood, problem)), len(x)
-    W = np.zeros((N, N))
-    W[hood.tail, hood.head] = hood.weights
+    W = hood.mixing.dense()
     x, xh = x.copy(), x.copy()
     m, v, raw, dual, b, G = np.zeros((6, *x.shape))
 

@@ -65,8 +65,10 @@ def test_a_network_learns_with_the_remedy_of_the_python_api():
     with pytest.warns(RunWarning, match="because of mixing_step = 9"):
         failed = decentral.run(load("run.toml", settings))
     assert failed.remedy == remedy_in(failed.advice) == ["algorithm.mixing_step=1.0"]
-    loss = decentral.run(load("run.toml", settings + failed.remedy)).trace["loss"]
-    assert loss[-1] < loss[0] / 2
+    outcome = decentral.run(load("run.toml", settings + failed.remedy))
+    assert outcome.row["loss"] < outcome.trace["loss"][0] / 2
+    alone = decentral.run(load("run.toml", [*settings, "algorithm.mixing_step=1e-9"]))
+    assert outcome.x.var(axis=0).sum() < 0.3 * alone.x.var(axis=0).sum()
 
 
 def test_without_trials_all_suspects_are_changed_and_the_remedy_is_marked():
