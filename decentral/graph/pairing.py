@@ -65,20 +65,24 @@ class Pairing:
         return partners
 
     def _diverges(self, gain: float) -> bool:
-        """Return whether an error of the dual variables grows tenfold, for one parameter and constant gradients.
+        """Return whether an error of the dual variables grows, for one parameter and constant gradients.
 
+        It does if it reaches ten times its start, or if its peak rises by a tenth in the last third of the rounds.
         Each operation is rounded once, so all ranks get the same answer.
         """
         x = np.zeros(self._agents)
         dual = Key(0, Purpose.GRAPH, 0, np.arange(self._agents)).uniform(1)[:, 0] - 0.5
-        for k in range(max(1000, 150 * self.slots)):
+        errors = np.zeros(max(1000, 150 * self.slots))
+        for k in range(len(errors)):
             x -= dual
             difference = x - x[self.partners(k)]
             x -= MIXING_STEP * difference
             dual += gain * difference
-            if np.abs(dual).max() > 5:
+            errors[k] = np.abs(dual).max()
+            if errors[k] > 5:
                 return True
-        return False
+        _, middle, last = np.array_split(errors, 3)
+        return bool(last.max() > 1.1 * middle.max())
 
     def _partners(self, edges: Array) -> Array:
         partners = np.arange(self._agents)

@@ -8,7 +8,7 @@ import pytest
 
 import topologies
 from decentral.graph import mixing
-from decentral.graph.pairing import Pairing, color_edges
+from decentral.graph.pairing import DUAL_STEP, MIXING_STEP, Pairing, color_edges
 from decentral.state import Array
 
 
@@ -69,6 +69,19 @@ def test_random_matchings_are_those_of_the_graph() -> None:
 def test_the_cycle_is_longer_only_where_the_dual_step_would_be_unstable(spec: str, slots: int, cycle: int) -> None:
     pairing = pairing_of(spec)
     assert (pairing.slots, pairing.cycle) == (slots, cycle)
+
+
+@pytest.mark.parametrize("agents", [5, 8, 12, 20])
+def test_the_dual_step_is_stable_on_stars_where_errors_would_grow_slowly(agents: int) -> None:
+    """One pass over the matchings is a linear map of the deviations from the mean. Its spectral radius is below 1."""
+    pairing = pairing_of(f"star:{agents}")
+    x, dual = (part - part.mean(axis=0) for part in np.vsplit(np.eye(2 * agents), 2))
+    for k in range(pairing.slots):
+        x -= dual
+        difference = x - x[pairing.partners(k)]
+        x -= MIXING_STEP * difference
+        dual += DUAL_STEP / pairing.cycle * difference
+    assert np.abs(np.linalg.eigvals(np.vstack([x, dual]))).max() < 1
 
 
 @pytest.mark.parametrize("agents", [*range(2, 19), 31, 100])
