@@ -84,6 +84,7 @@ class ElasticTraining(Training):
         self._skipped = 0  # With `patience`, this counts the exchanges in a row for which this rank found no partner.
         self._silent_since: dict[int, tuple[Position, int]] = {}
         self._requests = 0
+        self._requesting = False
         self._served: dict[int, Position] = {}
         self._before_call = team.names, team.names
         self._busy = False
@@ -181,7 +182,8 @@ class ElasticTraining(Training):
     @contextmanager
     def _occupied(self) -> Iterator[None]:
         """Return a context in which `poll` and `answer_offer` do nothing, so that they start no nested exchange."""
-        before, self._busy = self._busy, True
+        before = self._busy
+        self._busy = True
         try:
             yield
         finally:
@@ -227,9 +229,26 @@ class ElasticTraining(Training):
         passed to `join` before this one.
         """
         self._serve_requests()
-        for number, other in self.job.members.items():
-            if number < self.number and isinstance(other, ElasticTraining) and not self.matchmaker.patience:
+        for other in self._trainings():
+            if other.number < self.number and not self.matchmaker.patience:
                 other.answer_offer(partner)
+
+    def _trainings(self) -> list[ElasticTraining]:
+        return [member for member in self.job.members.values() if isinstance(member, ElasticTraining)]
+
+    def _awaits_earlier_model(self) -> bool:
+        """Return whether this rank waits for another rank on behalf of a model that was joined before this one.
+
+        It must then begin no wait for this model. Nested waits thus follow one order, and cannot form a cycle.
+        """
+        return any(other._busy for other in self._trainings() if other.number < self.number)
+
+    def _requests_earlier_model(self) -> bool:
+        """Return whether this rank waits for a copy of a model that was joined before this one.
+
+        It must then refuse requests for this model, because the rank that it has asked may be asking in turn.
+        """
+        return any(other._requesting for other in self._trainings() if other.number < self.number)
 
     def _rest_stalled_neighbors(self) -> None:
         """With `patience`, exclude a neighbor from the training if it has sent no status for many steps.
@@ -238,7 +257,9 @@ class ElasticTraining(Training):
         exclusion makes the others reset theirs.
         """
         matchmaker = self.matchmaker
-        for name in self.engine.partners.neighbors if matchmaker.patience and self.team.is_member else ():
+        if not matchmaker.patience or not self.team.is_member:
+            return
+        for name in self.engine.partners.neighbors:
             position = matchmaker.position(name)
             known, since = self._silent_since.get(name, (None, 0))
             if known is not position:
@@ -288,9 +309,11 @@ class ElasticTraining(Training):
                 return roster.holds(RESTING, self.number, giver) or roster.holds(CLOSED, self.number)
 
             link = matchmaker.link(giver, ("request", self._requests), gone)
+            self._requesting = True
             try:
                 counters = link.run(catch_up.take(link, self.parameters, self.hooks.handles))
             finally:
+                self._requesting = False
                 matchmaker.announce([], 0, State.COMPUTING)
             if counters is None:
                 return
@@ -323,6 +346,8 @@ class ElasticTraining(Training):
             return False
         if self.job.current_call and roster.holds(AWAY, name):  # It would train alone until it reaches this call.
             return False
+        if self._requests_earlier_model():
+            return False
         if outside_step and not self.shadow.holds_trained_weights():
             return False
         return not roster.holds(RESTING, self.number, roster.name)
@@ -344,6 +369,8 @@ class ElasticTraining(Training):
         if self._busy or not self.connected:
             return
         self.engine.poll(self.shadow)
+        if self._requests_earlier_model():
+            self._serve_requests(outside_step=True)
         if not serving:
             return
         self.roster.poll()
@@ -369,7 +396,7 @@ class ElasticTraining(Training):
             return
         ready = self._since_exchange and not engine.pending() and matchmaker.view == self.roster.view
         self._since_exchange = 0
-        if ready and matchmaker.offers(name, engine.round):
+        if ready and matchmaker.offers(name, engine.round) and not self._awaits_earlier_model():
             with suppress(Interrupted), self._occupied(), engine.outside_step(self.shadow):
                 self._exchange_with_partner(idle=True)
             return
