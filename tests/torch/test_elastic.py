@@ -1,6 +1,7 @@
-"""Pairs with ranks that are slow, hang, die and come back. The ranks have optima of their own, so the result shows who took part.
+"""Pairs on real ranks that are slow, hang, die and come back. test_membership.py covers the protocol's races.
 
-Starting a rank takes seconds, so each job goes through several situations.
+Each rank has its own optimum, so its own weights show with whom it has trained. Their mean does not, because it is right
+without any exchange. Starting a rank takes seconds, so each job goes through several situations.
 """
 
 import json
@@ -46,8 +47,8 @@ class Run:  # the optimum of a rank is 10 times its number
     def own(self):
         return self.model[0].mean().item()
 
-    def mean(self, layer=0):
-        return self.peers.average()[layer].mean().item()
+    def mean(self):
+        return self.peers.average()[0].mean().item()
 
 def wait_for(file):
     while not os.path.exists(file):
@@ -91,7 +92,7 @@ def on_each(names, **what):
 
 PATIENCE = """
 import decentral.torch.elastic.training as elastic
-gap, elastic.SHORT_GAP = elastic.SHORT_GAP, 10**9  # a busy machine must not make a rank leave the team
+elastic.SHORT_GAP = 10**9  # a busy machine must not make a rank leave the team
 
 run = Run(patience=1.5)
 schedule = torch.optim.lr_scheduler.LambdaLR(run.optimizer, lambda k: 1 - k / 310)
@@ -102,7 +103,7 @@ for k in run.peers.range(301, schedule):
     own += 1
     if k % 100 == 0:
         means.append(run.peers.mean(k))
-show("slow", means=means, epoch=schedule.last_epoch, mean=run.mean())
+show("slow", means=means, epoch=schedule.last_epoch, own=run.own())
 show("own steps", count=own)
 run.peers.close()
 
@@ -124,27 +125,16 @@ for k in run.peers.range(150):
 show("jitter", error=run.mean() - run.peers.mean(added), exchanged=run.peers.mean(run.peers.hood.vectors) > 0)
 run.peers.close()
 
+# Rank 2 leaves at once. The dual variable of rank 1, whose only partner is slow, must not diverge.
 run = Run(patience=1.5)
-for k in run.peers.range(10):
-    run.step(0.002)
-run.peers.mean(0)
-if name == 2:
-    wait_for("go on")
-    run.model[0].data.fill_(1e6)  # stands for a stale model
-elastic.SHORT_GAP = gap
-while name != 2 and 2 in run.peers._training.team.names:
-    run.step(0.002)
-elastic.SHORT_GAP = 10**9
-Path("go on").touch()
-show("stale", mean=run.mean())
-for k in run.peers.range(210):
-    run.step(0.002)
-show("returned", mean=run.mean())
+if name != 2:
+    for k in run.peers.range(300):
+        run.step(0.005 if name else 0.025)
+    show("one partner", own=run.own())
 run.peers.close()
 
 run = Run(patience=1.5, timeout=3)
-for k in run.peers.range(20):
-    run.step(0.002)
+run.train(20)
 time.sleep(1000 * (name == 1))
 run.mean()
 """
@@ -152,27 +142,13 @@ run.mean()
 
 def test_patience(tmp_path):
     shown, err = run(launched(3), PATIENCE, tmp_path, status=1)
-    assert shown["slow"] == on_each(range(3), means=[0, 100, 200, 300], epoch=301, mean=approx(10, abs=2)), err
+    assert shown["slow"] == on_each(range(3), means=[0, 100, 200, 300], epoch=301, own=approx(10, abs=2)), err
     counts = [shown["own steps"][name]["count"] for name in range(3)]
     assert counts[2] < min(counts[:2])
     assert shown["two are slow"] == on_each(range(3), own=approx(10, abs=2.5)), err  # rank 2 alone would stay at 16
     assert shown["jitter"] == on_each(range(3), error=approx(0, abs=1e-3), exchanged=True)
-    assert shown["stale"] == on_each(range(3), mean=approx(10, abs=15))
-    assert shown["returned"] == on_each(range(3), mean=approx(10, abs=2))
+    assert shown["one partner"] == on_each(range(2), own=approx(5, abs=2)), err
     assert "rank 1 has not answered for 3 s, which ends all ranks" in err
-
-
-ONE_PARTNER = """
-run = Run(patience=1.5)
-for k in run.peers.range(300):
-    run.step(0.005 if name else 0.025)
-show("end", own=run.own())
-"""
-
-
-def test_a_rank_whose_only_partner_is_slow_does_not_diverge(tmp_path):
-    shown, err = run(launched(2), ONE_PARTNER, tmp_path)
-    assert shown["end"] == on_each(range(2), own=approx(5, abs=2)), err
 
 
 EVERYDAY = """
@@ -201,7 +177,7 @@ run = Run(on_loss="continue")
 run.train(80 if name else 10)
 without = run.mean()
 run.train(80)
-show("unequal", without=without, mean=run.mean())
+show("unequal", without=without, own=run.own())
 run.peers.close()
 
 # Rank 0 waits in a call after exchanges that the others have not heard of, as when they have just returned.
@@ -214,7 +190,7 @@ else:
     run.train(4)
 run.peers.mean(0)
 run.train(80)
-show("unheard", mean=run.mean())
+show("unheard", own=run.own())
 run.peers.close()
 
 first, second = Run(on_loss="continue"), Run(on_loss="continue")
@@ -222,7 +198,7 @@ for k in range(80):
     if k == 0 or k % 10 != name:
         first.step()
     second.step()
-show("two models", first=first.mean(), second=second.mean())
+show("two models", first=first.own(), second=second.own())
 first.peers.close()
 second.peers.close()
 
@@ -257,22 +233,7 @@ while run.peers.mean(name) != 1:  # until rank 0 attends
 show("stale", mean=run.mean())
 for k in run.peers.range(250):
     run.step()
-show("woken", ranks=run.peers.ranks, mean=run.mean(), adam=run.optimizer.state[run.model[0]]["step"].item() > 240)
-run.peers.close()
-
-# In a plain loop, rank 2 makes the steps that it has missed, and they must not count.
-run = Run(on_loss="continue", timeout=3)
-for epoch in range(2):
-    run.train(5)
-    if name == 2:
-        wait_for("wake again")
-    run.train(60)
-    mean = run.mean()
-Path("wake again").touch()
-run.train(60 * (name == 2))
-while run.peers.mean(name) != 1:
-    time.sleep(0.02)
-show("plain loop", mean=run.mean())
+show("woken", ranks=run.peers.ranks, own=run.own(), adam=run.optimizer.state[run.model[0]]["step"].item() > 240)
 run.peers.close()
 
 # Rank 1 dies, and the next training begins while rank 2 still steps.
@@ -300,15 +261,14 @@ def test_everyday_scripts_with_on_loss(tmp_path):
     assert shown == {
         "bits": on_each(range(3), differ=[]),
         "thawed": on_each(range(3), own=ten),
-        "unequal": on_each(range(3), without=approx(15, abs=0.5), mean=ten),
-        "unheard": on_each(range(3), mean=ten),
+        "unequal": on_each(range(3), without=approx(15, abs=0.5), own=ten),
+        "unheard": on_each(range(3), own=ten),
         "two models": on_each(range(3), first=approx(10, abs=1), second=ten),
         "state0": on_each(range(3), done=7, same=True),
         "state1": on_each(range(3), done=7, same=True),
         "lost": {name: {"rank": name - 1, "ranks": 2, "own": approx(15, abs=1)} for name in (1, 2)},
         "stale": on_each(range(3), mean=approx(15, abs=1)),
-        "woken": on_each(range(3), ranks=3, mean=approx(10, abs=2), adam=True),
-        "plain loop": on_each(range(3), mean=approx(5, abs=1)),
+        "woken": on_each(range(3), ranks=3, own=approx(10, abs=2), adam=True),
         "after a death": {name: {"rank": name // 2, "ranks": 2, "own": ten} for name in (0, 2)},
         "evaluated": on_each((0, 2), ranks=2),
     }, err
@@ -337,7 +297,7 @@ for k in peers.range(10**6):
         break
 mean = run.mean()
 peers.save("state", run.optimizer)
-show("end", mean=mean, ranks=peers.ranks)
+show("end", own=run.own(), mean=mean, ranks=peers.ranks)
 """
 
 
@@ -352,11 +312,12 @@ def run_with_signals(seed, command, ranks, folder, variables=None):
         stopped: [(moments[2], "STOP")],
     }
     left = sorted(set(range(ranks)) - {killed, stopped})
-    keys = ["", "patience=1.5", "delay=True"][seed % 3]
+    keys = ["delay=True", "patience=1.5", ""][seed % 3]
     script = SIGNALS.replace("PLANS", repr(plans)).replace("KEYS", keys).replace("LEFT", str(len(left)))
     shown, err = run(command, script, folder, variables=variables)
     shown["end"].pop(stopped, None)  # mpirun wakes a process before it ends it
-    assert shown["end"] == on_each(left, ranks=len(left), mean=approx(10 * sum(left) / len(left), abs=2)), err
+    optimum = approx(10 * sum(left) / len(left), abs=2)
+    assert shown["end"] == on_each(left, ranks=len(left), own=optimum, mean=optimum), err
     assert len(list((folder / "state").glob(f"*of{len(left)}*.pt"))) == len(left)
 
 
