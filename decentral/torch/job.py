@@ -293,7 +293,7 @@ class Job:
         retried.
         """
 
-        def when_met(rows: list[Array]) -> tuple[tuple[T] | None, bool]:
+        def when_met(rows: list[list[int]]) -> tuple[tuple[T] | None, bool]:
             every = np.array(rows)
             self._depart(every)
             if CALLS.index("step") in every[:, 0]:
@@ -304,7 +304,7 @@ class Job:
 
         ticket = () if call == "step" else calls.new_ticket()
         while True:
-            outcome = calls.run(ticket, self._arrive(call, number), when_met, lenient=call == "close")
+            outcome = calls.run(ticket, self._arrive(call, number).tolist(), when_met, lenient=call == "close")
             if outcome is None:
                 return self._call_alone(calls, call, number, work)
             self._conclude(attended=True)
@@ -513,7 +513,8 @@ class Job:
 
     def _recover(self) -> None:
         if self.ranks.rank == 0 and self._elastic_calls() is None:
-            lost = several("rank", self.ranks.before[2], "was", "were")
+            _, _, dead = self.ranks.before
+            lost = several("rank", dead, "was", "were")
             log.warning(
                 f"{lost} lost; the other {self.ranks.size} go on from their mean model, as ranks 0 to {self.ranks.size - 1}"
             )

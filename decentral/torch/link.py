@@ -36,6 +36,16 @@ def rest(waited: float) -> None:
         time.sleep(min(waited / 10, LONGEST_SLEEP))
 
 
+class Timer:
+    """The source of time for a rank that waits. A simulation substitutes its own."""
+
+    def now(self) -> float:
+        return time.monotonic()
+
+    def rest(self, waited: float) -> None:
+        rest(waited)
+
+
 class Link:
     """A point-to-point connection that carries the messages of one exchange with one partner rank.
 

@@ -12,7 +12,6 @@ otherwise keep meeting each other, and leave a fast rank to train alone.
 from __future__ import annotations
 
 import statistics
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -126,7 +125,7 @@ class Matchmaker:
         self._met: set[int] = set()  # These neighbors have had their turn.
 
     def _busy_time(self) -> float:
-        return time.monotonic() - self.roster.waited
+        return self.roster.timer.now() - self.roster.waited
 
     def note_step(self) -> None:
         now = self._busy_time()
@@ -230,9 +229,9 @@ class Matchmaker:
                 self._missed[partner] = self.position(partner)
                 return False
             meanwhile(partner)
-            begun = time.monotonic()
+            begun = self.roster.timer.now()
             wait.pause([partner], serving=wait.seconds > STALLED)
-            self._traffic.waited += time.monotonic() - begun
+            self._traffic.waited += self.roster.timer.now() - begun
         raise Interrupted
 
     def link(self, partner: int, subject: tuple[Any, ...], withdrawn: Callable[[], bool] | None = None) -> ElasticLink:

@@ -17,7 +17,6 @@ Ranks work together only while their views are equal.
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -25,9 +24,9 @@ from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from decentral import logs
-from decentral.neighborhood.watchdog import watch
+from decentral.neighborhood.watchdog import Watchdog, watch
 from decentral.runner.recovery import several
-from decentral.torch.link import rest
+from decentral.torch.link import Timer
 
 if TYPE_CHECKING:
     from decentral.neighborhood.mailbox import Mailbox
@@ -70,6 +69,11 @@ class Roster:
 
     In all methods, a `name` is a rank as the launcher numbered it.
 
+    Args:
+        meanwhile: A function that is called repeatedly while this rank waits; see `Job.poll`.
+        timer: The source of time for all waits, including those of `Calls` and `Matchmaker`. The default is real time.
+        watchdog: The object that asks for heartbeats and aborts the job.
+
     Attributes:
         view: A hash of the membership view, by which ranks check that their views are equal.
         clock: The farthest position in the script that any rank is known to have reached.
@@ -81,8 +85,16 @@ class Roster:
         silence: The seconds that this rank has spent waiting for each other rank since it last heard from that rank.
     """
 
-    def __init__(self, mailbox: Mailbox, meanwhile: Callable[[bool], None]):
+    def __init__(
+        self,
+        mailbox: Mailbox,
+        meanwhile: Callable[[bool], None],
+        timer: Timer | None = None,
+        watchdog: Watchdog = watch,
+    ):
         self.mailbox = mailbox
+        self.timer = timer or Timer()
+        self.watchdog = watchdog
         self.name = mailbox.name
         self.meanwhile = meanwhile
         self.counters: dict[Fact, int] = {}
@@ -208,7 +220,7 @@ class Roster:
         if self.holds(LOST, name):
             return
         if not self.survives:
-            watch.end(
+            self.watchdog.end(
                 f'decentral: rank {name} {why}, which ends all ranks. With on_loss="continue" the others would go on'
             )
         self.declare({(LOST, name): True} | self._absence(name))
@@ -232,12 +244,12 @@ class Wait:
     def __init__(self, roster: Roster, lenient: bool = False):
         self._lenient = lenient
         self._roster = roster
-        self._begun = self._news = self._last = time.monotonic()
+        self._begun = self._news = self._last = roster.timer.now()
         self._pinged: set[int] = set()
 
     @property
     def seconds(self) -> float:
-        return time.monotonic() - self._begun
+        return self._roster.timer.now() - self._begun
 
     def pause(self, names: Iterable[int], serving: bool = False) -> None:
         """Sleep briefly, process incoming messages, and check the awaited ranks `names` for a timeout.
@@ -247,16 +259,16 @@ class Wait:
                 They would otherwise wait for this rank's next training step.
         """
         roster = self._roster
-        begun = time.monotonic()
-        rest(begun - self._news)
+        begun = roster.timer.now()
+        roster.timer.rest(begun - self._news)
         roster.poll()
-        roster.waited += time.monotonic() - begun
+        roster.waited += roster.timer.now() - begun
         roster.meanwhile(serving)
-        now = time.monotonic()
+        now = roster.timer.now()
         passed = min(now - self._last, roster.timeout / 10 or PING_AFTER)
         self._last = now
         for name in names:
-            heard = roster.mailbox.received[name] + watch.answers[name]
+            heard = roster.mailbox.received[name] + roster.watchdog.answers[name]
             if heard != roster.heard[name]:
                 roster.heard[name] = heard
                 roster.silence[name] = 0.0
@@ -271,7 +283,7 @@ class Wait:
         if name not in self._pinged and silence > min(PING_AFTER, roster.timeout / 4 or PING_AFTER):
             self._pinged.add(name)
             if self._lenient and not roster.has_stalled(name):
-                watch.ask_for_heartbeat(name)
+                roster.watchdog.ask_for_heartbeat(name)
             else:
                 roster.tell(name, ping=True)
         if roster.timeout and silence > roster.timeout:

@@ -1,0 +1,195 @@
+"""The real `ElasticTraining` and the control flow of `PairsEngine`, with bookkeeping in place of their arithmetic."""
+
+from dataclasses import dataclass
+from functools import cache
+from types import SimpleNamespace
+
+import torch
+
+from decentral.experiment.graphs import topologies
+from decentral.graph import mixing
+from decentral.torch.correction import Correction
+from decentral.torch.elastic.roster import LOST, RESTING
+from decentral.torch.elastic.training import ElasticTraining
+from decentral.torch.engines.pairs import OPENING, PairsEngine
+from decentral.torch.team import Partners
+from decentral.torch.training import Attendance
+
+
+class Inert(SimpleNamespace):
+    """A part that has no bearing on membership. Its methods do nothing."""
+
+    def __getattr__(self, name):
+        return lambda *arguments: ()
+
+
+@dataclass(frozen=True)
+class Terms:
+    """What both ends of an exchange must agree on. `departures` identifies the last reset of the dual variables."""
+
+    model: int
+    number: int
+    pair: frozenset
+    team: tuple
+    departures: int
+
+
+@dataclass(eq=False)
+class End:
+    """One rank's end of an exchange. `losses` counts the losses of either rank that it knew of at the start."""
+
+    name: int
+    terms: Terms
+    losses: int
+    renewals: int
+    partners_absences: int
+    other: "End | None" = None
+    applied: bool = False
+
+
+def times_true(roster, *fact):
+    return (roster.counters.get(fact, 0) + 1) // 2
+
+
+@cache
+def pairing_of(topology, size):
+    return Partners(mixing(topologies.build(topology if size > 3 else "ring", size)), list(range(size)), 0)
+
+
+class QuickPartners(Partners):
+    """Partners that share one `Pairing`, which is slow to build, among all teams of a size."""
+
+    def __init__(self, topology, names, name):
+        shared = pairing_of(topology, len(names))
+        self.names = names
+        self.agent = names.index(name)
+        self.pairing = shared.pairing
+        self.neighbors = [names[agent] for agent in shared.weights.graph.neighbors(self.agent)]
+
+
+class SimulatedEngine(PairsEngine):
+    def __init__(self, training):
+        self.training = training
+        self.team = team = training.team
+        self.delay = training.schedule.delay
+        names = team.names if team.is_member else [team.own_name]
+        self.partners = QuickPartners(training.schedule.topology, names, team.own_name)
+        self.round = 0
+        self.buckets = [None]
+        self._parameters = [Inert()]
+        self._segments = []
+        self._held = {}
+        self._under_way = None
+        self._running = False
+        self._trusted = None
+
+    def _compute_gains(self, takes_part, skipped):
+        self.training.has_news = False
+
+    def has_news(self):
+        return self.training.has_news
+
+    def _refuse_divergence(self, units, step):
+        pass
+
+    def _open(self, link, number, slot, units):
+        training = self.training
+        pair = frozenset([self.team.own_name, link.partner])
+        terms = Terms(training.number, number, pair, tuple(self.team.names), training._departures)
+        losses = sum(times_true(training.roster, LOST, name) for name in pair)
+        end = End(self.team.own_name, terms, losses, training.renewals, training.absences(link.partner))
+        training.ends.append(end)
+        link.send(OPENING, [end])
+        message = yield from link.receive(OPENING)
+        if not len(message):
+            return None
+        end.other = message[0]
+        return SimpleNamespace(link=link, end=end)
+
+    def _swap(self, number, agreement):
+        link = agreement.link
+        link.send("codes", self.training.sources)
+        yield
+        sources = yield from link.receive("codes")
+        if agreement.end.terms.number % 3 == 0:
+            link.send("repair", ())
+            yield from link.receive("repair")
+        self.training.sources |= sources
+        agreement.end.applied = True
+
+
+class SimulatedTraining(ElasticTraining):
+    """A training whose model is a record of its origin.
+
+    Attributes:
+        sources: The ranks whose data have reached this model through exchanges.
+        renewals: The number of this rank's absences that a copy of another model has made up for.
+        ends: This rank's ends of all exchanges.
+    """
+
+    def __init__(self, job, schedule):
+        self.schedule = schedule
+        self.sources = frozenset([job.ranks.rank])
+        self.renewals = 0
+        self.ends = []
+        self.has_news = False
+        self._owner = torch.tensor([float(job.ranks.rank)])  # `catch_up` overwrites it with the giver's number.
+
+        self.job = job
+        self.ranks = job.ranks
+        self.number = job.joined
+        self.every = schedule.every
+        self.steps = 0
+        self.iteration = None
+        self.attendance = Attendance()
+        self.started = self.closed = self.is_averaged = False
+        self.survives = True
+        self.model = torch.nn.Module()
+        self.parameters = Inert(exchanged={}, named={"owner": self._owner}, model=self.model)
+        self.copies = Inert(holders={}, found=set())
+        self.hooks = Inert(handles={})
+        self.shadow = Inert(holds_trained_weights=lambda: True)
+        self.monitor = self._overlap = self._loads = self._outsiders = Inert()
+        self.correction = Correction()
+        self._checked = set()
+        self._warned = set()
+        self._refusal = ""
+        self.team = self._make_team(SimpleNamespace(transport=schedule))
+        self.team.hood = SimpleNamespace(vectors=0)
+        self.connect()
+        job.members[self.number] = self
+        job.joined += 1
+
+    def connect(self):
+        self.engine = SimulatedEngine(self)
+
+    def _check_data(self, stepping):
+        pass
+
+    def _check_weights(self, stepping):
+        return False
+
+    def step(self):
+        self._prepare(None)
+        self.has_news = True
+        self._advance()
+
+    def absences(self, name):
+        """Return how often rank `name` is known to have dropped out. Its model is stale if it has fewer `renewals`."""
+        return times_true(self.roster, LOST, name) + times_true(self.roster, RESTING, self.number, name)
+
+    def _catch_up(self):
+        name = self.roster.name
+        nobody_trains = not self.team.names
+        try:
+            super()._catch_up()
+            if nobody_trains or self._owner.item() != name:
+                self.renewals = self.absences(name)
+        finally:
+            self._owner.fill_(name)
+
+    def _freshest(self):
+        names = super()._freshest()
+        if self.roster.name in names:  # Nobody trains, so there is no better model.
+            self.renewals = self.absences(self.roster.name)
+        return names
