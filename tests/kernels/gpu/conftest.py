@@ -89,10 +89,12 @@ class Emulator:
             entry.format(i, "of_{0}::{0}".format(cuda_source.symbol(name))) for i, name in enumerate(names)
         )
         header = (HERE / "emulator.h").read_text(encoding="utf-8")
-        text = f"#define __CUDA_ARCH__ {arch}\n{header}\n{cuda_source.program(names)}\n{entries}\n"
+        # Only the scheduler is optimized: it takes most of the run time, and the kernels most of the compile time.
+        kernels = f'#pragma GCC optimize("O0", "fp-contract=off")\n{cuda_source.program(names)}'
+        text = f"#define __CUDA_ARCH__ {arch}\n{header}\n{kernels}\n{entries}\n"
         source, library = stem.with_suffix(".cpp"), stem.with_suffix(".so")
-        # not optimized: it compiles twice as fast and does not run much slower; _longjmp between stacks is not for fortification
-        flags = "-std=c++17 -O0 -w -fPIC -shared -ffp-contract=off -U_FORTIFY_SOURCE".split()
+        # Fortification would refuse _longjmp between stacks.
+        flags = "-std=c++17 -O2 -fno-strict-aliasing -w -fPIC -shared -ffp-contract=off -U_FORTIFY_SOURCE".split()
         with stem.with_suffix(".lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not library.exists() or source.read_text(encoding="utf-8") != text:
@@ -131,6 +133,15 @@ def emulator(pytestconfig):
         pytest.skip("no g++")
     names = [*kernel_names(differences=["false"]), *kernel_names((2, 4, 7))]
     return Emulator(pytestconfig.cache.mkdir("cuda"), compiler, list(dict.fromkeys(names)))
+
+
+@pytest.fixture
+def on_gpu(emulator):
+    """Within `with on_gpu() as cuda:`, tensors can move to "cuda:1". See torch_cuda.py."""
+    pytest.importorskip("torch", reason="PyTorch is not installed")
+    from tests.kernels.gpu import strict, torch_cuda
+
+    return lambda: torch_cuda.installed(strict.Cupy(emulator))
 
 
 @pytest.fixture

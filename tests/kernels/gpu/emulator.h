@@ -87,7 +87,7 @@ inline void live() { /* of a fiber: a thread of every block */
 /* Wait here until all have come; the round's number, by whose parity the values are kept. */
 inline unsigned meet(Meeting &m, const char *what, int place, uint64_t value) {
     const unsigned round = m.round;
-    if (m.come && std::strcmp(m.what, what)) fail("a warp is at two collectives:", what);
+    if (m.come && m.what != what && std::strcmp(m.what, what)) fail("a warp is at two collectives:", what);
     m.what = what, m.values[round % 2][place] = value;
     if (++m.come == m.expected) m.come = 0, m.round++;
     Fiber &self = block.fibers[block.current];

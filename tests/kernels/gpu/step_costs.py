@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import contextmanager
 
+import pytest
 import torch
-from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from decentral.torch import parameters
@@ -21,12 +21,12 @@ LAYER = [2048 * 2048] * 2 + [2048 * 512] * 2 + [2048 * 8192] * 3 + [2048] * 2
 SIZES = [128256 * 2048, *LAYER * 16, 2048]
 """The 146 tensors of Llama 3.2 1B, with 1.24·10⁹ entries."""
 WITHOUT_LAUNCH = ("empty", "lift_fresh", "_local_scalar_dense")
-READS = (torch.Tensor.cpu, torch.Tensor.tolist, torch.equal)
+READS = ((torch.Tensor, "cpu"), (torch.Tensor, "tolist"), (torch, "equal"))
 
 
 def scaled_model(monkeypatch):
-    monkeypatch.setattr(parameters, "PIECE", parameters.PIECE_ON_GPU // SCALE)
-    monkeypatch.setattr(buckets, "BUCKET", buckets.BUCKET_ON_GPU // SCALE)
+    monkeypatch.setattr(parameters, "PIECE_ON_GPU", parameters.PIECE_ON_GPU // SCALE)
+    monkeypatch.setattr(buckets, "BUCKET_ON_GPU", buckets.BUCKET_ON_GPU // SCALE)
     generator = torch.Generator().manual_seed(0)
     return torch.nn.ParameterList(torch.randn(-(-size // SCALE), generator=generator) for size in SIZES)
 
@@ -36,7 +36,7 @@ class Costs:
 
     Attributes:
         launches: The kernels and copies of CuPy and the operations of PyTorch, by "correction" and "exchange".
-        waits: How often the CPU blocks until the device is done. The reads of Adam's step count are left out.
+        waits: How often the CPU blocks until the device is done.
     """
 
     def __init__(self, monkeypatch):
@@ -60,6 +60,14 @@ class Costs:
 
         return call
 
+    def _waiting(self, read):
+        def call(tensor, *arguments):
+            if self._part and tensor.is_cuda:
+                self.waits += 1
+            return read(tensor, *arguments)
+
+        return call
+
     def _launch(self):
         if self._part:
             self.launches[self._part] += 1
@@ -74,12 +82,9 @@ class Costs:
                     costs._launch()
                 return operation(*arguments, **(named or {}))
 
-        class Reads(TorchFunctionMode):
-            def __torch_function__(self, function, types, arguments=(), named=None):
-                costs.waits += bool(costs._part) and function in READS
-                return function(*arguments, **(named or {}))
-
         cuda.on_work = self._launch
-        with Operations(), Reads():
+        with Operations(), pytest.MonkeyPatch.context() as patch:
+            for owner, name in READS:
+                patch.setattr(owner, name, self._waiting(getattr(owner, name)))
             yield
         self.waits += strict.counts["waited"] - waited

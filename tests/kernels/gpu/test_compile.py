@@ -1,6 +1,6 @@
 """The CUDA kernels compile with CuPy's options, without a device: no warnings, nothing spilled, no subnormal flushed.
 
-`pytest -s` shows what the assembler says of each: docs/gpu.md has the figures. The oldest and the newest architecture get a part
+`pytest -s` shows what the assembler says of each. The oldest and the newest architecture get a part
 of the kernels each; with DECENTRAL_TEST_ARCHS="70 75 80 86 89 90", each of these gets all.
 """
 

@@ -1,9 +1,5 @@
-"""A user's training loop on the stand-ins for CuPy and `torch.cuda`, with the model on another GPU than the current one.
+"""A user's training loop on the stand-in of torch_cuda.py, with the model on another GPU than the current one."""
 
-The tensors lie on the CPU and are treated as if they were on a GPU. No real device has run this.
-"""
-
-import gc
 from contextlib import nullcontext
 from functools import partial
 
@@ -13,107 +9,166 @@ import pytest
 from decentral import kernels
 from decentral.errors import ConfigError
 from decentral.kernels import gpu
-from tests.kernels.gpu import strict, torch_cuda
-from tests.torch.models import RANK, joined, row, seeded, torch, train
+from decentral.neighborhood.ranks import Ranks
+from tests.torch.models import RANK, batch, joined, nn, row, seeded, torch, train
+
+# isort: split
+# The import above skips this file if PyTorch is missing.
+from tests.kernels.gpu import step_costs, strict
+from tests.kernels.gpu.torch_cuda import DEVICE, Stream
 
 pytestmark = pytest.mark.mpi
+SGD = partial(torch.optim.SGD, momentum=0.9)
 METHODS = {
     "pairs": {"algorithm": "pairs"},
     "pairs with delay": {"algorithm": "pairs", "delay": True},
-    "pairs with overlap": {"algorithm": "pairs", "overlap": True},
     "primal-dual": {"algorithm": "primal-dual"},
     "primal-dual with delay": {"algorithm": "primal-dual", "delay": True},
+    "primal-dual with overlap": {"algorithm": "primal-dual", "overlap": True},
     "admm": {"algorithm": "lt-admm-cc", "compressor": "quantize:7"},
+    "published admm": {"algorithm": "lt-admm-cc", "compressor": "eden:2", "published": True},
     "top-k": {"algorithm": "choco-sgd", "compressor": {"name": "top-k", "fraction": 0.05}},
+}
+SCRIPTS = {
+    "fused AdamW": {"algorithm": "pairs", "optimizer": partial(torch.optim.AdamW, fused=True)},
+    "bfloat16": {"algorithm": "pairs", "optimizer": partial(torch.optim.AdamW, foreach=True), "dtype": torch.bfloat16},
+    "elastic": {"algorithm": "pairs", "optimizer": SGD, "on_loss": "continue"},
+    # Adam's gains are sums, which C and CUDA add in different orders. In float32, primal-dual shows that rounding.
+    "primal-dual": {"algorithm": "primal-dual", "delay": True, "dtype": torch.float64},
+    "primal-dual with SGD": {"algorithm": "primal-dual", "delay": True, "optimizer": SGD},
+    "lead": {"algorithm": "lead", "compressor": "quantize:7"},
 }
 
 
-@pytest.fixture
-def move_to_gpu(emulator, monkeypatch):
-    """A function after which all tensors count as being on a GPU. It returns the stand-in for `torch.cuda`."""
-
-    def move():
-        cupy = strict.Cupy(emulator)
-        monkeypatch.setattr(gpu, "cupy", lambda: cupy)
-        monkeypatch.setattr(kernels, "device", None)
-        monkeypatch.setattr(kernels, "disabled", False)
-        return torch_cuda.install(cupy, monkeypatch)
-
-    gpu.kernel.cache_clear()
-    yield move
-    gc.collect()  # arrays return their memory to the stand-in
-    gpu.kernel.cache_clear()
+def loss_of(model):
+    weight = next(model.parameters())
+    return lambda step: (model(batch(step).to(weight.device, weight.dtype)) - RANK).square().mean()
 
 
-def trained(keys, before_step=lambda step: None):
-    model = seeded().double()
+def trained(device, keys, before_step=lambda step: None):
+    """Return this rank's own weights after six steps."""
+    model = seeded().to(device, torch.float64)
     optimizer, peers = joined(model, lr=0.001, **keys)
     with peers:
         for step in range(6):
             if step == 2:
                 peers.load_state_dict(peers.state_dict())
             before_step(step)
-            train(model, optimizer, step + 1, step)
+            train(model, optimizer, step + 1, step, loss_of(model))
+    return row(model).cpu().numpy()
+
+
+def trained_alone():
+    model = seeded().double()
+    train(model, torch.optim.AdamW(model.parameters(), lr=0.001), 6)
     return row(model).numpy()
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_a_loop_on_any_gpu_and_stream_has_the_numbers_of_the_cpu(move_to_gpu, monkeypatch, method):
+def test_a_loop_on_any_gpu_and_stream_has_the_numbers_of_the_cpu(on_gpu, method):
     """Only packed bytes leave the device, and the script's own settings of PyTorch and CuPy stay as they are."""
-    expected = trained(METHODS[method])
-    cuda, moved = move_to_gpu(), []
-    streams = [cuda.stream, torch_cuda.Stream(7), torch_cuda.Stream(8)]
-    get, give = strict.ndarray.get, strict.Cupy.asarray
+    expected = trained("cpu", METHODS[method])
+    moved = []
+    with on_gpu() as cuda, pytest.MonkeyPatch.context() as patch:
+        streams = [cuda.stream, Stream(7), Stream(8)]
+        get = strict.ndarray.get
+        give = strict.Cupy.asarray
 
-    def before_step(step):
-        assert (cuda.current, cuda.cupy.used, cuda.cupy_stream, cuda.cupy_allocator) == (0, 0, 0, None)
-        cuda.stream = streams[step % 3]
-        if step == 4:
-            monkeypatch.setattr(strict.ndarray, "get", lambda a, **how: moved.append(a.nbytes) or get(a, **how))
-            monkeypatch.setattr(strict.Cupy, "asarray", staticmethod(lambda a: moved.append(a.nbytes) or give(a)))
+        def before_step(step):
+            assert (cuda.current, cuda.cupy.used, cuda.cupy_stream, cuda.cupy_allocator) == (0, 0, 0, None)
+            cuda.stream = streams[step % 3]
+            if step == 4:
+                patch.setattr(strict.ndarray, "get", lambda a, **how: moved.append(a.nbytes) or get(a, **how))
+                patch.setattr(strict.Cupy, "asarray", staticmethod(lambda a: moved.append(a.nbytes) or give(a)))
 
-    found = trained(METHODS[method], before_step)
-    assert np.quantile(np.abs(expected - found), 0.9) < 1e-8
+        found = trained(DEVICE, METHODS[method], before_step)
+    np.testing.assert_array_equal(found, expected)
+    assert np.abs(found - trained_alone()).max() > 1e-4
     assert moved and max(moved) < expected.nbytes / 4
 
 
-def test_the_memory_of_an_exchange_comes_from_pytorch_and_returns_to_it(move_to_gpu):
-    cuda = move_to_gpu()
-    trained(METHODS["pairs"])
-    gc.collect()
+def normalized_network():
+    return nn.Sequential(nn.Linear(4, 64), nn.BatchNorm1d(64), nn.Tanh(), nn.Linear(64, 3))
+
+
+def run_script(device, folder, dtype=torch.float32, **keys):
+    """Train, evaluate and save in two jobs, the second of which resumes. Return all that the script sees."""
+    seen = []
+    for end in 2, 4:
+        model = seeded(normalized_network, seed=RANK).to(device, dtype)
+        optimizer, peers = joined(model, lr=0.001, **keys)
+        with peers:
+            begin = peers.resume(folder, optimizer)
+            assert begin == end - 2
+            train(model, optimizer, end, begin, loss_of(model))
+            seen += [row(model), row(peers.average()), peers.mean(model[1].running_mean)]
+            with peers.averaged():
+                seen += [row(model), model[1].running_var.clone()]
+            peers.save(folder, optimizer, done=end)
+    assert {t.device for t in seen} == {torch.device(device)}
+    return torch.cat(seen).cpu().numpy()
+
+
+@pytest.mark.parametrize("script", SCRIPTS)
+def test_saving_resuming_and_averaging_have_the_numbers_of_the_cpu(on_gpu, tmp_path, script):
+    folder = Ranks.start().all_gather(str(tmp_path))[0]
+    expected = run_script("cpu", f"{folder}/cpu", **SCRIPTS[script])
+    with on_gpu() as cuda:
+        found = run_script(DEVICE, f"{folder}/gpu", **SCRIPTS[script])
+    np.testing.assert_array_equal(found, expected)
+    assert cuda.counts["work"] > 0
+
+
+@pytest.mark.parametrize("method", ["pairs with delay", "primal-dual", "published admm"])
+def test_without_cupy_the_cpu_exchanges_the_model(on_gpu, capfd, method):
+    expected = trained("cpu", METHODS[method])
+    with on_gpu() as cuda, pytest.MonkeyPatch.context() as patch:
+        patch.setattr("decentral.torch.tensors._has_cupy", lambda: False)
+        found = trained(DEVICE, METHODS[method])
+    np.testing.assert_array_equal(found, expected)
+    assert cuda.counts["work"] == 0
+    if RANK == 0:
+        assert "cuda:1" in capfd.readouterr().err
+
+
+def test_the_memory_of_an_exchange_comes_from_pytorch_and_returns_to_it(on_gpu):
+    with on_gpu() as cuda:
+        trained(DEVICE, METHODS["pairs"])
     assert cuda.counts["allocations"] > 0 and not cuda.allocated
 
 
-def test_joined_pieces_give_the_bits_of_the_cpu(move_to_gpu, monkeypatch):
-    monkeypatch.setattr("decentral.torch.parameters.PIECE", 256)
-    monkeypatch.setattr("decentral.torch.engines.buckets.BUCKET", 768)
-    keys = {"algorithm": "pairs", "optimizer": partial(torch.optim.SGD, momentum=0.9)}
-    expected = trained(keys)
-    move_to_gpu()
-    assert trained(keys).tobytes() == expected.tobytes()
+def test_joined_pieces_give_the_bits_of_the_cpu(on_gpu, monkeypatch):
+    for suffix in "", "_ON_GPU":
+        monkeypatch.setattr(f"decentral.torch.parameters.PIECE{suffix}", 256)
+        monkeypatch.setattr(f"decentral.torch.engines.buckets.BUCKET{suffix}", 768)
+    keys = {"algorithm": "pairs", "optimizer": SGD}
+    expected = trained("cpu", keys)
+    with on_gpu():
+        assert trained(DEVICE, keys).tobytes() == expected.tobytes()
 
 
-def test_a_step_has_few_launches_and_waits(move_to_gpu, monkeypatch):
-    from tests.kernels.gpu import step_costs
-
-    model, cuda = step_costs.scaled_model(monkeypatch), move_to_gpu()
+def test_a_step_has_few_launches_and_waits(on_gpu, monkeypatch):
+    model = step_costs.scaled_model(monkeypatch)
     costs = step_costs.Costs(monkeypatch)
-    optimizer, peers = joined(model, lr=0.001, algorithm="pairs")
-    kernels.device.functions = gpu  # the self-check waits at the first call of each kernel
     generator = torch.Generator().manual_seed(RANK)
-    with peers:
-        for context in nullcontext(), costs.counting(cuda):  # the first step also compares the ranks' weights
-            for p in model:
-                p.grad = torch.randn(p.shape, generator=generator)
-            with context:
-                optimizer.step()
-        launches, waits = costs.launches.total(), costs.waits
+    with on_gpu() as cuda:
+        optimizer, peers = joined(model.to(DEVICE), lr=0.001, algorithm="pairs")
+        kernels.device.functions = gpu  # the self-check waits at the first call of each kernel
+        with peers:
+            for context in nullcontext(), costs.counting(cuda):  # the first step also compares the ranks' weights
+                for p in model:
+                    p.grad = torch.randn(p.shape, generator=generator).to(DEVICE)
+                with context:
+                    optimizer.step()
+            launches = costs.launches.total()
     assert len(model) == 146 and len(model) < launches < 2400
-    assert 0 < waits <= 8  # there are 48 buckets
+    assert 0 < costs.waits <= 8  # there are 48 buckets
 
 
-def test_primal_dual_refuses_a_model_on_two_gpus(move_to_gpu, monkeypatch):
-    move_to_gpu()
-    monkeypatch.setattr("decentral.torch.tensors.gpu_of", lambda t: t.dim() - 1)
-    with pytest.raises(ConfigError, match="needs the model on one GPU, but it is on cuda:0 and cuda:1"):
-        joined(seeded(), algorithm="primal-dual")
+@pytest.mark.parametrize("method", ["pairs", "primal-dual"])
+def test_a_model_on_two_gpus_is_refused(on_gpu, method):
+    with on_gpu():
+        model = seeded().to(DEVICE)
+        model[0].to("cuda:0")
+        with pytest.raises(ConfigError, match="spread over cuda:0, cuda:1: give each rank one GPU"):
+            joined(model, algorithm=method)

@@ -25,7 +25,7 @@ from decentral.kernels import gpu
 from decentral.neighborhood.ranks import Ranks
 from decentral.random import Key, Purpose
 from decentral.self_check import gpu_fallback, gpu_kernels, gpu_samples
-from tests.kernels.gpu import plain, strict, torch_cuda
+from tests.kernels.gpu import plain, strict
 
 QUANTIZE = {"name": "quantize", "bits": 7}
 COMPRESSORS = (
@@ -297,20 +297,22 @@ def test_the_command_says_what_is_missing():
 
 
 @pytest.mark.mpi
-def test_a_training_loop_checks_its_kernels(cupy, monkeypatch, capsys):
+def test_a_training_loop_checks_its_kernels(cupy, capsys):
     """Rank 1 has no working kernel, and all ranks end with the bits that they have with the kernels."""
-    from tests.torch.models import joined, row, seeded, train
+    pytest.importorskip("torch", reason="PyTorch is not installed")
+    from tests.kernels.gpu import torch_cuda
+    from tests.torch.models import batch, joined, row, seeded, train
 
-    ends, broken = [], Ranks.start().rank == 1
-    for faults in {}, {"": "compile"} if broken else {}:
+    def trained(faults):
         cupy(faults)
-        monkeypatch.setattr(kernels, "device", None)
-        model = seeded()
-        with monkeypatch.context() as patch:
-            torch_cuda.install(gpu.cupy(), patch)
+        with torch_cuda.installed(gpu.cupy()):
+            model = seeded().to(torch_cuda.DEVICE)
             optimizer, peers = joined(model, lr=0.001)
             with peers:
-                train(model, optimizer, 3)
-        ends.append(row(model).numpy().tobytes())
-    assert ends[0] == ends[1] and capsys.readouterr().err.count("does not compile") == broken
-    assert ("pull" in kernels.device.functions.record["fallback"]) == broken
+                train(model, optimizer, 3, loss=lambda step: model(batch(step).to(torch_cuda.DEVICE)).square().mean())
+            assert ("pull" in kernels.device.functions.record["fallback"]) == bool(faults)
+        return row(model).numpy().tobytes()
+
+    broken = Ranks.start().rank == 1
+    assert trained({}) == trained({"": "compile"} if broken else {})
+    assert capsys.readouterr().err.count("does not compile") == broken

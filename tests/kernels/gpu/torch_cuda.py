@@ -1,19 +1,32 @@
-"""What stands for `torch.cuda` beside the stand-in for CuPy. All tensors lie on the CPU, and are treated as if they were on GPU 1.
+"""A stand-in for PyTorch with a GPU: `torch.cuda`, the tensors of cuda_tensors.py, and the CuPy of strict.py.
 
-The current device is 0. Any work of CuPy is refused unless it is on GPU 1, on PyTorch's current stream, and with PyTorch's allocator.
+Tests use it through the fixture `on_gpu`:
+
+    with on_gpu() as cuda:
+        model.to("cuda:1")
+
+The current device is 0. Any work of CuPy is refused unless it is on GPU 1, on PyTorch's current stream, and with
+PyTorch's allocator. Only decentral/torch/gpus.py sees this `torch.cuda`.
 """
 
 from __future__ import annotations
 
+import gc
 import weakref
 from collections import Counter, defaultdict
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 
-from tests.kernels.gpu import strict
+import pytest
+import torch
+
+from decentral import kernels
+from decentral.kernels import gpu
+from tests.kernels.gpu import cuda_tensors, strict
 
 GPU = 1
+DEVICE = torch.device("cuda", GPU)
 
 
 @contextmanager
@@ -120,10 +133,26 @@ class Reusable:
         self.entered.pop().__exit__(None, None, None)
 
 
-def install(cupy, monkeypatch):
+@contextmanager
+def installed(cupy):
+    """Provide a GPU within the block, with `cupy` in the place of CuPy, and yield its `Cuda`."""
+    with pytest.MonkeyPatch.context() as patch, cuda_tensors.labelled():
+        patch.setattr(gpu, "cupy", lambda: cupy)
+        patch.setattr(kernels, "device", None)
+        patch.setattr(kernels, "disabled", False)
+        gpu.kernel.cache_clear()
+        try:
+            yield _connect(cupy, patch)
+        finally:
+            gc.collect()  # Arrays return their memory to the stand-in.
+            gpu.kernel.cache_clear()
+
+
+def _connect(cupy, monkeypatch):
     """Give the stand-in for CuPy devices, streams and allocators, and put a `Cuda` in the place of `torch.cuda`."""
     cuda = Cuda(cupy)
-    empty, from_dlpack = cupy.empty, cupy.from_dlpack
+    empty = cupy.empty
+    from_dlpack = torch.from_dlpack
 
     def device(number=None):
         context = Reusable(cupy, "used", number)
@@ -138,9 +167,15 @@ def install(cupy, monkeypatch):
         return SimpleNamespace(malloc=allocate)
 
     def exported(tensor):
-        if cuda.current != GPU:
+        if not tensor.is_cuda:
+            raise TypeError("CPU arrays cannot be directly imported to CuPy")
+        if cuda.current != tensor.device.index:
             raise BufferError("Can't export tensors on a different CUDA device index")
-        return from_dlpack(tensor)
+        return strict.ndarray(cuda_tensors.host_array(tensor))
+
+    def imported(array):
+        device = DEVICE if isinstance(array, strict.ndarray) else cuda_tensors.CPU
+        return cuda_tensors.set_label(from_dlpack(array), device)
 
     def checked(owner, name, check):
         function = getattr(owner, name)
@@ -159,6 +194,6 @@ def install(cupy, monkeypatch):
         checked(strict.ndarray, name, cuda.check)
     monkeypatch.setattr("decentral.torch.gpus.cuda", cuda)
     monkeypatch.setattr("decentral.torch.gpus._streams", defaultdict(dict))
-    monkeypatch.setattr("decentral.torch.tensors.on_device", lambda t: True)
-    monkeypatch.setattr("decentral.torch.tensors.gpu_of", lambda t: GPU)
+    monkeypatch.setattr("decentral.torch.tensors._has_cupy", lambda: True)
+    monkeypatch.setattr(torch, "from_dlpack", imported)
     return cuda
