@@ -85,6 +85,7 @@ nav:
   - Internals:
       - internals/architecture.md
       - internals/transport.md
+      - internals/membership.md
       - internals/reproducibility.md
       - internals/run-folder.md
       - internals/autotune.md
