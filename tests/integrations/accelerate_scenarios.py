@@ -12,6 +12,7 @@ from torch.utils.data import DataLoader, TensorDataset
 
 from decentral.integrations.accelerate import Accelerator
 from decentral.launcher import launched_rank
+from tests.integrations.comparisons import NO_EXCHANGE
 from tests.integrations.hugging_face import die_on_rank_1, record, refusal, run_example, weights
 
 
@@ -20,7 +21,7 @@ def make_model():
 
 
 class Loop:
-    """A regression with accumulation, clipping, dropout and a schedule."""
+    """A regression with accumulation, clipping, dropout and a schedule. The targets of two ranks differ by 2."""
 
     def __init__(self, kind, folder, numbered=False, scaler=None, sgd=False, **keywords):
         self.accelerator = kind(
@@ -32,13 +33,16 @@ class Loop:
         self.accelerator.scaler = scaler
         set_seed(0)
         x = torch.randn(256, 8)
-        loader = DataLoader(TensorDataset(x, x.sum(1, keepdim=True) + torch.randn(256, 1)), 8, shuffle=True)
+        offset = 2 * self.accelerator.process_index + 1 - self.accelerator.num_processes
+        y = x.sum(1, keepdim=True) + torch.randn(256, 1) + offset
+        loader = DataLoader(TensorDataset(x, y), 8, shuffle=True)
         model = make_model()
         optimizer = (torch.optim.SGD if sgd else torch.optim.AdamW)(model.parameters(), lr=2e-2)
         schedule = torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.99)
         prepared = self.accelerator.prepare(model, optimizer, loader, schedule)
         self.model, self.optimizer, self.loader, self.schedule = prepared
         self.seen, self.losses, self.own = [], [], {}
+        self.start = weights(self.model)
 
     def epoch(self, number):
         self.loader.set_epoch(number)
@@ -67,7 +71,7 @@ class Loop:
 
     def record(self, scenario, **more):
         wrapper = type(self.model).__name__
-        record(scenario, seen=self.seen, losses=self.losses, own=self.own, wrapper=wrapper, **more)
+        record(scenario, seen=self.seen, losses=self.losses, start=self.start, own=self.own, wrapper=wrapper, **more)
 
 
 def export(loop):
@@ -108,19 +112,24 @@ def several_models():
     lone_step = refusal(optimizers[1].step)
     optimizers = accelerator.prepare(*optimizers)
     accelerator.prepare(second)
+    start = [weights(model) for model in models]
     for _ in range(4):
         accelerator.backward(third(second(first(torch.randn(8, 4)))).square().mean())
         for optimizer in optimizers:
             optimizer.step()
             optimizer.zero_grad()
     joined = sorted((len(peers.parameters), peers.steps, peers.every) for peers in accelerator.all_peers)
+    own = [weights(model) for model in models]
     accelerator.free_memory()
-    record("several", joined=joined, lone_step=lone_step, end=weights(torch.nn.ModuleList(models)))
+    record(
+        "several", joined=joined, lone_step=lone_step, start=start, own=own, end=weights(torch.nn.ModuleList(models))
+    )
 
 
 def first_job():
     for name, kind in ("sgd_ddp", accelerate.Accelerator), ("sgd", Accelerator):
         Loop(kind, name, sgd=True).run(range(4)).record(name)
+    Loop(Accelerator, "sgd_control", sgd=True, join=NO_EXCHANGE).run(range(4)).record("sgd_control")
     Loop(accelerate.Accelerator, "ddp").run(range(4), save="ddp/{}").record("ddp")
     loop = Loop(Accelerator, "whole", log_with="tensorboard")
     loop.accelerator.init_trackers("events")
@@ -132,6 +141,10 @@ def first_job():
     loop.accelerator.load_state("ddp/1")
     loaded = weights(loop.model)
     loop.run([2, 3]).record("from_ddp", loaded=loaded)
+    for name, arguments in ("from_ddp_fresh", {}), ("from_ddp_control", NO_EXCHANGE):
+        loop = Loop(Accelerator, name, join=arguments)
+        loop.accelerator.load_state("ddp/1")
+        loop.run([2, 3]).record(name)
 
     Path("same").mkdir(exist_ok=True)
     Path("same/notes.txt").write_text("mine")

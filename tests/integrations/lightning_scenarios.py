@@ -28,6 +28,7 @@ from torch.utils.data import DataLoader, TensorDataset
 from decentral.errors import ConfigError
 from decentral.integrations.lightning import DecentralStrategy
 from decentral.launcher import launched_rank
+from tests.integrations.comparisons import NO_EXCHANGE
 
 RANK = launched_rank()
 EXAMPLE = Path(__file__).parents[2] / "launch" / "examples" / "lightning_strategy.py"
@@ -35,8 +36,8 @@ X = torch.randn(64, 8, generator=torch.Generator().manual_seed(0))
 DATA = TensorDataset(torch.arange(64), X, X[:, :2] - X[:, 2:4])
 
 
-def loader():
-    return DataLoader(DATA, batch_size=4)
+def loader(batch_size=4):
+    return DataLoader(DATA, batch_size)
 
 
 def row(module):
@@ -106,9 +107,22 @@ class TwoOptimizers(Model):
         return [torch.optim.Adam(self.net[0].parameters(), 0.02), torch.optim.SGD(self.net[3].parameters(), 0.05, 0.5)]
 
 
-class WithSGD(Model):
+class Unequal(Model):
+    """Rank 1 has other targets and three times the weight, so the mean of the ranks' optima is not optimal."""
+
+    def loss(self, batch):
+        indices, inputs, targets = batch
+        return (0.5 + RANK) * super().loss((indices, inputs, targets + 2 * RANK))
+
+
+class UnequalWithSGD(Unequal):
     def configure_optimizers(self):
         return torch.optim.SGD(self.net.parameters(), lr=0.05)
+
+
+class Halted(Model):
+    def on_load_checkpoint(self, checkpoint):
+        checkpoint["optimizer_states"][0]["param_groups"][0]["lr"] = 0.0
 
 
 class Overflowing(Model):
@@ -132,7 +146,7 @@ def make_trainer(*callbacks, strategy=None, **arguments):
 
 def fit(*callbacks, model=Model, ckpt_path=None, **arguments):
     trainer = make_trainer(*callbacks, **arguments)
-    trainer.fit(model(), loader(), loader(), ckpt_path=ckpt_path)
+    trainer.fit(model(), loader(), loader(batch_size=16), ckpt_path=ckpt_path)
     return trainer
 
 
@@ -141,12 +155,27 @@ def record(name, trainer, **more):
     torch.save(module.seen | {"end": row(module.net), "steps": trainer.global_step} | more, f"{name}-{RANK}.pt")
 
 
+STRATEGIES = {
+    "ddp": lambda: DDPStrategy(cluster_environment=TorchElasticEnvironment()),
+    "ours": DecentralStrategy,
+    "control": lambda: DecentralStrategy(**NO_EXCHANGE),
+}
+
+
+def unequal_data():
+    for name, strategy in STRATEGIES.items():
+        record(f"sgd_{name}", fit(model=UnequalWithSGD, strategy=strategy(), devices=2))
+        checkpoint = ModelCheckpoint(f"adam_{name}", "{epoch}", every_n_epochs=5)
+        arguments = {"model": Unequal, "devices": 2, "max_epochs": 8}
+        record(f"adam_{name}", fit(checkpoint, strategy=strategy(), **arguments))
+        record(f"from_ddp_{name}", fit(ckpt_path="adam_ddp/epoch=4.ckpt", strategy=strategy(), **arguments))
+
+
 def against_ddp():
-    strategies = {"ours": DecentralStrategy, "ddp": lambda: DDPStrategy(cluster_environment=TorchElasticEnvironment())}
-    for name, strategy in strategies.items():
+    for name in "ours", "ddp":
         trainer = fit(
             ModelCheckpoint(name, "{epoch}", save_top_k=-1),
-            strategy=strategy(),
+            strategy=STRATEGIES[name](),
             devices=2,
             logger=TensorBoardLogger("logs", name),
             log_every_n_steps=2,
@@ -155,8 +184,8 @@ def against_ddp():
             max_epochs=6,
         )
         record(name, trainer)
-        record(f"sgd_{name}", fit(model=WithSGD, strategy=strategy(), devices=2, max_epochs=2))
-    record("from_ddp", fit(ckpt_path="ddp/epoch=2.ckpt", accumulate_grad_batches=2, max_epochs=6))
+    trainer = fit(model=Halted, ckpt_path="ours/epoch=2.ckpt", max_epochs=4)
+    record("halted", trainer, exchanges=trainer.strategy.peers.steps)
 
 
 def best_and_second_fit():
@@ -194,6 +223,7 @@ def variants():
     record("saved_inside", fit(saving))
     record("swapped", fit(LambdaCallback(on_validation_start=negate, on_validation_end=negate)))
     record("whole", fit())
+    record("whole_control", fit(strategy=DecentralStrategy(**NO_EXCHANGE)))
 
 
 def negate(trainer, module):
@@ -217,6 +247,7 @@ def killed():
 
 def first_job():
     against_ddp()
+    unequal_data()
     best_and_second_fit()
     variants()
     runpy.run_path(str(EXAMPLE), run_name="__main__")

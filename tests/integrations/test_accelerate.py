@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from decentral.launcher import launched
+from tests.integrations.comparisons import assert_losses_follow, assert_weights_follow
 from tests.runner.test_ranks import MPIRUN, ours
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -33,12 +34,13 @@ def flat(state):
     return torch.cat([state[f"{layer}.{name}"].flatten() for layer in (0, 3) for name in ("weight", "bias")])
 
 
-def test_samples_and_loss_are_those_of_ddp(jobs):
+def test_samples_losses_and_weights_are_those_of_ddp(jobs):
     """SGD shows a wrong scale of the gradient, which Adam would hide."""
-    for ddp, own in zip(jobs["sgd_ddp"], jobs["sgd"], strict=True):
+    for ddp, own, alone in zip(jobs["sgd_ddp"], jobs["sgd"], jobs["sgd_control"], strict=True):
         assert (ddp["wrapper"], own["wrapper"]) == ("DistributedDataParallel", "Sequential")
         assert torch.equal(torch.stack(ddp["seen"]), torch.stack(own["seen"]))
-        assert own["losses"] == pytest.approx(ddp["losses"], rel=0.03)
+        assert_losses_follow(own["losses"], ddp["losses"], alone["losses"], within=0.03)
+        assert_weights_follow(own["own"][3], ddp["own"][3], alone["own"][3], start=ddp["start"], within=0.03)
         assert own["losses"][-1] < own["losses"][0] / 2
     assert not torch.equal(*(torch.stack(own["seen"]) for own in jobs["whole"]))
 
@@ -66,8 +68,10 @@ def test_one_process_loads_the_mean_model(jobs, alone):
     loop = Loop(accelerate.Accelerator if alone else Accelerator, str(jobs.folder), cpu=True)
     loop.accelerator.load_state(jobs.folder / "whole/1")
     torch.testing.assert_close(weights(loop.model), mean_at(jobs["whole"], 1))
-    assert loop.run([2]).losses[0] / 2 < jobs["whole"][0]["losses"][1]  # it has twice the batches
+    resumed_loss = loop.run([2]).losses[0]
     loop.accelerator.free_memory()
+    untrained = Loop(accelerate.Accelerator, str(jobs.folder), cpu=True)
+    assert resumed_loss < untrained.run([2]).losses[0] / 2
 
 
 def test_tensorboard_has_each_event_once(jobs):
@@ -110,9 +114,19 @@ def test_load_finishes_a_save_that_ended_while_its_files_were_moved(jobs, tmp_pa
 def test_checkpoint_of_ddp_resumes_also_over_stale_states(jobs):
     for ddp, resumed, overwritten in zip(jobs["ddp"], jobs["from_ddp"], jobs["overwritten"], strict=True):
         assert torch.equal(resumed["loaded"], ddp["own"][1])
-        assert resumed["losses"][-2:] == pytest.approx(ddp["losses"][-2:], rel=0.1)
         assert torch.equal(overwritten["end"], ddp["own"][0])
     assert "was changed after the ranks saved their states" in jobs.err
+
+
+def test_each_rank_follows_ddp_from_its_checkpoint(jobs):
+    for runs in zip(jobs["from_ddp_fresh"], jobs["ddp"], jobs["from_ddp_control"], strict=True):
+        assert_losses_follow(*(run["losses"][-2:] for run in runs), within=0.02)
+        assert_weights_follow(*(run["own"][3] for run in runs), start=runs[0]["start"], within=0.08)
+
+
+def test_checkpoint_of_ddp_discards_the_duals_of_earlier_steps(jobs):
+    for trained_before, fresh in zip(jobs["from_ddp"], jobs["from_ddp_fresh"], strict=True):
+        assert torch.equal(trained_before["own"][3], fresh["own"][3])
 
 
 def test_all_ranks_skip_a_step_that_overflows_on_one(jobs):
@@ -125,7 +139,10 @@ def test_models_are_joined_with_their_optimizers_in_any_order(jobs):
     for result in jobs["several"]:
         assert result["joined"] == [(2, 4, 2), (4, 4, 2)]
         assert "would train each rank's model alone" in result["lone_step"]
-    assert torch.equal(*(result["end"] for result in jobs["several"]))
+    first, second = jobs["several"]
+    assert torch.equal(first["end"], second["end"])
+    for start, own, other in zip(first["start"], first["own"], second["own"], strict=True):
+        assert torch.dist(own, other) < 0.1 * torch.dist(own, start)
 
 
 def test_refusals(jobs):

@@ -13,6 +13,7 @@ import pytest
 
 from decentral.errors import ConfigError
 from decentral.launcher import launched
+from tests.integrations.comparisons import assert_losses_follow, assert_weights_follow
 from tests.runner.test_ranks import MPIRUN, environment, mpirun, ours
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -67,17 +68,36 @@ def assert_same_training(ranks, others):
         assert torch.equal(one["end"], other["end"])
 
 
-def test_samples_and_loss_are_those_of_ddp(jobs):
+def test_samples_are_those_of_ddp(jobs):
     for one, ddp in zip(jobs.seen("ours"), jobs.seen("ddp"), strict=True):
         assert len(one["samples"]) == 6 * 32
         assert one["samples"] == ddp["samples"]
-        # Adam's second moment keeps more noise than under all-reduce, so its first steps are shorter.
-        assert one["losses"] == pytest.approx(ddp["losses"], rel=0.3)
         assert one["losses"][-1] < one["losses"][0] / 4
 
 
-def test_sgd_follows_ddp_closely(jobs):
-    assert jobs.seen("sgd_ours")[0]["losses"] == pytest.approx(jobs.seen("sgd_ddp")[0]["losses"], rel=0.02)
+def compared(jobs, scenario):
+    """Yield, for each rank, what it has seen with our strategy, with DDP, and without exchanges."""
+    yield from zip(*(jobs.seen(f"{scenario}_{name}") for name in ("ours", "ddp", "control")), strict=True)
+
+
+def test_each_rank_follows_ddp_with_sgd_on_unequal_data(jobs):
+    for runs in compared(jobs, "sgd"):
+        assert_losses_follow(*(run["losses"] for run in runs), within=0.005)
+        assert_weights_follow(*(run["own"][-1] for run in runs), start=runs[0]["validated"][0], within=0.05)
+
+
+@pytest.mark.parametrize("scenario", ["adam", "from_ddp"])
+def test_adam_follows_the_loss_of_ddp_on_unequal_data_also_from_its_checkpoint(jobs, scenario):
+    """Adam's second moment keeps more noise than under all-reduce, so its first steps are shorter than those of DDP."""
+    for runs in compared(jobs, scenario):
+        assert_losses_follow(*(run["losses"] for run in runs), within=0.05)
+    assert disagreement(jobs.seen(f"{scenario}_ours")) < 0.1 * disagreement(jobs.seen(f"{scenario}_control"))
+
+
+def disagreement(ranks):
+    """Return the distance between the own weights of the two ranks after the last step."""
+    first, second = ranks
+    return torch.dist(first["own"][-1], second["own"][-1])
 
 
 def test_metrics_are_reduced(jobs):
@@ -90,7 +110,7 @@ def test_metrics_are_reduced(jobs):
 def test_validation_and_result_are_the_mean_model(jobs, name):
     first, second = jobs.seen(name)
     mean = (first["own"][-1] + second["own"][-1]) / 2
-    assert 0 < (first["own"][-1] - mean).norm() < 0.2 * (mean - first["validated"][0]).norm()
+    assert 0 < disagreement(jobs.seen(name)) < 0.25 * disagreement(jobs.seen("whole_control"))
     assert torch.equal(first["end"], second["end"])
     for weights in first["end"], first["validated"][-1], second["validated"][-1]:
         torch.testing.assert_close(weights, mean)
@@ -174,10 +194,17 @@ def test_resume_through_a_link_finds_the_states(jobs):
     assert not [line for line in ours(jobs.first[2]) if "warning" in line]
 
 
+def test_learning_rate_from_on_load_checkpoint_wins_over_the_states(jobs):
+    """The hook sets it to 0, so the mean model stays that of the checkpoint."""
+    for one in jobs.seen("halted"):
+        assert one["exchanges"] == 12 + 8
+        torch.testing.assert_close(one["end"], jobs.weights("ours/epoch=2.ckpt"))
+
+
 def test_resume_without_states(jobs):
-    first, second = jobs.seen("from_ddp")
+    first, second = jobs.seen("from_ddp_ours")
     assert torch.equal(first["end"], second["end"])
-    assert first["losses"][-3:] == pytest.approx(jobs.seen("ddp")[0]["losses"][3:], rel=0.25)
+    assert len(first["samples"]) == 3 * 32
     assert jobs.seen("from_after_fit")[0]["steps"] == 40
     assert torch.equal(jobs.seen("copied")[0]["end"], jobs.weights("ours/epoch=5.ckpt"))
     assert "is missing, so all ranks continue from" in jobs.alone.stderr

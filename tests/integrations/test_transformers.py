@@ -10,6 +10,7 @@ import sys
 import pytest
 
 from decentral.launcher import launched
+from tests.integrations.comparisons import assert_losses_follow, assert_weights_follow
 from tests.runner.test_ranks import MPIRUN, environment, ours
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -36,6 +37,10 @@ def mean_at(results, step):
     return (results[0]["own"][step] + results[1]["own"][step]) / 2
 
 
+def disagreement(results):
+    return torch.dist(results[0]["own"][16], results[1]["own"][16])
+
+
 def load(folder):
     from transformers import GPT2LMHeadModel
 
@@ -46,23 +51,30 @@ def checkpoints(folder):
     return sorted(path.name for path in folder.glob("*checkpoint-*"))
 
 
-def test_samples_and_loss_are_those_of_ddp(jobs):
+def test_samples_are_those_of_ddp(jobs):
     for ddp, own in zip(jobs["ddp"], jobs["whole"], strict=True):
         assert (ddp["wrapper"], own["wrapper"]) == ("DistributedDataParallel", "GPT2LMHeadModel")
         assert torch.equal(torch.stack(ddp["seen"]), torch.stack(own["seen"]))
-        for key in "loss", "eval_loss":
-            assert logged(own, key) == pytest.approx(logged(ddp, key), rel=0.08)  # Adam keeps more noise
         assert logged(own, "eval_loss")[-1] < 0.9 * logged(own, "eval_loss")[0]
     assert not torch.equal(*(torch.stack(own["seen"]) for own in jobs["whole"]))
     assert not [line for line in ours(jobs.err) if "warning" in line]
 
 
-def test_mean_gradient_has_the_scale_of_ddp(jobs):
+def test_each_rank_follows_ddp_with_sgd_on_unequal_data(jobs):
+    """SGD shows a wrong scale of the gradient, which Adam would hide."""
     from tests.integrations.trainer_scenarios import make_model
 
     start = weights(make_model())
-    expected, found = (jobs[name][0]["end"] - start for name in ("sgd_ddp", "sgd"))
-    assert (found - expected).norm() < 0.05 * expected.norm()
+    for runs in zip(jobs["sgd_ours"], jobs["sgd_ddp"], jobs["sgd_control"], strict=True):
+        assert_weights_follow(*(run["own"][16] for run in runs), start=start, within=0.02)
+        assert_losses_follow(*(logged(run, "loss") for run in runs), within=0.002)
+
+
+def test_adam_stays_near_the_loss_of_ddp_on_unequal_data(jobs):
+    """Adam's second moment keeps more noise than under all-reduce, so its first steps are shorter than those of DDP."""
+    for runs in zip(jobs["adam_ours"], jobs["adam_ddp"], jobs["adam_control"], strict=True):
+        assert_losses_follow(*(logged(run, "loss") + logged(run, "eval_loss") for run in runs), within=0.08)
+    assert disagreement(jobs["adam_ours"]) < 0.1 * disagreement(jobs["adam_control"])
 
 
 def test_checkpoints_evaluations_and_result_are_the_mean_model(jobs, tmp_path):
@@ -115,9 +127,10 @@ def test_ranks_agree_on_stopping_and_on_the_best_checkpoint(jobs):
 
 
 def test_checkpoint_of_ddp_resumes(jobs):
-    for ddp, resumed in zip(jobs["ddp"], jobs["from_ddp"], strict=True):
+    for ddp, resumed, alone in zip(jobs["adam_ddp"], jobs["from_ddp_ours"], jobs["from_ddp_control"], strict=True):
         assert torch.equal(torch.stack(ddp["seen"][16:]), torch.stack(resumed["seen"]))
-        assert logged(resumed, "eval_loss") == pytest.approx(logged(ddp, "eval_loss"), rel=0.02)
+        assert_losses_follow(*(logged(run, "loss") for run in (resumed, ddp, alone)), within=0.011)
+    assert disagreement(jobs["from_ddp_ours"]) < 0.25 * disagreement(jobs["from_ddp_control"])
 
 
 def test_one_process_resumes_from_the_mean_and_skips_a_half_written_checkpoint(jobs, tmp_path):

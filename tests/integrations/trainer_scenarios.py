@@ -9,6 +9,7 @@ import transformers
 from transformers import GPT2Config, GPT2LMHeadModel, TrainerCallback, TrainingArguments
 
 from decentral.launcher import launched_rank
+from tests.integrations.comparisons import NO_EXCHANGE
 from tests.integrations.hugging_face import die_on_rank_1, record, refusal, run_example, weights
 
 
@@ -77,6 +78,23 @@ def train(scenario, trainer, resume=None, **more):
     )
 
 
+def collate_by_rank(rows):
+    """Give each rank four tokens of its own, so that neither can learn the other's data."""
+    batch = transformers.default_data_collator(rows)
+    tokens = batch["input_ids"] % 4 + 4 * launched_rank()
+    return {"input_ids": tokens, "labels": tokens.masked_fill(batch["labels"] < 0, -100)}
+
+
+def unequal_data(name, kind, **keywords):
+    keywords["data_collator"] = collate_by_rank
+    changes = {"use_cpu": True, "max_grad_norm": 0, "save_steps": 8}
+    train(f"sgd_{name}", make_trainer(kind, f"sgd_{name}", keywords, optim="sgd", **changes))
+    train(f"adam_{name}", make_trainer(kind, f"adam_{name}", keywords, **changes))
+    if name != "ddp":
+        trainer = make_trainer(kind, f"from_ddp_{name}", keywords, **changes)
+        train(f"from_ddp_{name}", trainer, resume="adam_ddp/checkpoint-8")
+
+
 def stop_early(kind):
     """The metric is best at the second evaluation on rank 0, and improves for ever on rank 1."""
     scores = iter([[3, 1, 2, 2, 2, 2, 2, 2], [8, 7, 6, 5, 4, 3, 2, 1]][launched_rank()])
@@ -120,9 +138,9 @@ def first_job():
     trainer.save_model("whole/final")
     trainer.args.output_dir = "again"
     train("again", trainer)
-    train("from_ddp", make_trainer(Trainer, "from_ddp", use_cpu=True), resume="ddp/checkpoint-8")
-    for name, kind in ("sgd_ddp", transformers.Trainer), ("sgd", Trainer):
-        train(name, make_trainer(kind, name, optim="sgd", max_steps=1, max_grad_norm=0))
+    unequal_data("ddp", transformers.Trainer)
+    unequal_data("ours", Trainer)
+    unequal_data("control", Trainer, join=NO_EXCHANGE)
     stop_early(Trainer)
     overflow(Trainer, "overflow", optim="adamw_torch")
     overflow(Trainer, "overflow_fused", optim="adamw_torch_fused", max_grad_norm=0)
