@@ -78,6 +78,13 @@ def loss_on_all_data(model):
         return torch.nn.functional.mse_loss(model(x), y).item()
 
 
+def loss_of_all_reduce(ranks):
+    """Return the loss on all data after 30 steps on the data of these ranks."""
+    model = network()
+    train(model, torch.optim.AdamW(model.parameters(), lr=0.05), range(30), ranks)
+    return loss_on_all_data(model)
+
+
 @contextmanager
 def without_gathering():
     refused = mock.Mock(side_effect=AssertionError("the model was gathered"))
@@ -105,11 +112,14 @@ def check_training(make, folder):
     torch.save(whole(mean), f"{folder}-mean-{RANK}.pt")
     train(model, optimizer, range(25, 30))
     end = whole(model)
+    own_loss = loss_on_all_data(model)
     peers.close(average=True)
 
-    reference = network()
-    train(reference, torch.optim.AdamW(reference.parameters(), lr=0.05), range(30), range(RANKS))
-    assert loss_on_all_data(model) < 1.1 * loss_on_all_data(reference)
+    together = loss_of_all_reduce(range(RANKS))
+    alone = loss_of_all_reduce([0, 1])
+    assert loss_on_all_data(model) < 1.1 * together < alone
+    # At a constant learning rate, the agents' own models scatter around the mean.
+    assert own_loss - together < 0.25 * (alone - together), (own_loss, together, alone)
 
     model, optimizer, peers = begin(make())
     loss_on_all_data(model)
@@ -138,6 +148,7 @@ def more_agents():
         before = loss_on_all_data(model)
         train(model, optimizer, range(25, 35))
         assert loss_on_all_data(peers.average()) < before
+        assert loss_on_all_data(model) < before  # alone, agent 0 would move away from the new data
         peers.close()
 
 

@@ -50,6 +50,13 @@ def distance(model, peers):
     return peers.hood.max(np.array([(row(model) - mean).abs().max().item()]))[0]
 
 
+def spread(model):
+    """The root mean square distance of the ranks' own weights from their mean. Call it after `peers.close`."""
+    from mpi4py import MPI
+
+    return np.linalg.norm(np.std(MPI.COMM_WORLD.allgather(row(model).numpy()), axis=0))
+
+
 def duals(peers):
     """The dual variables of this rank, by parameter and optimizer."""
     return {(dual.parameter.name, label): dual.value.double() for label, dual in peers._training.correction.all()}

@@ -13,6 +13,7 @@ from decentral import algorithms
 from decentral.errors import ConfigError, DivergedError, GraphError
 from decentral.neighborhood import launched
 from tests.cases import ANYWHERE
+from tests.torch.models import spread
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 pytest.importorskip("greenlet", reason="greenlet is not installed")
@@ -187,6 +188,12 @@ def test_a_loader_that_ends_earlier_stops_nobody(name: str, rank: int) -> None:
             pull(model, rank, step)
             peers.step()
     assert peers.steps == 2 * (5 + 4 * (RANKS - 1)) + 10
+    alone = model_of()
+    optimizer = torch.optim.SGD(alone.parameters(), lr=0.05)
+    for step in [*range(5 + 4 * rank)] * 2 + [*range(10 - 3 * (rank % 2))]:
+        pull(alone, rank, step)
+        optimizer.step()
+    assert spread(model) < 0.5 * spread(alone)
 
 
 @pytest.mark.mpi

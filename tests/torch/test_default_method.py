@@ -293,7 +293,8 @@ def test_a_parameter_that_some_ranks_use_rarely_gets_zero_gradients():
             optimizer.step()
             assert model[1].grad is None and (RANK == 0 or step % 4 == 0 or model[0].grad is None)
         mean = peers.average()
-    np.testing.assert_allclose(mean[0].detach(), np.arange(RANKS).sum() / (3 + RANKS), atol=0.05)
+    for weights in model[0], mean[0]:
+        np.testing.assert_allclose(weights.detach(), np.arange(RANKS).sum() / (3 + RANKS), atol=0.05)
     assert torch.equal(mean[1], torch.ones(3))
 
 

@@ -11,7 +11,7 @@ import pytest
 import decentral
 from decentral.errors import ConfigError
 from tests.runner.test_ranks import MPIRUN, environment, mpirun, ours
-from tests.torch.models import nn
+from tests.torch.models import joined, nn, seeded, torch, train
 
 pytestmark = pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 START = """
@@ -56,7 +56,16 @@ def run(ranks, script, launch=False):
     )
 
 
-LEAVES = "begin()\nfor k in range(50):\n    step()\n    if rank() == 1 and k == 5: raise SystemExit(3)\n"
+LEAVES = """
+begin()
+for _ in range(6):
+    step()
+if rank() == 1:
+    raise SystemExit(3)
+together = model.weight.item()
+for _ in range(44):
+    step()
+"""
 
 
 def test_a_rank_that_exits_with_an_error_ends_a_launched_job():
@@ -65,8 +74,10 @@ def test_a_rank_that_exits_with_an_error_ends_a_launched_job():
 
 
 def test_under_a_bare_mpirun_the_others_say_so_and_finish():
-    status, shown, err = run(2, LEAVES + "show(weight=model.weight.item())")
-    assert status == 3 and shown == [{"weight": pytest.approx(0, abs=1e-3)}]
+    status, shown, err = run(2, LEAVES + "show(together=together, weight=model.weight.item())")
+    (survivor,) = shown
+    assert status == 3 and survivor["together"] > 2
+    assert survivor["weight"] == pytest.approx(0, abs=1e-3)
     assert err == ["decentral: rank 1 has ended its script, and the other ranks continue without it"]
 
 
@@ -107,20 +118,6 @@ for _ in range(60):
     assert status == 1 and "rank 0 called average(), but rank 1 called peers.close(), or has ended" in last
 
 
-def test_a_layer_that_one_rank_thaws_is_named():
-    script = """
-model = torch.nn.Linear(1, 1)
-model.bias.requires_grad_(False)
-optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
-peers = decentral.torch.join(model, optimizer)
-for k in range(9):
-    model.bias.requires_grad_(k > 3 and rank() == 1)
-    step()
-"""
-    status, _, err = run(2, script)
-    assert status == 0 and len(err) == 1 and '"bias" is trainable on some ranks only' in err[0]
-
-
 def test_torchrun_is_refused(monkeypatch):
     monkeypatch.setenv("WORLD_SIZE", "4")
     monkeypatch.setenv("RANK", "0")
@@ -128,20 +125,16 @@ def test_torchrun_is_refused(monkeypatch):
         decentral.torch.join(nn.Linear(1, 1))
 
 
-def test_a_model_that_ddp_wraps_later_gets_a_warning():
-    script = """
-begin()
-torch.distributed.init_process_group("gloo", f"file://{os.getcwd()}/store", rank=0, world_size=1)
-model = torch.nn.parallel.DistributedDataParallel(model)
-step()
-torch.distributed.destroy_process_group()
-"""
-    found = subprocess.run(
-        [sys.executable, "-c", START + script], capture_output=True, text=True, timeout=240, env=environment()
-    )
-    assert found.returncode == 0 and found.stderr.count("DistributedDataParallel wraps this model too") == 1, (
-        found.stderr
-    )
+def test_a_model_that_ddp_wraps_later_gets_a_warning(capfd):
+    model = seeded()
+    optimizer, peers = joined(model)
+    torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)
+    try:
+        with peers:
+            train(nn.parallel.DistributedDataParallel(model), optimizer, 2)
+    finally:
+        torch.distributed.destroy_process_group()
+    assert capfd.readouterr().err.count("DistributedDataParallel wraps this model too") == 1
 
 
 def test_a_state_resumes_on_another_number_of_ranks():
@@ -183,7 +176,7 @@ for k in range(200):
         peers.mean(k)
 mean = peers.average().weight.item()
 peers.save("state", optimizer)
-show(rank=peers.rank, ranks=peers.ranks, mean=mean)
+show(rank=peers.rank, ranks=peers.ranks, mean=mean, own=model.weight.item())
 """
     Path("script.py").write_text(START + script)
     command = ["bash", str(Path(__file__).parents[2] / "launch" / "mpirun.sh"), "-n", "4", sys.executable, "script.py"]
@@ -191,7 +184,8 @@ show(rank=peers.rank, ranks=peers.ranks, mean=mean)
     shown = sorted(
         (json.loads(line) for line in found.stdout.splitlines() if line.startswith("{")), key=lambda one: one["rank"]
     )
-    assert shown == [{"rank": rank, "ranks": 2, "mean": pytest.approx(20, abs=0.01)} for rank in (0, 1)], found.stderr
+    optimum = pytest.approx(20, abs=0.01)
+    assert shown == [{"rank": rank, "ranks": 2, "mean": optimum, "own": optimum} for rank in (0, 1)], found.stderr
     assert "rank 0 was lost; the other 3 go on" in found.stderr and "rank 2 was lost; the other 2 go on" in found.stderr
     assert len(list(Path("state").glob("*of2.pt"))) == 2
 

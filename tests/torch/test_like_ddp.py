@@ -9,7 +9,21 @@ import numpy as np
 import pytest
 
 from decentral.errors import ConfigError
-from tests.torch.models import RANK, RANKS, batch, blocks, distance, duals, joined, nn, row, seeded, torch, train
+from tests.torch.models import (
+    RANK,
+    RANKS,
+    batch,
+    blocks,
+    distance,
+    duals,
+    joined,
+    nn,
+    row,
+    seeded,
+    spread,
+    torch,
+    train,
+)
 
 pytestmark = [pytest.mark.mpi, pytest.mark.usefixtures("small_buckets")]
 SGD = partial(torch.optim.SGD, momentum=0.5)
@@ -60,15 +74,27 @@ def test_mixed_types(join):
     assert types == [p.dtype for p in model.parameters()]
 
 
+def loss_on_all_data(model):
+    losses = [(model.float()(batch(999, (500, 4), rank)) - rank).square().mean().item() for rank in range(RANKS)]
+    return np.mean(losses)
+
+
 def test_bfloat16_learns_what_float32_learns():
-    ends = []
-    for dtype in torch.bfloat16, torch.float32:
+    def own_loss(dtype, **keys):
         model = seeded().to(dtype)
-        optimizer, peers = joined(model, lr=0.003)
+        optimizer, peers = joined(model, lr=0.003, **keys)
+        schedule = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 100)
         with peers:
-            train(model, optimizer, 150)
-            ends.append(peers.mean((peers.average().float()(batch(999, (500, 4))) - RANK).square().mean().item()))
-    assert ends[0] < 1.25 * ends[1] < 0.5 * np.var(np.arange(RANKS)) + 0.2
+            for step in range(100):
+                train(model, optimizer, step + 1, step)
+                schedule.step()
+        return loss_on_all_data(model)
+
+    half = own_loss(torch.bfloat16)
+    single = own_loss(torch.float32)
+    alone = own_loss(torch.bfloat16, every=1000)
+    assert half == pytest.approx(single, rel=0.05)
+    assert alone > 1.5 * single
 
 
 class Layouts(nn.Module):
@@ -324,6 +350,12 @@ def test_ranks_that_drift_apart_get_a_warning(join, capfd):
 # --- several models ---
 
 
+def spread_without_exchanges(steps):
+    model = seeded()
+    train(model, SGD(model.parameters(), lr=0.001), steps)
+    return spread(model)
+
+
 @pytest.mark.parametrize(
     "methods", [("pairs", "pairs"), ("primal-dual", "primal-dual"), ("lead", "lead"), ("primal-dual", "fedavg")]
 )
@@ -336,8 +368,12 @@ def test_two_models_with_uneven_data(methods):
                 train(model, optimizer, step + 1, step)
         assert row(pairs[0][1].average()).isfinite().all()
         assert [peers.steps for _, peers in pairs] == [epoch * 3 * (RANKS - 1)] * 2
+    for step in range(8):
+        for model, (optimizer, _) in zip(models, pairs, strict=True):
+            train(model, optimizer, step + 1, step)
     for _, peers in pairs:
         peers.close()
+    assert max(map(spread, models)) < 0.5 * spread_without_exchanges(6 * RANK + 8)
 
 
 @pytest.mark.parametrize("skipped", [0, 1])
@@ -352,6 +388,7 @@ def test_two_models_of_which_one_rank_skips_a_step(join, skipped):
     for _, peers in pairs:
         peers.close()
         assert 8 <= peers.steps <= 9
+    assert max(map(spread, models)) < 0.5 * spread_without_exchanges(8)
 
 
 @pytest.mark.parametrize("closing", [True, False])

@@ -77,7 +77,7 @@ needs_muon = pytest.mark.skipif(not hasattr(torch.optim, "Muon"), reason="this v
 
 
 def fit_with_muon(algorithm, **settings):
-    """Return the mean model's relative distance from the optimum of all data, and the dual variables of all ranks.
+    """Return this rank's relative distance from the optimum of all data, and the dual variables of all ranks.
 
     The loss of the last rank has four times the weight of the others, which an orthogonalized step does not show.
     """
@@ -93,7 +93,8 @@ def fit_with_muon(algorithm, **settings):
             optimizer.step()
             schedule.step()
         optimum = torch.tensordot(weights / weights.sum(), targets, dims=1)
-        error = (peers.average().weight - optimum).norm() / optimum.norm()
+        error = (model.weight - optimum).norm() / optimum.norm()
+        peers.mean(0)
         return error.item(), peers._training.ranks.comm.comm.allgather(list(duals(peers).values()))
 
 

@@ -9,7 +9,7 @@ import pytest
 import decentral
 from decentral.errors import ConfigError, DivergedError
 from decentral.torch import storage
-from tests.torch.models import RANK, RANKS, batch, duals, joined, nn, row, seeded, torch, train
+from tests.torch.models import RANK, RANKS, batch, duals, joined, nn, row, seeded, spread, torch, train
 
 pytestmark = pytest.mark.mpi
 SGD = partial(torch.optim.SGD, momentum=0.5)
@@ -86,6 +86,22 @@ def test_ranks_need_not_share_the_folder(tmp_path):
         assert peers.resume(tmp_path) == 2 and len(list(tmp_path.iterdir())) == 1
 
 
+@pytest.mark.parametrize("algorithm", ["pairs", "primal-dual"])
+def test_a_delayed_exchange_that_state_dict_completes_is_applied_in_the_next_step(algorithm):
+    ends = []
+    for inspects in True, False:
+        model = scalar()
+        optimizer, peers = joined(model, SGD, lr=0.05, algorithm=algorithm, delay=True)
+        with peers:
+            for _ in range(6):
+                pull(model, optimizer, 1)
+                if inspects:
+                    peers.state_dict()
+        ends.append(model[0].item())
+    assert ends[0] == pytest.approx(ends[1], rel=1e-5)
+    assert ends[0] > 1  # alone, rank 0 would stay at 0
+
+
 class Stateful(nn.Linear):
     """It has extra state, a buffer that starts as None, and one that its first call registers."""
 
@@ -136,8 +152,21 @@ def test_the_others_reach_their_own_optimum_and_a_rank_can_return(join, stopped)
         own = sum(dual.item() for dual in duals(peers).values()) if RANK in training else 0.0
         assert model[0].item() == left and peers.mean(own) == pytest.approx(0, abs=1e-4)
         assert mean == pytest.approx(10 * np.mean(training), abs=0.01) and peers.steps == 150
+        assert RANK in stopped or left == pytest.approx(mean, abs=0.01)
         pull(model, optimizer, 150)
     assert model[0].item() == pytest.approx(5 * LAST, abs=0.01)
+
+
+def test_the_stale_weights_of_a_returning_rank_do_not_enter_the_mean(join):
+    model = scalar()
+    optimizer, peers = join(model, SGD, lr=0.05)
+    with peers:
+        pull(model, optimizer, 50 if RANK else 2)
+        mean_of_the_others = peers.mean(model[0].item() if RANK else 0.0) * RANKS / LAST
+        optimizer.param_groups[0]["lr"] = 0.0
+        pull(model, optimizer, 1)
+    assert mean_of_the_others > 5 * LAST
+    assert model[0].item() == pytest.approx(mean_of_the_others, abs=1e-3)
 
 
 @pytest.mark.parametrize(
@@ -153,13 +182,21 @@ def test_the_others_reach_their_own_optimum_and_a_rank_can_return(join, stopped)
     ids=str,
 )
 def test_weights_that_a_waiting_rank_has_loaded_are_neither_changed_nor_sent(keys):
-    model = scalar()
-    optimizer, peers = joined(model, SGD, **{"algorithm": "primal-dual"} | keys)
-    with peers:
-        pull(model, optimizer, 3 if RANK == 0 else 8)
-        if RANK == 0:
-            model.load_state_dict({"0": torch.tensor([1e6])})
-    assert model[0].item() == 1e6 if RANK == 0 else abs(model[0].item()) < 10 * RANKS
+    ends = []
+    for loaded in 1e6, -1e6:
+        model = scalar()
+        optimizer, peers = joined(model, SGD, **{"algorithm": "primal-dual"} | keys)
+        with peers:
+            pull(model, optimizer, 3 if RANK == 0 else 8)
+            trained = model[0].item()
+            if RANK == 0:
+                model.load_state_dict({"0": torch.tensor([loaded])})
+        ends.append(model[0].item())
+    if RANK == 0:
+        assert ends == [1e6, -1e6]
+        assert trained > 0  # alone, it would stay at 0
+    else:
+        assert ends[0] == ends[1] > 0
 
 
 @pytest.mark.parametrize("algorithm", ["pairs", "primal-dual"])
@@ -181,7 +218,7 @@ def test_a_gap_in_each_epoch_keeps_the_optimum_of_all_data():
         for _ in range(2):
             pull(model, optimizer, 50 if RANK == 0 else 100)
             mean = peers.average()[0].item()
-    assert mean == pytest.approx(5 * LAST, abs=0.1)
+    assert [model[0].item(), mean] == pytest.approx([5 * LAST] * 2, abs=0.1)
 
 
 def test_a_rank_may_stop_on_a_time_varying_graph():
@@ -191,6 +228,8 @@ def test_a_rank_may_stop_on_a_time_varying_graph():
     with peers:
         pull(model, optimizer, 400 if RANK else 3)
         assert peers.average()[0].item() == pytest.approx(5 * RANKS, abs=0.1)
+    # D-PSGD leaves each rank about one step nearer to its own optimum.
+    assert RANK == 0 or model[0].item() == pytest.approx(5 * RANKS, abs=0.3)
 
 
 # --- several optimizers ---
@@ -245,6 +284,7 @@ def test_a_new_optimizer_takes_over_the_dual_of_a_dropped_one():
         pull(model, optimizer, 1)
         assert len(duals(peers)) == 1 and peers.optimizer is optimizer
     assert model[0].item() == pytest.approx(before, abs=0.01)
+    assert before == pytest.approx(5 * LAST, abs=0.01)
 
 
 def test_a_gradient_that_two_parameters_share_is_corrected_once():
@@ -304,6 +344,21 @@ def test_a_parameter_outside_the_model_is_named(own_optimizer, capfd):
                 optimizer.step()
     said = warnings(capfd)
     assert len(said) == (RANK == 0) and all("not in the joined model, of shape (7,)" in line for line in said)
+
+
+def test_a_layer_that_one_rank_thaws_is_named_and_exchanged(capfd):
+    model = seeded(lambda: nn.Linear(1, 1))
+    model.bias.requires_grad_(False)
+    start = model.bias.item()
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+    with decentral.torch.join(model, optimizer):
+        for step in range(30):
+            model.bias.requires_grad_(step > 3 and RANK == 1)
+            train(model, optimizer, 1, loss=lambda _: (model(torch.ones(1)) - 10 - RANK).square().sum())
+    said = warnings(capfd)
+    assert len(said) == (RANK == 0) and all('"bias" is trainable on some ranks only' in line for line in said)
+    assert model.bias.item() > start + 0.1
+    assert spread(model) < 0.1
 
 
 def test_a_frozen_parameter_that_the_script_moves_is_averaged():
