@@ -27,7 +27,7 @@ def test_the_loop_computes_what_the_method_computes(name: str) -> None:
 
 @pytest.mark.parametrize("name", METHODS)
 def test_both_still_approach_the_optimum_with_compression(name: str) -> None:
-    """‖∇F‖² at the mean falls below a tenth; the draws differ, keys and seed are fixed."""
+    """‖∇F‖² falls below a tenth at each agent's iterate, unless the agents train alone. The random draws differ."""
     graph = ring(6)
     hood = InProcess(graph, mixing(graph))
     problem = problem_of(hood.agents, 7, 12)
@@ -36,5 +36,13 @@ def test_both_still_approach_the_optimum_with_compression(name: str) -> None:
     plain = AgentByAgent(method, estimator, problem)
     for _ in range(400):
         plain()
-    start, *reached = ((problem.evaluate(x.mean(axis=0)[None])[1] ** 2).sum() for x in (0 * plain.x, plain.x, ours.x))
-    assert max(reached) < start / 10
+    alone = np.zeros_like(ours.x)
+    oracle = Oracle(problem, Full(), hood.agents)
+    memory = oracle.init(alone)
+    for k in range(400):
+        alone -= method.step_size * oracle(memory, alone, k)
+
+    def worst(iterates):
+        return max((problem.evaluate(x[None])[1] ** 2).sum() for x in iterates)
+
+    assert max(worst(plain.x), worst(ours.x)) < worst(np.zeros_like(alone)) / 10 < worst(alone)
