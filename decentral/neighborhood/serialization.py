@@ -32,7 +32,7 @@ class Kind(IntEnum):
 
 
 CONTAINERS = {Kind.LIST: list, Kind.TUPLE: tuple, Kind.SET: set, Kind.FROZENSET: frozenset}
-_KINDS = {container: kind for kind, container in CONTAINERS.items()}
+_KINDS: dict[type, Kind] = {container: kind for kind, container in CONTAINERS.items()}
 
 
 def encode(value: Any) -> Array:
