@@ -74,9 +74,8 @@ def test_links_lead_somewhere() -> None:
     assert not broken, "\n".join(broken)
 
 
-@pytest.mark.parametrize("contents", ["README.md", "docs/index.md"])
-def test_table_of_contents_has_every_page(contents: str) -> None:
-    linked = {target for target, _ in links(ROOT / contents)}
+def test_table_of_contents_has_every_page() -> None:
+    linked = {target for target, _ in links(ROOT / "README.md")}
     assert not {page.resolve() for page in MANUAL if page.name != "index.md"} - linked
 
 

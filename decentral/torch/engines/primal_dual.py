@@ -132,7 +132,7 @@ class PrimalDualEngine:
         if len(numbers) > 1:
             raise ConfigError(
                 f"{self.method.label} needs the model on one GPU, but it is on cuda:{numbers[0]} and cuda:{numbers[1]}: "
-                'move it, or give algorithm="pairs"'
+                "give each rank one GPU"
             )
         self._gpu = numbers[0] if numbers else None
         count = 0
