@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# All tests: style, types, the manual, the serial tests, the tests of the transport on 3 ranks, on 8 ranks that a method computes the
-# same bits, jobs on a real Slurm, and a part of the tests with the oldest versions that setup.py allows.
+# Check style and types, and run the tests.
 # A skip that tests/skips.py does not list is a failure, and so is a failed C build on a machine with a compiler.
 #
-#   bash launch/test.sh                      # everything
-#   bash launch/test.sh --quick              # style, and a part of the serial tests, about a minute
-#   bash launch/test.sh tests/graph          # the checks, and these tests only
+#   bash launch/test.sh                      # every method, and the transport and join on 3 ranks
+#   bash launch/test.sh --all                # also the oldest versions, Slurm, emulated hosts, the CUDA emulator, the frameworks,
+#                                            # the manual's examples, 8 ranks, and the tests marked `extended`
+#   bash launch/test.sh --quick              # style, and a part of the serial tests
+#   bash launch/test.sh tests/graph          # the checks, and all serial tests of these paths
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 bash launch/setup.sh test
@@ -19,10 +20,14 @@ if [[ ${1:-} == --quick ]]; then
   exec python -m pytest -q --strict-skips -n 2 -m "not mpi and not slow" tests/{experiment,graph,invariants,loop,random,reductions,registry,topologies} \
     tests/compressors/test_definitions.py tests/documents/test_imports.py tests/report/test_report_compare.py
 fi
-paths=("$@") workers=()
+# Only --all runs these. Leaving them out by path also saves the time to import them.
+extended=(
+  tests/integrations tests/kernels/gpu tests/slurm/test_jobs.py tests/runner/test_{kills,lab}.py
+  tests/torch/test_{agents,jobs,recipes}.py tests/documents/test_{examples,install}.py
+)
 # Some tests wait, so there is one worker more than there are cores.
 cores=$(env -u OMP_NUM_THREADS nproc)
-[[ $# != 0 ]] || workers=(-n $((cores < 4 ? cores + 1 : 4)) --dist worksteal)
+workers=(-n $((cores < 4 ? cores + 1 : 4)) --dist worksteal)
 failed=()
 step() { # a title, then a command; a failure is remembered and the rest still runs
   echo; echo "== $1"; shift
@@ -42,30 +47,41 @@ collect() {
     cat "$scratch/$i.log"
   done
 }
-on_ranks() { # a number, then files
+serially() { python -m pytest -q --strict-skips "$@"; }
+on_ranks() { # a number, then arguments of pytest
   local ranks=$1; shift
-  timeout 1200 bash launch/mpirun.sh -n "$ranks" python -m pytest -q --strict-skips -x --color=no --with-mpi -m mpi "$@"
+  timeout 1200 bash launch/mpirun.sh -n "$ranks" python -m pytest -q --strict-skips -x --color=no --with-mpi "$@"
+}
+files_for_ranks() { grep -rl --include='*.py' 'mark\.mpi' tests | LC_ALL=C sort; }
+check_source() {
+  step "style" ruff check --quiet --output-format concise .
+  step "format" ruff format --check --quiet --output-format concise .
+  step "types" mypy --num-workers 2
+  step "manual" mkdocs build --strict --site-dir "$scratch/site"
 }
 
 python -c 'from decentral.data import load
 for name in "breast-cancer", "digits", "wine", "iris", "diabetes": load(name)' # else some test is the first, and sees what that says
-serial="not mpi"
-if [[ ${#paths[@]} == 0 ]]; then
-  beside "the oldest versions" bash launch/floors.sh
-  beside "jobs on Slurm" python -m pytest -q --strict-skips -p no:cacheprovider tests/slurm -m slurm
-  serial="not mpi and not slurm"
-fi
-step "style" ruff check --quiet --output-format concise .
-step "format" ruff format --check --quiet --output-format concise .
-step "types" mypy --num-workers 2
-step "manual" mkdocs build --strict --site-dir "$scratch/site"
-step "serial tests" python -m pytest -q --strict-skips -m "$serial" "${workers[@]}" "${paths[@]}"
-collect
-if [[ ${#paths[@]} == 0 ]]; then
-  # Ranks collect only the files that have tests for them.
-  step "tests of the transport on 3 ranks" on_ranks 3 $(grep -rl --include=*.py "mark\.mpi" tests)
-  step "the same bits on 8 ranks" on_ranks 8 tests/layout
-fi
+case ${1:-} in
+  "")
+    check_source
+    step "serial tests" serially -m "not mpi and not extended" "${workers[@]}" "${extended[@]/#/--ignore=}"
+    step "tests on 3 ranks" on_ranks 3 -m "mpi and not extended" $(files_for_ranks | grep -vF "${extended[@]/#/-e}")
+    ;;
+  --all)
+    beside "the oldest versions" bash launch/floors.sh
+    beside "jobs on Slurm" python -m pytest -q --strict-skips -p no:cacheprovider tests/slurm -m slurm
+    check_source
+    step "serial tests" serially -m "not mpi and not slurm" "${workers[@]}"
+    collect
+    step "tests on 3 ranks" on_ranks 3 -m mpi $(files_for_ranks)
+    step "the same bits on 8 ranks" on_ranks 8 -m mpi tests/layout
+    ;;
+  *)
+    check_source
+    step "serial tests" serially -m "not mpi" "$@"
+    ;;
+esac
 
 echo
 [[ ${#failed[@]} == 0 ]] || { printf 'FAILED: %s\n' "${failed[@]}"; exit 1; }

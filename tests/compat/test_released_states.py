@@ -28,6 +28,7 @@ def test_states_resume_on_one_rank(release: str) -> None:
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 @pytest.mark.parametrize("ranks", [2, 3])
+@pytest.mark.extended
 def test_states_resume_on_several_ranks(release: str, ranks: int) -> None:
     status, _, err = mpirun(ranks, str(HERE / "released_training.py"), "check", release, str(ranks), seconds=180)
     assert status == 0, err
@@ -39,6 +40,7 @@ def test_states_resume_on_several_ranks(release: str, ranks: int) -> None:
 @pytest.mark.skipif(
     not find_spec("transformers") or not find_spec("accelerate"), reason="Transformers is not installed"
 )
+@pytest.mark.extended
 def test_checkpoints_of_the_integrations_resume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(shutil.copytree(HERE / "054a11c" / "frameworks", tmp_path / "work"))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")

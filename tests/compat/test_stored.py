@@ -90,6 +90,7 @@ def test_a_study_continues_and_is_compared(capsys):
     assert f"4 of 4 runs were computed by {OLD}" in err
 
 
+@pytest.mark.extended
 def test_a_report_is_drawn():
     assert main(["report", "results/finished-05b7cdad"]) == 0
     assert "NIDS" in Path("results/finished-05b7cdad/report.html").read_text()

@@ -162,6 +162,7 @@ def test_sgd_reaches_the_optimum(name: str, delay: bool, graph: str) -> None:
 
 @both
 @pytest.mark.parametrize("graph", GRAPHS)
+@pytest.mark.extended
 def test_adamw_needs_the_dual_variable_to_reach_the_optimum(name: str, graph: str) -> None:
     def error(method: str, **fields: Any) -> float:
         trace = run(

@@ -50,6 +50,7 @@ def remedy_in(text):
         ("dtype=float32 target.grad_norm_sq_worst=1e-22", "stalled because of the rounding", ["dtype"]),
     ],
 )
+@pytest.mark.extended
 def test_the_remedy_changes_only_the_cause_and_reaches_the_target(command, settings, cause, keys):
     printed = command("run", "run.toml", *(f"--set={setting}" for setting in settings.split())).out
     remedy = remedy_in(printed)
@@ -126,6 +127,7 @@ def views(command, study):
     yield html.unescape(Path(command("report", folder).out.strip()).read_text())
 
 
+@pytest.mark.extended
 def test_study_compare_and_report_show_the_remedy(command):
     vary = '[study.vary]\nalgorithm.compressor = ["quantize:8", "rand-k:8"]\n'
     Path("grid.toml").write_text(f"published = true\n{CONFIG}{vary}")
@@ -142,6 +144,7 @@ def spoiled():
     return next(Path("results/old").glob("*/config.toml"))
 
 
+@pytest.mark.extended
 def test_a_result_of_the_wrong_start_says_so_until_it_is_run_again(command, spoiled):
     returned = command("run", spoiled)
     for text in (returned.out + returned.err, *views(command, "old")):

@@ -297,6 +297,7 @@ def test_a_checkpoint_that_fails_takes_no_other_with_it_and_one_that_is_written_
 # --- one run at a time --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.extended
 def test_a_second_run_is_told_who_has_the_folder(capfd: pytest.CaptureFixture[str]) -> None:
     """And a run that was killed is not called running."""
     sets = ["rounds=100000000", "record.every=1000", "record.checkpoint=1000"]

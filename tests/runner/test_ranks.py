@@ -110,6 +110,7 @@ OWN_LOOP = """if True:
 
 
 @pytest.mark.parametrize("what", ["fine", "nan"])
+@pytest.mark.extended
 def test_a_loop_of_ones_own(what: str) -> None:
     """Rank 0 has fewer steps to make, and nobody calls close()."""
     pytest.importorskip("greenlet")
@@ -214,6 +215,7 @@ STOPS = """if True:
         ("end", 1, r"decentral: rank 0 has waited \d+ s at the end for rank 1\. No heartbeat was received: .* = 2 s"),
     ],
 )
+@pytest.mark.extended
 def test_a_rank_that_is_stopped_is_named(when: str, rank: int, sentence: str) -> None:
     """Whatever the others wait for; status 1, and one of them speaks."""
     status, _, err = mpirun(3, "-c", STOPS, when, str(rank))
@@ -226,11 +228,11 @@ BUSY = """if True:
     import hashlib, signal, sys
     signal.signal(signal.SIGINT, signal.default_int_handler)  # what a script starts with & is deaf to it
     from decentral import cli
-    from decentral.runner import network
+    from decentral.runner import prepare
     def work(*_):
         print("ready", flush=True)
         hashlib.pbkdf2_hmac("sha256", b"", b"", 2_000_000_000)  # no Python for many minutes
-    network.build_graph = work
+    prepare.build_graph = work
     sys.exit(cli.main(["run", "small.toml"]))"""
 
 
@@ -256,12 +258,12 @@ def test_others_may_work_as_long_as_they_like_in_a_set_up() -> None:
     code = """if True:
         import sys, time
         from decentral import cli
-        from decentral.runner import network
-        made = network.build_graph
-        network.build_graph = lambda e: time.sleep(2.5) or made(e)
+        from decentral.runner import prepare
+        made = prepare.build_graph
+        prepare.build_graph = lambda e: time.sleep(2.5) or print("slept") or made(e)
         sys.exit(cli.main(["run", "small.toml", "--set", "transport.timeout=1"]))"""
-    status, _, err = mpirun(2, "-c", code)
-    assert status == 0, err
+    status, out, err = mpirun(2, "-c", code)
+    assert status == 0 and "slept" in out, err
 
 
 def test_without_mpi4py() -> None:

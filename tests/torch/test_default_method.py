@@ -115,6 +115,7 @@ def optimum(decay=0.0):
         ("adamw", {"every": 2}),
     ],
 )
+@pytest.mark.extended
 def test_sorted_data_lead_to_the_optimum_of_all_reduce(name, keys):
     """With two parameter groups, a schedule, accumulation and a closure. Without the dual, Adam ends 0.5 away, at the median."""
     model, sign = Quadratic(), -1 if name in ("amsgrad", "nesterov") else 1
@@ -191,6 +192,7 @@ class Early(nn.Module):
 
 @pytest.mark.mpi
 @pytest.mark.parametrize("how", ["model", "forward", "function", "parts", "early"])
+@pytest.mark.extended
 def test_no_gradient_is_stale_where_hooks_do_not_run(how):
     ends = []
     for overlap in True, False:
@@ -459,6 +461,7 @@ def test_pairs_count_their_bytes_with_checksums_and_repairs(monkeypatch):
     monkeypatch.setattr(Mailbox, "_start", lambda *call: sizes.append(call[2].nbytes) or start(*call))
     model = seeded()
     optimizer, peers = joined(model, algorithm="pairs")
+    sizes.clear()  # after an elastic training in this process, join itself uses the mailbox
     with peers:
         train(model, optimizer, 6)
         statuses, without_repairs = 6 * peers.hood.m * 2064, peers.hood.vectors * 9 * 136
