@@ -51,6 +51,7 @@ nav:
       - tuning.md
       - reports.md
   - Your own PyTorch loop:
+      - compress.md
       - pytorch.md
       - pytorch-methods.md
       - pytorch-models.md

@@ -23,7 +23,7 @@ fi
 # Only --all runs these. Leaving them out by path also saves the time to import them.
 extended=(
   tests/integrations tests/kernels/gpu tests/slurm/test_jobs.py tests/runner/test_{kills,lab}.py
-  tests/torch/test_{agents,jobs,recipes}.py tests/documents/test_{examples,install}.py
+  tests/torch/test_{agents,compress,jobs,recipes}.py tests/documents/test_{examples,install}.py
 )
 # Some tests wait, so there is one worker more than there are cores.
 cores=$(env -u OMP_NUM_THREADS nproc)

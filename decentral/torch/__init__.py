@@ -9,6 +9,8 @@
 
 The module `peers` defines the public interface, and `training` handles the optimizer steps of one model. `engines`
 implements the communication of each method, and `job` coordinates all ranks and models.
+
+`compress` is independent of all that: it keeps DistributedDataParallel, and quantizes its gradients.
 """
 
 from __future__ import annotations
@@ -20,12 +22,14 @@ from decentral._compat import former_name
 from decentral.errors import ConfigError, install_command
 
 if TYPE_CHECKING:
+    from decentral.torch.compression import CompressionState, compress, compression_hook
     from decentral.torch.peers import Peers, join
     from decentral.torch.process_group import init_process_group
     from decentral.torch.pruning import prune
 
-__all__ = ["Peers", "init_process_group", "join", "prune"]
+__all__ = ["CompressionState", "Peers", "compress", "compression_hook", "init_process_group", "join", "prune"]
 _MODULES = {"Peers": "peers", "join": "peers", "init_process_group": "process_group", "prune": "pruning"}
+_MODULES |= dict.fromkeys(("CompressionState", "compress", "compression_hook"), "compression")
 
 
 def __getattr__(name: str) -> Any:
