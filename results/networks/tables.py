@@ -15,7 +15,8 @@ MARGINS = (0.10, 0.05, 0.01)
 LABELS = {
     "DDP, fp16": "DDP, fp16 hook",
     "DDP, PowerSGD": "DDP, PowerSGD of rank 4",
-    "DDP, 4 bits": "DDP, all-reduce with 4 bits",
+    "DDP, 4 bits": "`compress`, 4 bits (ours)",
+    "DDP, 2 bits": "`compress`, 2 bits (ours)",
     "join": "`join` (ours)",
     "join, patience=1.5": "`join`, `patience=1.5` (ours)",
     "join, primal-dual": "`join`, `primal-dual` (ours)",
@@ -103,7 +104,7 @@ def time_to_loss_figure() -> None:
     with styled():
         figure = blank(6.4, 3.8)
         axes = figure.subplots()
-        for (variant, curve), color, marker in zip(curves.items(), COLORS, "os^DvP*", strict=False):
+        for (variant, curve), color, marker in zip(curves.items(), COLORS, "os^DvP*X", strict=False):
             steps, seconds, losses = zip(*curve, strict=True)
             reached = seconds_to(curve, target)
             label = f"{variant}: {'not reached' if reached is None else f'{reached:.0f} s'}"

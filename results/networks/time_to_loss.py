@@ -1,4 +1,4 @@
-"""Held-out loss against training time on a slow network: `decentral.torch.join` and four forms of DistributedDataParallel.
+"""Held-out loss against training time on a slow network: `decentral.torch.join` and five forms of DistributedDataParallel.
 
     decentral data fetch shakespeare
     launch/lab.sh up 4 --rate 200mbit
@@ -26,7 +26,16 @@ import numpy as np
 from decentral import data
 from decentral.launcher import launched
 
-VARIANTS = ("DDP", "DDP, fp16", "DDP, 4 bits", "DDP, PowerSGD", "join", "join, delay=True", "join, primal-dual")
+VARIANTS = (
+    "DDP",
+    "DDP, fp16",
+    "DDP, 4 bits",
+    "DDP, 2 bits",
+    "DDP, PowerSGD",
+    "join",
+    "join, delay=True",
+    "join, primal-dual",
+)
 LAYERS, WIDTH, BLOCK, BATCH = 4, 160, 64, 4
 ADAMW = {"lr": 3e-3, "betas": (0.9, 0.95), "weight_decay": 0.1, "fused": True}
 STEPS, POINTS, HELD_OUT = 300, 15, 256

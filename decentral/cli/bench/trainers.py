@@ -16,19 +16,20 @@ import torch
 import torch.distributed as dist
 from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook
 
-from decentral.cli.bench import four_bits
 from decentral.neighborhood.collectives import all_gather_values
 from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.state import Array
-from decentral.torch import join
+from decentral.torch import compress, join
 
 ALONE, DDP, FP16, FOUR_BITS, POWER_SGD = "alone", "DDP", "DDP, fp16", "DDP, 4 bits", "DDP, PowerSGD"
+COMPRESSED = {FOUR_BITS: 4, "DDP, 2 bits": 2}
+"""The bits of the variants that use `compress`."""
 JOINS: dict[str, dict[str, Any]] = {
     "join": {},
     "join, delay=True": {"delay": True},
     "join, primal-dual": {"algorithm": "primal-dual"},
 }
-VARIANTS = (ALONE, DDP, FP16, FOUR_BITS, POWER_SGD, *JOINS)
+VARIANTS = (ALONE, DDP, FP16, *COMPRESSED, POWER_SGD, *JOINS)
 UNCOMPRESSED = 2
 """Steps before PowerSGD begins to compress: the fewest that PyTorch allows with error feedback."""
 TIMEOUT = timedelta(minutes=5)
@@ -77,7 +78,7 @@ class Trainer:
     def __post_init__(self) -> None:
         self._forward, self._steps = self.model, 0
         self.peers = join(self.model, self.optimizer, **JOINS[self.variant]) if self.variant in JOINS else None
-        if self.variant not in (DDP, FP16, FOUR_BITS, POWER_SGD):
+        if self.variant not in (DDP, FP16, *COMPRESSED, POWER_SGD):
             return
         # Six buckets or more overlap the backward pass. PowerSGD gets one: with several, gloo may order its all-reduces
         # differently on different ranks.
@@ -88,9 +89,8 @@ class Trainer:
         )
         if self.variant == FP16:
             self._forward.register_comm_hook(None, default_hooks.fp16_compress_hook)
-        elif self.variant == FOUR_BITS:
-            self._four_bits = four_bits.FourBitAllReduce()
-            self._forward.register_comm_hook(self._four_bits, four_bits.hook)
+        elif self.variant in COMPRESSED:
+            compress(self._forward, COMPRESSED[self.variant])
         elif self.variant == POWER_SGD:
             self._power = powerSGD_hook.PowerSGDState(
                 None, matrix_approximation_rank=4, start_powerSGD_iter=UNCOMPRESSED
@@ -110,11 +110,11 @@ class Trainer:
             self.peers.close()
 
     def bytes_per_step(self) -> float:
-        """The payload that this rank sends: counted for `join` and 4 bits, and otherwise that of a ring all-reduce."""
+        """The payload that this rank sends: counted for `join` and `compress`, and otherwise that of a ring all-reduce."""
         if self.peers is not None:
             return self.peers.metrics()["bytes_sent"] / self._steps
-        if self.variant == FOUR_BITS:
-            return self._four_bits.bytes_sent / self._steps
+        if self.variant in COMPRESSED:
+            return self._forward.compression_state.bytes_sent / self._steps
         if self.variant == POWER_SGD:
             reduced = 4 * self._power.total_numel_after_compression / (self._steps - UNCOMPRESSED)
         else:

@@ -18,6 +18,7 @@ VARIANTS = [
     "DDP",
     "DDP, fp16",
     "DDP, 4 bits",
+    "DDP, 2 bits",
     "DDP, PowerSGD",
     "join",
     "join, delay=True",
@@ -58,7 +59,9 @@ def test_two_ranks() -> None:
     sent = {name: row["MB sent/step"] / MODEL_MB for name, row in rows.items()}
     assert [sent[name] for name in VARIANTS[:3]] == pytest.approx([0, 1, 0.5])
     assert 0 < sent["DDP, PowerSGD"] < 0.1
-    assert [sent["DDP, 4 bits"], sent["join, primal-dual"]] == pytest.approx([4.25 / 32] * 2, rel=0.1)
+    assert sent["join, primal-dual"] == pytest.approx(4.25 / 32, rel=0.1)
+    assert 4.125 / 32 < sent["DDP, 4 bits"] < 5.125 / 32  # norms and biases are not quantized
+    assert sent["DDP, 4 bits"] - sent["DDP, 2 bits"] == pytest.approx(2 / 32, rel=0.02)
     assert 4.25 / 32 < sent["join"] < 12 / 32  # the first exchange is repaired throughout
     if platform.libc_ver()[0] == "glibc":
         assert rows["alone"]["extra copies"] == 0 and rows["join"]["extra copies"] > 1
