@@ -1,10 +1,12 @@
 """`compress`: a communication hook of DistributedDataParallel (DDP) that averages gradients with 1 to 4 bits per entry.
 
-A bucket of gradients takes three collective calls on the model's process group:
+A bucket of gradients takes two sums over the ranks:
 
-1. All-reduce, unquantized, the vectors and the norms from which `gradient_scales` computes the scales of the matrices.
-2. All-to-all: each rank receives one slice of the scaled matrices of all others, quantized by `eden`, and adds its own.
-3. All-gather the quantized sums. All ranks decode the same bytes, so they get the same bits.
+1. Unquantized: the vectors, and the norms from which `gradient_scales` computes the scales of the matrices.
+2. Quantized by `eden`: the scaled matrices.
+
+In both, each rank receives one slice from all others, adds its own, and sends the sum to all. So all ranks get the same bits.
+These two all-to-all calls send as many bytes as a ring all-reduce, whose 2 (N − 1) hops would each queue behind other buckets.
 
 Each call of the hook advances every unfinished bucket by one collective call, and that for the last bucket finishes all.
 So messages travel during the backward pass, and yet one thread issues all calls, in the same order on all ranks, as NCCL requires.
@@ -184,7 +186,7 @@ class _Average:
         _prepare_device(self.buffer)
         parts = [*map(norms_of, self.matrices), *(vector.float() for vector in self.vectors)]
         exact = torch.cat(parts)
-        yield from self._all_reduce(exact)
+        yield from self._average_unquantized(exact)
         means = iter(torch.split(exact, [len(part) for part in parts]))
         scales = [Scale.from_norms(next(means), matrix) for matrix in self.matrices]
         for vector in self.vectors:
@@ -193,22 +195,22 @@ class _Average:
         seeds = self._seeds(exact)
         total, outgoing = self._slices(scales, seeds)
         incoming = torch.empty_like(outgoing)
-        yield from _in_flight(dist.all_to_all_single(incoming, outgoing, group=self.group, async_op=True))
+        yield from self._all_to_all(outgoing, incoming)
         for rank in self._others():
-            _decode(incoming[rank, None], self.state.bits, onto=total)
+            _decode(incoming[rank, None], self.state.bits, out=total, add=True)
 
-        own = outgoing[self.rank, None]
-        _encode(total, seeds[self.rank, None], self.state.bits, out=own)
-        yield from _in_flight(dist.all_gather(list(torch.split(incoming, 1)), own, self.group, async_op=True))
-        self.state.bytes_sent += 2 * (self.ranks - 1) * own.numel()
-        slices = self._zeros()
-        _decode(incoming, self.state.bits, onto=slices)
+        _encode(total, seeds[self.rank, None], self.state.bits, out=outgoing[:1])
+        outgoing[1:] = outgoing[0]
+        yield from self._all_to_all(outgoing, incoming)
+        slices = self._empty_slices()
+        _decode(incoming, self.state.bits, out=slices)
         for matrix, scale, scaled in zip(self.matrices, scales, self._by_matrix(slices), strict=True):
             scale.multiply(scaled, out=matrix)
 
     def _slices(self, scales: list[Scale], seeds: Tensor) -> tuple[Tensor, Tensor]:
         """Cut the scaled matrices into a slice for each rank. Return this rank's slice, and a message for each other rank."""
-        slices = self._zeros()
+        slices = self._empty_slices()
+        slices.view(-1)[sum(self.sizes) :].zero_()
         for matrix, scale, scaled in zip(self.matrices, scales, self._by_matrix(slices), strict=True):
             scale.divide(matrix, self.ranks, out=scaled)
         messages = slices.new_zeros(self.ranks, rotated.row_bytes(self.width, self.state.bits), dtype=torch.uint8)
@@ -221,6 +223,20 @@ class _Average:
         checksum = exact.view(torch.int32).sum()
         numbers = self.rank * self.ranks + torch.arange(self.ranks, device=exact.device)
         return ((checksum + numbers) % 2**31).int()
+
+    def _average_unquantized(self, values: Tensor) -> Stages:
+        padding = -len(values) % self.ranks
+        outgoing = torch.nn.functional.pad(values / self.ranks, (0, padding)).view(self.ranks, -1)
+        incoming = torch.empty_like(outgoing)
+        yield from self._all_to_all(outgoing, incoming)
+        outgoing[:] = incoming.sum(dim=0)
+        yield from self._all_to_all(outgoing, incoming)
+        values.copy_(incoming.view(-1)[: len(values)])
+
+    def _all_to_all(self, outgoing: Tensor, incoming: Tensor) -> Stages:
+        """Send row r of `outgoing` to rank r, and receive row r of `incoming` from it."""
+        self.state.bytes_sent += (self.ranks - 1) * outgoing[0].nbytes
+        yield from _in_flight(dist.all_to_all_single(incoming, outgoing, group=self.group, async_op=True))
 
     def _all_reduce(self, values: Tensor) -> Stages:
         """Replace the values by their mean. Like DDP, it divides first, so that 16-bit sums do not overflow."""
@@ -236,8 +252,8 @@ class _Average:
     def _others(self) -> list[int]:
         return [rank for rank in range(self.ranks) if rank != self.rank]
 
-    def _zeros(self) -> Tensor:
-        return self.buffer.new_zeros(self.ranks, self.width, dtype=torch.float32)
+    def _empty_slices(self) -> Tensor:
+        return self.buffer.new_empty(self.ranks, self.width, dtype=torch.float32)
 
     def _by_matrix(self, slices: Tensor) -> tuple[Tensor, ...]:
         return torch.split(slices.view(-1)[: sum(self.sizes)], self.sizes)
@@ -266,10 +282,11 @@ def _encode(rows: Tensor, seeds: Tensor, bits: int, out: Tensor) -> None:
         backend.eden_encode(tensors.as_array(seeds).view(np.uint32), values, None, tensors.as_array(out), bits)
 
 
-def _decode(messages: Tensor, bits: int, onto: Tensor) -> None:
-    """Add the decoded messages to the rows of `onto`."""
-    with gpus.using(tensors.gpu_of(onto)):
+def _decode(messages: Tensor, bits: int, out: Tensor, add: bool = False) -> None:
+    """Write the decoded messages to the rows of `out`, or add them."""
+    with gpus.using(tensors.gpu_of(out)):
+        rows = tensors.as_array(out)
         payload = tensors.as_array(messages)
         backend = kernels.eden_of(payload) or rotated
-        if not backend.eden_decode(payload, tensors.as_array(onto), None, bits, 1.0):
+        if not backend.eden_decode(payload, rows if add else None, None if add else rows, bits, 1.0):
             raise TransportError("a compressed gradient is damaged: run the same version of decentral on all ranks")
