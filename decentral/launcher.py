@@ -10,6 +10,9 @@ from typing import Any, NamedTuple, NoReturn
 
 REPORT_SECONDS = 3.0
 """Seconds that a failing process waits for the one that prints the error, because a launcher ends all when the first exits."""
+LOOPBACK = "127.0.0.1"
+OWN_WORLD_SIZE = "DECENTRAL_WORLD_SIZE"
+"""`decentral launch` repeats WORLD_SIZE in this variable, so that its processes are not taken for those of torchrun."""
 
 
 class Launcher(NamedTuple):
@@ -108,6 +111,21 @@ def launched_here() -> int:
     return (launcher and _number(launcher.local_size)) or 0
 
 
+def torch_variables(hosts: list[str], rank: int) -> dict[str, str]:
+    """Return the variables of torchrun that follow from `hosts`, the host name of each rank."""
+    distinct_hosts = list(dict.fromkeys(hosts))
+    own_host = hosts[rank]
+    return {
+        "RANK": str(rank),
+        "WORLD_SIZE": str(len(hosts)),
+        "LOCAL_RANK": str(hosts[:rank].count(own_host)),
+        "LOCAL_WORLD_SIZE": str(hosts.count(own_host)),
+        "GROUP_RANK": str(distinct_hosts.index(own_host)),
+        "GROUP_WORLD_SIZE": str(len(distinct_hosts)),
+        "MASTER_ADDR": LOOPBACK if len(distinct_hosts) == 1 else hosts[0],
+    }
+
+
 def survivable(variables: Mapping[str, str] = os.environ) -> bool:
     """Whether MPI goes on without ranks that die: under `mpirun --with-ft ulfm` of Open MPI 5."""
     return variables.get("OMPI_MCA_mpi_ft_enable", "0") not in ("0", "false", "no")
@@ -167,10 +185,12 @@ def exit_status() -> int | None:
 def refuse_torchrun() -> None:
     """Raise LaunchError in one of several processes of torchrun or a launcher like it, which gives them no MPI world."""
     size, rank = _number("WORLD_SIZE") or 0, _number("RANK LOCAL_RANK")
-    if size > 1 and rank is not None and (launched() <= 1 or "TORCHELASTIC_RUN_ID" in os.environ):
+    is_foreign = launched() <= 1 and size != _number(OWN_WORLD_SIZE)  # A worker of a study sees no launcher either.
+    if size > 1 and rank is not None and (is_foreign or "TORCHELASTIC_RUN_ID" in os.environ):
         refuse(
             f"this is one of {size} processes of torchrun or a similar launcher (WORLD_SIZE = {size}), and each would train "
             f"alone: start the script with mpirun -n {size} python SCRIPT, with decentral launch -n {size} SCRIPT, or with srun. "
+            "To keep torchrun, use DistributedDataParallel with decentral.torch.compress(model), which needs no MPI. "
             "If this process is meant to run alone, unset WORLD_SIZE",
             reports=not _number("LOCAL_RANK"),  # once per host, since each may have a log of its own
         )

@@ -15,33 +15,22 @@ from decentral.torch.job import the_job
 def export_variables() -> None:
     """Set the environment variables that `torchrun` would set. The first call is collective.
 
-    These are RANK, WORLD_SIZE, LOCAL_RANK, LOCAL_WORLD_SIZE, GROUP_RANK, MASTER_ADDR and MASTER_PORT. The last two keep the values
-    that rank 0 has, if any. Without a launcher nothing is set. A worker process of a `DataLoader` inherits the variables, and does
-    not start MPI.
+    `decentral launch` sets them too, but mpirun and srun do not. MASTER_ADDR and MASTER_PORT keep the values that
+    rank 0 has, if any. Without a launcher nothing is set. A worker process of a `DataLoader` inherits the variables,
+    and does not start MPI.
     """
     launcher.refuse_torchrun()
     if launcher.launched() <= 1 or "DECENTRAL_EXPORTED" in os.environ:
         return
     ranks = the_job().ranks
-    hosts = ranks.hosts()
-    distinct_hosts = list(dict.fromkeys(hosts))
-    own_host = hosts[ranks.rank]
-    address, port = ranks.all_gather(_meeting_point(distinct_hosts) if ranks.rank == 0 else ("", ""))[0]
-    os.environ.update(
-        RANK=str(ranks.rank),
-        WORLD_SIZE=str(ranks.size),
-        LOCAL_RANK=str(hosts[: ranks.rank].count(own_host)),
-        LOCAL_WORLD_SIZE=str(hosts.count(own_host)),
-        GROUP_RANK=str(distinct_hosts.index(own_host)),
-        MASTER_ADDR=address,
-        MASTER_PORT=port,
-        DECENTRAL_EXPORTED="1",
-    )
+    variables = launcher.torch_variables(ranks.hosts(), ranks.rank)
+    address, port = ranks.all_gather(_meeting_point(variables["MASTER_ADDR"]) if ranks.rank == 0 else ("", ""))[0]
+    os.environ.update(variables, MASTER_ADDR=address, MASTER_PORT=port, DECENTRAL_EXPORTED="1")
 
 
-def _meeting_point(hosts: list[str]) -> tuple[str, str]:
+def _meeting_point(own_address: str) -> tuple[str, str]:
     """Return MASTER_ADDR and MASTER_PORT for rank 0. They default to the address of its host and a free port."""
-    address = os.environ.get("MASTER_ADDR") or ("127.0.0.1" if len(hosts) == 1 else hosts[0])
+    address = os.environ.get("MASTER_ADDR") or own_address
     with socket.socket() as probe:
         probe.bind(("", 0))
         return address, os.environ.get("MASTER_PORT") or str(probe.getsockname()[1])

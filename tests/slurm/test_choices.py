@@ -150,6 +150,21 @@ def test_a_preempted_job_waits_for_slurm(status, state, preempted, is_script, wa
     assert slept == ([110 + time_limit.OVERTIME] if waits else [])
 
 
+@pytest.mark.parametrize(("event", "status"), [("time limit", 143), ("grace time", 143), ("none", 0)])
+def test_a_stopped_script_that_exits_with_0_is_no_success(event, status, tmp_path, monkeypatch) -> None:
+    srun = tmp_path / "srun"
+    waits = f"until [ -e {tmp_path}/signalled ]; do sleep 0.1; done" if event == "time limit" else "true"
+    srun.write_text(f'#!/bin/sh\nPATH={os.defpath}\n[ "$1" = --mpi=list ] || {waits}\n')
+    srun.chmod(0o755)
+    monkeypatch.setattr("decentral.cli.launch.search_path", lambda _: str(tmp_path))
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    monkeypatch.setattr(slurm, "seconds_left", lambda: 10 if event == "time limit" else 3600)
+    monkeypatch.setattr(slurm, "grace_seconds_left", lambda: 60 if event == "grace time" else None)
+    monkeypatch.setattr(time_limit.JobSignals, "_terminate_ranks", lambda _: (tmp_path / "signalled").touch())
+    assert main(["launch", "python", "train.py"]) == status
+
+
 def test_the_script_says_what_is_missing(tmp_path: Path) -> None:
     (tmp_path / "a.toml").touch()
     variables = {"PATH": os.environ["PATH"], "DECENTRAL_VENV": "other"}

@@ -79,6 +79,18 @@ class User:
 
 
 @case
+def variables_of_torchrun(user: User) -> None:
+    show = "echo is $RANK/$WORLD_SIZE $LOCAL_RANK/$LOCAL_WORLD_SIZE $GROUP_RANK $MASTER_ADDR $(hostname)"
+    expected = ["0/3 0/2 0 node1 node1", "1/3 0/1 1 node1 node2", "2/3 1/2 0 node1 node1"]
+    for options in (), ("--map-by", "node"):  # srun, and mpirun
+        job = user.submit(
+            "--nodes=2", "--ntasks-per-node=2", "--distribution=cyclic", "job.sh", "-n3", *options, "sh", "-c", show
+        )
+        assert job.wait() == "COMPLETED", job.log()
+        assert sorted(re.findall(r"(?m)^is (.*)", job.log())) == expected, job.log()
+
+
+@case
 def time_limit_then_resume(user: User) -> None:
     job = user.hold(2, *TWO_NODES, SCRIPT, "config.toml")
     user.shorten(job)

@@ -18,6 +18,7 @@ from decentral.cli.launch.program import complete, subcommand
 from decentral.cli.launch.python_command import wrapped
 from decentral.cli.launch.request import parse
 from decentral.cli.launch.supervisor import StopSignals, needs_supervision, supervise
+from decentral.cli.launch.torch_variables import with_torch_variables
 from decentral.errors import ConfigError
 from decentral.launcher import launched
 
@@ -52,6 +53,8 @@ def launch(arguments: Sequence[str], venv: Path | None = None, use_slurm: bool =
         name = mpirun.name if venv or shutil.which(mpirun.name) == mpirun.file else mpirun.file
         print(shlex.join([name, *mpirun.flags, *request.words()]))
         return 0
+    if venv is None:
+        request = with_torch_variables(mpirun, request)
     if use_slurm and slurm.in_job():
         return in_slurm.run(mpirun, request)
     if needs_supervision(mpirun, request):

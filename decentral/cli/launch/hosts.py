@@ -28,7 +28,7 @@ def on_answering_hosts(mpirun: Mpirun, request: Request, scratch: Path) -> tuple
     names = sorted(set(filter(None, map(_host, entries))))
     deadline = time.monotonic() + PROBE_SECONDS
     probes = {name: _probe(mpirun, request, "-n", "1", "--host", name, command=("sleep", "1")) for name in names}
-    missing = [name for name, probe in probes.items() if _output(probe, deadline) is None]
+    missing = [name for name, probe in probes.items() if probe_output(probe, deadline) is None]
     if len(missing) in (0, len(names)):
         return request, []
     entries = [entry for entry in entries if _host(entry) not in missing]
@@ -36,7 +36,7 @@ def on_answering_hosts(mpirun: Mpirun, request: Request, scratch: Path) -> tuple
         (scratch / "hosts").write_text("\n".join(entries) + "\n")
     hosts = (option, str(scratch / "hosts") if is_file else ",".join(entries))
     every_slot = _probe(mpirun, request, *hosts, command=("sh", "-c", "echo; sleep 1"))  # without -n
-    slots = (_output(every_slot, time.monotonic() + PROBE_SECONDS) or b"").count(b"\n")
+    slots = (probe_output(every_slot, time.monotonic() + PROBE_SECONDS) or b"").count(b"\n")
     return request._replace(ranks=min(slots or request.ranks, request.ranks), hosts=hosts), missing
 
 
@@ -54,7 +54,7 @@ def _probe(mpirun: Mpirun, request: Request, *where: str, command: tuple[str, ..
     )
 
 
-def _output(probe: subprocess.Popen[bytes], deadline: float) -> bytes | None:
+def probe_output(probe: subprocess.Popen[bytes], deadline: float) -> bytes | None:
     """What a probe printed, or None if it failed or missed the deadline."""
     with probe:
         try:

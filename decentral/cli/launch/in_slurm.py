@@ -14,7 +14,7 @@ from decentral.cli.launch.mpirun import ONE_THREAD, Mpirun, find, open_mpi_versi
 from decentral.cli.launch.program import continues_after_loss, subcommand
 from decentral.cli.launch.request import Request
 from decentral.cli.launch.supervisor import exit_status, needs_supervision, say, supervise
-from decentral.cli.launch.time_limit import JobSignals, wait_if_preempted
+from decentral.cli.launch.time_limit import JobSignals, wait_for_preemption
 
 WITHOUT_MPI = ("study", "tune")
 """Commands whose ranks share only files."""
@@ -101,19 +101,22 @@ def run(chosen: Mpirun, request: Request) -> int:
     stop = JobSignals(signal_steps=chosen.name == "srun" or str(SHIELD) in chosen.variables.get(AGENT, ""))
     ranks = "1 rank" if request.ranks == 1 else f"{request.ranks} ranks"
     say(f"job {slurm.job_id()} starts {ranks} with {' '.join([chosen.name, *chosen.flags])}")
-    hides_stop = chosen.survives or "--with-ft" in request.options  # it reports 0 for stopped ranks
+    # mpirun with ULFM reports 0 for stopped ranks, and a script may catch SIGTERM and exit with 0.
+    hides_stop = chosen.survives or "--with-ft" in request.options or not subcommand(request.command)
     if needs_supervision(chosen, request):
         status = supervise(chosen, request, stop)
     else:
         with stop, chosen.start(request.words()) as child:
             stop.watch(child)
             status = exit_status(child)
-        if stop.received and hides_stop:
+        if stop.received and (chosen.survives or not status):
             status = 128 + stop.received
         if stop.received == signal.SIGINT and status:  # the ranks got SIGTERM
             status = 128 + signal.SIGINT
-    if status or hides_stop:  # at the start of a grace time the ranks get SIGTERM, and this process does not
-        wait_if_preempted()
+    # At the start of a grace time the ranks get SIGTERM, and this process does not.
+    if (status or hides_stop) and (grace := slurm.grace_seconds_left()) is not None:
+        wait_for_preemption(grace)
+        status = status or 128 + signal.SIGTERM
     if status:
         stop.wait_for_timeout()
     return status

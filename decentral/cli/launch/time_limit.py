@@ -40,9 +40,9 @@ def _default_margin(seconds_left: int) -> int:
     return min(max(seconds_left // 20, 15), 300)
 
 
-def wait_if_preempted() -> None:
+def wait_for_preemption(left: float) -> None:
     """Let Slurm end a job that is in its grace time. Before version 24.05 it does not requeue one that exits by itself."""
-    if slurm.is_batch_script() and (left := slurm.grace_seconds_left()) is not None:
+    if slurm.is_batch_script():
         say(f"the job is preempted: waiting {left:.0f} s for Slurm to requeue or cancel it")
         time.sleep(left + OVERTIME)
 
