@@ -64,7 +64,7 @@ class TransportTable(Struct, frozen=True):
         on_loss: Whether the run stops or continues when a rank dies.
         patience: A rank that needs more than this multiple of the median time per round skips rounds. 0 waits for all.
         threads: The threads of the compiled kernels per rank. 0 uses the rank's cores.
-        device_buffers: Whether MPI sends directly from GPU memory. "auto" asks the MPI library.
+        device_buffers: Whether MPI sends directly from GPU memory. "auto" means "no".
     """
 
     placement: str | list[int] = "block"

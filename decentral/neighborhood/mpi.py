@@ -41,6 +41,7 @@ from decentral.errors import TransportError, install_command
 from decentral.kernels.cuda_aware import supports_cuda
 from decentral.neighborhood import collectives
 from decentral.neighborhood.base import HEADER, Exchange, Messages, Neighborhood, in_order
+from decentral.neighborhood.gpu_sharing import warn_of_idle_gpus
 from decentral.neighborhood.watchdog import watch
 from decentral.state import Array
 
@@ -365,8 +366,8 @@ class MPINeighborhood(Neighborhood):
         placement: The rank that owns each agent, shape (N,).
         comm: The communicator. The default is MPI_COMM_WORLD.
         timeout: The seconds after which waiting for an unresponsive rank aborts the run. 0 disables it.
-        device_buffers: "yes" passes device memory to MPI, "no" copies through pinned host memory, and "auto" asks the
-            library. "yes" causes a segmentation fault if the library is not CUDA-aware.
+        device_buffers: "yes" passes device memory to MPI, which causes a segmentation fault if it is not CUDA-aware.
+            "no" and "auto" copy through pinned host memory: a library may report support that its network layer lacks.
         same: Further values that must be equal on all ranks, by name.
 
     Raises:
@@ -412,12 +413,11 @@ class MPINeighborhood(Neighborhood):
 
     def to_device(self, device: Device) -> None:
         super().to_device(device)
-        how = self._device_buffers
-        self.buffers_there = how == "yes" or (how == "auto" and takes_device_memory(MPI.COMM_WORLD))
+        self.buffers_there = self._device_buffers == "yes"
         by = "directly from and to device memory" if self.buffers_there else "by way of pinned memory"
         self.transport += f"; GPU arrays are sent {by}"
-        if how == "auto" and not self.buffers_there:
-            self.transport += " (the MPI library does not report CUDA support)"
+        visible = device.namespace.cuda.runtime.getDeviceCount()
+        warn_of_idle_gpus(self.comm, device.number, visible)
 
     def _from_other_ranks(self, partners: Array, messages: dict[int, Array], k: int) -> dict[int, Array]:
         senders: dict[int, list[int]] = {}  # It lists the local agents by the rank of their partner.

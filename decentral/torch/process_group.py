@@ -9,6 +9,7 @@ from typing import Any
 import torch
 
 from decentral import launcher
+from decentral.neighborhood.gpu_sharing import warn_of_idle_gpus
 from decentral.torch.job import the_job
 
 
@@ -26,6 +27,9 @@ def export_variables() -> None:
     variables = launcher.torch_variables(ranks.hosts(), ranks.rank)
     address, port = ranks.all_gather(_meeting_point(variables["MASTER_ADDR"]) if ranks.rank == 0 else ("", ""))[0]
     os.environ.update(variables, MASTER_ADDR=address, MASTER_PORT=port, DECENTRAL_EXPORTED="1")
+    if ranks.size > 1:
+        visible = torch.cuda.device_count()
+        warn_of_idle_gpus(ranks.comm, int(variables["LOCAL_RANK"]) % max(visible, 1), visible)
 
 
 def _meeting_point(own_address: str) -> tuple[str, str]:

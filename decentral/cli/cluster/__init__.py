@@ -88,7 +88,12 @@ def check_gpus(ranks: Ranks) -> bool:
     found = ranks.gather(own)
     for number, one in enumerate(found if ranks.rank == 0 else (), 1):
         print(f"host {number}\n{one['text']}" if number == 1 or not one["passed"] else f"host {number}: passed")
-    return all(one["passed"] for one in found)
+    passed = all(one["passed"] for one in found)
+    if passed and ranks.size > 1:
+        from decentral.cli.cluster.device_memory import report_transfer
+
+        report_transfer(ranks)
+    return passed
 
 
 def _neighbors(size: int, experiment: Experiment | None, spec: str | None) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""`python rank_start.py HOSTS ADDRESS PORT COMMAND...` sets the variables of torchrun for this rank, and becomes the command.
+"""`python rank_start.py HOSTS ADDRESS PORT COMMAND...` sets the variables of torchrun, and becomes the command.
 
 HOSTS is the host of each rank, joined by commas, or `FROM_SLURM`. Without arguments, it prints its rank and its host.
 It does not start MPI, because a process can do that only once, and the command must remain free to choose how.

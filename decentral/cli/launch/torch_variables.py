@@ -1,4 +1,4 @@
-"""Put `rank_start.py` before a user's program, with what no rank knows by itself: the hosts of the others, and a port."""
+"""Put `rank_start.py` before a user's program, with what no rank knows by itself: the others' hosts, and a port."""
 
 from __future__ import annotations
 

@@ -27,7 +27,10 @@ if TYPE_CHECKING:
 Gains = dict[str, dict[str, torch.Tensor]]
 """This type maps a parameter's name and then an optimizer's label to the step sizes of the dual update."""
 HostGains = dict[tuple[str, str], Array]
-"""This type maps a parameter's name and an optimizer's label to a host array of the step sizes of the dual update."""
+"""This type maps a parameter's name and an optimizer's label to a host array of the step sizes of the dual update.
+
+An int16 array holds the bits of bfloat16 numbers. They are not negative, so the bits have the order of the numbers.
+"""
 
 
 class Section(msgspec.Struct, array_like=True):
@@ -56,12 +59,18 @@ def encode(correction: Correction, dtype: torch.dtype = torch.float32) -> bytes:
         by_label[label].append(dual)
     sections = {}
     for label, duals in by_label.items():
-        gains = torch.cat([dual.gain.to(duals[0].gain.device) for dual in duals]).cpu().numpy()
+        gains = torch.cat([dual.gain.to(duals[0].gain.device) for dual in duals])
         if dtype == torch.bfloat16:
-            gains = pairs.narrow(gains)
+            gains = _narrow(gains)
         parameters = [numbers[dual.parameter.name] for dual in duals]
-        sections[label] = Section(parameters, [dual.reported for dual in duals], bytearray(gains))
+        sections[label] = Section(parameters, [dual.reported for dual in duals], bytearray(gains.cpu().numpy()))
     return msgspec.msgpack.encode(sections)
+
+
+def _narrow(gains: torch.Tensor) -> torch.Tensor:
+    """Return the bits of `pairs.narrow` as int16, computed on the tensor's device."""
+    bits = (gains.view(torch.int32) >> 16).to(torch.int16)
+    return bits.clamp_(min=0).masked_fill_(bits >= int(pairs.INVALID), 0)
 
 
 def read(message: Array, correction: Correction, dtype: torch.dtype = torch.float32) -> HostGains:
@@ -73,10 +82,7 @@ def read(message: Array, correction: Correction, dtype: torch.dtype = torch.floa
     parameters = correction.parameters
     found: HostGains = {}
     for label, section in _DECODER.decode(message.data).items():
-        if dtype == torch.bfloat16:
-            values = pairs.to_float(np.frombuffer(section.gains, np.uint16))
-        else:
-            values = np.frombuffer(section.gains, np.float32)
+        values = np.frombuffer(section.gains, np.int16 if dtype == torch.bfloat16 else np.float32)
         at = 0
         for number, missed in zip(section.parameters, section.missed, strict=True):
             one = parameters[number]
@@ -100,6 +106,8 @@ def _to_homes(gains: HostGains, correction: Correction) -> Gains:
     homes = {one.name: one.home for one in correction.parameters}
     first, _ = next(iter(gains))
     joined = torch.from_numpy(np.concatenate(list(gains.values()))).to(homes[first])
+    if joined.dtype == torch.int16:
+        joined = (joined.to(torch.int32) << 16).view(torch.float32)
     for (name, label), part in zip(gains, joined.split([len(gain) for gain in gains.values()]), strict=True):
         found[name][label] = part.to(homes[name])
     return found

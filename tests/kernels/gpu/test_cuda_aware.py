@@ -1,4 +1,4 @@
-"""`device_buffers = "auto"` with libraries that have no `mpi_memory_alloc_kinds`. They are a few lines of C here."""
+"""CUDA support in libraries that have no `mpi_memory_alloc_kinds`. They are a few lines of C here."""
 
 import shutil
 import subprocess

@@ -465,7 +465,8 @@ def test_a_preview(cuda, tmp_path):
 
 @pytest.mark.mpi
 @pytest.mark.parametrize("transport", [{}, {"device_buffers": "yes"}], ids=["auto", "device"])
-def test_a_run_on_ranks_that_share_devices(emulator, stand_in, tmp_path, transport):
+def test_a_run_on_ranks_that_share_devices(emulator, stand_in, tmp_path, transport, monkeypatch):
+    monkeypatch.setattr("decentral.neighborhood.mpi.takes_device_memory", lambda _: True)  # which proves nothing
     stand_in(emulator)
     asked = experiment(tmp_path, device="cuda", transport=transport)
     one, other = run_of(experiment(tmp_path / "one", device="cuda")), decentral.run(asked)
@@ -477,6 +478,36 @@ def test_a_run_on_ranks_that_share_devices(emulator, stand_in, tmp_path, transpo
         ) and one.folder.name == other.folder.name
         np.testing.assert_array_equal(other.x, one.x)
         assert other.row["wire_bytes"] == one.row["wire_bytes"]
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("device", ["cuda", "cuda:1"])
+def test_a_run_warns_of_an_idle_gpu(emulator, stand_in, tmp_path, monkeypatch, device):
+    stand_in(emulator)
+    warnings = []
+    monkeypatch.setattr("decentral.neighborhood.gpu_sharing.log", SimpleNamespace(warning=warnings.append))
+    decentral.run(experiment(tmp_path, device=device))
+    assert len(warnings) == (device == "cuda:1" and Ranks.start().rank == 0)
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("reports, delivers", [(False, True), (True, False), (True, True)])
+def test_the_check_recommends_device_buffers_after_a_transfer(
+    emulator, stand_in, monkeypatch, capfd, reports, delivers
+):
+    from decentral.cli.cluster import check_gpus
+
+    stand_in(emulator)
+    ranks = Ranks.start()
+    monkeypatch.setattr("decentral.cli.gpu_check.check_gpu", lambda: True)
+    monkeypatch.setattr("decentral.neighborhood.mpi.takes_device_memory", lambda _: reports)
+    if not delivers:
+        monkeypatch.setattr(ranks.comm, "Sendrecv", lambda *_, **__: None)
+    assert check_gpus(ranks)
+    if ranks.rank == 0:
+        report = capfd.readouterr().out
+        assert ("Trying" in report) == reports
+        assert ('"yes"' in report) == (reports and delivers)
 
 
 def test_a_run_that_is_stopped_continues(cuda, tmp_path):
