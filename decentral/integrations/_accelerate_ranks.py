@@ -94,12 +94,17 @@ def is_averaged(peers: Peers) -> bool:
     return peers._training.is_averaged
 
 
-def share_overflow(peers: Peers, scaler: Any, optimizers: Iterable[Any]) -> None:
+def share_overflow(all_peers: list[Peers], scaler: Any, optimizers: Iterable[Any]) -> None:
     """Make the gradients of an optimizer overflow on all ranks if they do on one, as an all-reduce does.
 
     This call is COLLECTIVE. So every rank's GradScaler skips the same steps, and their scales and schedules stay equal.
     """
-    if scaler is None or not scaler.is_enabled() or peers.ranks == 1:
+    if scaler is None or not scaler.is_enabled():
+        return
+    for peers in all_peers:
+        peers._training.hooks.ranks_skip_together = True
+    peers = all_peers[0]
+    if peers.ranks == 1:
         return
     for optimizer in optimizers:
         gradients = [p.grad for group in optimizer.param_groups for p in group["params"] if p.grad is not None]

@@ -11,7 +11,7 @@ import re
 import shutil
 import weakref
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from copy import deepcopy
 from pathlib import Path
 from typing import Any
@@ -34,6 +34,8 @@ except ImportError as error:
 import decentral.torch
 from decentral.integrations import _accelerate_checkpoints as checkpoints
 from decentral.integrations import _accelerate_ranks as lockstep
+from decentral.integrations._peers import mean_models, wait_for_all, warn_of_own_clipping, wrap_overrides
+from decentral.torch.job import the_job
 from decentral.torch.optimizers import optimized
 
 __all__ = ["Accelerator"]
@@ -75,6 +77,10 @@ class Accelerator(accelerate.Accelerator):
 
         hook = register_optimizer_step_pre_hook(torch.compiler.disable(before_step))
         weakref.finalize(self, hook.remove)
+
+    def __init_subclass__(cls, **kwargs: Any):
+        super().__init_subclass__(**kwargs)
+        wrap_overrides(cls, ["save_model", "save_state"])
 
     @property
     def peers(self) -> decentral.torch.Peers | None:
@@ -148,7 +154,22 @@ class Accelerator(accelerate.Accelerator):
             )
         super().backward(loss, **kwargs)
         if self.sync_gradients and self._open_peers:
-            lockstep.share_overflow(self._open_peers[0], self.scaler, self._optimizers)
+            lockstep.share_overflow(self._open_peers, self.scaler, self._optimizers)
+
+    def clip_grad_norm_(self, parameters: Any, max_norm: float, norm_type: float = 2) -> Any:
+        """Unscale the gradients, and clip them by the norm of their mean over the ranks."""
+        if self._open_peers and norm_type == 2:
+            self.unscale_gradients()
+            return self._open_peers[0].clip_grad_norm_(parameters, max_norm)
+        if self._open_peers:
+            warn_of_own_clipping(self._open_peers[0], f"norm_type={norm_type}")
+        return super().clip_grad_norm_(parameters, max_norm, norm_type)
+
+    def clip_grad_value_(self, parameters: Any, clip_value: float) -> None:
+        """Clip the entries of this rank's gradients, and warn that they are not those of the mean gradient."""
+        if self._open_peers:
+            warn_of_own_clipping(self._open_peers[0], "clip_grad_value_")
+        super().clip_grad_value_(parameters, clip_value)
 
     def join_uneven_inputs(self, *args: Any, **kwargs: Any) -> Any:
         """Call Accelerate's method of this name, which is supported only on a single rank.
@@ -172,18 +193,19 @@ class Accelerator(accelerate.Accelerator):
 
     def end_training(self) -> None:
         """Replace each model's values with their mean over the ranks, finish the trackers and destroy the process group."""
-        self._close()
+        self._close("end_training")
         super().end_training()
 
     def free_memory(self, *objects: Any) -> Any:
         """Replace each model's values with their mean over the ranks, and drop the accelerator's references to the models."""
-        self._close()
+        self._close("free_memory")
         self.all_peers, self._unjoined = [], []
         return super().free_memory(*objects)
 
-    def _close(self) -> None:
+    def _close(self, method: str) -> None:
         for peers in self._open_peers:
-            peers.close(average=True)
+            with the_job().named(f"accelerator.{method}"):
+                peers.close(average=True)
             self._unjoined.append(peers.model)
 
     # --- the mean model ---
@@ -195,9 +217,13 @@ class Accelerator(accelerate.Accelerator):
         This call is COLLECTIVE.
         """
         with ExitStack() as stack:
-            for peers in self._open_peers:
-                stack.enter_context(peers.averaged())
+            with the_job().named("accelerator.averaged"):
+                for peers in self._open_peers:
+                    stack.enter_context(peers.averaged())
             yield
+
+    def _mean_model(self, method: str) -> AbstractContextManager[None]:
+        return mean_models(self._open_peers, f"accelerator.{method}")
 
     def _models_differ(self) -> bool:
         own = (peers.steps and not lockstep.is_averaged(peers) for peers in self._open_peers)
@@ -224,12 +250,12 @@ class Accelerator(accelerate.Accelerator):
         """Return the state dict of the mean model."""
         if not self._models_differ():
             return super().get_state_dict(*args, **kwargs)
-        with self.averaged():
+        with self._mean_model("get_state_dict"):
             return deepcopy(super().get_state_dict(*args, **kwargs))
 
     def save_model(self, *args: Any, **kwargs: Any) -> None:
         """Save the mean model."""
-        with self.averaged():
+        with self._mean_model("save_model"):
             super().save_model(*args, **kwargs)
 
     # --- checkpoints ---
@@ -256,12 +282,14 @@ class Accelerator(accelerate.Accelerator):
             raise ConfigError("save_state needs a folder, or automatic_checkpoint_naming in the ProjectConfiguration")
         else:
             destination, scratch = Path(output_dir), Path(output_dir).parent
+        wait_for_all("accelerator.save_state")
         with checkpoints.staged(destination, scratch) as folder:
             for number, peers in enumerate(self._open_peers if self.num_processes > 1 else ()):
-                peers.save(folder / checkpoints.OWN_STATES / str(number), *self._optimizers_of(peers), frozen=False)
+                with peers._own_model():
+                    peers.save(folder / checkpoints.OWN_STATES / str(number), *self._optimizers_of(peers), frozen=False)
             configuration.automatic_checkpoint_naming = False  # it deletes old checkpoints before it writes
             try:
-                with self.averaged():
+                with self._mean_model("save_state"):
                     super().save_state(str(folder), *args, **kwargs)
             finally:
                 configuration.automatic_checkpoint_naming = is_numbered
@@ -286,6 +314,7 @@ class Accelerator(accelerate.Accelerator):
         folder = numbered[max(numbered)] if input_dir is None else Path(input_dir).expanduser()
         if not folder.is_dir():
             raise ConfigError(f'load_state: there is no folder "{folder}"')
+        wait_for_all("accelerator.load_state")
         checkpoints.finish_saving(folder)
         super().load_state(str(folder), *args, **kwargs)
         if checkpoints.has_own_states(folder):

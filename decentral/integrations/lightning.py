@@ -9,10 +9,11 @@ given to `decentral.torch.join`.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack
 from copy import copy, deepcopy
-from functools import cache
+from datetime import timedelta
+from functools import cache, partial
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -30,6 +31,7 @@ import torch
 
 from decentral.integrations import _lightning_files as files
 from decentral.integrations._lightning_cluster import LauncherEnvironment
+from decentral.integrations._peers import TERMINATED, mean_models, warn_of_own_clipping
 from decentral.torch.job import the_job
 from decentral.torch.options import Options
 from decentral.torch.peers import Peers, join
@@ -44,6 +46,10 @@ log = logs.Logger(__name__, stderr=True)
 
 PACKAGES = ("lightning.pytorch", "pytorch_lightning")
 """Lightning is distributed under these two package names. Each accepts only subclasses of its own classes."""
+PASSED_ON = ("accelerator", "parallel_devices", "checkpoint_io", "precision_plugin")
+IGNORED = ("find_unused_parameters", "static_graph", "gradient_as_bucket_view", "bucket_cap_mb", "broadcast_buffers")
+REFUSED = ("ddp_comm_state", "ddp_comm_hook", "ddp_comm_wrapper", "model_averaging_period", "cluster_environment")
+"""What `DecentralStrategy` does with the arguments of `DDPStrategy`."""
 
 
 def _lightning(package: str | None) -> Any:
@@ -72,7 +78,7 @@ class DecentralStrategy(DDPStrategy):
         package: "lightning.pytorch" or "pytorch_lightning". It is needed only if a script imports both, and uses the
             second.
         every: The number of optimizer steps between two exchanges. This argument, `config`, `overlap` and all further
-            keyword arguments are passed to `decentral.torch.join`.
+            keyword arguments are passed to `decentral.torch.join`, except those of `DDPStrategy`.
 
     Raises:
         ConfigError: If an argument is invalid. `patience` and `on_loss="continue"` are not supported.
@@ -95,9 +101,10 @@ class DecentralStrategy(DDPStrategy):
         **keys: Any,
     ):
         lightning = _lightning(package)
+        of_ddp = _pop_ddp_arguments(keys)
         environments = import_module(f"{lightning.__name__}.plugins.environments")
         environment = _derived(LauncherEnvironment, environments.ClusterEnvironment)()
-        super().__init__(cluster_environment=environment, process_group_backend=process_group_backend)
+        super().__init__(cluster_environment=environment, process_group_backend=process_group_backend, **of_ddp)
         super().set_world_ranks()  # from here on only rank 0 prints
         _check_arguments(Options(True, True, every, config, keys, overlap), self.world_size)
         self._arguments = {"every": every, "config": config, "overlap": overlap, **keys}
@@ -109,6 +116,7 @@ class DecentralStrategy(DDPStrategy):
         self._mean_in_place: ExitStack | None = None
         self._loaded_states: Path | None = None
         self._warned_of_storage = False
+        self._replaced_methods = ExitStack()
 
     @property
     def peers(self) -> Peers:
@@ -166,10 +174,35 @@ class DecentralStrategy(DDPStrategy):
             self._peers = join(self.lightning_module, self.optimizers[0], **self._arguments)
             self._fitting = True
             trainer.callbacks = [self._callback, *trainer.callbacks]
+            self._peers._training.hooks.ranks_skip_together = True  # See `optimizer_step`.
             trainer._checkpoint_connector.dump_checkpoint = self._dump_checkpoint
+            if self.world_size > 1:
+                self._intercept(self.precision_plugin, "clip_grad_by_norm", self._clip_by_norm)
+                self._intercept(self.precision_plugin, "clip_grad_by_value", self._clip_by_value)
+                for callback in trainer.checkpoint_callbacks:
+                    self._intercept(callback, "_save_checkpoint", self._save_mean_model)
+
+    def _intercept(self, owner: Any, name: str, replacement: Callable[..., Any]) -> None:
+        """Replace a method of an object until `fit` ends. The replacement gets the original as its first argument."""
+        if hasattr(owner, name) and name not in vars(owner):
+            setattr(owner, name, partial(replacement, getattr(owner, name)))
+            self._replaced_methods.callback(delattr, owner, name)
+
+    def _clip_by_norm(self, original: Any, optimizer: Any, clip_val: float) -> None:
+        self.peers.clip_grad_norm_(self.precision_plugin.main_params(optimizer), clip_val)
+
+    def _clip_by_value(self, original: Any, optimizer: Any, clip_val: float) -> None:
+        warn_of_own_clipping(self.peers, 'gradient_clip_algorithm="value"')
+        original(optimizer, clip_val)
+
+    def on_exception(self, exception: BaseException) -> None:
+        if isinstance(exception, SystemExit) and type(exception).__name__ == "SIGTERMException":
+            exception.code = TERMINATED
+        super().on_exception(exception)
 
     def teardown(self) -> None:
         if self._fitting:
+            self._replaced_methods.close()
             self._fitting = False
             self._trainer.callbacks = [other for other in self._trainer.callbacks if other is not self._callback]
             self.on_validation_end()
@@ -207,7 +240,7 @@ class DecentralStrategy(DDPStrategy):
     def on_validation_start(self) -> None:
         if self._exchanging:
             stack = ExitStack()
-            stack.enter_context(self.peers.averaged())
+            stack.enter_context(self._mean_model("validate"))
             self._mean_in_place = stack
 
     def on_validation_end(self) -> None:
@@ -215,16 +248,15 @@ class DecentralStrategy(DDPStrategy):
         if stack is not None:
             stack.close()
 
-    @contextmanager
-    def _own_model(self) -> Iterator[None]:
-        """Restore this rank's own weights within the block, even if a validation has replaced them with the mean model."""
-        validating = self._mean_in_place is not None
-        self.on_validation_end()
-        yield
-        if validating:
-            self.on_validation_start()
+    def _mean_model(self, method: str) -> AbstractContextManager[None]:
+        return mean_models([self.peers] if self._exchanging else [], f"trainer.{method}")
 
     # --- checkpoints ---
+
+    def _save_mean_model(self, original: Any, *args: Any, **kwargs: Any) -> None:
+        """Run the saving method of a `ModelCheckpoint`, whose subclasses often export the module themselves."""
+        with self._mean_model("save_checkpoint"):
+            original(*args, **kwargs)
 
     def _dump_checkpoint(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
         """Let Lightning and the `on_save_checkpoint` hooks build a checkpoint from the mean model. COLLECTIVE during `fit`."""
@@ -232,7 +264,7 @@ class DecentralStrategy(DDPStrategy):
         dump = type(connector).dump_checkpoint
         if not self._exchanging:
             return dump(connector, *args, **kwargs)
-        with self._own_model(), self.peers.averaged():
+        with self._mean_model("save_checkpoint"):
             checkpoint = dump(connector, *args, **kwargs)
             if self.is_global_zero:  # it writes the file after its own weights have returned
                 _copy_weights(checkpoint)
@@ -261,7 +293,7 @@ class DecentralStrategy(DDPStrategy):
         path = self.broadcast(_local_path(filepath))
         states = self.broadcast(files.new_states(path)) if resumable else None
         if states is not None:
-            with self._own_model():
+            with self.peers._own_model():
                 self.peers.save(states, *self.optimizers, done=1, frozen=False)
             if self.is_global_zero:
                 checkpoint[files.KEY] = files.entry(checkpoint, states)
@@ -318,6 +350,41 @@ class _Hooks:
     def on_validation_end(self, trainer: Any, module: Any) -> None:
         """Restore this rank's own weights after validation, before other callbacks undo their own swaps of the weights."""
         trainer.strategy.on_validation_end()
+
+
+def _register() -> None:
+    """Let LightningCLI accept the class as a `Strategy`, and the Trainer the name "decentral".
+
+    If both packages are installed, neither is imported here, because the script's imports tell which one it uses.
+    """
+    installed = [name for name in PACKAGES if find_spec(name.partition(".")[0])]
+    for package in installed:
+        if package in sys.modules or len(installed) == 1:
+            strategies = import_module(f"{package}.strategies")
+            strategies.Strategy.register(DecentralStrategy)
+            strategies.StrategyRegistry.register("decentral", DecentralStrategy, override=True, package=package)
+
+
+_register()
+
+
+def _pop_ddp_arguments(keys: dict[str, Any]) -> dict[str, Any]:
+    """Remove the arguments of `DDPStrategy` from those for `join`, and return the ones that still apply."""
+    for name in IGNORED:
+        keys.pop(name, None)
+    refused = [name for name in REFUSED if keys.pop(name, None) is not None]
+    if keys.pop("start_method", "popen") != "popen":
+        refused.append("start_method")
+    if refused:
+        raise ConfigError(
+            f"{refused[0]} does not apply to DecentralStrategy, which neither starts processes nor reduces gradients. Leave "
+            "it out, or keep DDPStrategy and use decentral.integrations.compression.compress_trainer"
+        )
+    arguments = {name: keys.pop(name) for name in PASSED_ON if name in keys}
+    if isinstance(keys.get("timeout"), timedelta):
+        arguments["timeout"] = keys["timeout"]
+        keys["timeout"] = keys["timeout"].total_seconds()
+    return arguments
 
 
 def _check_arguments(options: Options, ranks: int) -> None:

@@ -11,7 +11,7 @@ import json
 import os
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +23,7 @@ try:
     import greenlet  # noqa: F401
     import transformers
     from transformers.trainer import TRAINER_STATE_NAME
+    from transformers.trainer_jit_checkpoint import JITCheckpointCallback
     from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, rotate_checkpoints
 except ImportError as error:
     launcher.refuse(
@@ -34,6 +35,7 @@ except ImportError as error:
 import decentral.torch
 from decentral.integrations import _accelerate_checkpoints as checkpoints
 from decentral.integrations import _accelerate_ranks as lockstep
+from decentral.integrations._peers import TERMINATED, mean_models, wait_for_all, wrap_overrides
 from decentral.torch.job import the_job
 
 __all__ = ["PeersMixin", "Seq2SeqTrainer", "Trainer"]
@@ -68,6 +70,13 @@ class PeersMixin(_Base):
         super().__init__(*args, **kwargs)
         self._notify_of_save = self.callback_handler.on_save
         self.callback_handler.on_save = self._on_save
+        stock = self.pop_callback(JITCheckpointCallback)
+        if stock is not None:
+            self.add_callback(_SaveAtSigterm(stock))
+
+    def __init_subclass__(cls, **kwargs: Any):
+        super().__init_subclass__(**kwargs)
+        wrap_overrides(cls, ["save_model", "_save_checkpoint", "evaluate", "evaluation_loop"])
 
     def create_accelerator_and_postprocess(self) -> None:
         lockstep.refuse_engines(
@@ -111,7 +120,10 @@ class PeersMixin(_Base):
 
     def _clip_grad_norm(self, model: Any) -> Any:
         self._share_overflow()
-        return super()._clip_grad_norm(model)
+        if (peers := self._open_peers) is None:
+            return super()._clip_grad_norm(model)
+        self.accelerator.unscale_gradients()
+        return peers.clip_grad_norm_(model.parameters(), self.args.max_grad_norm)
 
     def _get_grad_norm(self, model: Any, grad_norm: Any = None) -> Any:
         if grad_norm is None:  # there is no clipping
@@ -124,7 +136,7 @@ class PeersMixin(_Base):
         It runs after the last backward pass of a step, before unscaling.
         """
         if (peers := self._open_peers) is not None:
-            lockstep.share_overflow(peers, self.accelerator.scaler, [self.optimizer])
+            lockstep.share_overflow([peers], self.accelerator.scaler, [self.optimizer])
 
     def _finalize_training(self, *args: Any, **kwargs: Any) -> Any:
         self._close()  # before the best model is loaded
@@ -152,15 +164,23 @@ class PeersMixin(_Base):
             yield
 
     @contextmanager
-    def _evaluating(self) -> Iterator[None]:
-        if self._open_peers is not None:
+    def _mean_model(self, method: str) -> Iterator[None]:
+        peers = self._open_peers
+        if peers is not None and method in ("evaluate", "evaluation_loop"):
             self.optimizer.eval()  # a schedule-free optimizer swaps the weights here, which must outlast the block
-        with self.averaged():
+        with mean_models([] if peers is None else [peers], f"trainer.{method}"):
             yield
+
+    def _maybe_log_save_evaluate(self, *args: Any, **kwargs: Any) -> None:
+        """Average once for the evaluation, the checkpoint and the callbacks of a step."""
+        is_due = self.control.should_evaluate or self.control.should_save
+        method = "evaluate" if self.control.should_evaluate else "save_model"
+        with self._mean_model(method) if is_due else nullcontext():
+            super()._maybe_log_save_evaluate(*args, **kwargs)
 
     def evaluate(self, *args: Any, **kwargs: Any) -> Any:
         """Evaluate the mean model. Callbacks see it too in `on_evaluate`."""
-        with self._evaluating():
+        with self._mean_model("evaluate"):
             return super().evaluate(*args, **kwargs)
 
     def evaluation_loop(self, *args: Any, **kwargs: Any) -> Any:
@@ -168,14 +188,14 @@ class PeersMixin(_Base):
 
         All ranks get the numeric metrics of rank 0, so that they agree on early stopping and on the best checkpoint.
         """
-        with self._evaluating():
+        with self._mean_model("evaluation_loop"):
             output = super().evaluation_loop(*args, **kwargs)
         numbers = {name: value for name, value in output.metrics.items() if isinstance(value, int | float)}
         return output._replace(metrics=output.metrics | the_job().ranks.all_gather(numbers)[0])
 
     def save_model(self, *args: Any, **kwargs: Any) -> None:
         """Save the mean model. During training, call it on all ranks."""
-        with self.averaged():
+        with self._mean_model("save_model"):
             super().save_model(*args, **kwargs)
 
     # --- checkpoints ---
@@ -183,10 +203,12 @@ class PeersMixin(_Base):
     def _save_checkpoint(self, model: Any, trial: Any) -> None:
         run_dir = self._get_output_dir(trial=trial)
         destination = Path(run_dir, f"{PREFIX_CHECKPOINT_DIR}-{self.state.global_step}")
+        wait_for_all("trainer._save_checkpoint")
         with checkpoints.staged(destination, scratch=Path(run_dir)) as folder:
             peers = self._open_peers
             if peers is not None and peers.ranks > 1 and not self.args.save_only_model:
-                peers.save(folder / checkpoints.OWN_STATES, self.optimizer, frozen=False)
+                with peers._own_model():
+                    peers.save(folder / checkpoints.OWN_STATES, self.optimizer, frozen=False)
             self._staging = folder.parent
             try:
                 super()._save_checkpoint(model, trial)
@@ -202,7 +224,7 @@ class PeersMixin(_Base):
 
     def _on_save(self, *args: Any, **kwargs: Any) -> Any:
         """Call the callbacks' `on_save` with the mean model, because they often write the model into the checkpoint again."""
-        with self.averaged():
+        with self._mean_model("save_model"):
             return self._notify_of_save(*args, **kwargs)
 
     def _note_best_checkpoint(self, run_dir: str) -> None:
@@ -218,6 +240,23 @@ class PeersMixin(_Base):
     def _push_from_checkpoint(self, checkpoint_folder: str) -> None:
         if self._staging is None:  # the upload runs in the background, so it needs the final path
             super()._push_from_checkpoint(checkpoint_folder)
+
+
+class _SaveAtSigterm(transformers.TrainerCallback):
+    """Replaces the callback of `enable_jit_checkpoint`, in which each rank saves at another point of a step."""
+
+    def __init__(self, stock: JITCheckpointCallback):
+        self._stock = stock
+
+    def on_step_end(self, args: Any, state: Any, control: Any, **kwargs: Any) -> None:
+        trainer = self._stock.trainer
+        if trainer.peers.mean(self._stock.jit_manager.is_checkpoint_requested):
+            trainer._save_checkpoint(trainer.model, trial=None)
+            trainer.peers.close()
+            raise SystemExit(TERMINATED)
+
+    def on_train_end(self, args: Any, state: Any, control: Any, **kwargs: Any) -> None:
+        self._stock.on_train_end(args, state, control, **kwargs)
 
 
 class Trainer(PeersMixin, transformers.Trainer):

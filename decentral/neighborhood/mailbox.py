@@ -135,6 +135,10 @@ class Mailbox:
         """Remove and return the bytes that the process with world rank `name` sent under `topic`, or None if not yet here."""
         return self._letters.pop((name, topic), None)
 
+    def peek(self, name: int, topic: Topic) -> Array | None:
+        """Return what `take` would, without removing it. A later letter with the same topic replaces it."""
+        return self._letters.get((name, topic))
+
     def take_notes(self) -> list[tuple[int, Any]]:
         """Remove and return the Python objects that have arrived, as pairs (world rank of the sender, object)."""
         with self._lock:

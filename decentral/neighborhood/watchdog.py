@@ -50,6 +50,9 @@ class Watchdog(threading.Thread):
         setting: The name of the option that sets `limit`, for error messages.
     """
 
+    hint_if_busy = ""
+    """Further advice for the error message about a rank that is alive, but does not answer."""
+
     def __init__(self) -> None:
         super().__init__(daemon=True, name="decentral-watch")
         self.limit = 60.0
@@ -113,6 +116,8 @@ class Watchdog(threading.Thread):
             return
         waits = f"rank {self.names[self.comm.rank]} has waited {now - since:.0f} s {_place(where)}"
         cause = _likely_cause(missing[0], silent, working)
+        if missing[0] in working:
+            cause += self.hint_if_busy
         self.end(f"decentral: {waits} for {self._describe(missing, late)}. {cause} {self._limit()}")
 
     def _describe(self, missing: list[int], late: dict[int, str]) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
 from copy import deepcopy
 from typing import Any
 
@@ -86,15 +85,47 @@ def mean_model(parameters: ModelParameters, job: Job, counts: bool) -> torch.nn.
     return copy
 
 
-def average_in_place(parameters: ModelParameters, job: Job, counts: bool) -> Callable[[], None]:
-    """Overwrite the model with its mean over all ranks, and return a function that restores this rank's values.
+class MeanInPlace:
+    """Overwrites a model with its mean over all ranks, and holds this rank's own values aside. Creating it is COLLECTIVE.
 
-    This call is COLLECTIVE.
+    Attributes:
+        keeps_parameters: Whether a parameter that the script changes meanwhile keeps that value. A buffer always does.
+        reverted: The names of the parameters whose changes `swap` has undone.
     """
-    state = State(parameters.model, skipped=_common_frozen(parameters, job))
-    restore = state.snapshot()
-    state.average(job, counts)
-    return restore
+
+    def __init__(self, parameters: ModelParameters, job: Job, counts: bool):
+        self.keeps_parameters = False
+        self.reverted: list[str] = []
+        self._model = parameters.model
+        self._skipped = _common_frozen(parameters, job)
+        state = State(self._model, self._skipped)
+        self._aside = {name: [part.clone() for part in tensors.chunks(t)] for name, t in state.tensors.items()}
+        state.average(job, counts)
+        self._hashes = {name: _hash(t) for name, t in state.tensors.items()}
+
+    def swap(self) -> None:
+        """Exchange the model's values with those that are held aside, without communication."""
+        sharding.reshard(self._model)
+        state = State(self._model, self._skipped)
+        for name, t in state.tensors.items():
+            if name not in self._aside:
+                continue
+            if _hash(t) != self._hashes[name]:
+                same_size = tensors.real(t).numel() == sum(map(len, self._aside[name]))
+                if self.keeps_parameters or not isinstance(t, torch.nn.Parameter) or not same_size:
+                    del self._aside[name]
+                    continue
+                self.reverted.append(name)
+            for number, part in enumerate(tensors.chunks(t, write=True)):
+                current = part.clone()
+                part.copy_(self._aside[name][number])
+                self._aside[name][number] = current
+            self._hashes[name] = _hash(t)
+        state.store_extra()
+
+
+def _hash(t: torch.Tensor) -> tuple[int, int]:
+    return t.numel(), tensors.fingerprint([t], devices=False)
 
 
 def _common_frozen(parameters: ModelParameters, job: Job) -> set[int]:
@@ -112,24 +143,11 @@ class State:
     def __init__(self, model: torch.nn.Module, skipped: set[int]):
         self._model = model
         persistent = {id(t) for t in model.state_dict(keep_vars=True).values()}  # other buffers are caches
-        self._tensors = {name: p for name, p in model.named_parameters() if id(p) not in skipped}
-        self._tensors |= {name: t for name, t in model.named_buffers() if id(t) in persistent}
+        self.tensors = {name: p for name, p in model.named_parameters() if id(p) not in skipped}
+        self.tensors |= {name: t for name, t in model.named_buffers() if id(t) in persistent}
         self._extra = [ExtraState(name, module) for name, module in model.named_modules() if _has_extra_state(module)]
         for extra in self._extra:
-            self._tensors |= extra.tensors
-
-    def snapshot(self) -> Callable[[], None]:
-        """Copy the current values of the tensors, and return a function that writes them back."""
-        saved = [[part.clone() for part in tensors.chunks(t)] for t in self._tensors.values()]
-
-        def restore() -> None:
-            sharding.reshard(self._model)
-            for t, parts in zip(self._tensors.values(), saved, strict=True):
-                for part, values in zip(tensors.chunks(t, write=True), parts, strict=True):
-                    part.copy_(values)
-            self._store_extra()
-
-        return restore
+            self.tensors |= extra.tensors
 
     def average(self, job: Job, counts: bool) -> None:
         """Replace the model's tensors with their means over the ranks. This call is COLLECTIVE.
@@ -139,16 +157,16 @@ class State:
         """
         normalizations = [module for module in self._model.modules() if _has_statistics(module)]
         own_means = [module.running_mean.double().clone() for module in normalizations]
-        common = _common(self._tensors, job.world)
+        common = _common(self.tensors, job.world)
         tensors.average([t for t in common if sharding.is_sharded(t)], job.ranks, counts)
         tensors.average([t for t in common if not sharding.is_sharded(t)], job.world, counts)
-        self._store_extra()
+        self.store_extra()
         spreads = [(m - module.running_mean).square() for m, module in zip(own_means, normalizations, strict=True)]
         tensors.average(spreads, job.world, counts)
         for module, spread in zip(normalizations, spreads, strict=True):
             module.running_var.data += spread.to(module.running_var)
 
-    def _store_extra(self) -> None:
+    def store_extra(self) -> None:
         for extra in self._extra:
             extra.store()
 

@@ -342,6 +342,7 @@ def resume(training: Training, folder: Path, others: tuple[Any, ...]) -> int:
     for other, state in zip(
         others, sharding.with_shards(states, content.get("shards", {}), training.model), strict=True
     ):
+        _free_state(optimizers.unwrapped(other))
         other.load_state_dict(state)
     if same_agents and layout.lanes == job.layout.lanes:  # Otherwise ranks would draw the same numbers.
         torch.set_rng_state(content["random"])
@@ -349,6 +350,12 @@ def resume(training: Training, folder: Path, others: tuple[Any, ...]) -> int:
             torch.cuda.set_rng_state(content["random_cuda"], _gpu(training))
     _watch_weights(training, content["peers"])
     return saved.done
+
+
+def _free_state(optimizer: Any) -> None:
+    """Drop the state that `load_state_dict` is about to replace. PyTorch would hold both on the device at once."""
+    if getattr(type(optimizer), "load_state_dict", None) is torch.optim.Optimizer.load_state_dict:
+        optimizer.state.clear()
 
 
 def _saved_lane(saved: Layout, job: Job) -> int:

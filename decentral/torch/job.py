@@ -22,6 +22,7 @@ from decentral.neighborhood.rendezvous import Rendezvous
 from decentral.neighborhood.watchdog import watch
 from decentral.runner.recovery import several
 from decentral.state import Array
+from decentral.torch import clipping
 from decentral.torch.agents import Layout
 from decentral.torch.elastic import ending
 from decentral.torch.elastic.calls import Calls
@@ -33,7 +34,8 @@ if TYPE_CHECKING:
 log = logs.Logger(__name__, stderr=True)
 
 T = TypeVar("T")
-CALLS = ("join", "average", "mean", "state_dict", "load_state_dict", "save", "resume", "close", "step")
+CLIP = "clip_grad_norm_"
+CALLS = ("join", "average", "mean", "state_dict", "load_state_dict", "save", "resume", "close", "step", CLIP)
 """These are the names of the collective calls. "step" stands for the synchronization of all ranks before a first step."""
 ANY = -1
 """This value replaces a model's number in a collective call that concerns all models, such as closing them at exit."""
@@ -151,6 +153,7 @@ class Job:
         self.joined = self.loops = 0
         self.calls: Calls | None = None
         self.current_call = ""
+        self._outer_call = ""
         self._mailbox: Mailbox | None = None
         self._called = ANY  # This is the model that the last collective call named, on any rank.
         self._script = Script.RUNNING
@@ -163,6 +166,10 @@ class Job:
             if layout is None:
                 fail_together()
             atexit.register(self._end)
+            watch.hint_if_busy = (
+                " A rank that has skipped optimizer.step() must not wait in torch.distributed: use peers.mean there, "
+                "or keep DDP and use decentral.torch.compress."
+            )
 
     @property
     def layout(self) -> Layout:
@@ -266,6 +273,33 @@ class Job:
         finally:
             self.current_call = ""
 
+    def sum_sketches(self, own: Array) -> Array:
+        """Return the sum of the ranks' messages for `clipping`.
+
+        A rank that waits in another collective call adds zeros, so the ranks may make different numbers of these calls.
+        """
+        calls = self._elastic_calls()
+        if calls is None:
+            return self._call_on_all(CLIP, ANY, lambda: self.world.sum(own))
+        return self._call_elastically(calls, CLIP, ANY, lambda: self.world.sum(own))
+
+    def _serve_clipping(self, call: str, every: Array) -> bool:
+        """Take part in the `sum_sketches` of other ranks, and return whether there was one. `call` must then start again."""
+        if call == CLIP or CALLS.index(CLIP) not in every[:, 0]:
+            return False
+        self.world.sum(clipping.empty_message())
+        return True
+
+    @contextmanager
+    def named(self, call: str) -> Iterator[None]:
+        """Let messages about the collective calls in this block name `call`, such as "trainer.save_model"."""
+        before = self._outer_call
+        self._outer_call = before or call
+        try:
+            yield
+        finally:
+            self._outer_call = before
+
     def _gather_the_living(self, calls: Calls) -> None:
         """Wait until all living ranks have arrived and none hangs, so that MPI's own collectives can be used.
 
@@ -299,10 +333,12 @@ class Job:
             if CALLS.index("step") in every[:, 0]:
                 self._start(stepping=call == "step")
                 return None, False
+            if self._serve_clipping(call, every):
+                return None, False
             self._refuse_other_calls(call, number, every)
-            return (work(),), True
+            return (work(),), call != CLIP
 
-        ticket = () if call == "step" else calls.new_ticket()
+        ticket = () if call in ("step", CLIP) else calls.new_ticket()
         while True:
             outcome = calls.run(ticket, self._arrive(call, number).tolist(), when_met, lenient=call == "close")
             if outcome is None:
@@ -395,6 +431,16 @@ class Job:
         self._called = number
         if self.ranks.size == 1:
             return
+        begun = time.monotonic()
+        warned = False
+        every = self._meet_once(call, number)
+        while self._serve_clipping(call, every):
+            warned = warned or self._warn_if_overdue(f"peers.{call}", time.monotonic() - begun)
+            every = self._meet_once(call, number)
+        self._refuse_other_calls(call, number, every)
+
+    def _meet_once(self, call: str, number: int) -> Array:
+        """Wait until all ranks are in some collective call, and return their results of `_arrive`."""
         self.roll_call(False, f"peers.{call}")
         rendezvous = Rendezvous(self.ranks, self._arrive(call, number))
         self._wait(rendezvous, f"peers.{call}", serving=True)
@@ -408,9 +454,11 @@ class Job:
         every = rendezvous.close()
         self.ranks.comm.Barrier()  # Otherwise a message of a rank that left early would look like a request for a step.
         self._depart(every)
-        self._refuse_other_calls(call, number, every)
+        return every
 
     def _refuse_other_calls(self, call: str, number: int, every: Array) -> None:
+        if call == CLIP:
+            return
         for rank, (code, model) in enumerate(every[:, :2]):
             other = CALLS[code]
             if other == call and (model == number or ANY in (model, number)):
@@ -419,7 +467,7 @@ class Job:
             if other == call:
                 what = f"peers.{other}() for another model"
             raise TransportError(
-                f"rank {self.ranks.rank} called {call}(), but rank {rank} called {what}: call it on all ranks"
+                f"rank {self.ranks.rank} called {self._outer_call or call}(), but rank {rank} called {what}: call it on all ranks"
             )
 
     def _wait(self, rendezvous: Rendezvous, call: str, serving: bool) -> None:
@@ -432,7 +480,7 @@ class Job:
         while not rendezvous.complete():
             # The others may train for hours. Each watch is long enough to notice a rank that hangs.
             renewal = time.monotonic() + 2 * watch.limit
-            with watch(f"in {call}()"), rendezvous.abandoned_on_error():
+            with watch(f"in {self._outer_call or call}()"), rendezvous.abandoned_on_error():
                 while not rendezvous.complete() and not (serving and self._awaited()):
                     self.poll(serving)
                     waited = time.monotonic() - begun
@@ -449,8 +497,8 @@ class Job:
         overdue = call != "peers.close" and bool(watch.limit) and waited > watch.limit * 0.9
         if overdue:
             log.warning(
-                f"rank {self.ranks.rank} has waited {waited:.0f} s in {call}(), and its data are not used meanwhile. "
-                "All ranks must make this call: do not put it under `if rank == 0`"
+                f"rank {self.ranks.rank} has waited {waited:.0f} s in {self._outer_call or call}(), and its data are "
+                "not used meanwhile. All ranks must make this call: do not put it under `if rank == 0`"
             )
         return overdue
 

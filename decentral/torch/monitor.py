@@ -8,6 +8,7 @@ exchanged. A review is scheduled late enough for the request to reach every rank
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -31,6 +32,8 @@ STATUS = np.dtype([("step", np.int64), ("review", np.int64), ("sample", np.float
 NEVER = 2**62
 DRIFTED = 0.3
 """A warning is logged if the relative distance between the weights of two neighbors exceeds this value."""
+LASTING = 10
+"""The distance must stay above `DRIFTED` for this many exchanges, or jump from a tenth, as after a load on one rank."""
 SETTLED = 20
 """No warning about drifting weights is logged during this many exchanges at the start."""
 
@@ -62,6 +65,7 @@ class Monitor:
         self._names = team.names
         self._name = team.own_name
         self._comparisons = 0
+        self._recent = deque[float](maxlen=LASTING)
         self._diameter = team.hood.graph.diameter_bounds[1]
         self._runs = sample.runs_of(parameters)
         self._own: Any = np.zeros(1, STATUS)
@@ -131,10 +135,13 @@ class Monitor:
         self._comparisons += 1
         self.disagreement = float(np.sqrt(np.mean(np.square([*distances.values()]))))
         far = max(distances, key=distances.__getitem__)
-        if self._comparisons > SETTLED and distances[far] > DRIFTED and here < far and not self._warned:
+        has_jumped = distances[far] > max(DRIFTED, 10 * max(self._recent, default=0))
+        self._recent.append(distances[far])
+        has_drifted = has_jumped or min(self._recent) > DRIFTED
+        if self._comparisons > SETTLED and has_drifted and here < far and not self._warned:
             self._warned = True
             log.warning(
-                f"step {step}: ranks {here} and {far} have drifted apart, by {distances[far]:.0%} of the size of the weights. "
+                f"step {step}: ranks {here} and {far} have drifted apart, by {distances[far]:.0%} in a sample of the weights. "
                 "Exchange more often, take a denser graph or lower the learning rate; load weights on all ranks or on none"
             )
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import weakref
+from functools import cache, wraps
 from itertools import count
 from typing import Any, Protocol
 from zlib import crc32
@@ -49,7 +50,10 @@ class OptimizerHooks:
     Attributes:
         current: The optimizer that was passed to `join`, or the one that has replaced it. If it is None, no optimizer is hooked.
         handles: Weak references to the known optimizers, by the labels that identify them on all ranks.
+        ranks_skip_together: Whether a framework makes the `GradScaler` of all ranks skip the same steps.
     """
+
+    ranks_skip_together = False
 
     def __init__(self, optimizer: Any, parameters: ModelParameters, listener: Listener):
         self.current = optimizer
@@ -67,6 +71,7 @@ class OptimizerHooks:
 
         self._removers = [register_optimizer_step_pre_hook(torch.compiler.disable(notice))]
         weakref.finalize(self, self._removers[0].remove)
+        _scaler_listeners().add(self)
         if optimizer is not None:
             self._add(optimizer, JOINED)
 
@@ -155,6 +160,44 @@ class OptimizerHooks:
             handle.steps += 1
             self._listener.after_step(handle)
 
+    def steps_of(self, optimizer: Any) -> int | None:
+        """Return the number of an optimizer's steps, or None if they cause no exchanges of this model."""
+        if self.current is None or not has_hooks(optimizer) or optimizer not in self._hooked:
+            return None
+        return self._hooked[optimizer].steps
+
+    def report_skipped_step(self, optimizer: Any) -> None:
+        """Report a step that leaves the weights unchanged, as a fused optimizer makes one after an overflow."""
+        optimizer.found_inf = 1.0
+        try:
+            self._before_step(optimizer, (), {})
+            self._after_step()
+        finally:
+            del optimizer.found_inf
+
     def remove(self) -> None:
+        _scaler_listeners().discard(self)
         for remover in self._removers:
             remover.remove()
+
+
+@cache
+def _scaler_listeners() -> weakref.WeakSet[OptimizerHooks]:
+    """Return the hooks that are told when a `GradScaler` skips a step. It has no hooks, so its method is wrapped.
+
+    Under `join` one rank can overflow alone. It must still exchange, because its partner waits for that.
+    """
+    listeners = weakref.WeakSet[OptimizerHooks]()
+    original = torch.amp.GradScaler.step
+
+    @wraps(original)
+    def step(scaler: Any, optimizer: Any, *args: Any, **kwargs: Any) -> Any:
+        before = {hooks: hooks.steps_of(optimizer) for hooks in listeners if not hooks.ranks_skip_together}
+        result = original(scaler, optimizer, *args, **kwargs)
+        for hooks, steps in before.items():
+            if steps is not None and hooks.steps_of(optimizer) == steps:
+                hooks.report_skipped_step(optimizer)
+        return result
+
+    torch.amp.GradScaler.step = step
+    return listeners

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import replace
-from numbers import Integral
+from numbers import Integral, Real
 from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar
@@ -18,8 +18,8 @@ from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.launcher import note_exit, refuse_torchrun
 from decentral.neighborhood import Neighborhood
-from decentral.torch import agents, checkpoint, checks, sharding, tensors
-from decentral.torch.averaging import average_in_place, mean_model
+from decentral.torch import agents, checkpoint, checks, clipping, sharded_optimizers, sharding, tensors
+from decentral.torch.averaging import MeanInPlace, mean_model
 from decentral.torch.elastic.training import ElasticTraining
 from decentral.torch.job import Job, the_job
 from decentral.torch.optimizers import has_hooks, unwrapped
@@ -78,11 +78,14 @@ def join(
     if (layout := agents.find_layout(model, job.ranks)) is not None:
         job = job.lane(layout)
         number = job.admit()
+    sharded_optimizers.refuse_zero(optimizer, job.layout.lanes)
     experiment = _configure(job, chosen)
     _close_earlier(job, model)
     checks.same_interval(int(every or 1), job.world)
     parameters = ModelParameters(model, checks.same_model(model, job.ranks))
     training = _start(job, number, parameters, optimizer, chosen, experiment)
+    optimized = [] if optimizer is None else parameters.names_in(optimizer)
+    sharded_optimizers.warn_if_partitioned(optimized, job.ranks, training.warning)
     if layout is not None:
         _describe_agents(training, layout)
     return Peers(training)
@@ -143,7 +146,9 @@ class Peers:
     """
 
     def __init__(self, training: Training):
-        self._training, self.model = training, training.model
+        self._training = training
+        self.model = training.model
+        self._mean: MeanInPlace | None = None
 
     @property
     def optimizer(self) -> Any:
@@ -211,7 +216,39 @@ class Peers:
         """
         self._training.step()
 
-    def range(self, stop: int, schedule: Any = None) -> Iterator[int]:
+    def clip_grad_norm_(
+        self, parameters: torch.Tensor | Iterable[torch.Tensor], max_norm: float, norm_type: float = 2.0
+    ) -> torch.Tensor:
+        """Scale this rank's gradients so that their mean over the ranks has a norm of at most `max_norm`.
+
+        It replaces `torch.nn.utils.clip_grad_norm_`, which would use this rank's own norm. Call it on all ranks that
+        step. They wait for each other, except with `patience`.
+
+        Args:
+            parameters: The parameters whose gradients are clipped together.
+            max_norm: The largest norm of the mean gradient.
+            norm_type: The order of the norm, which must be 2.
+
+        Returns:
+            The norm of the mean gradient before clipping, estimated with a standard error of about 2 %. It is infinite
+                if the gradient of a rank is not finite.
+
+        Raises:
+            ConfigError: If `max_norm` is not a number, or `norm_type` is not 2.
+        """
+        if not isinstance(max_norm, Real | torch.Tensor) or not float(max_norm) >= 0:
+            raise ConfigError(f"max_norm = {max_norm!r:.40}: give a number that is not negative")
+        if norm_type != 2:
+            raise ConfigError(
+                f"norm_type = {norm_type!r:.40}: join can estimate only the 2-norm of the mean gradient. For another norm, "
+                "keep DistributedDataParallel and call decentral.torch.compress"
+            )
+        listed = [parameters] if isinstance(parameters, torch.Tensor) else list(parameters)
+        if self._training.ranks.size == 1 or self._training.closed:
+            return torch.nn.utils.clip_grad_norm_(listed, max_norm)
+        return clipping.clip(self._training, listed, float(max_norm))
+
+    def range(self, stop: int, schedule: Any = None, keep: Callable[[int], bool] | None = None) -> Iterator[int]:
         """Iterate over the step numbers up to `stop`, continuing after the previous loop or after `resume`.
 
         A straggler under `patience`, or a rank that returns after a hang, skips steps so that all ranks finish
@@ -220,6 +257,7 @@ class Peers:
         Args:
             stop: The step before which the loop ends.
             schedule: A learning rate scheduler, whose `step()` is called once for each step that this rank skips.
+            keep: A function that tells whether this rank must make a step, for example because it logs or exports there.
 
         Returns:
             An iterator over the steps that this rank should make.
@@ -229,13 +267,20 @@ class Peers:
         """
         if not isinstance(stop, Integral):
             raise ConfigError(f"peers.range({stop!r:.40}): give the number of steps as an integer")
+        if keep is not None and not callable(keep):
+            raise ConfigError(f"keep = {keep!r:.40}: give a function, as in keep=lambda step: step % 100 == 0")
         training, job = self._training, self._training.job
         job.loops += 1
         loop = 2 * job.loops
         wanted = training.steps if training.iteration is None else training.iteration.resumes_at
+        if 0 < stop <= wanted and training.started:
+            training.warn_once(
+                f"peers.range({stop}) is empty, because it counts the steps of the whole training, which is at step {wanted}. "
+                "In a loop over epochs, write peers.range((epoch + 1) * steps_per_epoch)"
+            )
         try:
             while True:
-                step = self._training.skip_to(wanted, int(stop))
+                step = self._next_step(wanted, int(stop), keep)
                 for _ in range(wanted, step) if schedule is not None else ():
                     schedule.step()
                 self._training.iteration = iteration = Iteration(step)
@@ -247,6 +292,17 @@ class Peers:
                 wanted = step + 1 if reloaded is iteration or reloaded is None else reloaded.resumes_at
         finally:
             job.move_to((loop + 1, 0))
+
+    def _next_step(self, wanted: int, stop: int, keep: Callable[[int], bool] | None) -> int:
+        farthest = self._training.skip_to(wanted, stop)
+        if keep is not None:
+            return next(filter(keep, range(wanted, farthest)), farthest)
+        if farthest > wanted:
+            self._training.warn_once(
+                "rank 0 is behind and skips steps, with whatever it would log or export in them. Name the steps that it "
+                "must make, as in peers.range(n, keep=lambda step: step % 100 == 0)"
+            )
+        return farthest
 
     def metrics(self) -> dict[str, float]:
         """Return this rank's statistics for logging, without communication.
@@ -301,22 +357,52 @@ class Peers:
         """Replace the model's values with their mean over the ranks for the duration of a `with` block.
 
         This call is COLLECTIVE. Use it to evaluate or export the mean model through code that holds the model. This
-        rank's own values are restored at the end of the block, inside which no training step may happen.
+        rank's own values are restored at the end of the block, inside which no training step may happen. A buffer that
+        the block changes keeps its new value. A changed parameter is restored, with a warning.
 
         Yields:
             The model itself, with the values that `average` computes.
         """
-        training = self._training
-        if training.is_averaged:
+        with self._averaged(keeps_parameters=False):
             yield self.model
+
+    @contextmanager
+    def _averaged(self, keeps_parameters: bool) -> Iterator[None]:
+        if self._training.is_averaged:
+            yield
             return
-        restore = self._averaging(average_in_place)
-        training.is_averaged = True
+        mean = self._averaging(MeanInPlace)
+        mean.keeps_parameters = keeps_parameters
+        self._mean = mean
+        self._training.is_averaged = True
         try:
-            yield self.model
+            yield
         finally:
-            training.is_averaged = False
-            restore()
+            self._mean = None
+            self._training.is_averaged = False
+            mean.swap()
+        if mean.reverted:
+            self._training.warn_once(
+                f'the parameter "{mean.reverted[0]}" was changed inside averaged(), and is restored at the end of that '
+                "block. To keep a change, make it after the block"
+            )
+
+    @contextmanager
+    def _own_model(self) -> Iterator[None]:
+        """Suspend `averaged` for a block, if it is active. This needs no communication."""
+        mean = self._mean
+        if mean is None:
+            yield
+            return
+        mean.swap()
+        self._mean = None
+        self._training.is_averaged = False
+        try:
+            yield
+        finally:
+            mean.swap()
+            self._mean = mean
+            self._training.is_averaged = True
 
     def _averaging(self, average: Callable[[ModelParameters, Job, bool], T]) -> T:
         training = self._training
@@ -389,7 +475,7 @@ class Peers:
         """
         if average:
             self._training.refuse_while_averaged("peers.close")
-            self._averaging(average_in_place)
+            self._averaging(MeanInPlace)
         if not self._training.closed:
             self._settled("close", lambda: None)
             self._training.close()

@@ -59,7 +59,8 @@ def mesh_of(model: torch.nn.Module) -> Any:
 def _distributed(shard: torch.Tensor, mesh: Any, placements: Any, shape: Any, stride: Any) -> torch.Tensor:
     from torch.distributed.tensor import DTensor
 
-    return DTensor.from_local(shard, mesh, placements, shape=torch.Size(shape), stride=tuple(stride))
+    whole = DTensor.from_local(shard, mesh, placements, shape=torch.Size(shape), stride=tuple(stride))
+    return whole.to(shard.device)  # `from_local` has moved an offloaded shard to the device of the mesh.
 
 
 def split_off_shards(state: Any) -> tuple[Any, dict[int, dict[str, Any]]]:

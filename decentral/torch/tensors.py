@@ -191,15 +191,17 @@ def broadcast(tensors: Iterable[torch.Tensor], ranks: Ranks) -> None:
     """Overwrite the tensors on all ranks with the values of rank 0. This call is COLLECTIVE."""
     for t in tensors if ranks.size > 1 else ():
         for part in chunks(t, write=ranks.rank > 0):
-            here = part.cpu()
+            here = part.to("cpu", copy=True)  # A buffer that NumPy has viewed can no longer be resized.
             ranks.comm.Bcast(here.view(torch.uint8).numpy(), root=0)
-            if ranks.rank and here is not part:
+            if ranks.rank:
                 part.copy_(here)
 
 
-def total(t: torch.Tensor, ranks: Ranks) -> torch.Tensor:
-    """Return the sum of t over all ranks, in float64 on the CPU. This call is COLLECTIVE."""
-    return torch.from_numpy(ranks.sum(t.detach().cpu().double().reshape(-1).contiguous().numpy())).view(t.shape)
+def total(t: torch.Tensor, ranks: Ranks, dtype: torch.dtype = torch.float64) -> torch.Tensor:
+    """Return the sum of t over all ranks, in `dtype` on the CPU. This call is COLLECTIVE."""
+    return torch.from_numpy(ranks.sum(t.detach().cpu().to(dtype, copy=True).reshape(-1).contiguous().numpy())).view(
+        t.shape
+    )
 
 
 def average(tensors: Iterable[torch.Tensor], ranks: Ranks, counts: bool = True, write: bool = True) -> None:
@@ -221,7 +223,7 @@ def average(tensors: Iterable[torch.Tensor], ranks: Ranks, counts: bool = True, 
             continue
         for part in chunks(t, write):
             if part.is_floating_point():
-                result = total(part if counts else torch.zeros_like(part), ranks) / len(counted)
+                result = total(part if counts else torch.zeros_like(part), ranks, working_type([part])) / len(counted)
             else:
                 result = part.to("cpu", copy=True)
                 ranks.comm.Bcast(result.view(torch.uint8).numpy(), root=counted[0])
@@ -239,10 +241,11 @@ def fingerprint(tensors: Iterable[torch.Tensor], devices: bool = True) -> int:
     """Return a hash below 2^61 of the tensors' values and order. With `devices`, equal GPU and CPU tensors hash differently."""
     found = 0
     for t in tensors:
+        sums: list[torch.Tensor] = []
         for part in chunks(t):
             words = part.view(torch.int16 if part.element_size() > 1 else torch.uint8)
             multipliers = _multipliers(part.device)
-            sums = [(block * multipliers[: len(block)]).sum() for block in words.split(FINGERPRINT_WORDS)]
-            for number in torch.stack(sums).tolist():
-                found = (found * 1_000_003 + number + (devices and part.is_cuda)) % (2**61 - 1)
+            sums += [(block * multipliers[: len(block)]).sum() for block in words.split(FINGERPRINT_WORDS)]
+        for number in torch.stack(sums).tolist() if sums else ():
+            found = (found * 1_000_003 + number + (devices and sums[0].is_cuda)) % (2**61 - 1)
     return found

@@ -32,6 +32,7 @@ from decentral.torch.options import Options, method_name
 from decentral.torch.overlap import Overlap, unguarded
 from decentral.torch.parameters import Exchanged, ModelParameters, distinct
 from decentral.torch.shadow import Shadow
+from decentral.torch.sharded_optimizers import FirstSteps
 from decentral.torch.team import Team
 from decentral.torch.weight_copies import WeightCopies
 
@@ -134,6 +135,7 @@ class Training:
         self.copies = WeightCopies(self.parameters)
         self.iterations = Iterations()
         self._outsiders = checks.Outsiders(job, self.warning)
+        self._first_steps = FirstSteps(job.layout.lanes, self.warning)
         self._overlap = Overlap(self.model, self._complete, lambda p: self.shadow.mark(p))
         self._uncalled = 0  # This counts the iterations since the last call of `step`.
         self._checked: set[tuple[int, int]] = set()  # It holds the id and parameter count of checked optimizers.
@@ -175,8 +177,11 @@ class Training:
         if self.ranks.size == 1:
             return
         if away := next((p.device for p in self.parameters.exchanged.values() if p.device != tensors.home(p)), None):
+            from decentral.kernels.devices import install_advice
+
             self.warning(
-                f"the model is copied from {away} to the CPU in each step, which is slow. On a CUDA device, install CuPy"
+                f"the model is copied from {away} to the CPU in each step, with its gradients and the optimizer's moments, "
+                f"which is slow. A CUDA device needs CuPy: {install_advice()}"
             )
         if self.engine is not None and (description := self.engine.describe()):
             self.info(description)
@@ -220,9 +225,9 @@ class Training:
         if self.options.has_optimizer:
             self.iterations.add(handle)
         if self.ranks.size > 1 and (message := self.options.expectation(handle.optimizer, self.team.experiment)):
-            self._say_once(message)
+            self.warn_once(message)
 
-    def _say_once(self, warning: str) -> None:
+    def warn_once(self, warning: str) -> None:
         if warning not in self._warned:
             self._warned.add(warning)
             self.warning(warning)
@@ -234,8 +239,10 @@ class Training:
         self._prepare(handle.optimizer)
         self.iterations.before_step(handle)
         self.correction.before_step(handle)
+        self._first_steps.before_step(handle.optimizer)
 
     def after_step(self, handle: Handle) -> None:
+        self._first_steps.after_step(handle.optimizer)
         self.correction.after_step()
         self.copies.follow([handle])
         self.shadow.mark()
@@ -410,7 +417,7 @@ class Training:
         thawed_sets = [names for _, names in every if names is not None]
         disputed = [name for names in thawed_sets for name in names if not all(name in other for other in thawed_sets)]
         for name in sorted(disputed)[:1]:
-            self._say_once(
+            self.warn_once(
                 f'"{name}" is trainable on some ranks only. It is exchanged between all: change requires_grad on all ranks'
             )
         self.regroup(group, stays, counts=stays)

@@ -10,6 +10,7 @@ import torch
 from accelerate.utils import DataLoaderConfiguration, ProjectConfiguration, set_seed
 from torch.utils.data import DataLoader, TensorDataset
 
+from decentral.errors import TransportError
 from decentral.integrations.accelerate import Accelerator
 from decentral.launcher import launched_rank
 from tests.integrations.comparisons import NO_EXCHANGE
@@ -126,6 +127,24 @@ def several_models():
     )
 
 
+def misuse():
+    class Exporting(Accelerator):
+        def save_model(self, model):
+            return weights(model)
+
+    loop = Loop(Exporting, "misuse").run([0])
+    accelerator = loop.accelerator
+    messages = []
+    for method in accelerator.save_state, accelerator.load_state, accelerator.get_state_dict:
+        try:
+            accelerator.peers.mean(0) if launched_rank() else method("same")
+        except TransportError as error:
+            messages.append(str(error))
+    loop.model[3].bias.grad = torch.tensor([8.0 * launched_rank() - 1])
+    norm = accelerator.clip_grad_norm_(loop.model.parameters(), 1.0)
+    loop.record("misuse", messages=messages, norm=norm, exported=accelerator.save_model(loop.model))
+
+
 def first_job():
     for name, kind in ("sgd_ddp", accelerate.Accelerator), ("sgd", Accelerator):
         Loop(kind, name, sgd=True).run(range(4)).record(name)
@@ -158,6 +177,7 @@ def first_job():
 
     overflow()
     several_models()
+    misuse()
     record(
         "refusals",
         patience=refusal(lambda: Accelerator(join={"patience": 1.5})),

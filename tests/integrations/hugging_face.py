@@ -48,7 +48,7 @@ def run_example(name, *arguments):
 class Jobs:
     """Runs a module of scenarios on two ranks twice: the first job is killed during a save, and the second one resumes."""
 
-    def __init__(self, module, folder):
+    def __init__(self, module, folder, second_status=0):
         import pytest
 
         from tests.runner.test_ranks import mpirun
@@ -62,7 +62,7 @@ class Jobs:
             assert status != 0 and Path("killed").is_dir(), self.err
             self.after_kill = sorted(str(path.relative_to("killed")) for path in Path("killed").rglob("*"))
             status, _, self.second_err = mpirun(2, "-m", module, "second", seconds=600)
-            assert status == 0, self.second_err
+            assert status == second_status, self.second_err
 
     def __getitem__(self, scenario):
         """Return what each rank has recorded."""

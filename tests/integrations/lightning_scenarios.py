@@ -11,6 +11,7 @@ import runpy
 import shutil
 import signal
 import sys
+from datetime import timedelta
 from pathlib import Path
 from unittest import mock
 
@@ -165,6 +166,10 @@ STRATEGIES = {
 def unequal_data():
     for name, strategy in STRATEGIES.items():
         record(f"sgd_{name}", fit(model=UnequalWithSGD, strategy=strategy(), devices=2))
+        record(
+            f"clipped_{name}",
+            fit(model=UnequalWithSGD, strategy=strategy(), devices=2, gradient_clip_val=1.0, max_epochs=10),
+        )
         checkpoint = ModelCheckpoint(f"adam_{name}", "{epoch}", every_n_epochs=5)
         arguments = {"model": Unequal, "devices": 2, "max_epochs": 8}
         record(f"adam_{name}", fit(checkpoint, strategy=strategy(), **arguments))
@@ -226,6 +231,28 @@ def variants():
     record("whole_control", fit(strategy=DecentralStrategy(**NO_EXCHANGE)))
 
 
+def ported_from_ddp():
+    class Exporting(ModelCheckpoint):
+        def _save_checkpoint(self, trainer, filepath):
+            super()._save_checkpoint(trainer, filepath)
+            self.exported = row(trainer.lightning_module.net)
+
+    calibrate = LambdaCallback(
+        setup=lambda trainer, module, stage: module.register_buffer("threshold", torch.zeros(())),
+        on_validation_epoch_end=lambda trainer, module: module.threshold.fill_(7),
+    )
+    checkpoint = Exporting("ported", "last")
+    strategy = DecentralStrategy(find_unused_parameters=True, static_graph=False, timeout=timedelta(minutes=9))
+    record("ported", fit(calibrate, checkpoint, strategy=strategy, max_epochs=1), exported=checkpoint.exported)
+
+
+def terminated():
+    try:
+        fit(LambdaCallback(on_train_batch_end=lambda *_: signal.raise_signal(signal.SIGTERM)), strategy="decentral")
+    except SystemExit as stop:
+        print(f"status {stop.code}, a strategy: {issubclass(DecentralStrategy, pl.strategies.Strategy)}")
+
+
 def negate(trainer, module):
     module.net[0].weight.data.neg_()
 
@@ -250,6 +277,7 @@ def first_job():
     unequal_data()
     best_and_second_fit()
     variants()
+    ported_from_ddp()
     runpy.run_path(str(EXAMPLE), run_name="__main__")
     killed()
 
@@ -272,7 +300,9 @@ def alone():
     shutil.copytree("ours/epoch=5.ckpt.ranks", "edited/epoch=5.ckpt.ranks")
     record("edited", fit(ckpt_path=shutil.move("edited.ckpt", "edited"), max_epochs=6))
     Path("elastic.toml").write_text('[algorithm]\nname = "pairs"\n[transport]\npatience = 2\n')
-    for arguments in {"patience": 1.5}, {"on_loss": "continue"}, {"config": "elastic.toml"}, {"package": "lightnin"}:
+    terminated()
+    elastic = {"patience": 1.5}, {"on_loss": "continue"}, {"config": "elastic.toml"}
+    for arguments in *elastic, {"package": "lightnin"}, {"ddp_comm_hook": print}:
         try:
             DecentralStrategy(**arguments)
         except ConfigError as error:

@@ -155,3 +155,14 @@ def test_refusals(jobs):
 def test_example_ends_with_one_model(jobs):
     assert jobs["example"][0]["accuracy"] > 0.85
     assert torch.equal(*(result["end"] for result in jobs["example"]))
+
+
+def test_a_call_of_one_rank_alone_is_named(jobs):
+    calls = [message.split()[3] for message in jobs["misuse"][0]["messages"]]
+    assert calls == [f"accelerator.{name}()," for name in ("save_state", "load_state", "get_state_dict")]
+
+
+def test_clipping_and_a_subclass_see_the_mean(jobs):
+    for result in jobs["misuse"]:
+        assert result["norm"] == 3
+        torch.testing.assert_close(result["exported"], mean_at(jobs["misuse"], 0))

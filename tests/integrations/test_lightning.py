@@ -80,8 +80,9 @@ def compared(jobs, scenario):
     yield from zip(*(jobs.seen(f"{scenario}_{name}") for name in ("ours", "ddp", "control")), strict=True)
 
 
-def test_each_rank_follows_ddp_with_sgd_on_unequal_data(jobs):
-    for runs in compared(jobs, "sgd"):
+@pytest.mark.parametrize("scenario", ["sgd", "clipped"])
+def test_each_rank_follows_ddp_with_sgd_on_unequal_data(jobs, scenario):
+    for runs in compared(jobs, scenario):
         assert_losses_follow(*(run["losses"] for run in runs), within=0.005)
         assert_weights_follow(*(run["own"][-1] for run in runs), start=runs[0]["validated"][0], within=0.05)
 
@@ -241,6 +242,16 @@ def test_refused_arguments(jobs):
     refused = re.findall(r"^(.*) does not work with Lightning, whose ranks wait", jobs.alone.stdout, re.MULTILINE)
     assert refused == ["patience = 1.5", 'on_loss = "continue"', "patience = 2"]
     assert 'unknown package "lightnin"' in jobs.alone.stdout
+
+
+def test_a_script_for_ddp_keeps_its_buffer_and_exports_the_mean(jobs):
+    assert torch.load(jobs.folder / "ported/last.ckpt")["state_dict"]["threshold"] == 7
+    assert all(torch.equal(one["exported"], one["end"]) for one in jobs.seen("ported"))
+    assert re.search("ddp_comm_hook does not apply.*compress", jobs.alone.stdout)
+
+
+def test_the_strategy_is_selected_by_name_and_fails_at_sigterm(jobs):
+    assert "status 143, a strategy: True" in jobs.alone.stdout
 
 
 def test_example(jobs):

@@ -26,7 +26,7 @@ pytestmark = [
 @pytest.fixture(scope="module")
 def jobs(tmp_path_factory):
     pytest.importorskip("transformers", reason="Transformers is not installed")
-    return Jobs("tests.integrations.trainer_scenarios", tmp_path_factory.mktemp("trainer"))
+    return Jobs("tests.integrations.trainer_scenarios", tmp_path_factory.mktemp("trainer"), second_status=143)
 
 
 def logged(result, key):
@@ -209,3 +209,24 @@ def test_missing_framework_gives_the_install_command(framework):
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, env=environment())
     (line,) = done.stderr.splitlines()
     assert done.returncode == 2 and "install" in line and f"{framework}>=" in line
+
+
+def test_clipping_uses_the_norm_that_ddp_logs(jobs):
+    for own, ddp in zip(jobs["sgd_ours"], jobs["sgd_ddp"], strict=True):
+        assert min(logged(ddp, "grad_norm")) > 1
+        assert logged(own, "grad_norm") == pytest.approx(logged(ddp, "grad_norm"), rel=0.07)
+
+
+def test_a_subclass_saves_the_mean_model_which_is_computed_once_a_step(jobs):
+    results = jobs["own_saving"]
+    for result in results:
+        torch.testing.assert_close(result["exported"][0], mean_at(results, 2))
+        torch.testing.assert_close(result["exported"][1], result["end"])
+        assert result["end"][0] == 7  # as set in on_evaluate
+        assert result["means"] == 3  # in steps 2 and 4, and at the end
+
+
+def test_sigterm_on_one_rank_leaves_a_complete_checkpoint(jobs):
+    assert checkpoints(jobs.folder / "terminated") == ["checkpoint-3"]
+    assert len(list(jobs.folder.glob("terminated/checkpoint-3/decentral-ranks/*.pt"))) == 2
+    assert (jobs.folder / "terminated/checkpoint-3/trainer_state.json").is_file()

@@ -2,7 +2,9 @@
 
 import gc
 import math
+import signal
 import sys
+from unittest import mock
 
 import torch
 import transformers
@@ -87,7 +89,7 @@ def collate_by_rank(rows):
 
 def unequal_data(name, kind, **keywords):
     keywords["data_collator"] = collate_by_rank
-    changes = {"use_cpu": True, "max_grad_norm": 0, "save_steps": 8}
+    changes = {"use_cpu": True, "save_steps": 8}
     train(f"sgd_{name}", make_trainer(kind, f"sgd_{name}", keywords, optim="sgd", **changes))
     train(f"adam_{name}", make_trainer(kind, f"adam_{name}", keywords, **changes))
     if name != "ddp":
@@ -128,6 +130,40 @@ class ExportOnSave(transformers.TrainerCallback):
             self.trainer.save_model(f"{args.output_dir}/by-trainer-{state.global_step}")
 
 
+def own_saving(kind):
+    from decentral.torch import peers
+
+    class Exporting(kind):
+        def save_model(self, output_dir=None, _internal_call=False):
+            self.exported.append(weights(self.model))
+
+    class Calibrate(TrainerCallback):
+        def on_step_end(self, args, state, control, **_):
+            if state.global_step == 2:
+                trainer.save_model()
+
+        def on_evaluate(self, args, state, control, model, **_):
+            model.temperature.data.fill_(7)
+
+    trainer = make_trainer(Exporting, "own_saving", {"callbacks": [Calibrate()]}, max_steps=4)
+    trainer.model.temperature = torch.nn.Parameter(torch.ones(1))
+    trainer.exported = []
+    with mock.patch.object(peers, "MeanInPlace", wraps=peers.MeanInPlace) as mean:
+        train("own_saving", trainer, exported=lambda: trainer.exported, means=lambda: mean.call_count)
+
+
+def terminated(kind):
+    """Only rank 1 has noticed SIGTERM when the third step ends."""
+
+    class Terminate(TrainerCallback):
+        def on_optimizer_step(self, args, state, control, **_):
+            if (launched_rank(), state.global_step) == (1, 2):
+                with mock.patch("threading.Timer", lambda _, function: mock.Mock(start=function)):
+                    signal.raise_signal(signal.SIGTERM)
+
+    make_trainer(kind, "terminated", {"callbacks": [Terminate()]}, enable_jit_checkpoint=True).train()
+
+
 def first_job():
     from decentral.integrations.transformers import PeersMixin, Seq2SeqTrainer, Trainer
 
@@ -142,6 +178,7 @@ def first_job():
     unequal_data("ours", Trainer)
     unequal_data("control", Trainer, join=NO_EXCHANGE)
     stop_early(Trainer)
+    own_saving(Trainer)
     overflow(Trainer, "overflow", optim="adamw_torch")
     overflow(Trainer, "overflow_fused", optim="adamw_torch_fused", max_grad_norm=0)
 
@@ -189,6 +226,7 @@ def second_job():
 
     record("too_early", message=refusal(lambda: Trainer(make_model(), early, eval_dataset=make_data())))
     train("resumed", make_trainer(Trainer, "killed", save_total_limit=1), resume=True)
+    terminated(Trainer)
 
 
 if __name__ == "__main__":

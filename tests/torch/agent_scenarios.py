@@ -187,6 +187,45 @@ def mistakes():
     begin(torch.nn.ModuleDict({"net": sharded(), "extra": torch.nn.Linear(1, 1)}))[2].close()
 
 
+def clipping():
+    """A sketch of so small a model is exact."""
+    reference = network()
+    train(reference, torch.optim.SGD(reference.parameters(), lr=0), [0], range(RANKS))
+    wanted = torch.nn.utils.clip_grad_norm_(reference.parameters(), 0.1)
+    for make in (sharded, replicated):
+        model, _, peers = begin(make())
+        x, y = batch(RANK, 0)
+        torch.nn.functional.mse_loss(model(x), y).backward()
+        torch.testing.assert_close(peers.clip_grad_norm_(model.parameters(), 0.1), wanted)
+        assert peers.clip_grad_norm_(model.parameters(), 1).item() == pytest.approx(0.1, rel=1e-4)
+        peers.close()
+
+
+class DividedSGD(torch.optim.Optimizer):
+    """As in a distributed Muon, each rank updates some parameters and sends them to the others."""
+
+    def step(self):
+        for number, p in enumerate(p for p in self.param_groups[0]["params"] if p.requires_grad):
+            if number % RANKS == RANK:
+                self.state[p]["momentum"] = p.grad.clone()
+                p.data -= 0.1 * p.grad
+            torch.distributed.broadcast(p.data, number % RANKS)
+
+
+def sharded_optimizers():
+    from torch.distributed.optim import ZeroRedundancyOptimizer
+
+    model = network()
+    with pytest.raises(ConfigError, match=r"ZeroRedundancyOptimizer updates each parameter on one rank.*compress"):
+        decentral.torch.join(model, ZeroRedundancyOptimizer(model.parameters(), torch.optim.AdamW))
+    optimizer = DividedSGD(model.parameters(), {"lr": 0.1})
+    with mock.patch("decentral.torch.training.Training.warning") as warning:
+        with decentral.torch.join(model, optimizer), pytest.raises(ConfigError, match="DividedSGD updates each"):
+            train(model, optimizer, [0])
+        decentral.torch.join(model, torch.optim.AdamW(list(model.parameters())[2 + RANK :: RANKS])).close()
+    assert "each rank's optimizer has other parameters" in warning.call_args.args[0]
+
+
 def example():
     """The mean model that the example exports loads without sharding, and has learned."""
     script = str(Path(__file__).parents[2] / "launch" / "examples" / "fsdp.py")

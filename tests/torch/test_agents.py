@@ -25,7 +25,9 @@ def run(ranks, *scenarios):
 def test_two_and_then_three_agents_of_two_ranks(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
-    warnings = run(4, "fsdp", "ddp", "other_methods", "unequal_steps", "mistakes", "example")
+    warnings = run(
+        4, "clipping", "sharded_optimizers", "fsdp", "ddp", "other_methods", "unequal_steps", "mistakes", "example"
+    )
     expected = [
         "all 4 ranks share one model",
         "ranks 0 and 2 train on identical data",

@@ -15,6 +15,7 @@ import pytest
 pytest.importorskip("torch", reason="PyTorch is not installed")
 
 from decentral.neighborhood.ranks import Ranks
+from decentral.torch.clipping import empty_message
 from decentral.torch.elastic import catch_up
 from decentral.torch.elastic.calls import Calls
 from decentral.torch.elastic.matchmaking import ElasticLink
@@ -48,6 +49,7 @@ class Schedule:
     timeout: float = TIMEOUT
     patience: float = 0.0
     delay: bool = False
+    clips: bool = False
     every: int = 1
     models: int = 1
     epochs: int = 3
@@ -85,6 +87,7 @@ def draw_schedule(seed):
         latency=draw.choice([0.001, 0.005, 0.03]),
         patience=draw.choice([1.01, 1.5, 4.0]) if seed % 3 == 1 else 0.0,
         delay=seed % 3 == 2,
+        clips=seed % 3 != 1 and seed % 5 == 0,
         every=draw.choice([1, 1, 3]),
         models=draw.choice([1, 1, 1, 2]),
         epochs=epochs,
@@ -168,6 +171,8 @@ class Simulation:
             process.fault = due[0]
             self._faults.remove(due[0])
         process.sleep(STEP_TIME * self.schedule.slowness.get(process.name, 1) * draw.uniform(0.5, 1.5))
+        if self.schedule.clips:
+            trainings[0].job.sum_sketches(empty_message())
         if len(trainings) > 1 and draw.random() < 0.05:  # A gradient scaler may skip the step of one model.
             trainings = [draw.choice(trainings)]
         for training in trainings:

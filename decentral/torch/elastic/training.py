@@ -163,7 +163,7 @@ class ElasticTraining(Training):
         self.matchmaker.note_step()
         self._since_exchange += 1
         if self.matchmaker.patience and self.iteration is None:
-            self._say_once(
+            self.warn_once(
                 "patience lets a slow rank skip exchanges, but only `for step in peers.range(n)` lets it skip steps. In another "
                 "loop the other ranks finish first, and it trains on alone"
             )

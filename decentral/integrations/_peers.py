@@ -1,0 +1,60 @@
+"""What all integrations do with `Peers`, beyond its public methods."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import wraps
+from typing import Any
+
+from decentral.torch import Peers
+from decentral.torch.job import ANY, the_job
+
+TERMINATED = 128 + signal.SIGTERM
+"""The exit status after SIGTERM. The frameworks exit with 0, so a scheduler would take the training for complete."""
+
+
+@contextmanager
+def mean_models(all_peers: Iterable[Peers], call: str) -> Iterator[None]:
+    """Put the mean into the models while a framework evaluates or saves. This call is COLLECTIVE, unless it is nested.
+
+    What the user's hooks change meanwhile is kept, as under DDP. Messages about a rank that is here alone name `call`.
+    """
+    with ExitStack() as stack:
+        with the_job().named(call):
+            for peers in all_peers:
+                stack.enter_context(peers._averaged(keeps_parameters=True))
+        yield
+
+
+def wrap_overrides(subclass: type, names: Iterable[str]) -> None:
+    """Make the methods that a subclass overrides run inside `self._mean_model(name)`, also if they do not call `super`."""
+
+    def wrapped(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(method)
+        def with_mean_model(self: Any, *args: Any, **kwargs: Any) -> Any:
+            with self._mean_model(name):
+                return method(self, *args, **kwargs)
+
+        return with_mean_model
+
+    for name in names:
+        method = getattr(subclass, name)
+        if not method.__module__.startswith("decentral."):
+            setattr(subclass, name, wrapped(name, method))
+
+
+def wait_for_all(call: str) -> None:
+    """Wait until all ranks have reached `call`, and name it if they do not. Unlike a barrier, this serves their exchanges."""
+    job = the_job()
+    with job.named(call):
+        job.collective("save", ANY, lambda: None)
+
+
+def warn_of_own_clipping(peers: Peers, kind: str) -> None:
+    if peers.ranks > 1:
+        peers._training.warn_once(
+            f"{kind} clips each rank's own gradient, which suppresses rare labels more than under DDP. Clip by the 2-norm, "
+            "or keep DDP and use decentral.torch.compress"
+        )

@@ -1,0 +1,124 @@
+"""`Peers.clip_grad_norm_` against clipping after an all-reduce."""
+
+import math
+
+import pytest
+
+from decentral.errors import ConfigError
+from decentral.neighborhood.ranks import Ranks
+from tests.torch.models import RANK, RANKS, joined, nn, row, seeded, torch
+
+pytestmark = pytest.mark.mpi
+WAITING = [{}, {"on_loss": "continue"}, {"algorithm": "primal-dual"}]
+
+
+def begin(model, optimizer=torch.optim.SGD, lr=0.1, **keys):
+    return joined(model, optimizer, lr, **{"algorithm": "pairs"} | keys)
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+@pytest.mark.parametrize("pattern", ["constant", "column", "noise"])
+def test_the_norm_is_that_of_the_mean_gradient(pattern, dtype):
+    """Three layers have the same gradient, one of them transposed on rank 1. A fourth has one on rank 0 only."""
+
+    def gradient(rank):
+        noise = torch.randn(1021, 256, generator=torch.Generator().manual_seed(rank))
+        patterns = {"constant": torch.ones_like(noise), "column": noise * (torch.arange(256) == 7), "noise": noise}
+        return (patterns[pattern] * (3 * rank - 1)).to(dtype)
+
+    model = nn.ParameterList([torch.ones(1021, 256, dtype=dtype) for _ in range(4)])
+    for p in model[: 3 if RANK else 4]:
+        p.grad = gradient(RANK)
+    if RANK == 1:
+        model[0].grad = model[0].grad.T.contiguous().T
+    common = sum(gradient(rank).double() for rank in range(RANKS)).norm()
+    exact = math.hypot(common, common, common, gradient(0).double().norm()) / RANKS
+    with begin(model)[1] as peers:
+        norm = peers.clip_grad_norm_(model.parameters(), 2.0).item()
+        assert peers.metrics()["bytes_sent"] > 4000
+    assert norm == pytest.approx(exact, rel=0.07)  # three standard errors
+    assert Ranks.start().all_gather(norm) == [norm] * RANKS
+    torch.testing.assert_close(model[0].grad, gradient(RANK) * (2 / norm))
+
+
+@pytest.mark.parametrize("keys", [{}, {"patience": 1e6}], ids=["waiting", "patience"])
+def test_a_rare_label_keeps_its_rate(keys):
+    """The features say nothing, and 10 % of the labels are positive."""
+    torch.manual_seed(0)
+    features = 1 + 0.3 * torch.randn(400, RANKS, 4, 1200)
+    labels = (torch.rand(400, RANKS, 4) < 0.1).float()
+
+    def rate(how):
+        model = seeded(lambda: nn.Linear(1200, 1))
+        optimizer, peers = begin(model, lr=3e-3, **keys)
+        clip = peers.clip_grad_norm_ if how == "sketch" else nn.utils.clip_grad_norm_
+        ranks = slice(None) if how == "all-reduce" else RANK
+        rates = []
+        for x, y in zip(features[:, ranks], labels[:, ranks], strict=True):
+            optimizer.zero_grad()
+            predicted = model(x)[..., 0].sigmoid()
+            nn.functional.binary_cross_entropy(predicted, y).backward()
+            clip(model.parameters(), 1.0)
+            optimizer.step()
+            rates.append(predicted.mean().item())
+        peers.close()
+        return sum(rates[100:]) / 300
+
+    wanted = rate("all-reduce")
+    assert rate("sketch") == pytest.approx(wanted, rel=0.2)
+    assert rate("own norm") < 0.5 * wanted
+
+
+@pytest.mark.parametrize("keys", WAITING, ids=str)
+def test_ranks_may_make_different_numbers_of_steps(keys):
+    """Rank 0 waits so long that it leaves the team, and returns for the second epoch."""
+    model = nn.ParameterList([torch.ones(1)])
+    optimizer, peers = begin(model, **keys)
+    with peers:
+        for _ in range(2):
+            for step in range(50 if RANK else 5):
+                model[0].grad = torch.tensor([1.0 + RANK])
+                stepping = range(1 if step < 5 else 2, RANKS + 1)
+                assert peers.clip_grad_norm_(model[0], 0.5).item() == pytest.approx(sum(stepping) / len(stepping))
+                optimizer.step()
+            assert peers.mean(RANK) == (RANKS - 1) / 2
+
+
+def test_with_patience_a_rank_that_is_elsewhere_is_not_awaited():
+    model = nn.ParameterList([torch.ones(1)])
+    with begin(model, patience=1.5)[1] as peers:
+        model[0].grad = torch.tensor([3.0])
+        if RANK == 0:
+            assert peers.clip_grad_norm_(model.parameters(), 1.0) == 3
+        Ranks.start().all_gather(None)
+
+
+@pytest.mark.parametrize("keys", WAITING, ids=str)
+@pytest.mark.parametrize("clips", [False, True])
+def test_a_rank_that_overflows_alone_still_exchanges(keys, clips):
+    """The loop has a blocking call of its own. A fused optimizer, whose step is never left out, is the reference."""
+    ends = []
+    for fused in (False, True):
+        model = seeded()
+        optimizer, peers = begin(model, lambda ps, lr, fused=fused: torch.optim.AdamW(ps, lr, fused=fused), **keys)
+        scaler = torch.amp.GradScaler("cpu", init_scale=64.0)
+        for step in range(6):
+            optimizer.zero_grad()
+            factor = math.inf if RANK == 1 and step in (0, 3) else 1
+            scaler.scale(factor * (model(torch.ones(4)) - RANK).square().sum()).backward()
+            if clips:
+                scaler.unscale_(optimizer)
+                assert peers.clip_grad_norm_(model.parameters(), 1.0).isinf() == (step in (0, 3))
+            scaler.step(optimizer)
+            scaler.update()
+            assert peers.steps == step + 1
+            Ranks.start().all_gather(None)
+        peers.close(average=True)
+        ends.append(row(model))
+    assert ends[0].dist(ends[1]) < 0.01 * ends[0].dist(row(seeded()))
+
+
+def test_other_norms_are_refused():
+    model = seeded()
+    with begin(model)[1] as peers, pytest.raises(ConfigError, match=r"norm_type = inf.*compress"):
+        peers.clip_grad_norm_(model.parameters(), 1.0, math.inf)
