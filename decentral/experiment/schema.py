@@ -18,6 +18,8 @@ from decentral.data import site_paths, sites
 from decentral.errors import ConfigError, unknown
 from decentral.experiment.graphs import topologies
 from decentral.experiment.metrics import METRICS
+from decentral.experiment.network_tables import NetworkTable as NetworkTable
+from decentral.experiment.network_tables import TimeTable as TimeTable
 from decentral.experiment.site_files import SiteTable, combined, site_digest
 from decentral.first_keys import drop_new_defaults
 from decentral.registry import from_here, named
@@ -73,46 +75,6 @@ class TransportTable(Struct, frozen=True):
     patience: float = 0.0
     threads: int = 0
     device_buffers: Literal["auto", "yes", "no"] = "auto"
-
-
-class TimeTable(Struct, frozen=True):
-    """The table [time], which sets the costs of the modelled time.
-
-    Attributes:
-        t_g: The time of one sample gradient.
-        t_c: The time of exchanging a vector with all neighbors, or between clients and hub in a federated method.
-        t_server: The time of exchanging a vector between hub and server, which happens once per cohort.
-    """
-
-    t_g: float = 0.1
-    t_c: float = 1.0
-    t_server: float = 0.0
-
-
-class NetworkTable(Struct, frozen=True):
-    """The table [network], which simulates an unreliable network. Its failures are drawn from the seed.
-
-    Attributes:
-        loss: The probability that a message is lost.
-        burst: The mean number of consecutive rounds in which an arc loses its messages. 0 draws each round
-            independently.
-        sleep: The probability that an agent skips a round.
-    """
-
-    loss: float = 0.0
-    burst: float = 0.0
-    sleep: float = 0.0
-
-    @property
-    def is_reliable(self) -> bool:
-        return not (self.loss or self.sleep)
-
-    def check(self) -> None:
-        for key, probability in ("loss", self.loss), ("sleep", self.sleep):
-            if not 0 <= probability < 1:
-                raise ConfigError(f"network.{key} = {probability}: give a probability of at least 0 and below 1")
-        if not (self.burst == 0 or 1 <= self.burst < float("inf")):
-            raise ConfigError(f"network.burst = {self.burst}: give at least 1, or 0 for independent losses")
 
 
 class Fault(Struct, frozen=True):
@@ -200,14 +162,9 @@ class Experiment(Top, frozen=True, dict=True):
         for key, seed in (("seed", self.seed), ("graph.seed", self.graph.seed)):
             if seed is not None and not 0 <= seed < 2**64:  # random keys hold 64 bits of the seed
                 raise ConfigError(f"{key} = {seed}: give an integer from 0 to {2**64 - 1}")
-        for key, number in (
-            ("transport.timeout", self.transport.timeout),
-            ("time.t_g", self.time.t_g),
-            ("time.t_c", self.time.t_c),
-            ("time.t_server", self.time.t_server),
-        ):
-            if not 0 <= number < float("inf"):
-                raise ConfigError(f"{key} = {number}: give a finite number, at least 0")
+        self.time.check()
+        if not 0 <= self.transport.timeout < float("inf"):
+            raise ConfigError(f"transport.timeout = {self.transport.timeout}: give a finite number, at least 0")
         if not ((patience := self.transport.patience) == 0 or 1 < patience < float("inf")):
             raise ConfigError(f"transport.patience = {patience}: give a number above 1, or 0 to wait for all ranks")
         _check_metrics(self.record, self.target)
