@@ -84,7 +84,16 @@ class DecentralStrategy(DDPStrategy):
         ConfigError: If an argument is invalid. `patience` and `on_loss="continue"` are not supported.
     """
 
-    def __new__(cls, *, package: str | None = None, **_: Any) -> DecentralStrategy:
+    def __new__(  # LightningCLI reads the arguments from this signature.
+        cls,
+        *,
+        process_group_backend: str | None = None,
+        package: str | None = None,
+        every: int | None = None,
+        config: str = "",
+        overlap: bool = False,
+        **_: Any,
+    ) -> DecentralStrategy:
         kind: Any = cls
         if not hasattr(cls, "setup_environment"):
             kind = _derived(kind, _lightning(package).strategies.DDPStrategy)
