@@ -19,6 +19,7 @@ TABLES = {
     "time": "t_g t_c",
     "faults": "round agents",
     "network": "loss burst sleep",
+    "schedule": "",
 }
 COMPONENTS = {
     "algorithm": {

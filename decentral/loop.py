@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from decentral.algorithms.abilities import check_proximal, check_schedule, follow_step, nonsmooth_of
 from decentral.algorithms.base import compressor_of, open_choices, with_defaults
 from decentral.algorithms.checks import is_asynchronous
 from decentral.errors import ConfigError
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
     from decentral.problems import Problem
+    from decentral.schedule import Schedule
 
 
 @dataclass(eq=False)
@@ -52,6 +54,8 @@ class Setup:
         parameters: The hyperparameters that `decentral.setup` chose, as recorded in run.json.
         expected: Rounds that the step-size search predicts for reducing the error by ten orders of magnitude, or None.
         first: Rounds completed before agents crashed or were removed. The method then restarts, and counts rounds from here.
+        schedule: The factor on the method's step size in each round, or None for a constant one.
+        x_star: The minimizer, shape (d,), if the run records `distance_sq`.
         warnings: Settings that the convergence theory of the method does not cover.
         search_failed: Whether the step-size search found nothing that converges, so that formulas are used.
         forecast: The prediction of the step-size search in words, such as "120 rounds for gap = 1e-08", or "".
@@ -72,6 +76,8 @@ class Setup:
     parameters: dict[str, Any] = field(default_factory=dict)
     expected: float | None = None
     first: int = 0
+    schedule: Schedule | None = None
+    x_star: Array | None = None
     warnings: list[str] = field(init=False, default_factory=list)
     search_failed: bool = field(init=False, default=False)
     forecast: str = field(init=False, default="")
@@ -121,6 +127,10 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
         raise ConfigError(
             'compressor "auto" is measured by decentral.setup(experiment): set it in the experiment, or name a compressor'
         )
+    check_proximal(method, nonsmooth_of(oracle))
+    if setup.schedule is not None:
+        check_schedule(method)
+        method = _scheduled(setup.method, setup.schedule, setup.first)
     hood.take_part(None)
     hood.rest(None)
     hood.keep_arcs(is_asynchronous(method))
@@ -138,12 +148,22 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
         yield k, state
         if last is not None and k >= last:
             return
+        if setup.schedule is not None:
+            method = _scheduled(setup.method, setup.schedule, k)
+            ratio = setup.schedule.at(k) / setup.schedule.at(max(k - 1, setup.first))
+            if ratio != 1:
+                follow_step(method, state, ratio, hood)
         if hood.turn(k):
             undo = None if hood.asleep is None else _undo_for_sleepers(state, hood.asleep, hood, oracle)
             state = method.round(state, k - setup.first, hood, oracle)
             if undo is not None:
                 undo(state)
         k += 1
+
+
+def _scheduled(method: Any, schedule: Schedule, k: int) -> Any:
+    """Return the method with its step size of round k."""
+    return replace(method, step_size=method.step_size * schedule.at(k))
 
 
 def _undo_for_sleepers(state: Any, asleep: Array, hood: Neighborhood, oracle: Oracle) -> Callable[[Any], None]:

@@ -220,11 +220,11 @@ def configuration() -> Iterator[str]:
     meanings = Meanings()
     top = {key.name: key for key in fields(decentral.Experiment)}
     yield from ["# Configuration", CONFIGURATION]
-    tables = {name: top.pop(name).hint for name in ("graph", "record", "transport", "time", "network")}
+    tables = {name: top.pop(name).hint for name in ("graph", "record", "transport", "time", "network", "schedule")}
     fault = get_args(top.pop("faults").hint)[0]
     yield "## Top-level keys"
     yield meanings.table("top", [key for key in top.values() if key.name not in ("algorithm", "problem", "data")])
-    for name in "record", "transport", "time", "network":
+    for name in "record", "transport", "time", "network", "schedule":
         yield from [f"## `[{name}]`", meanings.table(name, fields(tables[name]))]
     yield from ["## `[[faults]]`", "Each table [removes agents on purpose](fault-tolerance.md)."]
     yield meanings.table("faults", fields(fault))
@@ -262,7 +262,7 @@ def configuration() -> Iterator[str]:
         meanings.functions("split", data.SPLITS, ["dataset", "agents", "seed"]),
     ]
 
-    yield from ["## `[problem]`", meanings.table("problem", [Key("name")])]
+    yield from ["## `[problem]`", meanings.table("problem", [Key("name"), *fields(problems.nonsmooth.Nonsmooth)])]
     yield from meanings.components("problem", problems, problem_keys)
     yield from ["## `[algorithm]`", meanings.table("algorithm", [Key("name"), Key("label"), Key("estimator")])]
     yield "The other keys depend on the method. Its source file has the equations and the conditions on the step sizes."

@@ -53,6 +53,7 @@ class AllReduce(OwnOptimizer):
     origin: ClassVar[str] = "paper"
     common: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("adamw",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def check(self, facts: Facts) -> list[str]:
         return super().check(facts) + warn_unbiased(self, facts.d)

@@ -98,6 +98,13 @@ class Algorithm(Protocol):
     """BibTeX keys of the papers that define the method."""
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {}
     """Fields whose values each need their own step sizes, with the ordered candidates for "auto", the default among them."""
+    step_units: ClassVar[tuple[str, ...] | None] = None
+    """The arrays of the state that are proportional to ``step_size`` at the optimum, or None to refuse a schedule.
+
+    A schedule scales them with the step size, and then calls ``rescale(s, ratio, hood)`` if the method has it.
+    """
+    proximal: ClassVar[str] = ""
+    """The method's display name on a nonsmooth problem, if `round` calls ``abilities.proximal_step``. "" refuses one."""
 
     def tuned(self, facts: Facts) -> Algorithm:
         """Choose a value for each hyperparameter that is "auto". The step-size search starts from these values.

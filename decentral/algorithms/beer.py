@@ -62,6 +62,7 @@ class BEER(Algorithm):
     origin: ClassVar[str] = "paper"
     vectors: ClassVar[int] = 2
     cite: ClassVar[tuple[str, ...]] = ("beer",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")

@@ -80,6 +80,7 @@ class CEDAS(Algorithm):
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("cedas",)
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS, "momentum": MOMENTA}
+    step_units: ClassVar[tuple[str, ...] | None] = ("dual",)
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step", "reference_step", "dual_step")

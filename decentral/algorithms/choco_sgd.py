@@ -62,6 +62,7 @@ class ChocoSGD(Algorithm):
     origin: ClassVar[str] = "paper"
     floor: ClassVar[str | None] = "a constant step size leaves a bias on heterogeneous data"
     cite: ClassVar[tuple[str, ...]] = ("choco-sgd",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")

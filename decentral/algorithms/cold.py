@@ -55,6 +55,7 @@ class COLD(Algorithm):
     label: ClassVar[str] = "COLD"
     origin: ClassVar[str] = "reading"
     cite: ClassVar[tuple[str, ...]] = ("cold",)
+    step_units: ClassVar[tuple[str, ...] | None] = ("dual",)
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")

@@ -3,6 +3,8 @@
     combine then adapt (D-PSGD, DGD)    x_i ← Σ_j w_ij x_j − η g_i(x_i)             -> N_i : x_i
     adapt then combine (ATC diffusion)  x_i ← Σ_j w_ij (x_j − η g_j(x_j))           -> N_i : x_i − η g_i
 
+With a nonsmooth term h, D-PSGD ends its round with the proximal operator of η h.
+
 Symbols    x (n, d) iterate;  W mixing matrix, applied as x_i − Σ_j w_ij (x_i − x_j)
 Parameters step_size > 0: η; CTA needs η ≤ (1 + λ_min(W))/L.  decay ≥ 0: η_k = η/(1 + decay·k).
            mixing_step > 0: γ, which puts I − γ(I − W) in the place of W. 1 as published and by default; "auto" searches it.
@@ -21,6 +23,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
+from decentral.algorithms.abilities import proximal_step
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures, scaled
 from decentral.algorithms.checks import check_decay, check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
@@ -48,6 +51,8 @@ class DPSGD(Algorithm):
     floor: ClassVar[str | None] = "a constant step size leaves a proportional bias on heterogeneous data"
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("d-psgd",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
+    proximal: ClassVar[str] = "Proximal D-PSGD"
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
@@ -79,9 +84,11 @@ class DPSGD(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        g = self.step_size / (1 + self.decay * k) * oracle(s.memory, s.x, k)
+        eta = self.step_size / (1 + self.decay * k)
+        g = eta * oracle(s.memory, s.x, k)
         s.x -= scaled(self.mixing_step, hood.exchange(hood.to_neighbors(PLAIN, s.x, k), then=hood.disagreement))
         s.x -= g
+        proximal_step(oracle, s.x, eta)
         return s
 
 
@@ -91,6 +98,7 @@ class ATC(DPSGD):
     name: ClassVar[str] = "atc"
     label: ClassVar[str] = "ATC diffusion"
     origin: ClassVar[str] = "paper"
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def tuned(self, facts: Facts) -> ATC:
         return replace(self, step_size=auto(self.step_size, 0.3 * facts.step), mixing_step=auto(self.mixing_step, 1.0))

@@ -49,6 +49,7 @@ class DeepSqueeze(Algorithm):
         "a constant step size leaves a bias, and gossip adds the compression error to the models"
     )
     cite: ClassVar[tuple[str, ...]] = ("deepsqueeze",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")

@@ -57,6 +57,7 @@ class DiLoCo(OwnOptimizer):
     common: ClassVar[bool] = True
     floor: ClassVar[str | None] = LOCAL_FLOOR
     cite: ClassVar[tuple[str, ...]] = ("diloco",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         super().__post_init__()

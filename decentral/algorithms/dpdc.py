@@ -82,6 +82,7 @@ class DPDC(Algorithm):
     label: ClassVar[str] = "DPDC"
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("dpdc",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "penalty", "dual_step", "reference_step")
@@ -128,6 +129,7 @@ class DPDC2(DPDC):
     label: ClassVar[str] = "DPDC-2"
     origin: ClassVar[str] = "paper"
     vectors: ClassVar[int] = 2
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -160,6 +162,7 @@ class DPDC3(DPDC):
     name: ClassVar[str] = "dpdc3"
     label: ClassVar[str] = "DPDC-3"
     origin: ClassVar[str] = "paper"
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         super().__post_init__()

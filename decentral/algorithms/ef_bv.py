@@ -65,6 +65,7 @@ class EFBV(Algorithm):
     common: ClassVar[bool] = True
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("ef-bv",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "reference_step", "message_weight")

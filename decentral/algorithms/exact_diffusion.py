@@ -3,6 +3,10 @@
     y = x_i − η g_i(x_i) − d_i                                          -> N_i : y        (1)
     t = s Σ_j w_ij (y_i − y_j) ;  d_i ← d_i + t ;  x_i ← y − t ;   s = ½, and 1 for D²    (2)
 
+NIDS also takes a nonsmooth term h. It sends y + e_i, where e_i is the last displacement by the proximal operator:
+
+    t = ½ Σ_j w_ij (y_i + e_i − y_j − e_j) ;  x_i ← prox_ηh(y − t) ;  e_i ← x_i − (y − t)   (3)
+
 Symbols    x (n, d) iterate;  dual (n, d) d_i, Σ_i d_i = 0, d_i → −η ∇f_i(x*)
 Parameters step_size in (0, 2/L): η, whatever the graph. D² needs λ_min(W) > −1/3.
            mixing_step > 0: γ, which puts I − γ(I − W) in the place of W. 1 as published and by default; "auto" searches it.
@@ -25,6 +29,7 @@ from typing import ClassVar
 
 import numpy as np
 
+from decentral.algorithms.abilities import nonsmooth_of, proximal_step
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures
 from decentral.algorithms.checks import check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
@@ -38,6 +43,7 @@ class State:
     x: Agents
     dual: Agents
     memory: Memory | None
+    shift: Agents | None = None  # e of (3)
 
 
 @dataclass(frozen=True)
@@ -49,6 +55,7 @@ class ExactDiffusion(Algorithm):
     label: ClassVar[str] = "Exact diffusion"
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("exact-diffusion", "nids")
+    step_units: ClassVar[tuple[str, ...] | None] = ("dual", "shift")
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
@@ -71,25 +78,30 @@ class ExactDiffusion(Algorithm):
         return []
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
-        return State(x, np.zeros_like(x), oracle.init(x))
+        return State(x, np.zeros_like(x), oracle.init(x), np.zeros_like(x) if nonsmooth_of(oracle) else None)
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
         y = s.x - self.step_size * oracle(s.memory, s.x, k) - s.dual  # (1)
-        t = self.share * self.mixing_step * hood.exchange(hood.to_neighbors(PLAIN, y, k), then=hood.disagreement)
+        sent = y if s.shift is None else y + s.shift
+        t = self.share * self.mixing_step * hood.exchange(hood.to_neighbors(PLAIN, sent, k), then=hood.disagreement)
         s.dual += t
         s.x = np.subtract(y, t, out=s.x)  # (2)
+        if s.shift is not None:
+            proximal_step(oracle, s.x, self.step_size)
+            s.shift = s.x - (y - t)  # (3)
         return s
 
 
 @dataclass(frozen=True)
 class NIDS(ExactDiffusion):
-    """The same iteration under its other name (equal steps, no regularizer of its own)."""
+    """The same iteration under its other name, with equal step sizes."""
 
     name: ClassVar[str] = "nids"
     label: ClassVar[str] = "NIDS"
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("nids",)
+    proximal: ClassVar[str] = "NIDS"
 
 
 @dataclass(frozen=True)

@@ -7,6 +7,7 @@ written with its dual, so that no sum drifts:
     x_i⁺ = x_i − η g_i(x_i) − Σ_j w_ij (x_i − x_j) − p_i ;   p_i ← p_i + ½ Σ_j w_ij (x_i − x_j)              (1)
 
 with the x of the round's start in both sums and p_0 = 0: subtracting two rounds gives the recursion above.
+With a nonsmooth term h, x_i⁺ then passes through the proximal operator of η h. That is PG-EXTRA.
 
 Symbols    x (n, d) iterate;  p (n, d) dual, Σ_i p_i = 0
 Parameters step_size > 0: η < (5 + 3 λ_min(W))/(4L), tight.
@@ -18,6 +19,7 @@ Differs    nothing.
 
 References
     Shi, Ling, Wu, Yin. EXTRA: an exact first-order algorithm for decentralized consensus optimization. SIOPT 2015.
+    Shi, Ling, Wu, Yin. A proximal gradient algorithm for decentralized composite optimization. IEEE TSP 2015.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from typing import ClassVar
 
 import numpy as np
 
+from decentral.algorithms.abilities import proximal_step
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures, scaled
 from decentral.algorithms.checks import check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
@@ -50,6 +53,8 @@ class EXTRA(Algorithm):
     label: ClassVar[str] = "EXTRA"
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("extra",)
+    step_units: ClassVar[tuple[str, ...] | None] = ("p",)
+    proximal: ClassVar[str] = "PG-EXTRA"
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
@@ -84,4 +89,5 @@ class EXTRA(Algorithm):
         t = scaled(self.mixing_step, hood.exchange(hood.to_neighbors(PLAIN, s.x, k), then=hood.disagreement))
         s.x -= self.step_size * g + t + s.p
         s.p += 0.5 * t  # (1)
+        proximal_step(oracle, s.x, self.step_size)
         return s

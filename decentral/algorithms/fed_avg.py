@@ -60,6 +60,7 @@ class FedAvg(Algorithm):
     )
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("fedavg",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_local_steps(self)

@@ -49,6 +49,7 @@ class FedComLoc(Scaffnew):
     )
     sparse: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("fedcomloc",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -71,6 +71,7 @@ class FedP3(Algorithm):
     changing: ClassVar[bool] = True
     sparse: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("fedp3",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_local_steps(self)

@@ -80,6 +80,7 @@ class GossipAdamW(Algorithm):
     floor: ClassVar[str | None] = ADAMW_FLOOR
     cite: ClassVar[tuple[str, ...]] = ("adamw", "choco-sgd")
     usual_step: ClassVar[float] = 0.001
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")

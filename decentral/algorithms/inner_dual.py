@@ -47,6 +47,7 @@ class InnerDual(Algorithm):
     delay: bool = False
     floor: ClassVar[str | None] = ADAMW_FLOOR
     usual_step: ClassVar[float] = 0.001
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "dual_step")

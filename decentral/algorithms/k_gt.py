@@ -51,6 +51,7 @@ class KGT(Algorithm):
     vectors: ClassVar[int] = 2
     cite: ClassVar[tuple[str, ...]] = ("k-gt",)
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS}
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_local_steps(self)

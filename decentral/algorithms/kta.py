@@ -61,6 +61,7 @@ class KTA(Algorithm):
     changing: ClassVar[bool] = True
     public: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("kta",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_local_steps(self)

@@ -12,6 +12,8 @@ Our variant has τ local steps, heavy-ball momentum β and a dual step κ, as LE
     t = (γ/2) Σ_j w_ij (ŷ_i − ŷ_j) ;  d_i ← d_i + κ (1 − β) t/(ητ)                        (7)
     v_i ← y − t − x_i ;  x_i ← y − t                                                      (8)
 
+With a nonsmooth term, (5) ends with its proximal operator, which is Prox-LEAD. Our variant applies it in each step of (6).
+
 Symbols    x (n, d) iterate;  dual (n, d) d_i, in gradient units, Σ_i d_i = 0;  h (n + g, d) reference of y, own and neighbors';
            v (n, d) the last round's displacement, kept only with momentum
 Parameters step_size in (0, 2/(μ + L)]: η.  mixing_step: γ < 2/((3ω + 1) λ_max(I − W)).  reference_step in (0, 1]: α.
@@ -28,6 +30,7 @@ Differs    one replica per neighbor and the difference form in (4), where the pa
 
 References
     Liu, Li, Wang, Tang, Yan. Linear convergent decentralized optimization with compression. ICLR 2021. arXiv 2007.00232.
+    Li, Liu, Tang, Yan, Yuan. Decentralized composite optimization with compression. arXiv 2108.04448.
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from decentral.algorithms.abilities import proximal_step
 from decentral.algorithms.base import (
     AUTO,
     LOCAL_STEPS,
@@ -94,6 +98,8 @@ class LEAD(Algorithm):
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("lead",)
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS, "momentum": MOMENTA}
+    step_units: ClassVar[tuple[str, ...] | None] = ()
+    proximal: ClassVar[str] = "Prox-LEAD"
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step", "reference_step", "dual_step")
@@ -134,6 +140,7 @@ class LEAD(Algorithm):
         if self.warm_start:
             oracle.begin(s.memory, x, 0)
             x -= self.step_size * oracle(s.memory, x, 0)
+            proximal_step(oracle, x, self.step_size)
         return MomentumState(s.x, s.dual, s.h, s.memory, np.zeros_like(x)) if self.momentum else s
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
@@ -147,6 +154,7 @@ class LEAD(Algorithm):
         t = hood.exchange(q, onto=s.h, step=self.reference_step, then=hood.disagreement)  # (3)
         s.dual += self.mixing_step / (2 * eta) * t  # (4)
         s.x -= eta * s.dual  # (5)
+        proximal_step(oracle, s.x, eta)
         return s
 
     def _variant_round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
@@ -155,12 +163,14 @@ class LEAD(Algorithm):
         y = s.x
         for step in range(tau):
             y = blend(-eta, oracle(s.memory, y, k, step), -eta, s.dual, 1.0, y)  # (6)
+            proximal_step(oracle, y, eta)
         if isinstance(s, MomentumState):
             y += beta * s.v
         q = hood.to_neighbors(self.compressor, y, k, minus=s.h)  # (2)
         t = self.mixing_step / 2 * hood.exchange(q, onto=s.h, step=self.reference_step, then=hood.disagreement)  # (3)
         s.dual += self.dual_step * (1 - beta) / (eta * tau) * t  # (7)
         y -= t
+        proximal_step(oracle, y, 0.0)  # Mixing may have left the constraints.
         if isinstance(s, MomentumState):
             s.v = y - s.x
         s.x[...] = y  # (8)

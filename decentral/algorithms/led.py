@@ -51,6 +51,7 @@ class LED(Algorithm):
     origin: ClassVar[str] = "reading"
     cite: ClassVar[tuple[str, ...]] = ("led",)
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS}
+    step_units: ClassVar[tuple[str, ...] | None] = ("y",)
 
     def __post_init__(self) -> None:
         check_local_steps(self)

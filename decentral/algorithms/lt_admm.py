@@ -27,6 +27,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
+from decentral.algorithms.abilities import proximal_step
 from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Count, Number, auto, departures
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
@@ -49,6 +50,13 @@ def local_training(method: Any, s: Any, c: Agents, k: int, oracle: Oracle) -> No
     for t in range(method.local_steps):
         g = oracle(s.memory, s.x, k, t)
         blend(-method.step_size, g, -method.dual_step, c, 1.0, s.x, out=s.x)  # φ − (γ g + β c), in one pass
+        proximal_step(oracle, s.x, method.step_size)
+
+
+def rescale_edges(s: Any, penalty: float, ratio: float, hood: Neighborhood) -> None:
+    """Follow a change of the step size. At the optimum z_ij − ρ x_i is proportional to it."""
+    s.z *= ratio
+    s.z += hood.spread((1 - ratio) * penalty * s.x)
 
 
 def tune(method: Any, facts: Facts, c: float) -> dict[str, Any]:
@@ -94,6 +102,7 @@ class LTADMM(Algorithm):
     asynchronous: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("lt-admm",)
     auto_choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_local_steps(self)
@@ -113,6 +122,9 @@ class LTADMM(Algorithm):
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         return State(x, hood.spread(self.penalty * x), oracle.init(x))
+
+    def rescale(self, s: State, ratio: float, hood: Neighborhood) -> None:
+        rescale_edges(s, self.penalty, ratio, hood)
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         rho, alpha = self.penalty, self.relaxation

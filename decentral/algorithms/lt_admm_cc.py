@@ -19,6 +19,9 @@ Forms, which differ in what is sent and how z is updated. All are exact; they di
             p_i = Σ_j (z_ij + z_ji)/2 ← (1 − 2α) p_i + αρ Σ_j (x̂_i + x̂_j)               (8)
             c_i = ρ d_i x_i − p_i + λ_i                                                   (9)
 
+With a nonsmooth term h, each step (2) ends with the proximal operator of γ h. This is our variant, without a proof. At its
+fixed points 0 ∈ ∇f_i + ∂h + β c_i/γ and Σ c_i = 0, so they are optimal.
+
 Symbols    x (n, d) iterate;  z (m, d) z_ij;  u (n + g, d) references of x, own and neighbors';  s (m, d) reference of z_ij;
            r (m, d) replica of the neighbor's s_ji;  xh (n, d) x̂_i, form B only;  dual, p (n, d) λ and p, form E only
 Parameters local_steps ≥ 1: τ.  step_size > 0: γ.  dual_step > 0: β.  penalty > 0: ρ.  reference_step in (0, 1]: η_x = η_s,
@@ -45,7 +48,7 @@ from typing import Any, ClassVar, Literal
 from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Codec, Count, Number, auto, departures
 from decentral.algorithms.checks import check_local_steps, check_positive, warn_unbiased
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lt_admm import check_c, local_training, tune
+from decentral.algorithms.lt_admm import check_c, local_training, rescale_edges, tune
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -92,6 +95,8 @@ class LTADMMCC(Algorithm):
         "local_steps": LOCAL_STEPS,
         "form": ("E", "D", "C", "B", "A"),
     }
+    step_units: ClassVar[tuple[str, ...] | None] = ()
+    proximal: ClassVar[str] = "LT-ADMM-CC"
 
     def __post_init__(self) -> None:
         check_local_steps(self)
@@ -165,6 +170,16 @@ class LTADMMCC(Algorithm):
             return State(x, z, u=None, s=-z, r=-z_in, xh=None, memory=memory)
         xh = x.copy() if self.form == "B" else None
         return State(x, z, u, s=z.copy(), r=z_in, xh=xh, memory=memory)
+
+    def rescale(self, s: Any, ratio: float, hood: Neighborhood) -> None:
+        if self.form == "E":
+            s.dual *= ratio
+            return
+        rescale_edges(s, self.penalty, ratio, hood)
+        # The difference of an edge's two references scales too. Both ends hold both, so the replicas stay exact.
+        change = (ratio - 1) / 2 * (s.s - s.r)
+        s.s += change
+        s.r -= change
 
     def round(self, s: Any, k: int, hood: Neighborhood, oracle: Oracle) -> State | Sums:
         if self.form == "E":

@@ -58,6 +58,7 @@ class MomentumTracking(Algorithm):
     vectors: ClassVar[int] = 2
     cite: ClassVar[tuple[str, ...]] = ("momentum-tracking",)
     usual_step: ClassVar[float] = 0.01
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size")

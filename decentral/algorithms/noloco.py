@@ -57,6 +57,7 @@ class NoLoCo(OwnOptimizer):
     published_on: ClassVar[str] = "matchings"
     floor: ClassVar[str | None] = LOCAL_FLOOR
     cite: ClassVar[tuple[str, ...]] = ("noloco",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -76,6 +76,7 @@ class PowerGossip(Algorithm):
     origin: ClassVar[str] = "paper"
     floor: ClassVar[str | None] = "constant step sizes leave a bias on heterogeneous data"
     cite: ClassVar[tuple[str, ...]] = ("powergossip",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")

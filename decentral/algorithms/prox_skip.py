@@ -54,6 +54,7 @@ class ProxSkip(Algorithm):
     label: ClassVar[str] = "ProxSkip"
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("proxskip", "decentralized-scaffnew")
+    step_units: ClassVar[tuple[str, ...] | None] = ("y",)
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step", "probability")

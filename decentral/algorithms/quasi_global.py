@@ -57,6 +57,7 @@ class QuasiGlobalMomentum(Algorithm):
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("qg-momentum",)
     usual_step: ClassVar[float] = 0.05
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size")

@@ -50,6 +50,7 @@ class RelaySGD(Algorithm):
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("relay-sgd",)
     trees: ClassVar[bool] = True
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size")
@@ -64,6 +65,12 @@ class RelaySGD(Algorithm):
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         return State(x, hood.zeros_arcs(_with_count(x)), oracle.init(x))
+
+    def rescale(self, s: State, ratio: float, hood: Neighborhood) -> None:
+        """At the optimum, a relayed sum differs from its count times x by a multiple of the step size."""
+        sums = s.heard[:, :-1]
+        sums *= ratio
+        sums += (1 - ratio) * s.heard[:, -1:] * hood.spread(s.x)
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)

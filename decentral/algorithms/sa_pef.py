@@ -61,6 +61,7 @@ class SAPEF(Algorithm):
     floor: ClassVar[str | None] = "local steps and error feedback leave a bias on heterogeneous data"
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("sa-pef",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_local_steps(self)

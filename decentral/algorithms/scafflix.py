@@ -61,6 +61,7 @@ class Scafflix(scaffnew.Scaffnew):
     label: ClassVar[str] = "Scafflix"
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("scafflix",)
+    step_units: ClassVar[tuple[str, ...] | None] = ("step",)
 
     def __post_init__(self) -> None:
         super().__post_init__()

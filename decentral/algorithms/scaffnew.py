@@ -61,6 +61,7 @@ class Scaffnew(Algorithm):
     common: ClassVar[bool] = True
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("proxskip",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "probability")

@@ -55,6 +55,7 @@ class Scaffold(Algorithm):
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("scaffold",)
     auto_choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_local_steps(self)

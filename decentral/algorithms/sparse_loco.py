@@ -71,6 +71,7 @@ class SparseLoCo(OwnOptimizer):
     common: ClassVar[bool] = True
     floor: ClassVar[str | None] = LOCAL_FLOOR
     cite: ClassVar[tuple[str, ...]] = ("sparseloco",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         super().__post_init__()

@@ -47,6 +47,7 @@ class DIGing(Algorithm):
     vectors: ClassVar[int] = 2
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("diging",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
@@ -86,6 +87,7 @@ class ATCTracking(DIGing):
     label: ClassVar[str] = "ATC tracking"
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("atc-tracking",)
+    step_units: ClassVar[tuple[str, ...] | None] = ()
 
     def tuned(self, facts: Facts) -> ATCTracking:
         return replace(

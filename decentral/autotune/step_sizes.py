@@ -57,7 +57,9 @@ def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
     method = made.method
     if not any(is_auto(method, name) for name in ("step_size", *c.FIELDS)):
         return 'no step size is "auto"'
-    if math.isnan(facts.L) or not made.problem.convex:
+    if made.schedule is not None:
+        return "the step-size search assumes a constant step size"
+    if math.isnan(facts.L) or not made.problem.convex or made.problem.nonsmooth_term:
         return "the losses are not known to be smooth and convex"
     if (method.floor and not _levels(target).keys() & _metrics(method, facts)) or facts.estimator in ("sgd", *LOCAL):
         return "the method has an error floor"

@@ -1,7 +1,7 @@
 """Compute the metrics of a run, which `METRICS` defines. Their communication is not counted as traffic of the method.
 
 In the formulas, x_i is the model of agent i, x̄ the average of the N models, f_i the local loss, F the mean of the f_i,
-and F* its minimum.
+F* its minimum and x* its minimizer. A nonsmooth term is added to the losses, and the gradient mapping then replaces ∇F.
 
 total_error and energy are read from arrays of shape (n, 1) with these names in the method's state, and stay empty for
 other methods. Metrics that begin with "test" use the test set and omit the regularizer. The ranks split its rows to
@@ -13,6 +13,7 @@ more than one for a single point.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -21,10 +22,13 @@ from msgspec import Struct
 
 from decentral import data
 from decentral.data.sparse import is_sparse
+from decentral.experiment import own_metrics
 from decentral.problems.base import Problem
 from decentral.state import Agents, Array
 
 if TYPE_CHECKING:
+    from decentral.experiment.schema import Experiment
+    from decentral.loop import Setup
     from decentral.neighborhood import Neighborhood
 
 PIECE = 1 << 22
@@ -48,6 +52,7 @@ METRICS = {
     "test_error_worst": "largest share of the test set that an agent's own model misclassifies",
     "grad_norm_sq_worst": "max_i ‖∇F(x_i)‖² of the agents' own models; as a target, every agent must reach it",
     "gap_worst": "max_i F(x_i) − F* of the agents' own models, for convex problems",
+    "distance_sq": "(1/N) Σ_i ‖x_i − x*‖², for convex problems",
 }
 WORST = {"grad_norm_sq": "grad_norm_sq_worst", "gap": "gap_worst"}
 """Metrics of the average model, each with its counterpart for the worst of the agents' own models."""
@@ -60,7 +65,23 @@ BUFFER = 8 << 20
 MOST = 32
 """Snapshots that one process keeps."""
 
+FEW_AGENTS = 128
+"""For a target on the worst agent, F is evaluated at about this many models per row, on average."""
+SUSPECTS = 8
+
 Row = dict[str, float]
+
+
+class Thinning(Struct, frozen=True):
+    """When a run with many agents evaluates all their models for its `target`.
+
+    It does in the rounds that are multiples of `every`, in the `last`, and when the `SUSPECTS` agents that are farthest
+    from the mean reach the target. In any other row one of these proves that the target is not reached.
+    """
+
+    target: dict[str, float]
+    every: int
+    last: int
 
 
 class HeldOut(Struct, frozen=True, eq=False):
@@ -123,6 +144,21 @@ class Metrics:
         self._counters = np.zeros((self.capacity, 5))
         self.sent = np.zeros(2)  # wire bytes and ideal bits of the own agents, when the last snapshot was taken
         self._clock: list[tuple[int, int, float]] = []  # rounds, vectors exchanged, seconds
+        self.thinning: Thinning | None = None
+        self._x_star: Array | None = None
+        self._own: dict[str, own_metrics.OwnMetric] = {}
+        self._term = getattr(problem, "nonsmooth_term", None)
+        self._mapping_step = 1.0
+
+    def prepare(self, e: Experiment, setup: Setup) -> None:
+        """Take from a configured run its minimizer, its user's metrics, and how often to evaluate the worst agent."""
+        self._x_star = setup.x_star
+        self._own = own_metrics.load(e.record.metrics)
+        if setup.facts is not None and setup.facts.L > 0:
+            self._mapping_step = 1 / setup.facts.L
+        rows = math.ceil(setup.graph.n_agents / FEW_AGENTS)
+        if rows > 1 and set(WORST.values()).isdisjoint(e.record.metrics):
+            self.thinning = Thinning(e.target, rows * e.record.every, setup.first + e.rounds)
 
     @property
     def full(self) -> bool:
@@ -171,24 +207,22 @@ class Metrics:
             second[:, 2] = self.problem.error_rate(mean)
         total = self.hood.sum(second) / agents
         self.beyond = total[:, -1]
-        columns = {
-            "grad_norm_sq": np.einsum("kd,kd->k", total[:, 3:-1], total[:, 3:-1]),
-            "consensus": total[:, 0],
-            "loss": total[:, 1],
-            "error_rate": total[:, 2],
-        }
+        loss, grad_norm_sq = self._objective(mean, total[:, 1], total[:, 3:-1])
+        columns = {"grad_norm_sq": grad_norm_sq, "consensus": total[:, 0], "loss": loss, "error_rate": total[:, 2]}
+        if self._x_star is not None:
+            columns["distance_sq"] = self.hood.sum(np.square(x - self._x_star).sum(axis=(1, 2))) / agents
         columns |= tested
         columns |= {name: values for name, values in zip(TOLD, told.T, strict=True) if not np.isnan(values).any()}
         if wanted & {"loss_agents", "loss_worst"}:
             own = [self.problem.some(one).evaluate(x[:, i])[0] for i, one in enumerate(np.eye(self.hood.n, dtype=bool))]
+            if self._term is not None:
+                own = [losses + self._term.value(x[:, i]) for i, losses in enumerate(own)]
             columns |= {
                 "loss_agents": self.hood.sum(np.sum(own, axis=0)) / agents,
                 "loss_worst": self.hood.max(np.max(own, axis=0)),
             }
         if self.f_star is not None:
-            columns["gap"] = total[:, 1] - self.f_star
-        if "grad_norm_sq_worst" in wanted or ("gap_worst" in wanted and self.f_star is not None):
-            columns |= self.worst(x)
+            columns["gap"] = loss - self.f_star
         rows: list[Row] = []
         for i, (k, vectors, seconds) in enumerate(clock):
             gradients = float(counters[i, 0]) / agents
@@ -203,8 +237,55 @@ class Metrics:
                 "seconds": seconds,
             }
             row |= {name: float(values[i]) for name, values in columns.items() if name in wanted}
-            rows.append(row)
+            rows.append(row | self._of_user(x[i]))
+        if "grad_norm_sq_worst" in wanted or ("gap_worst" in wanted and self.f_star is not None):
+            self._add_worst(rows, x, mean)
         return rows
+
+    def _objective(self, points: Array, losses: Array, gradients: Array) -> tuple[Array, Array]:
+        """Return the objective and its squared gradient norm at `points` (K, d), from F and ∇F there."""
+        if self._term is not None:
+            losses = losses + self._term.value(points)
+            gradients = self._term.gradient_mapping(points, gradients, self._mapping_step)
+        return losses, np.einsum("kd,kd->k", gradients, gradients)
+
+    def _of_all(self, own: Array) -> Array:
+        """Return the rows of all agents, from those of this rank's. COLLECTIVE."""
+        every = np.zeros((self.hood.graph.n_agents, *own.shape[1:]))
+        every[self.hood.agents] = own
+        return self.hood.sum(every)
+
+    def _of_user(self, x: Agents) -> Row:
+        """Return the user's metrics that are finite. COLLECTIVE."""
+        if not self._own or not np.isfinite(models := self._of_all(x)).all():
+            return {}
+        values = np.array([function(models.copy()) for function in self._own.values()])
+        values = self.hood.sum(values if self.hood.rank == 0 else np.zeros_like(values))  # All must agree on a target.
+        return {name: float(value) for name, value in zip(self._own, values, strict=True) if np.isfinite(value)}
+
+    def _add_worst(self, rows: list[Row], x: Array, mean: Array) -> None:
+        """Add the metrics of the worst agent to the rows that need them. COLLECTIVE."""
+        due = [i for i, row in enumerate(rows) if self._needs_all_agents(row, x[i], mean[i])]
+        for name, values in self.worst(x if len(due) == len(x) else x[due]).items():
+            for i, value in zip(due, values, strict=True):
+                if name in self.names:
+                    rows[i][name] = float(value)
+
+    def _needs_all_agents(self, row: Row, x: Agents, mean: Array) -> bool:
+        thinning = self.thinning
+        if thinning is None or row["round"] % thinning.every == 0 or row["round"] == thinning.last:
+            return True
+        suspects = np.sort(np.argsort(self._of_all(np.square(x - mean).sum(axis=1)))[-SUSPECTS:])
+        points = np.zeros((len(suspects), x.shape[1]))
+        points[np.isin(suspects, self.hood.agents)] = x[np.isin(self.hood.agents, suspects)]
+        loss, grad_norm_sq = self._at(self.hood.sum(points)).max(axis=1)
+        bounds = {"grad_norm_sq_worst": grad_norm_sq, "gap_worst": loss - (self.f_star or 0.0)}
+        return reached(row | bounds, thinning.target)
+
+    def _at(self, points: Array) -> Array:
+        """(2, K): the objective and its squared gradient norm at points (K, d) that all ranks share. COLLECTIVE."""
+        total = self.hood.sum(np.column_stack(self.problem.evaluate(points))) / self.hood.graph.n_agents
+        return np.array(self._objective(points, total[:, 0], total[:, 1:]))
 
     def worst(self, x: Array) -> dict[str, Array]:
         """The columns (K,) of the worst agent, for the models (K, n, d); the gap only if F* is known. COLLECTIVE."""
@@ -227,10 +308,8 @@ class Metrics:
             points[number[own] - a] = x[own]
             points = hood.sum(points)  # an all-gather, as the other ranks add zeros
             new = np.append(True, (points[1:] != points[:-1]).any(axis=1))
-            total = hood.sum(np.column_stack(self.problem.evaluate(points[new]))) / agents
-            values = np.array([total[:, 0], np.einsum("kd,kd->k", total[:, 1:], total[:, 1:])])
-            found[:, a : a + batch] = values[:, np.cumsum(new) - 1]
-        return found.reshape(2, -1, agents).max(axis=2)
+            found[:, a : a + batch] = self._at(points[new])[:, np.cumsum(new) - 1]
+        return found.reshape(2, len(x), agents).max(axis=2)
 
     def _tested(self, mean: Array, x: Array) -> dict[str, Array]:
         """Return the test metrics, each of shape (K,), for the average models (K, d) and the models (K, n, d). COLLECTIVE."""

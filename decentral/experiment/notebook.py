@@ -81,6 +81,8 @@ def configure(**keys: Any) -> Experiment:
         table["graph"] = _graph(table["graph"], out, _names_nodes(table.get("data")))
     if "data" in table:
         table["data"] = _data(table["data"], out)
+    if hasattr(table.get("x0"), "shape"):
+        table["x0"] = _save_start(_array(table["x0"]), out)
     short = homes(table.get("algorithm"), table.get("problem"))
     for key in [key for key in table if key not in Experiment.__struct_fields__]:
         if key not in short:
@@ -118,6 +120,12 @@ def _plain(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [_plain(inner) for inner in value]
     return value.item() if isinstance(value, np.generic) else value
+
+
+def _save_start(x: Array, out: Path) -> str:
+    digest = sha256(f"{x.dtype.str} {x.shape}".encode() + x.tobytes())
+    path = out / f"x0-{digest.hexdigest()[:16]}.npz"
+    return _keep(path, lambda: save_arrays(path, {"x": x}))
 
 
 def _names_nodes(data: Any) -> bool:

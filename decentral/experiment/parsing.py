@@ -6,6 +6,7 @@ Defaults are filled in so that a configuration has the same digest whether or no
 from __future__ import annotations
 
 import dataclasses
+import inspect
 import json
 import re
 import tomllib
@@ -14,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 from msgspec.structs import replace
 
 from decentral import algorithms, compressors, data, logs, problems
@@ -118,7 +120,7 @@ def parse(
     Raises:
         ConfigError: If a key or value is invalid.
     """
-    content: dict[str, Any] = json.loads(json.dumps(table, default=str))  # a deep copy; TOML dates become text
+    content: dict[str, Any] = json.loads(json.dumps(table, default=_as_json))  # a deep copy
     for section, key in SHORT.items():
         if isinstance(content.get(section), str):
             content[section] = {key: content[section]}
@@ -150,6 +152,20 @@ def parse(
     return experiment
 
 
+def _as_json(value: Any) -> Any:
+    """Return an array as a list, a function as "file.py:function", and anything else, such as a date, as text."""
+    if isinstance(value, np.ndarray):
+        return value.tolist()
+    if not inspect.isfunction(value):
+        return str(value)
+    if value.__module__ == "__main__" or not value.__qualname__.isidentifier():
+        raise ConfigError(
+            f"the function {value.__qualname__} cannot be stored with the run: define it at the top level of a separate "
+            ".py file, and import it from there"
+        )
+    return f"{inspect.getfile(value)}:{value.__name__}"
+
+
 def _check_top_level(content: dict[str, Any]) -> None:
     """Reject unknown top-level keys, and values that should be tables and are not."""
     if "study" in content:
@@ -168,11 +184,11 @@ def _check_top_level(content: dict[str, Any]) -> None:
 
 def _with_record_defaults(record: RecordTable, given: dict[str, Any], top: Top, problem: Any) -> RecordTable:
     """Fill in the defaults of [record] that depend on the problem and the data. The `given` keys are kept."""
-    if top.x0 == "model":
+    if problem.x0 == "model" and top.x0 != "zero":
         return replace(record, **_network_record_defaults(top, given))
     if "metrics" in given:
         return record
-    if top.x0 == "random":
+    if problem.x0 == "random" and top.x0 != "zero":
         return replace(record, metrics=["consensus"])
     if top.data.get("test"):
         error = "test_error" if problem.targets in ("signs", "classes") else "test_loss"
@@ -204,9 +220,11 @@ def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
     with suppress(ConfigError):
         fields = dataclasses.fields(algorithms.load(name)) if isinstance(name, str) else ()
         keys["algorithm"] = ["estimator", *(f.name for f in fields if f.init)]
-    # A key that another table had before [network] existed, such as the loss of a neural network, stays that table's.
-    network = keys.pop("network")
-    keys["network"] = [key for key in network if not any(key in others for others in keys.values())]
+    # A newer key that another table has too, such as the loss of a neural network, stays that table's.
+    newer = {"network": keys.pop("network"), "schedule": keys.pop("schedule"), "problem": problems.nonsmooth.KEYS}
+    for table, added in newer.items():
+        unclaimed = [key for key in added if not any(key in others for others in keys.values())]
+        keys[table] = [*keys.get(table, ()), *unclaimed]
     return {key: [table for table in keys if key in keys[table]] for known in keys.values() for key in known}
 
 
@@ -215,8 +233,6 @@ def _apply_problem_defaults(top: dict[str, Any], problem: Any) -> None:
     name = top["problem"]["name"]
     if top.setdefault("x0", problem.x0) == "model" and problem.x0 != "model":
         raise ConfigError(f'x0 = "model" requires a PyTorch model; problem "{name}" starts at "{problem.x0}"')
-    if top["x0"] == "random" and problem.x0 != "random":
-        raise ConfigError(f'x0 = "random" requires problem "consensus"; problem "{name}" starts at "{problem.x0}"')
     if problem.method:
         top["algorithm"] = {"name": problem.method} | top.get("algorithm", {})
     for gap, other in (("gap", "grad_norm_sq"), ("gap_worst", "grad_norm_sq_worst")):

@@ -16,13 +16,16 @@ from msgspec import Struct, field, to_builtins
 from decentral import algorithms, estimators
 from decentral.data import site_paths, sites
 from decentral.errors import ConfigError, unknown
+from decentral.experiment import own_metrics, starts
 from decentral.experiment.graphs import topologies
 from decentral.experiment.metrics import METRICS
 from decentral.experiment.network_tables import NetworkTable as NetworkTable
 from decentral.experiment.network_tables import TimeTable as TimeTable
+from decentral.experiment.records import COLUMNS
 from decentral.experiment.site_files import SiteTable, combined, site_digest
 from decentral.first_keys import drop_new_defaults
 from decentral.registry import from_here, named
+from decentral.schedule import Schedule
 
 
 class GraphTable(Struct, frozen=True):
@@ -90,6 +93,7 @@ TABLES: dict[str, Any] = {
     "transport": TransportTable,
     "time": TimeTable,
     "network": NetworkTable,
+    "schedule": Schedule,
 }
 
 
@@ -103,7 +107,7 @@ class Top(Struct, frozen=True):
     target: dict[str, float] = field(default_factory=dict)
     dtype: Literal["float64", "float32"] = "float64"
     device: str = "cpu"
-    x0: Literal["zero", "model", "random"] = "zero"
+    x0: str | list[Any] | dict[str, Any] = "zero"
     problem: dict[str, Any] = field(default_factory=dict)
     data: dict[str, Any] = field(default_factory=dict)
     algorithm: dict[str, Any] = field(default_factory=dict)
@@ -126,7 +130,7 @@ class Experiment(Top, frozen=True, dict=True):
         target: A level for each of some metrics. The run stops when all are at or below their level.
         dtype: The floating-point type of models and data.
         device: "cpu", "cuda" or "cuda:N".
-        x0: The initial point. "model" is the initialization of a PyTorch module, and "random" is for the problem "consensus".
+        x0: The initial point: "zero", "random", "model" (the initialization of a PyTorch module), an array or a file.
         problem: The `name` of the loss, and its parameters.
         data: The `name` of the data set, and its parameters.
         algorithm: The `name` of the method, and its parameters.
@@ -137,6 +141,7 @@ class Experiment(Top, frozen=True, dict=True):
         time: The modelled cost of a gradient and of an exchange.
         faults: The agents to remove on purpose, and when.
         network: The probabilities that a message is lost and that an agent skips a round.
+        schedule: The change of the step size from round to round.
     """
 
     graph: GraphTable = field(default_factory=GraphTable)
@@ -146,8 +151,10 @@ class Experiment(Top, frozen=True, dict=True):
     faults: list[Fault] = field(default_factory=list)
     network: NetworkTable = field(default_factory=NetworkTable)
     published: bool = False
+    schedule: Schedule = field(default_factory=Schedule)
 
     def __post_init__(self) -> None:
+        starts.check(self.x0)
         for key, value, least in (
             ("rounds", self.rounds, 0),
             ("record.every", self.record.every, 1),
@@ -177,7 +184,8 @@ class Experiment(Top, frozen=True, dict=True):
     @property
     def metrics(self) -> tuple[str, ...]:
         """The names of the metrics that the run computes, which are those in `record.metrics` and those in `target`."""
-        return tuple(m for m in METRICS if m in self.record.metrics or m in self.target)
+        built_in = [m for m in METRICS if m in self.record.metrics or m in self.target]
+        return (*built_in, *own_metrics.by_column(self.record.metrics))
 
     @property
     def label(self) -> str | None:
@@ -267,6 +275,9 @@ class Experiment(Top, frozen=True, dict=True):
                 )
             listing = "".join(f"{file.relative_to(path)} {_content(str(file))}\n" for file in images)
             table["data"][key] = _sha256(listing.encode()) if images else _content(str(path))
+        if starts.is_file(self.x0):
+            table["x0"] = _content(table["x0"])
+        table["record"]["metrics"] = [_by_content(metric) for metric in self.record.metrics]
         topology = table["graph"]["topology"]
         if topology.startswith("file:"):
             table["graph"]["topology"] = _content(str(topologies.from_file.find(topology.removeprefix("file:"))))
@@ -333,9 +344,11 @@ def _check_faults(faults: list[Fault]) -> None:
 
 
 def _check_metrics(record: RecordTable, target: dict[str, float]) -> None:
-    for metric in (*record.metrics, *target):
-        if metric not in METRICS:
-            raise ConfigError(unknown("metric", metric, METRICS, "decentral list metrics"))
+    own = own_metrics.by_column(record.metrics, taken=(*METRICS, *COLUMNS))
+    known = (*METRICS, *own)
+    for metric in (*(name for name in record.metrics if name not in own.values()), *target):
+        if metric not in known:
+            raise ConfigError(unknown("metric", metric, known, "decentral list metrics"))
     for metric, level in target.items():
         if not level > 0:
             raise ConfigError(f"target.{metric} = {level}: give a level above 0")

@@ -8,6 +8,7 @@ from typing import Any, get_type_hints
 
 from decentral.data.sparse import is_sparse
 from decentral.first_keys import drop_new_defaults
+from decentral.problems import nonsmooth
 from decentral.problems.base import FILLED, OwnData, Problem, gradient
 from decentral.registry import Registry, construct, named
 
@@ -39,20 +40,32 @@ def resolved(table: dict[str, Any]) -> dict[str, Any]:
     values = named(table, "problem")
     name = values.pop("name", "logistic")
     kind = load(name)
+    term = pop_nonsmooth(kind, values)
     keys = keys_of(kind, values)
     filled = {"name": name, **dataclasses.asdict(keys)}
     drop_new_defaults(filled, keys, "problem", kind)
-    return filled
+    return filled | (term.given() if term else {})
+
+
+def pop_nonsmooth(kind: Any, values: dict[str, Any]) -> nonsmooth.Nonsmooth | None:
+    """Remove the keys of the nonsmooth term from those of [problem], and return it. A problem keeps its own `l1`."""
+    own = {field.name for field in dataclasses.fields(kind.table or _table(kind))}
+    given = {key: values.pop(key) for key in nonsmooth.KEYS if key in values and key not in own}
+    term = construct(nonsmooth.Nonsmooth, given, "problem")
+    return term if term.given() else None
 
 
 def build(table: dict[str, Any], own: OwnData) -> Problem:
     """Create the losses of the local agents from a [problem] table and their data `own`. Raises ConfigError or ProblemError."""
     values = dict(table)
     kind = load(values.pop("name"))
+    term = pop_nonsmooth(kind, values)
     keys = keys_of(kind, values)
     if is_sparse(own.X):
         kind = _sparse_kinds().get(kind, kind)
     problem: Problem = kind.build(own, keys)
+    if term is not None:
+        problem.nonsmooth_term = term
     return problem
 
 

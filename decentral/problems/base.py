@@ -15,6 +15,7 @@ import numpy as np
 from msgspec import Struct
 
 from decentral.errors import ConfigError, ProblemError
+from decentral.problems.nonsmooth import Nonsmooth
 from decentral.state import Agents, Array
 
 if TYPE_CHECKING:
@@ -97,6 +98,8 @@ class Problem(Protocol):
     """The number of classes, or 0 if this is not a classification problem."""
     public: tuple[Array, Array] | None = None
     """Inputs (M, ...) and class labels (M, ...) of the samples that all agents share, or None."""
+    nonsmooth_term: Nonsmooth | None = None
+    """What the keys `l1`, `box` and `prox` add to F. The methods of this class leave it out."""
 
     @classmethod
     def build(cls, own: OwnData, table: Any) -> Any:

@@ -1,7 +1,7 @@
 """The reference solver, which finds the optimum of F for the metric `gap`.
 
 It takes Newton steps with BFGS updates and a line search, or uses L-BFGS if d is large. Sparse problems use Newton-CG,
-which never forms the Hessian.
+which never forms the Hessian. A problem with a nonsmooth term uses FISTA.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ProblemError
 from decentral.problems.base import Problem
+from decentral.problems.nonsmooth import Nonsmooth
 from decentral.state import Array
 
 if TYPE_CHECKING:
@@ -29,6 +30,8 @@ NEWTON_LIMIT = 2000
 
 MAX_PRODUCTS = 20_000
 """Hessian-vector products after which the solver of sparse problems gives up."""
+
+MAX_PROXIMAL_STEPS = 100_000
 
 KEPT = 0.1
 """The Hessian is updated by BFGS instead of recomputed if a step shrinks the gradient norm by at least this factor."""
@@ -53,6 +56,10 @@ def optimum(
         return float(both[0]), both[1:]
 
     x = np.zeros(problem.d) if start is None else start
+    if term := getattr(problem, "nonsmooth_term", None):
+        L = hood.sum(problem.constants()[0].sum(dtype=np.float64, keepdims=True))[0] / agents
+        x = _fista(value, term, L, x, tolerance)
+        return x, value(x)[0] + float(term.value(x[None])[0])
     if operator := getattr(problem, "hessian_operator", None):
 
         def hessian_at(point: Array) -> Callable[[Array], Array]:
@@ -79,7 +86,7 @@ def optimum(
         except np.linalg.LinAlgError:
             raise ProblemError(
                 f"the optimal value F* of {problem.label} cannot be computed, because the Hessian is singular: "
-                'remove "gap" from record.metrics and target'
+                'x* is not unique. Give problem.l2 above 0, or remove "gap" and "distance_sq" from record.metrics and target'
             ) from None
         slope, t = float(g @ step), 1.0
         while True:
@@ -101,10 +108,44 @@ def optimum(
     return x, f
 
 
+def is_unique(problem: Problem, hood: Neighborhood, x: Array, mu: float, L: float) -> bool:
+    """Return whether F is seen to curve at its minimizer x in every direction that no kink or bound blocks. COLLECTIVE."""
+    flat = 1e-10 * L
+    if mu > flat:
+        return True
+    if problem.d > NEWTON_LIMIT or hasattr(problem, "hessian_operator"):
+        return False
+    free = np.ones(problem.d, bool)
+    if term := problem.nonsmooth_term:
+        free = ~np.isin(x, term.box + ([0.0] if term.l1 else []))
+    hessian = hood.sum(problem.hessian(x)) / hood.graph.n_agents
+    return bool((np.linalg.eigvalsh(hessian[np.ix_(free, free)]) > flat).all())
+
+
+def _fista(
+    value: Callable[[Array], tuple[float, Array]], term: Nonsmooth, L: float, x: Array, tolerance: float
+) -> Array:
+    """Accelerated proximal gradient descent, with the restart rule of O'Donoghue and Candès (2015)."""
+    if not L > 0:
+        raise ProblemError(f'the optimum with {term} needs the smoothness constant: remove "gap" and "distance_sq"')
+    ahead = x
+    since_restart = 0
+    for _ in range(MAX_PROXIMAL_STEPS):
+        new: Array = term.apply((ahead - value(ahead)[1] / L)[None], 1 / L)[0]
+        step = new - ahead
+        if not np.linalg.norm(step) > max(tolerance / L, 1e-15 * float(np.linalg.norm(new))):
+            return new
+        since_restart = 0 if step @ (new - x) < 0 else since_restart + 1
+        ahead = new + since_restart / (since_restart + 3) * (new - x)
+        x = new
+    _warn_of_limit(L * step)
+    return x
+
+
 def _warn_of_limit(gradient: Array) -> None:
     log.warning(
         f"the solver for the optimal value F* stopped at its iteration limit, with a gradient norm of {np.linalg.norm(gradient):.1e}, "
-        'so the metric "gap" is too small: scale the data, give a larger problem.l2, or use "grad_norm_sq"'
+        'so the metric "gap" is too small, and "distance_sq" inexact: scale the data, give a larger problem.l2, or use "grad_norm_sq"'
     )
 
 

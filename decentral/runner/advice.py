@@ -31,7 +31,7 @@ log = logs.Logger(__name__)
 SECONDS = "DECENTRAL_ADVICE_SECONDS"
 """The environment variable that limits the processor time of the trials after one run."""
 DEFAULT_SECONDS = 20.0
-ERRORS = ("grad_norm_sq_worst", "gap_worst", "grad_norm_sq", "gap")
+ERRORS = ("grad_norm_sq_worst", "gap_worst", "grad_norm_sq", "gap", "distance_sq")
 """The metrics that an exact method takes to zero."""
 LOSSES = ("loss", "test_loss")
 UNCHANGED = 0.98
@@ -79,7 +79,11 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
 
 def _metric(e: Experiment, outcome: Outcome) -> str:
     """The recorded metric that shows progress best, or "". The gradient of a network may grow while it learns."""
-    names = LOSSES if e.x0 == "model" else (*(name for name in ERRORS if name in e.target), *ERRORS, *LOSSES)
+    names = (
+        LOSSES
+        if e.x0 == "model" or e.problem["name"] == "torch"
+        else (*(name for name in ERRORS if name in e.target), *ERRORS, *LOSSES)
+    )
     return next((name for name in names if name in outcome.trace and outcome.trace[name][0] > 1e-12), "")
 
 

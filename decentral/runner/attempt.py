@@ -61,6 +61,7 @@ class Attempt:
             setup.problem, self.hood, e.metrics, setup.f_star, e.time.t_g, e.time.t_c, held_out,
             e.time.t_server, cohort_rounds_of(setup.method),
         )  # fmt: skip
+        self.metrics.prepare(e, setup)
         self.health = Health(e, setup, self.metrics, start)
         self._sent = np.zeros(4)  # wire bytes and ideal bits at the last evaluated row: of all ranks, then of this one
 
@@ -129,6 +130,8 @@ class Attempt:
             start.arrays = {}  # closes its file
             self._sent[:] = start.wire_bytes, start.ideal_bits, hood.wire_bytes, hood.ideal_bits
         x = hood.take(self.state.x)
+        if start is None and getattr(self.setup.method, "warm_start", False):
+            x = self.setup.start  # The curves of all methods begin at x0.
         if self.output.records(self.k):
             self.metrics.take(self.k, x, self.setup.oracle.evaluations, self.seconds, self.state)
         return x

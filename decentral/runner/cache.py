@@ -68,6 +68,8 @@ def cache_for(e: Experiment, ranks: Ranks) -> Cache:
     global _last
     if ranks.comm is not None:
         return Cache()
+    if "prox" in e.problem:
+        return Cache()
     topology, problem = e.graph.topology, e.problem["name"]
     built_in_graph = topology in topologies.FAMILIES | topologies.CHANGING or topology.startswith("file:")
     if not built_in_graph or problem not in problems.NAMES or problem == "torch" or ":" in str(e.data.get("name")):

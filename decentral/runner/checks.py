@@ -10,11 +10,14 @@ from zlib import crc32
 import numpy as np
 
 from decentral import logs
+from decentral.algorithms.abilities import check_proximal, check_schedule
 from decentral.algorithms.base import Algorithm, compressor_of
 from decentral.algorithms.checks import is_asynchronous
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment
+from decentral.estimators import LOCAL
+from decentral.experiment import Experiment, own_metrics
 from decentral.experiment.assembly import Data, describe
+from decentral.experiment.metrics import GAPS
 from decentral.graph import Graph
 from decentral.neighborhood import Neighborhood
 from decentral.problems import Problem
@@ -115,7 +118,7 @@ def check_problem(e: Experiment, method: Algorithm, problem: Problem, data: Data
     The error is also raised if the problem's initial model differs between ranks.
     """
     check_variable_length(e, method, problem.d)
-    if problem.start is not None and e.x0 != "random":
+    if problem.start is not None and problem.x0 != "random":
         digest = float(crc32(problem.start.tobytes()))
         if hood.max(np.array([digest, -digest])).sum():
             raise ConfigError(
@@ -123,11 +126,48 @@ def check_problem(e: Experiment, method: Algorithm, problem: Problem, data: Data
                 "of torch, which has the same seed on all ranks"
             )
     _check_metrics(e, problem, data)
+    _check_nonsmooth(e, method, problem)
     if method.public:
         _check_distillation(e, method, problem)
 
 
+def with_first_step(e: Experiment, method: Any) -> Any:
+    """Return the method with the step size a/b if the schedule gives both. It must be able to follow the schedule."""
+    if not e.schedule.is_constant:
+        check_schedule(method)
+    if not e.schedule.a:
+        return method
+    if method.step_size != "auto":
+        raise ConfigError(
+            f"schedule.a = {e.schedule.a:g} and algorithm.step_size = {method.step_size:g} both set the first step size: "
+            "leave one out"
+        )
+    return replace(method, step_size=e.schedule.a / e.schedule.b)
+
+
+def _check_nonsmooth(e: Experiment, method: Algorithm, problem: Problem) -> None:
+    term = problem.nonsmooth_term
+    if term is None:
+        return
+    check_proximal(method, term)
+    if (estimator := e.method()[1].name) in LOCAL:
+        raise ConfigError(f'{term} needs gradients, and estimator "{estimator}" returns displacements: use "sgd"')
+    if compressor_of(method).name == "auto":
+        raise ConfigError(f'compressor "auto" does not support {term}: name one, such as "quantize:8"')
+    if term.prox and e.device != "cpu":
+        raise ConfigError(f'{term} works on the CPU only: set device = "cpu"')
+    values = [name for name in e.metrics if name.startswith("loss") or (name in GAPS and name in e.target)]
+    if values and not term.has_value:
+        raise ConfigError(f'metric "{values[0]}" needs the value of the term of {term}: give problem.prox_value too')
+
+
 def _check_metrics(e: Experiment, problem: Problem, data: Data | None) -> None:
+    own_metrics.load(e.record.metrics)
+    if "distance_sq" in e.metrics and not problem.convex:
+        raise ConfigError(
+            f'metric "distance_sq" needs the minimizer x*, which is unknown or not unique for {describe(e)}: use '
+            '"grad_norm_sq" or "consensus"'
+        )
     if "error_rate" in e.metrics and not problem.classes:
         raise ConfigError(
             f'metric "error_rate" needs a problem with classes, such as softmax, but the problem is {describe(e)}'

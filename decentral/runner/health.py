@@ -67,8 +67,8 @@ class Health:
 
     def growth(self, first: Row, last: Row) -> tuple[str, float]:
         """A metric that should fall, and the ratio of its last to its first value; ("", 0) if there is none."""
-        for metric in ("grad_norm_sq", "gap", "loss", "test_loss", "grad_norm_sq_worst", "gap_worst"):
-            if not self.resumed and first.get(metric, 0.0) > 1e-12:
+        for metric in ("grad_norm_sq", "gap", "loss", "test_loss", "grad_norm_sq_worst", "gap_worst", "distance_sq"):
+            if not self.resumed and metric in last and first.get(metric, 0.0) > 1e-12:
                 return metric, last[metric] / first[metric]
         return "", 0.0
 
@@ -93,7 +93,8 @@ class Health:
         eps = float(np.finfo(self.experiment.dtype).eps)
         rounding = max(eps * spans[0][0], 1e3 * eps**2)
         # With few rows in a span, all of them may lie where an oscillating error is low.
-        dense = k >= 32 * self.experiment.record.every
+        thinning = self.metrics.thinning if self.watched in WORST.values() else None
+        dense = k >= 32 * (thinning.every if thinning else self.experiment.record.every)
         if dense and error > REGROWN * max(min(spans[b - 1][1], spans[b - 2][1]), rounding):
             reason, what = Reason.ERROR_REGREW, f"has grown again, to {error:.1e}"
         elif new_span and k > expected and spans[b - 1][0] > max(0.9 * spans[b - 2][0], rounding):

@@ -29,9 +29,10 @@ from decentral.loop import Setup
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, kernel_threads
 from decentral.problems import Problem
-from decentral.problems.reference import optimum
+from decentral.problems.reference import is_unique, optimum
 from decentral.runner import checks, network, sites
 from decentral.runner.cache import MAX_DATA, Cache, cache_for
+from decentral.runner.starting_points import starting_points
 from decentral.runner.stored_graph import StoredGraph
 from decentral.state import Array
 
@@ -123,6 +124,7 @@ def build(
         network.log_graph_file(e, graph)
         method, estimator = e.method()
         method = checks.with_needed_form(e, method, graph)
+        method = checks.with_first_step(e, method)
         checks.check_graph(e, method, graph)
         checks.check_network(e, method)
         hood = network.neighborhood(e, ranks, graph, weights, cublas=losses is None)
@@ -139,23 +141,27 @@ def build(
         cache.inherit()
         constants = cache.once("constants", lambda: _constants(problem, hood, ranks))
         f_star = None
-        if with_optimum and set(GAPS) & set(e.metrics) and problem.convex:
+        has_value = problem.nonsmooth_term is None or problem.nonsmooth_term.has_value
+        if with_optimum and set(GAPS) & set(e.metrics) and problem.convex and has_value:
             f_star = cache.once("f_star", lambda: _f_star(e, data, problem, hood, constants["mu"]))
         _drop_unfit_data(cache, e, data)
-        start: Any = None
-        if e.x0 != "zero":  # one row for all agents is not copied
-            start = np.broadcast_to(np.asarray(problem.start, e.dtype), (hood.n, problem.d))
         on_device = problem if hood.device is None else problem.to_device(hood.device)
         oracle = ranks.together(lambda: Oracle(on_device, estimator, hood.agents, e.draws))
         if data is not None:
             _note_small_agents(getattr(estimator, "batch", 0), problem, hood)
-        unresolved = Setup(method, hood, oracle, start, e.rounds, None, problem, data, placement, f_star)
+        unresolved = Setup(
+            method, hood, oracle, rounds=e.rounds, problem=problem, data=data, placement=placement, f_star=f_star
+        )
+        unresolved.start = starting_points(e, unresolved, ranks)
+        unresolved.schedule = None if e.schedule.is_constant else e.schedule
         facts = Facts(**ranks.share(lambda: constants | _facts(unresolved)))
         results = cache.setdefault("searches", {} if searches is None else searches)
         if not e.network.is_reliable:  # the cache is shared by runs on other networks
             results = results.setdefault(repr(e.network), {})
         restart = restart or (checkpoint.restart if checkpoint else 0)
         resolved = resolve(Searches(e, unresolved, facts, ranks, results), checkpoint, formulas, restart)
+        if with_optimum and "distance_sq" in e.metrics:
+            _add_minimizer(resolved, cache, facts)
     _check_device_and_warn(resolved, ranks)
     return resolved
 
@@ -295,6 +301,16 @@ def _f_star(e: Experiment, data: Data | None, problem: Problem, hood: Neighborho
     if data is not None and data.rows >= OVERDETERMINED * problem.d:  # this halves the time
         start, _ = optimum(data.problem(e, hood.graph.ids[hood.agents], 8), hood, 1e-2)
     return float(optimum(problem, hood, max(1e-13, (2e-17 * max(mu, 0.0)) ** 0.5), start)[1])
+
+
+def _add_minimizer(setup: Setup, cache: Cache, facts: Facts) -> None:
+    """Set `x_star`, and add a warning if there may be others. COLLECTIVE."""
+    setup.x_star = cache.once("x_star", lambda: optimum(setup.problem, setup.hood)[0])
+    if not is_unique(setup.problem, setup.hood, setup.x_star, facts.mu, facts.L):
+        setup.warnings.append(
+            "the minimizer x* may not be unique, or may not exist. distance_sq is the distance to the point that the "
+            'reference solver found, and need not fall to zero: give problem.l2 above 0, or use "gap"'
+        )
 
 
 def _facts(setup: Setup) -> dict[str, Any]:

@@ -39,10 +39,16 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
     if setup.problem.public is not None and method.public:
         gradients += setup.oracle.teaching.cost(len(setup.problem.public[0]), getattr(method, "distill_steps", 0))
     keys = [*method.cite, *([estimator.name] if estimator.name in known else [])]
+    naming = {"label": method.label, **marks.described(method, e.graph.topology)}
+    if setup.problem.nonsmooth_term is not None:
+        naming["label"] = method.proximal
+        keys.append(method.proximal.lower())
+        if method.name == "lt-admm-cc":
+            naming["variant"] = ", ".join(filter(None, [naming["variant"], "proximal steps"]))
     return {
         "format": formats.FORMATS["run folder"], "status": "running", "why": None, "name": e.name, "digest": e.digest, "files": e.files,
         "algorithm": method.name,
-        "label": method.label, **marks.described(method, e.graph.topology), "freedoms": freedoms_of(method, estimator),
+        **naming, "freedoms": freedoms_of(method, estimator),
         "open_freedoms": open_freedoms(e, method) if setup.expected is not None else [],
         "versions": {"decentral": version(), "python": sys.version.split()[0], "numpy": np.__version__}
         | ({"torch": sys.modules["torch"].__version__} if "torch" in sys.modules else {}),
@@ -67,7 +73,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
             "exchanges_per_round": method.vectors, "bytes_per_arc_per_round": None,
             "t_g": e.time.t_g, "t_c": e.time.t_c, "t_server": e.time.t_server, "cohort_rounds": cohort_rounds_of(method),
         },
-        "exact": floor is None, "floor_reason": floor, "cite": bibtex(k for k in keys if k in known),
+        "exact": floor is None, "floor_reason": floor, "cite": bibtex(k for k in dict.fromkeys(keys) if k in known),
         "notes": list(data.dataset.notes) if data else [], "target": e.target or None, "rounds": e.rounds,
         "expected_rounds": setup.expected if floor is None else None, "search_failed": setup.search_failed,
         "transport_bytes": 0, "down_bytes": 0, "saturated": 0, "warnings": setup.warnings,

@@ -16,6 +16,7 @@ from decentral.experiment import Experiment, load
 from decentral.experiment.graphs import topologies
 from decentral.experiment.notebook import configure
 from decentral.experiment.parsing import read
+from decentral.problems import nonsmooth
 from decentral.torch import optimizers
 from decentral.torch.engines import INSIDE_OPTIMIZER, Engine, FlatEngine
 
@@ -96,6 +97,10 @@ class Options:
                 "[network] simulates lost messages and sleeping agents in decentral.run, and join trains on the real "
                 'network: leave it out. For ranks that are slow or fail, give patience or on_loss="continue"'
             )
+        if not e.schedule.is_constant:
+            raise ConfigError("[schedule] is for decentral.run: with join, use a scheduler of torch.optim.lr_scheduler")
+        for key in sorted(self.keys.keys() & nonsmooth.KEYS & e.problem.keys()):
+            raise ConfigError(f"{key} is for decentral.run: join minimizes the loss that your script computes")
         self._check_patience(e)
         if agents == 1:
             topologies.refuse_unknown(e.graph.topology)

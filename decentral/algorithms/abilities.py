@@ -1,0 +1,60 @@
+"""What a method does to follow a schedule and to handle a nonsmooth term, and the refusals of those that cannot."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from decentral import algorithms
+from decentral.errors import ConfigError
+from decentral.neighborhood import Neighborhood
+from decentral.problems.nonsmooth import Nonsmooth
+from decentral.state import Agents
+
+
+def declared(method: Any, name: str) -> Any:
+    """Return a class attribute that describes a method's `round`, or None. A class with a new `round` must repeat it."""
+    for kind in (method if isinstance(method, type) else type(method)).__mro__:
+        if name in vars(kind):
+            return getattr(method, name)
+        if "round" in vars(kind):
+            break
+    return None
+
+
+def check_schedule(method: Any) -> None:
+    """Raise ConfigError unless the method can follow a schedule."""
+    if not hasattr(method, "step_size") or declared(method, "step_units") is None:
+        raise ConfigError(
+            f"{method.label} cannot follow [schedule]: leave that table out. A method of your own needs the field "
+            "step_size, and the class attribute step_units, which names the arrays that are proportional to it"
+        )
+
+
+def follow_step(method: Any, state: Any, ratio: float, hood: Neighborhood) -> None:
+    """Adapt a state to a step size that is `ratio` times the previous one, so that a fixed point stays one."""
+    for name in method.step_units:
+        array = getattr(state, name)
+        if array is not None:
+            array *= ratio
+    if hasattr(method, "rescale"):
+        method.rescale(state, ratio, hood)
+
+
+def nonsmooth_of(oracle: Any) -> Nonsmooth | None:
+    """Return the nonsmooth term of an oracle's problem, if it has one."""
+    return getattr(getattr(oracle, "problem", None), "nonsmooth_term", None)
+
+
+def check_proximal(method: Any, term: Nonsmooth | None) -> None:
+    """Raise ConfigError if there is a nonsmooth term that the method would ignore."""
+    if term is None or declared(method, "proximal"):
+        return
+    labels = {name: declared(algorithms.load(name), "proximal") for name in algorithms.NAMES}
+    able = ", ".join(f'"{name}" ({label})' for name, label in labels.items() if label)
+    raise ConfigError(f"{term} needs proximal steps, which {method.label} does not make. Use one of {able}")
+
+
+def proximal_step(oracle: Any, x: Agents, step: float) -> None:
+    """Apply the proximal operator of the problem's nonsmooth term to each row of x, in place. Without one, do nothing."""
+    if (term := nonsmooth_of(oracle)) is not None:
+        x[...] = term.apply(x, step)

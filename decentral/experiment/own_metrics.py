@@ -1,0 +1,33 @@
+"""Metrics that a user's function computes. "file.py:sparsity" in `record.metrics` gives the column "sparsity"."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
+
+from decentral.errors import ConfigError
+from decentral.problems.nonsmooth import checked_call
+from decentral.registry import own_function
+from decentral.state import Array
+
+OwnMetric = Callable[[Array], Array]
+"""Maps the models of all agents, shape (N, d), to a number."""
+
+
+def by_column(metrics: Iterable[str], taken: Collection[str] = ()) -> dict[str, str]:
+    """Return the entries of `record.metrics` that name functions, by their columns, which must not be `taken`."""
+    found: dict[str, str] = {}
+    for entry in metrics:
+        _, colon, column = entry.rpartition(":")
+        if colon and (not column.isidentifier() or column in taken or found.setdefault(column, entry) != entry):
+            raise ConfigError(f'metric "{entry}": give a function whose name no other column of the trace has')
+    return found
+
+
+def load(metrics: Iterable[str]) -> dict[str, OwnMetric]:
+    """Import the functions among `record.metrics`, and return them by their columns."""
+    loaded: dict[str, OwnMetric] = {}
+    for column, entry in by_column(metrics).items():
+        what = f'metric "{entry}"'
+        loaded[column] = partial(checked_call, own_function(entry, what), what, ())
+    return loaded

@@ -1,0 +1,65 @@
+"""The models from which the agents start. They depend on the agent and the seed, and not on the ranks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import numpy as np
+from msgspec.structs import replace
+
+from decentral import logs
+from decentral.experiment import Experiment, starts
+from decentral.loop import Setup
+from decentral.neighborhood.ranks import Ranks
+from decentral.random import Key, Purpose
+from decentral.state import Agents, Array
+
+log = logs.Logger(__name__)
+PURPOSE = Purpose.NOISE + 16
+
+
+def starting_points(e: Experiment, setup: Setup, ranks: Ranks) -> Agents:
+    """Return the rows (n, d) of this rank's agents, inside the problem's constraints. COLLECTIVE."""
+    problem = setup.problem
+    if e.x0 == "zero":
+        rows = setup.start
+    elif e.x0 == problem.x0:
+        rows = np.atleast_2d(np.asarray(problem.start))
+    else:
+        rows = _rows(e, setup, ranks)
+    if (term := problem.nonsmooth_term) is not None:
+        rows = ranks.together(lambda: term.apply(rows, 0.0))
+    rows = np.asarray(rows, e.dtype)
+    return rows if len(rows) == setup.hood.n and e.x0 == "zero" else np.broadcast_to(rows, setup.start.shape)
+
+
+def _rows(e: Experiment, setup: Setup, ranks: Ranks) -> Array:
+    """Return one row for all agents, or one for each of this rank."""
+    ids = setup.graph.ids
+    random = starts.random_start(e.x0)
+    row_of: Callable[[int], Array]
+    if random is None:
+        agents = len(ids) + len(e.gone)
+        given = ranks.share(lambda: {"rows": starts.given_rows(e.x0, agents, setup.problem.d)})["rows"]
+        row_of = given.__getitem__
+        is_common = len(given) == 1
+    else:
+        row_of = partial(_draw, e, setup, random.scale)
+        is_common = random.common
+    if is_common:
+        return row_of(0)[None]
+    if setup.method.common:
+        log.info(f"{setup.method.label} keeps one model, so it starts at the mean of the agents' x0")
+        return np.atleast_2d(sum(map(row_of, ids)) / len(ids))
+    return np.array([row_of(agent) for agent in ids[setup.hood.agents]])
+
+
+def _draw(e: Experiment, setup: Setup, scale: float, agent: int) -> Array:
+    """Return standard normal entries, or for a neural network its own initialization with another seed, times `scale`."""
+    key = Key(e.seed, PURPOSE, 0, np.array([agent]))
+    if setup.problem.x0 != "model" or setup.data is None:
+        return scale * key.normal(setup.problem.d).ravel()
+    reseeded = replace(e, seed=int(key.uniform(1)[0, 0] * 2**32))
+    any_agent = setup.graph.ids[setup.hood.agents[:1]]
+    return scale * np.asarray(setup.data.problem(reseeded, any_agent).start)
