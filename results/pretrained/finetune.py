@@ -1,4 +1,4 @@
-"""Fine-tune a pretrained ResNet-18 on CIFAR-10: all-reduce against two methods of `decentral.torch.join`, on 8 ranks.
+"""Fine-tune a pretrained ResNet-18 on CIFAR-10: all-reduce against `compress` and two methods of `join`, on 8 ranks.
 
     pip install huggingface_hub safetensors
     python results/pretrained/finetune.py     # starts the MPI ranks itself
@@ -6,7 +6,7 @@
 
 Each run is appended to finetune.csv when it ends, and a run that the file has is skipped. Delete the file to measure again.
 """
-# It takes 13 minutes on two cores.
+# It takes over 20 minutes of processor time.
 
 from __future__ import annotations
 
@@ -20,10 +20,12 @@ from typing import NamedTuple
 
 import numpy as np
 import torch
+import torch.distributed as dist
 from resnet import pretrained
 from torch import nn
 from torch.func import functional_call
 from torch.nn.functional import cross_entropy, interpolate
+from torch.nn.parallel import DistributedDataParallel
 from torch.optim.lr_scheduler import LambdaLR
 
 import decentral
@@ -47,7 +49,7 @@ class Run(NamedTuple):
     """The settings of one training.
 
     Attributes:
-        method: "all-reduce", or the `algorithm` of `join`.
+        method: "all-reduce", "compress:BITS", or the `algorithm` of `join`.
         split: "sorted" or "iid".
         batch_norm: "per rank" normalizes with each rank's batch, and "frozen" with the pretrained statistics.
         warm_up: The steps over which the learning rate rises.
@@ -65,8 +67,8 @@ RUNS = [
     Run("all-reduce", "sorted", "frozen"),
     Run("primal-dual", "sorted", "frozen"),
     Run("pairs", "sorted", "frozen"),
-    Run("all-reduce", "sorted", "frozen", beta2=0.95),
-    Run("pairs", "sorted", "frozen", beta2=0.95),
+    Run("compress:4", "sorted", "frozen"),
+    Run("compress:2", "sorted", "frozen"),
     Run("all-reduce", "sorted", "per rank"),
 ]
 
@@ -103,19 +105,14 @@ def prepare(run: Run) -> tuple[nn.Module, torch.optim.Optimizer, LambdaLR]:
     return model, optimizer, scheduler
 
 
-def mixed_precision() -> torch.autocast:
-    return torch.autocast("cpu", torch.bfloat16)
-
-
 @torch.no_grad()
 def test_error(model: nn.Module, cifar: data.Dataset, rows: np.ndarray) -> float:
     """The percentage of these test images that the model gets wrong."""
     pixels, labels = cifar.test
     wrong = 0
-    with mixed_precision():
-        for some in np.array_split(rows, math.ceil(len(rows) / 50)):
-            x, y = as_batch(pixels[some], labels[some])
-            wrong += int((model(x).argmax(1) != y).sum())
+    for some in np.array_split(rows, math.ceil(len(rows) / 50)):
+        x, y = as_batch(pixels[some], labels[some])
+        wrong += int((model(x).argmax(1) != y).sum())
     return 100 * wrong / len(rows)
 
 
@@ -138,8 +135,7 @@ def simulate_all_reduce(run: Run, cifar: data.Dataset) -> None:
         optimizer.zero_grad()
         for own_buffers, loader in zip(buffers, loaders, strict=True):
             x, y = next(loader)
-            with mixed_precision():
-                loss = cross_entropy(functional_call(model, own_buffers, x), y)
+            loss = cross_entropy(functional_call(model, own_buffers, x), y)
             (loss / RANKS).backward()
         optimizer.step()
         scheduler.step()
@@ -147,24 +143,46 @@ def simulate_all_reduce(run: Run, cifar: data.Dataset) -> None:
     record(run, test_error(model.eval(), cifar, np.arange(TEST_IMAGES)), bits=None)
 
 
+def train(model: nn.Module, optimizer: torch.optim.Optimizer, scheduler: LambdaLR, loader: Iterator[Batch]) -> None:
+    for x, y in loader:
+        optimizer.zero_grad()
+        cross_entropy(model(x), y).backward()
+        optimizer.step()
+        scheduler.step()
+
+
 def train_with_join(run: Run, cifar: data.Dataset) -> None:
     """Train on the MPI ranks, and record the result. COLLECTIVE."""
     model, optimizer, scheduler = prepare(run)
     keys = {} if run.dual_step == "auto" else {"dual_step": run.dual_step}
     with decentral.torch.join(model, optimizer, algorithm=run.method, **keys) as peers:
-        for x, y in batches(cifar, run.split, peers.rank):
-            optimizer.zero_grad()
-            with mixed_precision():
-                loss = cross_entropy(model(x), y)
-            loss.backward()
-            optimizer.step()
-            scheduler.step()
-        parameters = sum(parameter.numel() for parameter in model.parameters())
+        train(model, optimizer, scheduler, batches(cifar, run.split, peers.rank))
         bytes_sent = peers.mean(peers.metrics()["bytes_sent"])
         own_rows = np.arange(peers.rank, TEST_IMAGES, RANKS)
         error = peers.mean(test_error(peers.average(), cifar, own_rows))
         if peers.rank == 0:
-            record(run, error, bits=8 * bytes_sent / (parameters * STEPS))
+            record(run, error, bits_per_step(bytes_sent, model))
+
+
+def train_with_compress(run: Run, cifar: data.Dataset) -> None:
+    """Train under DistributedDataParallel, and record the result. COLLECTIVE."""
+    if not dist.is_initialized():
+        decentral.torch.init_process_group("gloo")
+    rank = dist.get_rank()
+    model, optimizer, scheduler = prepare(run)
+    ddp = DistributedDataParallel(model, gradient_as_bucket_view=True)
+    decentral.torch.compress(ddp, bits=int(run.method.removeprefix("compress:")))
+    train(ddp, optimizer, scheduler, batches(cifar, run.split, rank))
+    own_rows = np.arange(rank, TEST_IMAGES, RANKS)
+    error = torch.tensor(test_error(model.eval(), cifar, own_rows) / RANKS)
+    dist.all_reduce(error)
+    if rank == 0:
+        record(run, float(error), bits_per_step(ddp.compression_state.bytes_sent, model))
+
+
+def bits_per_step(bytes_sent: float, model: nn.Module) -> float:
+    parameters = sum(parameter.numel() for parameter in model.parameters())
+    return 8 * bytes_sent / (parameters * STEPS)
 
 
 def record(run: Run, error: float, bits: float | None) -> None:
@@ -193,15 +211,18 @@ def main() -> None:
     keep_freed_memory()
     cifar = data.load("cifar-10")
     missing = missing_runs()
-    joined = [run for run in missing if run.method != "all-reduce"]
+    distributed = [run for run in missing if run.method != "all-reduce"]
     if launched():
-        for run in joined:
-            train_with_join(run, cifar)
+        for run in distributed:
+            if run.method.startswith("compress"):
+                train_with_compress(run, cifar)
+            else:
+                train_with_join(run, cifar)
         return
     for run in missing:
-        if run not in joined:
+        if run not in distributed:
             simulate_all_reduce(run, cifar)
-    if joined:
+    if distributed:
         sys.exit(subprocess.call([sys.executable, "-m", "decentral", "launch", "-n", str(RANKS), __file__]))
 
 

@@ -6,7 +6,13 @@ import csv
 
 from results.build import RESULTS, markdown
 
-METHODS = {"all-reduce": "all-reduce", "primal-dual": "`primal-dual`, ring (ours)", "pairs": "`pairs` (ours)"}
+METHODS = {
+    "all-reduce": "all-reduce",
+    "compress:4": "`compress`, 4 bits (ours)",
+    "compress:2": "`compress`, 2 bits (ours)",
+    "primal-dual": "`primal-dual`, ring (ours)",
+    "pairs": "`pairs` (ours)",
+}
 PLAIN = {"beta2": "0.999", "warm_up": "10", "dual_step": "auto"}
 """The settings of a row that names no change."""
 CHANGES = {"beta2": "β₂ = {}", "warm_up": "warm-up of {} steps", "dual_step": "`dual_step={}`"}
