@@ -34,6 +34,7 @@ nav:
   - Getting started:
       - installation.md
       - quickstart.md
+      - recipes.md
       - choosing.md
   - Experiments:
       - algorithms.md

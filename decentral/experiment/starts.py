@@ -68,8 +68,8 @@ def given_rows(x0: Any, agents: int, d: int) -> Array:
 
 def _read(path: Path) -> Any:
     if path.suffix.lower() not in (".npy", ".npz"):
-        lines = [line.strip() for line in decoding.lines(path, [])]
-        rows = [re.split(r"\s*[,;]\s*|\s+", line) for line in lines if line and not line.startswith("#")]
+        lines = [line.strip().rstrip(",; ") for line in decoding.lines(path, [])]
+        rows = [re.split(r"\s*[,;]\s*|\s+", line) for line in lines if line and not line.startswith("# ")]
         return [[float(cell.strip('"')) for cell in row] for row in rows]
     with path.open("rb") as file:
         content = np.load(file, allow_pickle=False)
