@@ -40,6 +40,7 @@ class Purpose(IntEnum):
     UNITS = 9
     NOISE = 10
     NETWORK = 11
+    TRAINING = 14
     TEST = 15
 
 

@@ -8,6 +8,7 @@ from typing import Any, ClassVar, Protocol
 import numpy as np
 
 from decentral.errors import ConfigError
+from decentral.estimators.training import Training
 from decentral.problems.base import Problem
 from decentral.random import Key, sample_batches
 from decentral.state import Agents, Array, Samples
@@ -30,6 +31,7 @@ class Memory:
         root: The square root of the second moment of AdamW, shape (n, d).
         steps: The number of steps that AdamW has made for each agent, shape (n, 1).
         outer: The buffer of the outer momentum, which accumulates the updates of a local optimizer, shape (n, d).
+        statistics: The s running statistics of a network's BatchNorm layers, shape (n, s). The `Oracle` adds them.
     """
 
     table: Samples | None = None
@@ -39,6 +41,7 @@ class Memory:
     root: Agents | None = None
     steps: Agents | None = None
     outer: Agents | None = None
+    statistics: Agents | None = None
 
 
 class Estimator(Protocol):
@@ -70,7 +73,7 @@ def check_batch(batch: int) -> None:
 
 
 def sampled(
-    problem: Problem,
+    problem: Problem | Training,
     x: Agents,
     key: Key,
     batch: int,
@@ -82,6 +85,8 @@ def sampled(
 
     An agent with fewer than `batch` samples uses all of them.
     """
+    if isinstance(problem, Training):
+        return problem.sampled(x, key, batch)
     sizes = problem.sizes
     small = sizes < batch
     n_small = np.count_nonzero(small)

@@ -13,9 +13,11 @@ from torch import Tensor, arange, nn
 from torch.nn import functional as F
 
 
-def mlp(features: int, outputs: int, hidden: Sequence[int] = (200, 200)) -> nn.Module:
-    """Return a multilayer perceptron with ReLU activations and hidden layers of these widths."""
-    layers = [part for a, b in pairwise((features, *hidden)) for part in (nn.Linear(a, b), nn.ReLU())]
+def mlp(features: int, outputs: int, hidden: Sequence[int] = (200, 200), dropout: float = 0.0) -> nn.Module:
+    """Return a multilayer perceptron with ReLU activations and hidden layers of these widths, each with dropout."""
+    layers = [
+        part for a, b in pairwise((features, *hidden)) for part in (nn.Linear(a, b), nn.ReLU(), *dropped(dropout))
+    ]
     return nn.Sequential(*layers, nn.Linear((features, *hidden)[-1], outputs))
 
 
@@ -53,6 +55,27 @@ def resnet18(features: int, outputs: int, width: int = 64) -> nn.Module:
     return nn.Sequential(*layers, nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(8 * width, outputs))
 
 
+def resnet20(features: int, outputs: int, width: int = 16, dropout: float = 0.0) -> nn.Module:
+    """Return ResNet-20 for 32 x 32 images, with BatchNorm, projection shortcuts, and dropout before the last layer.
+
+    He et al., Deep residual learning for image recognition, 2015.
+    """
+    colours, side = image(features)
+    body = nn.Sequential(Image(colours, side), *normed(colours, width, 3, 1, batch_norm=True), nn.ReLU())
+    for before, after, stride in ((1, 1, 1), (1, 2, 2), (2, 4, 2)):
+        body.append(Residual(before * width, after * width, stride, batch_norm=True))
+        body.extend(Residual(after * width, after * width, 1, batch_norm=True) for _ in range(2))
+    for layer in body.modules():
+        if isinstance(layer, nn.Conv2d):
+            nn.init.kaiming_normal_(layer.weight, mode="fan_out")
+    return nn.Sequential(*body, nn.AdaptiveAvgPool2d(1), nn.Flatten(), *dropped(dropout), nn.Linear(4 * width, outputs))
+
+
+def dropped(probability: float) -> list[nn.Module]:
+    """Return a dropout layer, or no layer if the probability is 0."""
+    return [nn.Dropout(probability)] if probability else []
+
+
 def image(features: int) -> tuple[int, int]:
     """Return the number of channels and the side length of a square image with this many features."""
     for colours in (1, 3):
@@ -76,19 +99,21 @@ class Image(nn.Module):
         return x.view(-1, *self.shape).permute(0, 2, 3, 1).contiguous().permute(0, 3, 1, 2)
 
 
-def normed(before: int, after: int, size: int, stride: int) -> list[nn.Module]:
-    """Return a convolution and a GroupNorm with about 16 channels per group."""
+def normed(before: int, after: int, size: int, stride: int, batch_norm: bool = False) -> list[nn.Module]:
+    """Return a convolution and a BatchNorm, or else a GroupNorm with about 16 channels per group."""
     return [
         nn.Conv2d(before, after, size, stride, size // 2, bias=False),
-        nn.GroupNorm(gcd(after, max(1, after // 16)), after),
+        nn.BatchNorm2d(after) if batch_norm else nn.GroupNorm(gcd(after, max(1, after // 16)), after),
     ]
 
 
 class Residual(nn.Module):
-    def __init__(self, before: int, after: int, stride: int):
+    def __init__(self, before: int, after: int, stride: int, batch_norm: bool = False):
         super().__init__()
-        self.inner = nn.Sequential(*normed(before, after, 3, stride), nn.ReLU(), *normed(after, after, 3, 1))
-        self.past = nn.Identity() if before == after else nn.Sequential(*normed(before, after, 1, stride))
+        self.inner = nn.Sequential(
+            *normed(before, after, 3, stride, batch_norm), nn.ReLU(), *normed(after, after, 3, 1, batch_norm)
+        )
+        self.past = nn.Identity() if before == after else nn.Sequential(*normed(before, after, 1, stride, batch_norm))
 
     def forward(self, x: Tensor) -> Tensor:
         return F.relu(self.past(x) + self.inner(x))

@@ -17,13 +17,17 @@ samples are evaluated in one vmap call. A module that vmap does not support is c
 convolutions unless its activations are small. The matrix products come from other libraries, so different placements of
 the agents agree only up to rounding, about 1e-12 of a gradient in float64.
 
+A module with a `TrainingMode` is trained by `train`, agent by agent and on one thread, so its bits do not depend on the
+placement. A model to evaluate is then a row of d parameters followed by s running statistics. If the row has only the
+parameters, as in a step-size trial, BatchNorm uses the statistics of the samples at hand.
+
 PyTorch is imported only when it is needed.
 """
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from copy import copy, deepcopy
 from dataclasses import dataclass, field
@@ -44,12 +48,14 @@ if TYPE_CHECKING:
     from torch import Tensor
 
     from decentral.kernels.devices import Device
+    from decentral.problems.training_mode import TrainingMode
+    from decentral.random import Key
 
 SAMPLES = 1 << 14
 """The activations of at most this many samples are held at once."""
 HELD = 1 << 28
 """At most this many bytes of activations are held at once, unless the batch of one agent needs more."""
-MODELS = ("mlp", "cnn", "lenet", "resnet18", "gpt", "lstm")
+MODELS = ("mlp", "cnn", "lenet", "resnet18", "resnet20", "gpt", "lstm")
 """The built-in models, which `networks` defines."""
 CONVOLVED = 500_000
 """Above this many bytes of activations per agent, a CPU computes convolutions faster in a loop than with vmap."""
@@ -61,6 +67,10 @@ CHUNK = 1 << 24
 """Per-sample gradients are computed in chunks of this many entries."""
 TABLE = 2 << 30
 """A table of past gradients may take at most this many bytes."""
+NOT_REPEATABLE = (
+    "the loss differs between two calls on the same samples: a random layer must draw from PyTorch's default "
+    "generator, and only if self.training is true"
+)
 
 
 def import_torch() -> Any:
@@ -113,12 +123,16 @@ class TorchLoss:
         loss: "cross-entropy", "mse", or a function of (outputs, targets), as "file.py:function" or "package.module:function".
         l2: The coefficient of the L2 regularizer.
         params: Keyword arguments for the model function.
+        crop: Training images are padded with this many zeros on each side, and cropped to their size at a random place.
+        flip: Whether training images are mirrored left to right with probability 1/2.
     """
 
     model: str = ""
     loss: str = "cross-entropy"
     l2: float = 0.0
     params: dict[str, Any] = field(default_factory=dict)
+    crop: int = 0
+    flip: bool = False
 
     def __post_init__(self) -> None:
         if not self.model:
@@ -138,10 +152,11 @@ class TorchModule(Problem):
         X: The samples of all local agents, concatenated, shape (S, p).
         y: Their targets, shape (S,).
         ptr: Offsets such that agent i has the samples `ptr[i] : ptr[i + 1]`, shape (n + 1,).
-        module: The model. Its output must depend only on its parameters and its input.
+        module: The model. In evaluation mode, its output for a sample must not depend on other samples or on chance.
         loss: A function of (outputs, targets) that returns the mean loss over the samples.
         l2: The coefficient of the L2 regularizer.
         classes: The number of classes, or 0 for regression.
+        crop, flip: The augmentation of training images; see `TorchLoss`.
 
     Raises:
         ProblemError: If an agent has no samples, or the loss is not a deterministic mean of per-sample losses.
@@ -154,6 +169,8 @@ class TorchModule(Problem):
     loss: Callable[[Tensor, Tensor], Tensor]
     l2: float = 0.0
     classes: int = 0
+    crop: int = field(default=0, kw_only=True)
+    flip: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = "torch"
     label: ClassVar[str] = "torch module"
     x0: ClassVar[str] = "model"
@@ -187,6 +204,8 @@ class TorchModule(Problem):
         self._max_samples = SAMPLES
         self._bytes_per_sample = 0
         self._wrap_data()
+        self.training_mode: TrainingMode | None = None
+        self._find_training_mode(torch)
         self._check(torch)
         self._groups = list(self._equal_sizes())
 
@@ -228,7 +247,8 @@ class TorchModule(Problem):
         if classes == 2:
             y = y > 0  # Binary labels are stored as ±1.
         targets = y.astype(np.int64 if classes else X.dtype)
-        return cls(X, targets, own.ptr, module.to(getattr(torch, own.dtype)), loss, table.l2, classes)
+        module = module.to(getattr(torch, own.dtype))
+        return cls(X, targets, own.ptr, module, loss, table.l2, classes, crop=table.crop, flip=table.flip)
 
     @classmethod
     def size(cls, table: dict[str, Any], features: int, classes: int) -> tuple[int, int]:
@@ -279,10 +299,11 @@ class TorchModule(Problem):
 
         A group is limited to the number of samples that can be processed at once.
         """
+        most = 0 if self.training_mode else self._max_samples  # Batch statistics must not mix agents.
         first = 0
         while first < self.n:
             size, last = int(self.sizes[first]), first + 1
-            while last < self.n and self.sizes[last] == size and (last + 1 - first) * size <= self._max_samples:
+            while last < self.n and self.sizes[last] == size and (last + 1 - first) * size <= most:
                 last += 1
             yield slice(first, last), slice(int(self.ptr[first]), int(self.ptr[last])), size
             first = last
@@ -296,6 +317,12 @@ class TorchModule(Problem):
     def _outputs(self, row: Tensor, X: Tensor) -> Tensor:
         from torch.func import functional_call
 
+        if self.training_mode:
+            statistics = row[self.d :] if len(row) > self.d else None
+            if statistics is None and self.training_mode.norms and len(X) == 1:  # BatchNorm refuses a single sample.
+                return self._outputs(row, X[[0, 0]])[:1]
+            self.training_mode.prepare(self.module, statistics)
+            row = row[: self.d]
         parts = zip(self._shapes.items(), row.split(self._lengths), strict=True)
         outputs: Tensor = functional_call(self.module, {name: part.view(shape) for (name, shape), part in parts}, (X,))
         return outputs
@@ -307,6 +334,8 @@ class TorchModule(Problem):
         """
         import torch
 
+        if self.training_mode:
+            self.training_mode.prepare(self.module, None)
         by_one = (
             self._convolves
             and self.device is None
@@ -357,6 +386,57 @@ class TorchModule(Problem):
         assert out is not None
         return out
 
+    def train(self, x: Agents, batches: list[Array], key: Key, statistics: Agents | None) -> Agents:
+        """Return the minibatch gradients in training mode, shape (n, d).
+
+        Args:
+            batches: For each local agent, indices into its own samples.
+            key: It determines the crops, the flips and the draws of random layers.
+            statistics: The running statistics, shape (n, s), which are updated in place. None if the module has none.
+        """
+        import torch
+
+        from decentral.problems.training_mode import seeded
+
+        mode = self.training_mode
+        assert mode is not None
+        rows = tensor_of(x)
+        out = torch.empty_like(rows)
+        words = key.words(1 + 3 * max(map(len, batches)))  # a seed, then three words per image
+        for i, samples in enumerate(self.slices()):
+            at = tensor_of(samples.start + batches[i]).to(rows.device)
+            X = mode.augmented(self._X[at], words[i, 1 : 1 + 3 * len(at)].reshape(-1, 3))
+            y = self._y[at]
+            if mode.norms and len(at) == 1:  # BatchNorm refuses a single sample.
+                X = X[[0, 0]]
+                y = y[[0, 0]]
+            own = None if statistics is None else tensor_of(statistics)[i]
+            mode.prepare(self.module, own, train=True)
+            row = rows[i : i + 1].clone()  # Rounding may depend on the alignment in memory.
+            with seeded(int(words[i, 0]), rows.device):
+                out[i] = self._gradients_by_one(row, X[None], y[None])[0]
+            if own is not None:
+                own.copy_(mode.statistics(self.module))
+        return self.array_of(out) + self.regularizer(x)
+
+    def mean_model(self, final: Mapping[str, Array]) -> Array:
+        """Return the mean parameters of the arrays of final.npz, followed by the pooled statistics if there are any."""
+        mean = final["x"].mean(axis=0, dtype=np.float64)
+        if self.training_mode and self.training_mode.norms:
+            mean = np.append(mean, self.training_mode.pooled(final["statistics"]))
+        return np.asarray(mean, self._dtype)
+
+    def mean_module(self, final: Mapping[str, Array]) -> torch.nn.Module:
+        """Return a copy of the module, in evaluation mode, that holds the `mean_model` of the arrays of final.npz."""
+        from torch.nn.utils import vector_to_parameters
+
+        module = deepcopy(self.module)
+        row = tensor_of(self.mean_model(final))
+        vector_to_parameters(row[: self.d], [p for p in module.parameters() if p.requires_grad])
+        if self.training_mode:
+            self.training_mode.prepare(module, row[self.d :])
+        return module.eval()
+
     # --- the interface of Problem ---
 
     def coefficients(self, x: Agents, index: Array | None = None) -> Array:
@@ -402,6 +482,8 @@ class TorchModule(Problem):
         mean: Agents | None = None,
         renew: bool = False,
     ) -> Agents:
+        if self.training_mode:
+            raise ProblemError(f"the loss has no fixed gradient because of {self.training_mode.reason}: use an Oracle")
         if table is not None:
             return super().estimate(x, index, table, mean, renew)
         rows = tensor_of(x)
@@ -431,12 +513,13 @@ class TorchModule(Problem):
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         import torch
 
-        losses = 0.5 * self.n * self.l2 * np.einsum("kd,kd->k", points, points)
-        gradients = self.n * self.l2 * points
+        parameters = points[:, : self.d]
+        losses = 0.5 * self.n * self.l2 * np.einsum("kd,kd->k", parameters, parameters)
+        gradients = self.n * self.l2 * parameters
         for k, point in enumerate(points):
             row = tensor_of(point.astype(self._dtype)).requires_grad_()
             for part in self._loss_terms(row):
-                gradients[k] += torch.autograd.grad(part, row)[0].numpy()
+                gradients[k] += torch.autograd.grad(part, row)[0][: self.d].numpy()
                 losses[k] += part.item()
         return losses, gradients
 
@@ -502,14 +585,51 @@ class TorchModule(Problem):
 
     # --- checking the module ---
 
+    def _find_training_mode(self, torch: Any) -> None:
+        """Set `training_mode` if the module or the augmentation needs one, and check that its steps can be repeated."""
+        from decentral.problems.training_mode import TrainingMode, is_random, seeded
+
+        mode = TrainingMode(self.module, self.X, self.crop, self.flip)
+        start = tensor_of(self.start)
+        at = torch.arange(3) % len(self.y)
+        X = self._X[at] + 0.01 if self._X.is_floating_point() else self._X[at]  # Zeros would hide dropout.
+        loss = partial(self._mean_loss, X=X, y=self._y[at])
+        before = {name: buffer.clone() for name, buffer in self.module.named_buffers()}
+        losses = []
+        try:
+            if not mode.reason and not is_random(loss, start):
+                return
+            for _ in range(2):
+                with seeded(0, start.device):
+                    losses.append(loss(start))
+        except Exception as error:  # User code may raise anything.
+            if not mode.reason:  # `_check` reports the error.
+                return
+            raise ProblemError(f"the module or its loss fails in training mode: {in_words(error)}") from error
+        mode.prepare(self.module, tensor_of(mode.start))
+        self._check_buffers(before)
+        if losses[0].isfinite().all() and not torch.equal(*losses):
+            raise ProblemError(NOT_REPEATABLE)
+        mode.reason = mode.reason or "a random layer"
+        self.training_mode = mode
+        self._use_vmap = False
+        torch.set_num_threads(1)  # Rounding depends on the number of threads, and that on the number of ranks.
+
+    def _check_buffers(self, before: dict[str, Tensor]) -> None:
+        for name, buffer in self.module.named_buffers():
+            if not buffer.equal(before[name]):
+                raise ProblemError(
+                    f'the module changes its buffer "{name}", but agents keep only the statistics of the BatchNorm and '
+                    "InstanceNorm layers of torch.nn: use those, GroupNorm or LayerNorm"
+                )
+
     def _check(self, torch: Any) -> None:
         """Check on a few samples that the loss is stateless, deterministic and a mean over samples.
 
         This also measures the activation memory per sample, and tests whether vmap supports the module.
         """
-        for name, part in self.module.named_modules():
-            refuse_by_kind(torch, name, part)
-        row, X, y = tensor_of(self.start).clone().requires_grad_(), self._X[:3], self._y[:3]
+        start = np.append(self.start, self.training_mode.start) if self.training_mode else self.start
+        row, X, y = tensor_of(start).clone().requires_grad_(), self._X[:3], self._y[:3]
         held: list[int] = []
 
         def hold(t: Tensor) -> Tensor:
@@ -539,18 +659,13 @@ class TorchModule(Problem):
         if loss.ndim or not loss.requires_grad:
             what = f"has shape {tuple(loss.shape)}" if loss.ndim else "does not depend on the parameters"
             raise ProblemError(f"the loss {what}: give the mean over samples, a number, without detach() or no_grad()")
-        if changed := [name for name, buffer in self.module.named_buffers() if not torch.equal(buffer, before[name])]:
-            raise ProblemError(
-                f'the module changes its buffer "{changed[0]}": use GroupNorm or LayerNorm, which keep no statistics'
-            )
+        self._check_buffers(before)
         if not (torch.isfinite(loss) and torch.isfinite(torch.autograd.grad(loss, row)[0]).all()):
             raise ProblemError(
                 "the loss or its gradient is not finite at the start: check the initialization and the scale of the data"
             )
         if again.item() != loss.item():
-            raise ProblemError(
-                "the loss differs between two calls on the same samples: remove random layers, such as dropout or noise"
-            )
+            raise ProblemError(NOT_REPEATABLE)
         self._bytes_per_sample = max(1, (held[-1] - held[0]) // max(1, len(y) - 1))
         self._max_samples = int(np.clip(HELD // self._bytes_per_sample, 1, SAMPLES))
         mean = sum(s.item() for s in single) / len(y)
@@ -559,6 +674,8 @@ class TorchModule(Problem):
                 f"the loss of {len(y)} samples is {loss.item():.6g}, but their individual losses average {mean:.6g}: "
                 "give a mean over samples, of outputs that do not depend on the other samples"
             )
+        if not self._use_vmap:
+            return
         try:
             with warnings.catch_warnings(action="error"):  # vmap warns when it falls back to a loop.
                 self._gradients(row.detach().expand(2, -1), X.expand(2, *X.shape), y.expand(2, *y.shape))
@@ -574,23 +691,6 @@ def layers_of(shapes: dict[str, torch.Size]) -> list[list[tuple[slice, tuple[int
         begin, end = end, end + shape.numel()
         layers.setdefault(name.rpartition(".")[0], []).append((slice(begin, end), tuple(shape)))
     return list(layers.values())
-
-
-def refuse_by_kind(torch: Any, name: str, part: torch.nn.Module) -> None:
-    """Raise ProblemError for a layer in training mode that uses batch statistics or dropout."""
-    kind = type(part).__name__
-    if not part.training:
-        return
-    if isinstance(part, torch.nn.modules.batchnorm._NormBase) and (part.track_running_stats or "Batch" in kind):
-        raise ProblemError(
-            f'layer "{name}" is {kind}, whose batch statistics would not be exchanged between agents: use GroupNorm or '
-            "LayerNorm, or freeze the statistics with .eval()"
-        )
-    if getattr(part, "p", 0) and isinstance(part, torch.nn.modules.dropout._DropoutNd):
-        raise ProblemError(
-            f'layer "{name}" is {kind}, whose random masks would not be reproducible: remove it or set p = 0, and use '
-            "problem.l2 for regularization"
-        )
 
 
 # --- from a configuration ---

@@ -52,8 +52,7 @@ def predict(run: Outcome | str | Path, rows: Any) -> Array:
             f"{folder} was written by an earlier version, which did not record how the data were scaled: run it again with --force"
         )
     X = _prepared(_as_matrix(rows, described, folder), described, final)
-    mean = final["x"].mean(axis=0, dtype=np.float64).astype(e.dtype)
-    return _predictions(e, mean, X, described["classes"])
+    return _predictions(e, final, X, described["classes"])
 
 
 def _select_columns(rows: Any, names: list[str], folder: Path) -> Any:
@@ -90,8 +89,8 @@ def _as_matrix(rows: Any, described: dict[str, Any], folder: Path) -> Any:
     return X
 
 
-def _predictions(e: Experiment, mean: Array, X: Any, classes: list[Any]) -> Array:
-    """The classes or numbers that the model `mean` predicts for the scaled rows X."""
+def _predictions(e: Experiment, final: dict[str, Array], X: Any, classes: list[Any]) -> Array:
+    """The classes or numbers that the mean model of final.npz predicts for the scaled rows X."""
     if problems.load(e.problem["name"]).targets == "numbers" and len(classes) > 2:
         classes = []
     count = X.shape[0]
@@ -102,7 +101,11 @@ def _predictions(e: Experiment, mean: Array, X: Any, classes: list[Any]) -> Arra
         X = sparse.dense(X, "rows", "Pass fewer rows at a time")
     y = np.zeros(count, np.int64) if len(classes) > 2 else np.ones(count, e.dtype)
     own = problems.OwnData(np.zeros(1, np.int64), e.seed, e.dtype, X, y, np.array([0, count]), len(classes), 1)
-    found = problems.build(e.problem, own).outputs(mean[None], X)[0].reshape(count, -1)
+    problem: Any = problems.build(e.problem, own)
+    mean = final["x"].mean(axis=0, dtype=np.float64).astype(e.dtype)
+    if "statistics" in final:
+        mean = problem.mean_model(final)
+    found = problem.outputs(mean[None], X)[0].reshape(count, -1)
     if not classes:
         return found[:, 0]
     return np.array(classes)[found.argmax(axis=1) if found.shape[1] > 1 else (found[:, 0] > 0).astype(int)]

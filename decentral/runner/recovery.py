@@ -62,6 +62,7 @@ class Left(Struct, frozen=True, eq=False):
         costs: The counters of this rank, in the order of `Attempt.remains`.
         scale: The value of `Health.scale`.
         lost: The earlier losses, as in `Checkpoint.lost`.
+        statistics: The running statistics of this rank's agents, shape (n, s), if their network has any.
     """
 
     experiment: Experiment
@@ -73,6 +74,7 @@ class Left(Struct, frozen=True, eq=False):
     costs: list[float]
     scale: float
     lost: list[dict[str, Any]]
+    statistics: Array | None = None
 
     def without(self, agents: list[int], rank: int, stayed: list[int], names: list[int]) -> Left:
         """Return what remains after the loss of `agents`, and of the ranks that are not in `stayed`.
@@ -89,6 +91,7 @@ class Left(Struct, frozen=True, eq=False):
         return replace(
             self, experiment=without(self.experiment, went, placement.tolist()), ids=self.ids[stays], placement=placement,
             start=self.start[own], evaluations=self.evaluations[own], lost=[*self.lost, loss],
+            statistics=None if self.statistics is None else self.statistics[own],
         )  # fmt: skip
 
     def common(self, made: Setup) -> Array:

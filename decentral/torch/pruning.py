@@ -35,10 +35,11 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral.errors import ConfigError, unknown
+from decentral.estimators import Memory
 from decentral.experiment import Experiment, load
 from decentral.experiment.folder import save_arrays
 from decentral.experiment.metrics import Metrics
-from decentral.experiment.records import read_final
+from decentral.experiment.records import read_arrays
 from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.problems.torch_module import TorchModule, import_torch, tensor_of
 from decentral.report.runs import Run
@@ -414,7 +415,7 @@ def prune_run(
     ways = [*product(methods, sparsities)]
     for way in ways:
         ranks.together(partial(check, *way))
-    e, mean = ranks.together(partial(_finished, folder))
+    e, final = ranks.together(partial(_finished, folder))
     run = setup(e, ranks=ranks, say=say, optimum=False, formulas=True)
     problem, hood = cast(TorchModule, run.problem), run.hood
     text = run.data is not None and run.data.dataset.text
@@ -428,12 +429,15 @@ def prune_run(
     metrics = Metrics(problem, hood, names, None, held_out=held_out)
     every = max(1, int(hood.sum(problem.sizes.sum(keepdims=True))[0]) // SAMPLES)
     batches = [part for own in problem.slices() for part in tensor_of(problem.X[own][::every]).split(BATCH)]
-    model, torch = problem.module, import_torch()
+    torch = import_torch()
+    model = problem.mean_module(final)
+    mean, statistics = np.split(problem.mean_model(final), [problem.d])
+    memory = Memory(statistics=np.tile(statistics, (hood.n, 1)))
     trainable = [p for p in model.parameters() if p.requires_grad]
 
     def evaluate(method: str, sparsity: str, kept: dict[str, float], path: Path) -> Pruned:
         row = torch.nn.utils.parameters_to_vector(trainable).detach().numpy()
-        metrics.take(0, np.broadcast_to(row, (hood.n, problem.d)), np.zeros(hood.n), 0.0)
+        metrics.take(0, np.broadcast_to(row, (hood.n, problem.d)), np.zeros(hood.n), 0.0, memory)
         (found,) = metrics.flush()
         return Pruned(method, sparsity, {name: found[name] for name in names}, kept, path)
 
@@ -441,7 +445,6 @@ def prune_run(
         # The parameters become views of this vector, so it must be a copy.
         torch.nn.utils.vector_to_parameters(torch.from_numpy(mean.copy()), trainable)
 
-    restore_weights()
     seen = look(model, batches, ranks)
     found = [evaluate("", "", dict.fromkeys(seen, 1.0), folder / "final.npz")]
     for method, sparsity in ways:
@@ -454,17 +457,18 @@ def prune_run(
     return found
 
 
-def _finished(folder: Path) -> tuple[Experiment, Array]:
-    """Return the configuration of the run in `folder`, and the mean of its final models as a flat vector.
+def _finished(folder: Path) -> tuple[Experiment, dict[str, Array]]:
+    """Return the configuration of the run in `folder`, and the arrays of its final.npz.
 
     The configuration is changed to D-PSGD on the CPU, which needs no set-up.
 
     Raises:
         ConfigError: If the run is not finished, or did not train a PyTorch model.
     """
-    record, x = Run.read(folder).record, read_final(folder / "final.npz")
+    record = Run.read(folder).record
+    final = read_arrays(folder / "final.npz")
     e = load(folder / "config.toml")
-    if x is None:
+    if "x" not in final:
         raise ConfigError(
             f"{folder} has no final.npz, because its status is {record['status']}: only a finished run can be pruned"
         )
@@ -473,8 +477,8 @@ def _finished(folder: Path) -> tuple[Experiment, Array]:
             f'{folder} is a run of problem "{e.problem["name"]}": only a network can be pruned, with problem.name = "torch"'
         )
     plain = {
-        "algorithm": {"name": "d-psgd", "step_size": 1.0},
+        "algorithm": {"name": "d-psgd", "step_size": 1.0, "estimator": {"name": "sgd", "batch": 2}},
         "device": "cpu",
         "transport": replace(e.transport, placement="block"),
     }
-    return replace(e, **plain), x.mean(axis=0, dtype=np.float64).astype(e.dtype)
+    return replace(e, **plain), final

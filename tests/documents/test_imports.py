@@ -23,7 +23,12 @@ FILES = {
 HOMES = {
     "mpi4py": {"decentral.neighborhood.mpi"},
     # a module as a loss, those that have a name; a loop of somebody's own
-    "torch": {"decentral.problems.torch_module", "decentral.problems.networks", "decentral.torch"},
+    "torch": {
+        "decentral.problems.torch_module",
+        "decentral.problems.networks",
+        "decentral.problems.training_mode",
+        "decentral.torch",
+    },
     "greenlet": {"decentral.torch"},
     "cupy": {"decentral.kernels.gpu"},
 }

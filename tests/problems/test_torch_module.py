@@ -264,15 +264,14 @@ def test_the_gpt_sees_no_character_that_comes_later() -> None:
 # --- what cannot be trained -------------------------------------------------------------------------------------------------
 
 BAD = {
-    "BatchNorm": (
-        lambda: nn.Sequential(nn.Linear(5, 3), nn.BatchNorm1d(3)),
-        'layer "1" is BatchNorm1d.*GroupNorm or LayerNorm',
-    ),
     "BatchNorm without buffers": (
         lambda: nn.Sequential(nn.Linear(5, 3), nn.BatchNorm1d(3, track_running_stats=False)),
         "GroupNorm",
     ),
-    "dropout": (lambda: nn.Sequential(nn.Dropout(), nn.Linear(5, 3)), 'layer "0" is Dropout.*remove it'),
+    "state in training only": (
+        lambda: nn.Sequential(nn.Dropout(), nn.utils.spectral_norm(nn.Linear(5, 3))),
+        'changes its buffer "1.weight_u"',
+    ),
     "noise": (lambda: Own(lambda X: X + torch.rand_like(X)), "differs between two calls"),
     "state": (lambda: Own(lambda X: X, counts=True), 'changes its buffer "count"'),
     "batch": (lambda: Own(lambda X: X - X.mean(dim=0)), "do not depend on the other samples"),
