@@ -17,6 +17,7 @@ So messages travel during the backward pass, and yet one thread issues all calls
 import math
 import weakref
 from collections.abc import Iterator
+from functools import partial
 from typing import Any, TypeVar
 
 import numpy as np
@@ -29,7 +30,7 @@ from torch.nn.parallel import DistributedDataParallel
 from decentral import kernels
 from decentral.compressors import rotated
 from decentral.errors import ConfigError, TransportError
-from decentral.torch import gpus, tensors
+from decentral.torch import gpus, sharding, tensors
 from decentral.torch.gradient_scales import Scale, as_matrix, norms_of
 
 Model = TypeVar("Model", bound=torch.nn.Module)
@@ -64,7 +65,7 @@ class CompressionState:
         return vars(self) | {"process_group": None, "_unfinished": [], "_model": None}
 
 
-def compress(model: Model, bits: int = 4) -> Model:
+def compress(model: Model, bits: int = 4, process_group: Any = None) -> Model:
     """Make a DistributedDataParallel model exchange quantized gradients. Call it on all ranks, before the first backward pass.
 
     All ranks still get the same gradients, so the rest of the script stays as it is. MPI is not needed.
@@ -72,6 +73,7 @@ def compress(model: Model, bits: int = 4) -> Model:
     Args:
         model: A model that DistributedDataParallel wraps, also inside `torch.compile`. In a single process, any model.
         bits: The bits per entry, from 1 to 4.
+        process_group: For a model that `fully_shard` has sharded within each node, the ranks that hold the same shard.
 
     Returns:
         The same model. Its attribute ``compression_state`` is the `CompressionState`, which counts the bytes.
@@ -79,7 +81,7 @@ def compress(model: Model, bits: int = 4) -> Model:
     Raises:
         ConfigError: If the model is not under DistributedDataParallel, or has an option with which the hook cannot work.
     """
-    attach(model, CompressionState(bits))
+    attach(model, CompressionState(bits, process_group))
     return model
 
 
@@ -90,10 +92,12 @@ def attach(model: torch.nn.Module, state: CompressionState) -> None:
         return
     if isinstance(ddp, DistributedDataParallel):
         _register(ddp, state)
+    elif sharding.units(ddp):
+        _register_sharded(ddp, state)
     elif dist.is_initialized() and dist.get_world_size() > 1:
         raise ConfigError(
             f"compress got a {type(ddp).__name__}, and needs a model under DistributedDataParallel: call it on the result of "
-            "DistributedDataParallel(model) or accelerator.prepare(model). FSDP and DeepSpeed are not supported"
+            "DistributedDataParallel(model) or accelerator.prepare(model). FSDP1 and DeepSpeed are not supported"
         )
     vars(ddp)["compression_state"] = state
 
@@ -107,15 +111,47 @@ def _register(ddp: DistributedDataParallel, state: CompressionState) -> None:
     for option, is_used in unsupported.items():
         if is_used:
             raise ConfigError(f"compress cannot be combined with {option}: leave one of them out")
-    device = next(ddp.parameters()).device
+    state.process_group = ddp.process_group
+    _check_same_bits(state, next(ddp.parameters()).device)
+    state._model = weakref.ref(ddp)
+    ddp.register_comm_hook(state, compression_hook)
+
+
+def _check_same_bits(state: CompressionState, device: Any) -> None:
     bits = torch.tensor([state.bits, -state.bits], device=device)
-    dist.all_reduce(bits, dist.ReduceOp.MAX, ddp.process_group)
+    dist.all_reduce(bits, dist.ReduceOp.MAX, state.process_group)
     most, minus_fewest = bits.tolist()
     if most != -minus_fewest:
         raise ConfigError(f"bits = {most} on one rank and {-minus_fewest} on another: give the same on all ranks")
-    state.process_group = ddp.process_group
-    state._model = weakref.ref(ddp)
-    ddp.register_comm_hook(state, compression_hook)
+
+
+def _register_sharded(model: torch.nn.Module, state: CompressionState) -> None:
+    """Average the shards over the nodes, after FSDP2 has reduced them within each. Its own all-reduce cannot be replaced."""
+    mesh = sharding.mesh_of(model)
+    replicas = set() if state.process_group is None else set(dist.get_process_group_ranks(state.process_group))
+    if mesh is None or replicas & set(mesh.mesh.flatten().tolist()) != {dist.get_rank()}:
+        raise ConfigError(
+            "under FSDP2, compress averages between the nodes: shard within a node, as in fully_shard(module, "
+            'mesh=mesh["shard"]), and call compress(model, process_group=mesh["node"].get_group())'
+        )
+    for name, parameter in model.named_parameters():
+        if parameter.requires_grad and not sharding.is_sharded(parameter):
+            raise ConfigError(f'compress would not average "{name}": apply fully_shard to the whole model too')
+    _check_same_bits(state, mesh.device_type)
+    for unit in sharding.units(model):
+        if (group := unit._get_fsdp_state()._fsdp_param_group) is not None:
+            unit.set_all_reduce_hook(partial(_average_shards, state, group.fsdp_params))
+
+
+@torch.no_grad()
+def _average_shards(state: CompressionState, parameters: list[Any], buffer: Tensor) -> None:
+    shapes = [p.padded_sharded_param_size for p in parameters if p.sharded_param.requires_grad]
+    sizes = [shape.numel() for shape in shapes]
+    shards = []
+    if sum(sizes) == len(buffer):  # Otherwise a parameter was unused, and FSDP does not say which.
+        shards = [part.view(shape) for part, shape in zip(torch.split(buffer, sizes), shapes, strict=True)]
+    for _ in _Average(state, buffer, shards, shards).stages():
+        pass
 
 
 def compression_hook(state: CompressionState, bucket: dist.GradBucket) -> Future[Tensor]:
@@ -135,7 +171,9 @@ def compression_hook(state: CompressionState, bucket: dist.GradBucket) -> Future
     future: Future[Tensor] = Future(devices=[buffer.device] if buffer.is_cuda else None)
     if bucket.index() == 0:  # An exception may have ended the previous backward pass.
         state._unfinished.clear()
-    state._unfinished.append((_Average(state, bucket).stages(), future, buffer))
+    parameters = bucket.parameters()
+    gradients = [] if buffer.is_sparse or parameters[0].is_complex() else bucket.gradients()
+    state._unfinished.append((_Average(state, buffer, gradients, parameters).stages(), future, buffer))
     _advance(state)
     while bucket.is_last() and state._unfinished:
         _advance(state)
@@ -157,19 +195,18 @@ def _advance(state: CompressionState) -> None:
 
 
 class _Average:
-    """Replaces the gradients of one bucket by their mean over the ranks."""
+    """Replaces a buffer by its mean over the ranks. `gradients` are its views; without any, it is not quantized."""
 
-    def __init__(self, state: CompressionState, bucket: dist.GradBucket):
+    def __init__(self, state: CompressionState, buffer: Tensor, gradients: list[Tensor], parameters: list[Tensor]):
         self.state = state
         self.group = state.process_group
         self.ranks = dist.get_world_size(self.group)
         self.rank = dist.get_rank(self.group)
-        self.buffer = bucket.buffer()
+        self.buffer = buffer
         self.matrices: list[Tensor] = []
         self.vectors: list[Tensor] = []
-        parameters = bucket.parameters()
-        if self.ranks > 1 and not self.buffer.is_sparse and not parameters[0].is_complex():
-            for gradient, parameter in zip(bucket.gradients(), parameters, strict=True):
+        if self.ranks > 1 and gradients:
+            for gradient, parameter in zip(gradients, parameters, strict=True):
                 matrix = as_matrix(gradient, parameter)
                 if matrix is None:
                     self.vectors.append(gradient.view(-1))

@@ -50,7 +50,7 @@ def mesh_of(model: torch.nn.Module) -> Any:
         kinds = [type(placement).__name__ for placement in p.placements]
         if not has_units or p.device_mesh != mesh or kinds not in (["Shard"], ["Replicate", "Shard"]):
             raise ConfigError(
-                f'parameter "{name}" has the placements {p.placements} on {p.device_mesh}. join supports fully_shard on one '
+                f'parameter "{name}" has the placements {p.placements} on {p.device_mesh}. decentral supports fully_shard on one '
                 "device mesh, without tensor or expert parallelism"
             )
     return mesh

@@ -203,6 +203,35 @@ def refusals(group):
         loss_of(model, 0).backward()
 
 
+def two_sharded_nodes():
+    """Against FSDP2's own hybrid sharding. The head has an uneven shard, a bias is frozen, and a layer is once unused."""
+    from torch.distributed.device_mesh import init_device_mesh
+    from torch.distributed.fsdp import fully_shard
+
+    def sharded(mesh):
+        model = network()
+        model.hidden.bias.requires_grad_(False)
+        fully_shard(model.embedding, mesh=mesh)
+        return fully_shard(model, mesh=mesh)
+
+    mesh = init_device_mesh("cpu", (2, 2), mesh_dim_names=("node", "shard"))
+    ours = compress(sharded(mesh["shard"]), process_group=mesh["node"].get_group())
+    plain = sharded(mesh)
+    for skip in (False, True):
+        gathered = []
+        for model in (ours, plain):
+            model.zero_grad()
+            loss_of(model, 0, skip=skip).backward()
+            gathered.append(network())
+            for whole, p in zip(gathered[-1].parameters(), model.parameters(), strict=True):
+                whole.grad = None if p.grad is None else p.grad.full_tensor()
+        assert_like_ddp(*gathered, group=None)
+        assert skip or ours.compression_state.bytes_sent < ours.compression_state.bytes_uncompressed / 3
+    for model, group in (plain, mesh["node"].get_group()), (ours, mesh["shard"].get_group()), (ours, None):
+        with pytest.raises(ConfigError, match="shard within a node"):
+            compress(model, process_group=group)
+
+
 SCENARIOS = [
     gradients_and_bytes,
     types_and_layouts,
@@ -226,4 +255,5 @@ if __name__ == "__main__":
         dist.barrier()
         if RANK == 0:
             print(f"passed on {size} ranks", flush=True)
+    two_sharded_nodes()
     dist.destroy_process_group()
