@@ -10,6 +10,7 @@ import numpy as np
 from decentral.errors import ConfigError
 from decentral.estimators.base import Estimator, Memory
 from decentral.estimators.sgd import SGD
+from decentral.estimators.training import Training, check_estimator, mode_of
 from decentral.problems.base import Problem
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
@@ -46,6 +47,7 @@ class Oracle:
 
     Attributes:
         evaluations: The number of per-sample gradients that each local agent has evaluated, shape (n,).
+        statistics: The running statistics of BatchNorm that `init` starts from, shape (n, s), or None.
     """
 
     def __init__(self, problem: Problem, estimator: Estimator, agents: Array, seed: int = 0):
@@ -53,6 +55,10 @@ class Oracle:
         self.evaluations = np.zeros(problem.n, np.int64)
         self.who: Array | None = None  # (n,) mask of the agents that take part in this round, or None for all
         self.part: Oracle | None = None  # the oracle of those agents
+        self.mode = mode_of(problem)
+        self.statistics = np.tile(self.mode.start, (problem.n, 1)) if self.mode and self.mode.norms else None
+        if self.mode:
+            check_estimator(self.mode, estimator)
         if estimator.name == "saga":
             problem.refuse_table()
         smallest, batch = int(problem.sizes.min(initial=1 << 62)), getattr(estimator, "batch", 0)
@@ -76,6 +82,9 @@ class Oracle:
         self.who = None
         memory, evaluations = self.estimator.init(self.problem, x)
         self.evaluations += evaluations
+        if self.statistics is not None:
+            memory = memory or Memory()
+            memory.statistics = self.problem.give(self.statistics.astype(x.dtype))
         return memory
 
     def begin(self, memory: Memory | None, x: Agents, k: int, who: Array | None = None) -> None:
@@ -115,7 +124,8 @@ class Oracle:
                 x.copy() if self.part is None else self._on_participants(memory, lambda part, own: part(own, x, k, t))
             )  # type: ignore[no-any-return]
         key = Key(self.seed, Purpose.BATCH, k, self.agents, t)
-        g, evaluations = self.estimator.estimate(self.problem, memory, x, t, key)
+        problem: Any = Training(self.problem, memory.statistics if memory else None) if self.mode else self.problem
+        g, evaluations = self.estimator.estimate(problem, memory, x, t, key)
         self.evaluations += evaluations
         return g
 

@@ -23,6 +23,7 @@ from msgspec import Struct
 from decentral import data
 from decentral.data.sparse import is_sparse
 from decentral.experiment import own_metrics
+from decentral.experiment.running_statistics import RunningStatistics
 from decentral.problems.base import Problem
 from decentral.state import Agents, Array
 
@@ -137,6 +138,7 @@ class Metrics:
         # It depends on the total number of agents, so that a run flushes and ends at the same rounds on any number of ranks.
         self.capacity = int(np.clip(BUFFER // max(1, agents * problem.d * 8), 1, MOST))
         self._count = 0
+        self.statistics = RunningStatistics(problem, hood)
         # A single large snapshot is not copied, so the caller flushes before the next round
         self._x = np.empty((self.capacity, hood.n, problem.d)) if self.capacity > 1 else None
         self._latest: Agents = np.empty((hood.n, 0))
@@ -175,6 +177,7 @@ class Metrics:
         self._counters[self._count] = *sums, evaluations.sum(), self.hood.wire_bytes, self.hood.ideal_bits
         self.sent = self._counters[self._count, -2:].copy()
         self._clock.append((k, self.hood.vectors, seconds))
+        self.statistics.take(state)
         self._count += 1
 
     def snapshot(self, index: int) -> Agents:
@@ -193,7 +196,9 @@ class Metrics:
         mean, told, counters = first[:, :-5] / agents, first[:, -5:-3] / agents, first[:, -3:]
         wanted = set(self.names)
         second = np.zeros((count, 4 + self.problem.d))
-        tested = self._tested(mean, x) if self.held_out and any(name.startswith("test") for name in wanted) else {}
+        mean_model, models = self.statistics.flush(mean, x)  # what the problem evaluates
+        tests = self.held_out and any(name.startswith("test") for name in wanted)
+        tested = self._tested(mean_model, models) if tests else {}
         if not largest(x) <= self.limit:
             second[:, -1] = [not largest(one) <= self.limit for one in x]
         if "consensus" in wanted:
@@ -202,9 +207,9 @@ class Metrics:
                 apart = (x[k, i] if self._x is None else x[k]) - mean[k]
                 second[k, 0] += np.vdot(apart, apart)
         if wanted & {"grad_norm_sq", "gap", "loss"}:
-            second[:, 1], second[:, 3:-1] = self.problem.evaluate(mean)
+            second[:, 1], second[:, 3:-1] = self.problem.evaluate(mean_model)
         if "error_rate" in wanted:
-            second[:, 2] = self.problem.error_rate(mean)
+            second[:, 2] = self.problem.error_rate(mean_model)
         total = self.hood.sum(second) / agents
         self.beyond = total[:, -1]
         loss, grad_norm_sq = self._objective(mean, total[:, 1], total[:, 3:-1])
@@ -214,7 +219,10 @@ class Metrics:
         columns |= tested
         columns |= {name: values for name, values in zip(TOLD, told.T, strict=True) if not np.isnan(values).any()}
         if wanted & {"loss_agents", "loss_worst"}:
-            own = [self.problem.some(one).evaluate(x[:, i])[0] for i, one in enumerate(np.eye(self.hood.n, dtype=bool))]
+            own = [
+                self.problem.some(one).evaluate(models[:, i])[0]
+                for i, one in enumerate(np.eye(self.hood.n, dtype=bool))
+            ]
             if self._term is not None:
                 own = [losses + self._term.value(x[:, i]) for i, losses in enumerate(own)]
             columns |= {
@@ -239,7 +247,7 @@ class Metrics:
             row |= {name: float(values[i]) for name, values in columns.items() if name in wanted}
             rows.append(row | self._of_user(x[i]))
         if "grad_norm_sq_worst" in wanted or ("gap_worst" in wanted and self.f_star is not None):
-            self._add_worst(rows, x, mean)
+            self._add_worst(rows, models, mean_model)
         return rows
 
     def _objective(self, points: Array, losses: Array, gradients: Array) -> tuple[Array, Array]:
@@ -285,7 +293,7 @@ class Metrics:
     def _at(self, points: Array) -> Array:
         """(2, K): the objective and its squared gradient norm at points (K, d) that all ranks share. COLLECTIVE."""
         total = self.hood.sum(np.column_stack(self.problem.evaluate(points))) / self.hood.graph.n_agents
-        return np.array(self._objective(points, total[:, 0], total[:, 1:]))
+        return np.array(self._objective(points[:, : self.problem.d], total[:, 0], total[:, 1:]))
 
     def worst(self, x: Array) -> dict[str, Array]:
         """The columns (K,) of the worst agent, for the models (K, n, d); the gap only if F* is known. COLLECTIVE."""
@@ -298,7 +306,7 @@ class Metrics:
         Every rank evaluates its own losses at the models of all agents, a batch at a time. Consecutive equal models, as
         in federated learning, are evaluated once.
         """
-        hood, agents, d = self.hood, self.hood.graph.n_agents, self.problem.d
+        hood, agents, d = self.hood, self.hood.graph.n_agents, x.shape[-1]
         number = np.arange(len(x))[:, None] * agents + hood.agents  # of each own model, among those of all agents
         found = np.empty((2, len(x) * agents))
         batch = int(np.clip(BUFFER // (8 * d), 1, MOST))

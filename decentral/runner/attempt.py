@@ -12,6 +12,7 @@ from decentral import logs
 from decentral.algorithms.cohorts import cohort_rounds_of
 from decentral.errors import DivergedError
 from decentral.experiment.metrics import WORST, Metrics, Row, largest
+from decentral.experiment.running_statistics import statistics_of
 from decentral.experiment.schema import Experiment
 from decentral.experiment.site_metrics import SiteMetrics
 from decentral.loop import rounds
@@ -190,6 +191,7 @@ class Attempt:
                     if failure is None and not any(self.metrics.beyond) and all(map(finite, later)):
                         self._save(keep=1, later=later)  # a run with a lower target can continue from it
                     self.x = self.hood.collect("agents", x)
+                    self.output.statistics = self.metrics.statistics.snapshot(index)
                     self._note_worst_agent(index)
                 return ending
         self._write(valid)
@@ -230,6 +232,7 @@ class Attempt:
             return ending
         self._save(keep=1)  # a run with more rounds can continue from it
         self.x = self.hood.collect("agents", self.state.x)
+        self.output.statistics = self.metrics.statistics.snapshot(-1)
         return Ending(Reason.FINISHED, k)
 
     def agreed_signal(self) -> int:
@@ -257,4 +260,7 @@ class Attempt:
         models = setup.start if self.state is None else hood.take(self.state.x)
         agents = (setup.graph.ids, setup.placement, models, setup.oracle.evaluations)
         lost = start.lost if start else []
-        return Left(self.experiment, *agents, setup.graph.n_arcs // 2, common + own, self.health.scale, lost)
+        statistics = setup.oracle.statistics if self.state is None else statistics_of(self.state, hood)
+        return Left(
+            self.experiment, *agents, setup.graph.n_arcs // 2, common + own, self.health.scale, lost, statistics
+        )

@@ -246,6 +246,7 @@ class Driver:
             setup.first = start.first
             if self.left is not None:
                 setup.start = self.left.common(setup)
+                setup.oracle.statistics = self.left.statistics
             elif start.data != data_name(setup):
                 raise start.unusable(f'was computed on "{start.data}", and the data are "{data_name(setup)}" now')
             elif setup.data and setup.data.shares:

@@ -46,6 +46,7 @@ class Output:
     Attributes:
         start: The checkpoint that the attempt continues from.
         attempts: The entries of run.json for the earlier attempts and, last, for this one.
+        statistics: The running statistics of the final models, shape (N, s), if their network has any.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class Output:
         """Open the folder, which rank 0 has locked. COLLECTIVE. Raises ConfigError if it cannot be written."""
         self.experiment, self.setup, self.ranks, self.start, self.attempts = experiment, setup, ranks, start, attempts
         self.recorder: Recorder | None = None
+        self.statistics: Array | None = None
         hosts = ranks.hosts()
         ranks.share(lambda: self._open(lock, hosts))
 
@@ -183,6 +185,8 @@ class Output:
                 log.warning(message)
             dataset = self.setup.data.dataset if self.setup.data else None
             scaling = {name: array for name in ("shift", "size") if (array := getattr(dataset, name, None)) is not None}
+            if self.statistics is not None:
+                scaling["statistics"] = self.statistics
             self.recorder.finish(
                 status, ending.detail, x, scaling, rounds_run=ending.round, seconds=seconds, cost=cost,
                 transport_bytes=traffic.transport_bytes, down_bytes=traffic.down_bytes, saturated=traffic.saturated,
