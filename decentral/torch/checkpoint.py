@@ -342,7 +342,8 @@ def resume(training: Training, folder: Path, others: tuple[Any, ...]) -> int:
     for other, state in zip(
         others, sharding.with_shards(states, content.get("shards", {}), training.model), strict=True
     ):
-        _free_state(optimizers.unwrapped(other))
+        if isinstance(other, torch.optim.Optimizer):  # `unwrapped` would also find the optimizer of a scheduler.
+            _free_state(optimizers.unwrapped(other))
         other.load_state_dict(state)
     if same_agents and layout.lanes == job.layout.lanes:  # Otherwise ranks would draw the same numbers.
         torch.set_rng_state(content["random"])
