@@ -13,7 +13,6 @@ more than one for a single point.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -28,8 +27,6 @@ from decentral.problems.base import Problem
 from decentral.state import Agents, Array
 
 if TYPE_CHECKING:
-    from decentral.experiment.schema import Experiment
-    from decentral.loop import Setup
     from decentral.neighborhood import Neighborhood
 
 PIECE = 1 << 22
@@ -66,8 +63,6 @@ BUFFER = 8 << 20
 MOST = 32
 """Snapshots that one process keeps."""
 
-FEW_AGENTS = 128
-"""For a target on the worst agent, F is evaluated at about this many models per row, on average."""
 SUSPECTS = 8
 
 Row = dict[str, float]
@@ -114,6 +109,10 @@ class Metrics:
         t_g, t_c: The modelled time of one sample gradient, and of the exchange of one vector.
         t_server: The modelled time of an exchange between hub and server.
         cohort_rounds: One such exchange is counted for this many ordinary ones, or none if it is 0.
+        x_star: The minimizer, for `distance_sq`.
+        own: The user's metrics, by their columns.
+        mapping_step: The step of the gradient mapping.
+        thinning: When to evaluate the worst agent, or None for every row.
         limit: The largest allowed magnitude of an entry.
         beyond: For each snapshot of the last flush, a positive number if an entry exceeds `limit` or is NaN.
     """
@@ -147,20 +146,10 @@ class Metrics:
         self.sent = np.zeros(2)  # wire bytes and ideal bits of the own agents, when the last snapshot was taken
         self._clock: list[tuple[int, int, float]] = []  # rounds, vectors exchanged, seconds
         self.thinning: Thinning | None = None
-        self._x_star: Array | None = None
-        self._own: dict[str, own_metrics.OwnMetric] = {}
+        self.x_star: Array | None = None
+        self.own: dict[str, own_metrics.OwnMetric] = {}
         self._term = getattr(problem, "nonsmooth_term", None)
-        self._mapping_step = 1.0
-
-    def prepare(self, e: Experiment, setup: Setup) -> None:
-        """Take from a configured run its minimizer, its user's metrics, and how often to evaluate the worst agent."""
-        self._x_star = setup.x_star
-        self._own = own_metrics.load(e.record.metrics)
-        if setup.facts is not None and setup.facts.L > 0:
-            self._mapping_step = 1 / setup.facts.L
-        rows = math.ceil(setup.graph.n_agents / FEW_AGENTS)
-        if rows > 1 and set(WORST.values()).isdisjoint(e.record.metrics):
-            self.thinning = Thinning(e.target, rows * e.record.every, setup.first + e.rounds)
+        self.mapping_step = 1.0
 
     @property
     def full(self) -> bool:
@@ -214,8 +203,8 @@ class Metrics:
         self.beyond = total[:, -1]
         loss, grad_norm_sq = self._objective(mean, total[:, 1], total[:, 3:-1])
         columns = {"grad_norm_sq": grad_norm_sq, "consensus": total[:, 0], "loss": loss, "error_rate": total[:, 2]}
-        if self._x_star is not None:
-            columns["distance_sq"] = self.hood.sum(np.square(x - self._x_star).sum(axis=(1, 2))) / agents
+        if self.x_star is not None:
+            columns["distance_sq"] = self.hood.sum(np.square(x - self.x_star).sum(axis=(1, 2))) / agents
         columns |= tested
         columns |= {name: values for name, values in zip(TOLD, told.T, strict=True) if not np.isnan(values).any()}
         if wanted & {"loss_agents", "loss_worst"}:
@@ -254,7 +243,7 @@ class Metrics:
         """Return the objective and its squared gradient norm at `points` (K, d), from F and ∇F there."""
         if self._term is not None:
             losses = losses + self._term.value(points)
-            gradients = self._term.gradient_mapping(points, gradients, self._mapping_step)
+            gradients = self._term.gradient_mapping(points, gradients, self.mapping_step)
         return losses, np.einsum("kd,kd->k", gradients, gradients)
 
     def _of_all(self, own: Array) -> Array:
@@ -265,11 +254,11 @@ class Metrics:
 
     def _of_user(self, x: Agents) -> Row:
         """Return the user's metrics that are finite. COLLECTIVE."""
-        if not self._own or not np.isfinite(models := self._of_all(x)).all():
+        if not self.own or not np.isfinite(models := self._of_all(x)).all():
             return {}
-        values = np.array([function(models.copy()) for function in self._own.values()])
+        values = np.array([function(models.copy()) for function in self.own.values()])
         values = self.hood.sum(values if self.hood.rank == 0 else np.zeros_like(values))  # All must agree on a target.
-        return {name: float(value) for name, value in zip(self._own, values, strict=True) if np.isfinite(value)}
+        return {name: float(value) for name, value in zip(self.own, values, strict=True) if np.isfinite(value)}
 
     def _add_worst(self, rows: list[Row], x: Array, mean: Array) -> None:
         """Add the metrics of the worst agent to the rows that need them. COLLECTIVE."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import signal
 import time
 from typing import Any
@@ -11,11 +12,12 @@ import numpy as np
 from decentral import logs
 from decentral.algorithms.cohorts import cohort_rounds_of
 from decentral.errors import DivergedError
-from decentral.experiment.metrics import WORST, Metrics, Row, largest
+from decentral.experiment import own_metrics
+from decentral.experiment.metrics import WORST, Metrics, Row, Thinning, largest
 from decentral.experiment.running_statistics import statistics_of
 from decentral.experiment.schema import Experiment
 from decentral.experiment.site_metrics import SiteMetrics
-from decentral.loop import rounds
+from decentral.loop import Setup, rounds
 from decentral.neighborhood.stragglers import Patience
 from decentral.runner.health import Health, finite
 from decentral.runner.outcome import Ending, Reason
@@ -34,6 +36,18 @@ CHECKPOINT_INTERVAL = 60.0
 """Least seconds between checkpoints, and until the first, unless the configuration sets an interval."""
 CHECKPOINT_SHARE = 0.01
 """The share of the time that these checkpoints may take."""
+FEW_AGENTS = 128
+"""For a target on the worst agent, F is evaluated at about this many models per row, on average."""
+
+
+def _configure_metrics(metrics: Metrics, e: Experiment, setup: Setup) -> None:
+    metrics.x_star = setup.x_star
+    metrics.own = own_metrics.load(e.record.metrics)
+    if setup.facts is not None and setup.facts.L > 0:
+        metrics.mapping_step = 1 / setup.facts.L
+    rows = math.ceil(setup.graph.n_agents / FEW_AGENTS)
+    if rows > 1 and set(WORST.values()).isdisjoint(e.record.metrics):
+        metrics.thinning = Thinning(e.target, rows * e.record.every, setup.first + e.rounds)
 
 
 class Attempt:
@@ -62,7 +76,7 @@ class Attempt:
             setup.problem, self.hood, e.metrics, setup.f_star, e.time.t_g, e.time.t_c, held_out,
             e.time.t_server, cohort_rounds_of(setup.method),
         )  # fmt: skip
-        self.metrics.prepare(e, setup)
+        _configure_metrics(self.metrics, e, setup)
         self.health = Health(e, setup, self.metrics, start)
         self._sent = np.zeros(4)  # wire bytes and ideal bits at the last evaluated row: of all ranks, then of this one
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 from functools import cache
-from typing import TYPE_CHECKING
 from zlib import crc32
 
 import numpy as np
@@ -19,19 +18,14 @@ from torch.nn.functional import pad
 
 from decentral.state import Array
 from decentral.torch import sharding, tensors
+from decentral.torch.job import CLIP_MESSAGE, empty_message
+from decentral.torch.training import Training
 
-if TYPE_CHECKING:
-    from decentral.torch.training import Training
-
-LENGTH = 1021
+LENGTH = CLIP_MESSAGE - 2
 """The entries of a sketch. The norm has a standard error of 1/√(2 LENGTH). A prime spreads a matrix's column over all."""
 FINITE = LENGTH
 OVERFLOWED = LENGTH + 1
 """A message is a sketch, followed by the numbers of ranks whose gradients are finite, and not finite."""
-
-
-def empty_message() -> Array:
-    return np.zeros(LENGTH + 2, np.float32)
 
 
 @torch.no_grad()

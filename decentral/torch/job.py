@@ -22,7 +22,6 @@ from decentral.neighborhood.rendezvous import Rendezvous
 from decentral.neighborhood.watchdog import watch
 from decentral.runner.recovery import several
 from decentral.state import Array
-from decentral.torch import clipping
 from decentral.torch.agents import Layout
 from decentral.torch.elastic import ending
 from decentral.torch.elastic.calls import Calls
@@ -37,10 +36,16 @@ T = TypeVar("T")
 CLIP = "clip_grad_norm_"
 CALLS = ("join", "average", "mean", "state_dict", "load_state_dict", "save", "resume", "close", "step", CLIP)
 """These are the names of the collective calls. "step" stands for the synchronization of all ranks before a first step."""
+CLIP_MESSAGE = 1023
+"""The entries of a message of `Job.sum_sketches`."""
 ANY = -1
 """This value replaces a model's number in a collective call that concerns all models, such as closing them at exit."""
 GRACE = 2.0
 """A rank whose script has exited waits this many seconds for the others, before it aborts them or reports that they continue."""
+
+
+def empty_message() -> Array:
+    return np.zeros(CLIP_MESSAGE, np.float32)
 
 
 class Script(Enum):
@@ -287,7 +292,7 @@ class Job:
         """Take part in the `sum_sketches` of other ranks, and return whether there was one. `call` must then start again."""
         if call == CLIP or CALLS.index(CLIP) not in every[:, 0]:
             return False
-        self.world.sum(clipping.empty_message())
+        self.world.sum(empty_message())
         return True
 
     @contextmanager
