@@ -27,13 +27,13 @@ from decentral.state import Agents, Array, rows, rows_of
 if TYPE_CHECKING:
     from decentral.algorithms.base import Algorithm
     from decentral.algorithms.facts import Facts
+    from decentral.algorithms.schedule import Schedule
     from decentral.estimators import Oracle
     from decentral.experiment.assembly import Data
     from decentral.experiment.checkpoint import Checkpoint
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
     from decentral.problems import Problem
-    from decentral.schedule import Schedule
 
 
 @dataclass(eq=False)

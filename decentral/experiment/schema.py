@@ -14,6 +14,7 @@ import tomli_w
 from msgspec import Struct, field, to_builtins
 
 from decentral import algorithms, estimators
+from decentral.algorithms.schedule import Schedule
 from decentral.data import site_paths, sites
 from decentral.errors import ConfigError, unknown
 from decentral.experiment import own_metrics, starts
@@ -25,7 +26,6 @@ from decentral.experiment.records import COLUMNS
 from decentral.experiment.site_files import SiteTable, combined, site_digest
 from decentral.first_keys import drop_new_defaults
 from decentral.registry import from_here, named
-from decentral.schedule import Schedule
 
 
 class GraphTable(Struct, frozen=True):
