@@ -22,7 +22,7 @@ import numpy as np
 
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto
 from decentral.algorithms.facts import Facts
-from decentral.autotune import checks, error_floor, surrogate
+from decentral.autotune import checks, error_floor, proximal, surrogate
 from decentral.autotune import constants as c
 from decentral.autotune.learning_rate import raced
 from decentral.autotune.search import Search, biased_gossip
@@ -59,7 +59,7 @@ def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
         return 'no step size is "auto"'
     if made.schedule is not None:
         return "the step-size search assumes a constant step size"
-    if math.isnan(facts.L) or not made.problem.convex or made.problem.nonsmooth_term:
+    if math.isnan(facts.L) or not made.problem.convex:
         return "the losses are not known to be smooth and convex"
     if (method.floor and not _levels(target).keys() & _metrics(method, facts)) or facts.estimator in ("sgd", *LOCAL):
         return "the method has an error floor"
@@ -70,6 +70,11 @@ def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
     width = min(facts.d, c.SPARSE_ROW) if surrogate.has_sparse_samples(made.problem) else facts.d
     if facts.stochastic and facts.agents * facts.samples * width > c.MAX_SAMPLED_ENTRIES:
         return "the data set is too large for a step-size search with stochastic gradients"
+    if made.problem.nonsmooth_term is not None:
+        if method.floor or not is_auto(method, "step_size"):
+            return "with a nonsmooth term, only the step size of an exact method is searched"
+        if facts.agents * facts.samples * width > c.MAX_SAMPLED_ENTRIES or (made.data and made.data.shares):
+            return "with a nonsmooth term, the search needs a small data set that one rank can read"
     return ""
 
 
@@ -116,6 +121,8 @@ def choose(
         by a factor of 1e10, and the predicted rounds to the target. The last is None unless the target is ‖∇F‖² or
         F − F*, of x̄ or of the worst agent, with or without consensus.
     """
+    if made.problem.nonsmooth_term is not None:
+        return proximal.choose(made, facts, losses(np.arange(facts.agents), 1))
     method: Any = made.method
     biased = biased_gossip(method, facts.d) and not (method.floor or facts.stochastic)
     budget = Budget(seconds(facts.agents) * (c.BIASED_BUDGET if biased else 1.0))

@@ -7,6 +7,7 @@ import functools
 from typing import Any, get_type_hints
 
 from decentral.data.sparse import is_sparse
+from decentral.errors import ConfigError, unknown
 from decentral.first_keys import drop_new_defaults
 from decentral.problems import nonsmooth
 from decentral.problems.base import FILLED, OwnData, Problem, gradient
@@ -50,6 +51,9 @@ def resolved(table: dict[str, Any]) -> dict[str, Any]:
 def pop_nonsmooth(kind: Any, values: dict[str, Any]) -> nonsmooth.Nonsmooth | None:
     """Remove the keys of the nonsmooth term from those of [problem], and return it. A problem keeps its own `l1`."""
     own = {field.name for field in dataclasses.fields(kind.table or _table(kind))}
+    for key in values:
+        if key not in (*own, *nonsmooth.KEYS) and "params" not in own:  # `construct` has a hint about `params`.
+            raise ConfigError(unknown("key in [problem]", key, own | {*nonsmooth.KEYS}))
     given = {key: values.pop(key) for key in nonsmooth.KEYS if key in values and key not in own}
     term = construct(nonsmooth.Nonsmooth, given, "problem")
     return term if term.given() else None

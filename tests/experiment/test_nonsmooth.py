@@ -43,6 +43,12 @@ def test_every_agent_finds_the_solution_on_auto(tmp_path, method, term):
     assert ("proximal steps" in outcome.record["variant"]) == (outcome.record["algorithm"] == "lt-admm-cc")
 
 
+def test_auto_finds_steps_far_above_the_formulas(tmp_path):
+    """The formulas leave a distance of 1e-2 here."""
+    keys = {"graph": "star:12", "data": "breast-cancer", "problem": "logistic", "l1": 0.02, "l2": 1e-3}
+    assert run(tmp_path, "lt-admm-cc", rounds=5000, every=50, target={"distance_sq": 1e-6}, **keys).status == "target"
+
+
 def test_proximal_d_psgd_converges_with_a_schedule(tmp_path):
     outcome = run(tmp_path, "d-psgd", l1=0.2, schedule={"b": 20}, rounds=3000, every=1000)
     assert np.abs(outcome.x - TERMS["lasso"][1]).max() < 0.01

@@ -525,6 +525,14 @@ def test_a_run_that_is_stopped_continues(cuda, tmp_path):
     np.testing.assert_allclose(run_of(experiment(tmp_path), resume=True).x, whole.x, rtol=1e-12, atol=1e-12)
 
 
+@pytest.mark.parametrize("table", [{"name": "nids"}, {"name": "lt-admm-cc", "form": "D"}], ids=str)
+def test_a_random_start_a_schedule_and_a_nonsmooth_term(cuda, tmp_path, table):
+    keys = {"algorithm": table, "x0": "random", "schedule": {"b": 9}, "problem": {"l1": 0.01, "box": [-0.2, 0.2]}}
+    one, other = (run_of(experiment(tmp_path / name, device=name, **keys)) for name in ("cpu", "cuda"))
+    np.testing.assert_allclose(one.x, other.x, atol=1e-12)
+    assert np.abs(other.x).max() == 0.2
+
+
 def test_a_run_counts_what_it_clips(cuda, tmp_path):
     """Also across a stop: what was counted on the device is in the checkpoint, and the count goes on from there."""
     table = {"name": "dpdc3", "compressor": {"name": "absolute"}, "scale_decay": 0.5}
