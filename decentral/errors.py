@@ -92,10 +92,10 @@ def damaged(what: str) -> TransportError:
     )
 
 
-def nearest(asked: str, known: Iterable[str]) -> str:
+def nearest(asked: str, known: Iterable[str], cutoff: float = 0.5) -> str:
     """Return `` (did you mean "x"?)`` for the known name closest to `asked`, ignoring case, or "" if none is close."""
     names = {name.lower(): name for name in known}
-    found = difflib.get_close_matches(asked.lower(), names, n=1, cutoff=0.5)
+    found = difflib.get_close_matches(asked.lower(), names, n=1, cutoff=cutoff)
     return f' (did you mean "{names[found[0]]}"?)' if found else ""
 
 
@@ -108,10 +108,12 @@ def import_failure(error: BaseException, module: str) -> str:
     return f"{type(error).__name__}: {error}" + (f", line {lines[-1]}" if lines else "")
 
 
-def unknown(what: str, asked: object, known: Iterable[str], see: str = "") -> str:
+def unknown(what: str, asked: object, known: Iterable[str], see: str = "", guess: str | None = None) -> str:
     """The message for an unknown name, with the nearest guess, the known names and where to see more."""
     names = sorted(known)
-    message = f'unknown {what} "{asked}"{nearest(str(asked), names)}; known: {", ".join(names)}'
+    if guess is None:
+        guess = nearest(str(asked), names)
+    message = f'unknown {what} "{asked}"{guess}; known: {", ".join(names)}'
     return f"{message}. See: {see}" if see else message
 
 

@@ -21,6 +21,7 @@ import msgspec
 from msgspec import Struct
 
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest, unknown
+from decentral.usual_names import suggestion
 
 T = TypeVar("T")
 
@@ -52,9 +53,8 @@ class Registry(Struct, frozen=True):
             module, attribute = self.known[name].split(":")
             return getattr(import_module(f"decentral.{self.what}s.{module}"), attribute)
         if ":" not in name.lstrip(":"):
-            raise ConfigError(
-                unknown(self.what, name, self.known, f'decentral list {self.what}s; your own: "file.py:Class"')
-            )
+            see = f'decentral list {self.what}s; your own: "file.py:Class"'
+            raise ConfigError(unknown(self.what, name, self.known, see, suggestion(name, self.known)))
         module, attribute = name.rsplit(":", 1)
         if attribute[:1].isdigit():  # as in "saga:10", by analogy with "quantize:8"
             raise ConfigError(

@@ -121,7 +121,7 @@ def study(options: Namespace) -> int:
         tables.print_study(plan.folder, ended, len(runs), notes, stale)
     if signal:
         return 128 + signal
-    return int(rank == 0 and (ended["failed"] > 0 or ended.total() < len(runs)))
+    return int(rank == 0 and (ended["failed"] + ended["refused"] > 0 or ended.total() < len(runs)))
 
 
 def tune(options: Namespace) -> None:
@@ -285,11 +285,16 @@ def compare(options: Namespace) -> None:
         _print_csv(runs, targets)
     else:
         for to in targets:
-            rows = table(runs, to, sort=options.sort)
+            rows = table(runs, to, sort=options.sort or ("study" if options.latex else "rounds"))
             if options.latex:
                 print(latex(rows, to, columns, options.methods_as, options.width or "column"))
             else:
-                show(rows, to, first="bytes" if options.sort == "rounds" else options.sort, columns=columns)
+                show(
+                    rows,
+                    to,
+                    first="bytes" if options.sort in (None, "rounds", "study") else options.sort,
+                    columns=columns,
+                )
 
 
 def report(options: Namespace) -> None:
@@ -297,7 +302,15 @@ def report(options: Namespace) -> None:
 
     to = parse_target(options.to) if options.to else None
     formats = _split(",".join(options.format or ["png"]))
-    page = report(_timed_runs(options), options.out, to, formats, not options.no_titles)
+    page = report(
+        _timed_runs(options),
+        options.out,
+        to,
+        formats,
+        titles=not options.no_titles,
+        footnotes=not options.no_footnotes,
+        forecasts=not options.no_forecasts,
+    )
     print(f"figures in the same folder as the page ({', '.join(formats)}):", file=sys.stderr)
     for names, what in CONTENTS.items():
         if written := [name for name in names if (page.parent / f"{name}.{formats[0]}").exists()]:

@@ -177,7 +177,10 @@ def _add_comparison_arguments(command: str, parser: argparse.ArgumentParser) -> 
         case "compare":
             text = "target, e.g. grad_norm_sq_worst=1e-10 or gap=1e-6,consensus=1e-8; repeat for several tables (default: that of the runs)"
             add("--to", action="append", metavar="METRIC=LEVEL", help=text)
-            add("--sort", default="rounds", help="sort by rounds, gradients, bytes, modelled, seconds or best")
+            add(
+                "--sort",
+                help="rounds (default), study (default of --latex), gradients, bytes, modelled, seconds or best",
+            )
             add_format = parser.add_mutually_exclusive_group().add_argument
             add_format("--csv", action="store_true", help="print CSV, one row per run")
             add_format("--json", action="store_true", help="print JSON, one entry per run")
@@ -196,6 +199,8 @@ def _add_comparison_arguments(command: str, parser: argparse.ArgumentParser) -> 
             )
             add("--format", action="append", help="figure format: png (default), pdf or svg; repeat it, or give a,b,c")
             add("--no-titles", action="store_true", help="omit the titles in the figure files")
+            add("--no-footnotes", action="store_true", help="omit the notes below the figures; the page has them")
+            add("--no-forecasts", action="store_true", help="omit the dashed lines of the expected rates")
     add("--network", metavar="RATE,LATENCY", help="model the time in seconds on a network, e.g. 200mbit,1ms")
     add("--t-g", type=float, help="modelled time of the gradient of one sample")
     add("--t-c", type=float, help="modelled time of exchanging one vector")

@@ -81,7 +81,9 @@ class Printer:
         """Show the progress of a study; `ended` counts its runs by status."""
         if not self.total:
             self.count(ended.total(), total, "run")
-        self.at(ended.total(), ", ".join(f"{ended[how]} {how}" for how in ("diverged", "failed") if ended[how]))
+        self.at(
+            ended.total(), ", ".join(f"{ended[how]} {how}" for how in ("diverged", "failed", "refused") if ended[how])
+        )
 
     def stop(self) -> None:
         if self.live is not None:

@@ -85,7 +85,13 @@ def print_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str],
         why: Notes, each with the number of runs that it applies to.
         others: The number of runs in the folder that the study no longer has.
     """
-    words = {"target": "reached the target", "finished": "ran all rounds", "diverged": "diverged", "failed": "failed"}
+    words = {
+        "target": "reached the target",
+        "finished": "ran all rounds",
+        "diverged": "diverged",
+        "failed": "failed",
+        "refused": "refused",
+    }
     counts = [f"{ended[status]} {text}" for status, text in words.items() if ended[status]]
     if missing := runs - ended.total():
         counts.append(f"{missing} unfinished (run the same command to continue)")
@@ -100,7 +106,7 @@ def print_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str],
         print(f"          {others} runs of an earlier version of the study remain in {folder}; reports ignore them")
     if ended:
         print(f"table     {folder / 'study.csv'}")
-    if ended.total() > ended["failed"]:
+    if ended.total() > ended["failed"] + ended["refused"]:
         print(f"next      {shell.command('compare', folder)}")
         print(f"          {shell.command('report', folder)}")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from decentral.errors import ConfigError, unknown
@@ -14,8 +14,8 @@ from decentral.report.compare import Row, show, summary, table
 from decentral.report.extras import need
 from decentral.report.groups import Group, groups
 from decentral.report.own_axes import draw
-from decentral.report.runs import COSTS, Run, read_runs
-from decentral.report.targets import common_target, parse_target
+from decentral.report.runs import COSTS, Run, Source, as_runs, read_runs
+from decentral.report.targets import common_target, parse_target, shared_target
 
 __all__ = [
     "Group", "Row", "Run", "common_target", "default_folder", "draw", "groups", "parse_target", "read_runs", "report", "show", "summary",
@@ -32,22 +32,27 @@ CONTENTS = {
 
 
 def report(
-    runs: Sequence[Run],
+    runs: Source | Iterable[Source],
     out_dir: str | os.PathLike[str] | None = None,
     to: Mapping[str, float] | None = None,
     formats: Sequence[str] = ("png",),
     titles: bool = True,
+    *,
+    footnotes: bool = True,
+    forecasts: bool = True,
 ) -> Path:
     """Write the figures and report.html into `out_dir` (default: `default_folder`).
 
     The page embeds its figures, so it can be shared as a single file. Files of an earlier report are replaced atomically.
 
     Args:
-        runs: The result of `read_runs`.
+        runs: Run folders, or results of `decentral.run` or `read_runs`.
         out_dir: The folder for the page and the figure files.
         to: The target, such as `{"grad_norm_sq": 1e-8}`. By default it is that of the runs.
         formats: The formats of the figure files: any of "png", "pdf" and "svg".
         titles: Whether the figure files have titles.
+        footnotes: Whether the figures have notes below them. The page has these notes in any case.
+        forecasts: Whether the figure "rounds" shows the expected rates.
 
     Returns:
         The path of report.html.
@@ -60,8 +65,9 @@ def report(
     for format in formats:
         if format not in figures.FORMATS:
             raise ConfigError(unknown("figure format", format, figures.FORMATS))
-    target = dict(to or common_target(runs))
-    pictures = list(plots.pictures(runs, target))
+    runs = as_runs(runs)
+    target = dict(to or shared_target(runs))
+    pictures = plots.pictures(runs, target, footnotes, forecasts)
     folder = Path(out_dir) if out_dir is not None else default_folder(runs)
     _claim(folder, ["report.html", *(f"{p.name}.{f}" for p in pictures for f in formats)], figures.MARK.encode())
     images, files = [], {}
@@ -70,6 +76,8 @@ def report(
         images.append((picture.name, picture.caption, png))
         if not titles:
             picture.figure.suptitle("").set_in_layout(False)
+            if picture.name.startswith("graph"):
+                picture.figure.axes[0].set_title("")
         for format in formats:
             content = png if format == "png" and titles else figures.render(picture.figure, format)
             files[f"{picture.name}.{format}"] = content

@@ -146,6 +146,8 @@ def _fitting(cells: Sequence[Mapping[str, str]], room: int, kept: str, wide: boo
 
 def row_cells(row: Row) -> list[str]:
     """Format the costs of a row in the order of `HEADINGS`. If its runs differ, a cell has the quartiles in a second line."""
+    if row.refused:
+        return ["n/a"] * len(HEADINGS)
     cells = []
     for cost in HEADINGS:
         if cost == "ratio":

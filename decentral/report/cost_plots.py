@@ -28,7 +28,7 @@ from decentral.report.figures import (
     styled,
     words_above,
 )
-from decentral.report.groups import SETTING, TUNED, Group, in_words, medians
+from decentral.report.groups import SETTING, TUNED, Group, medians, problem_text, settings_text, value_in_words
 from decentral.report.notes import untold
 from decentral.report.rows import Row
 from decentral.report.tidy import GRAPH
@@ -304,7 +304,8 @@ def _shared(rows: Sequence[Row], *keys: str) -> Any:
 
 def _problem_text(rows: Sequence[Row]) -> str:
     """Describe the problem and the data, each only if all runs share it."""
-    problem, data = _shared(rows, "problem", "description") or "", _shared(rows, "data", "name") or ""
+    problem = problem_text(rows[0].group.runs[0]) if _shared(rows, "problem", "description") else ""
+    data = _shared(rows, "data", "name") or ""
     if data == "generated":  # its description lists every setting
         problem, data = problem.partition(",")[0], ""
     elif data == "file":
@@ -348,7 +349,7 @@ def _arranged(rows: Sequence[Row], subject: str) -> tuple[dict[str, dict[str, di
         place = settings_text(on_axis)
         if len(on_axis) == 1:  # the axis has its name
             place = "".join(
-                f"{value:.3g}" if isinstance(value, float) else str(value)
+                f"{value:.3g}" if isinstance(value, float) else value_in_words(value)
                 for value in on_axis.values()
                 if value is not None
             )
@@ -381,10 +382,6 @@ def _x_component(rows: Sequence[Row]) -> str | None:
         found.update({_component(key): 1 for key, value in settings.items() if value is not None})
     most = [thing for thing, count in found.items() if count > len(rows) / 2]
     return min(most, key=lambda thing: (thing != "graph", thing != "graph.agents"), default=None)
-
-
-def settings_text(settings: Mapping[str, Any]) -> str:
-    return ", ".join(in_words(key, value) for key, value in settings.items() if value is not None)
 
 
 def _of_graph(rows: Iterable[Row], fact: str) -> float | None:
@@ -472,7 +469,7 @@ def _label_x_axis(panel: Axes, places: Places, subject: str, room: float) -> Non
     panel.set_xlim(-0.5, len(names) - 0.5)
     group = next(row.group for here in places.values() for row in here.values())
     keys = [key.removesuffix(".name") for key in group.place | group.own if _component(key) == subject]
-    words = (keys[0] if len(keys) == 1 else subject).split(".")  # e.g. "compressor: bits"
+    words = (keys[0] if len(keys) == 1 else subject).replace(".params.", ".").split(".")  # e.g. "compressor: bits"
     panel.set_xlabel(
         "graph, and its\nspectral gap" if subject == "graph" else for_matplotlib(": ".join(words[1:] or words))
     )

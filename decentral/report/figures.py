@@ -61,6 +61,7 @@ METRICS = {
     "gap": r"$F(\bar x)-F^\star$",
     "grad_norm_sq_worst": r"$\max_i\Vert\nabla F(x_i)\Vert^2$",
     "gap_worst": r"$\max_i F(x_i)-F^\star$",
+    "distance_sq": r"$\frac{1}{N}\Sigma_i\Vert x_i-x^\star\Vert^2$",
     "loss": r"$F(\bar x)$",
     "error_rate": "error rate",
     "loss_agents": "loss of own models, mean of agents",
@@ -105,9 +106,9 @@ def metric_label(metric: str) -> str:
     return METRICS.get(metric, for_matplotlib(metric))
 
 
-def words_above(settings: str) -> str:
-    """Format settings as the title of a panel."""
-    return for_matplotlib(re.sub(r"\bagents=(\d+)", r"\1 agents", settings))
+def words_above(settings: str, width: float = PAGE) -> str:
+    """Format settings as the title of a panel of this width in inches."""
+    return for_matplotlib(textwrap.fill(re.sub(r"\bagents=(\d+)", r"\1 agents", settings), round(15.5 * width)))
 
 
 def styled() -> Any:

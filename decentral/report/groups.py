@@ -8,11 +8,12 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
+from zlib import crc32
 
 import numpy as np
 
 from decentral.experiment import marks
-from decentral.report.runs import COMPRESSOR, LISTED, FloatArray, Run
+from decentral.report.runs import COMPRESSOR, LISTED, FloatArray, Run, Source, as_runs
 from decentral.report.tidy import varying
 
 TUNED = "-tuned"
@@ -36,6 +37,7 @@ class Group:
         seeds: For each run, a tuple of its seeds.
         folder: The folder that distinguishes the group from another with the same settings and seeds, or None.
         mark: How the runs with this label depart from the published method, such as "variant: 5 local steps", or "".
+        position: The index of its first run among all runs.
     """
 
     method: str
@@ -46,6 +48,7 @@ class Group:
     seeds: tuple[Any, ...]
     folder: Path | None = None
     mark: str = ""
+    position: int = 0
 
     @property
     def where(self) -> str:
@@ -91,20 +94,24 @@ class Group:
         """Return the quartiles of a metric over the runs, as an array of shape (3, rows).
 
         They are given at the recorded rounds of `middle`, and are NaN where that run has no value. Values are clipped to
-        [`SMALLEST`, `LARGEST`]. A run that ended earlier keeps its last value.
+        [`SMALLEST`, `LARGEST`], except those of a user's metric, which may have any sign.
+        A run that ended earlier keeps its last value.
         """
         rounds, own = self.middle.trace["round"], self.middle.trace.get(metric)
         if own is None or not np.isfinite(own).any():
             return np.full((3, len(rounds)), np.nan)
+        signed = metric in self.middle.own_metrics
         if len(self.runs) == 1:
-            return np.tile(np.clip(own, SMALLEST, LARGEST), (3, 1))
+            return np.tile(own if signed else np.clip(own, SMALLEST, LARGEST), (3, 1))
         values = []
         for run in self.runs:
             known = np.isfinite(run.trace.get(metric, np.empty(0)))
             if known.any():
-                logarithm = np.log10(np.clip(run.trace[metric][known], SMALLEST, LARGEST))
-                values.append(np.interp(rounds, run.trace["round"][known], logarithm))
-        found: FloatArray = 10 ** np.quantile(values, (0.25, 0.5, 0.75), axis=0)
+                curve = run.trace[metric][known]
+                scaled = curve if signed else np.log10(np.clip(curve, SMALLEST, LARGEST))
+                values.append(np.interp(rounds, run.trace["round"][known], scaled))
+        quartiles = np.quantile(values, (0.25, 0.5, 0.75), axis=0)
+        found: FloatArray = quartiles if signed else 10**quartiles
         return np.where(np.isfinite(own), found, np.nan)
 
 
@@ -131,19 +138,23 @@ class _GroupKey:
     curve: _Curve
 
 
-def groups(runs: Sequence[Run]) -> list[Group]:
+def groups(runs: Source | Iterable[Source]) -> list[Group]:
     """Group the runs that differ only in their seeds.
 
     The settings of graph, problem and data are a group's `place`, and groups with the same place are compared.
     If no two groups have the same place, these settings appear in the labels instead.
 
     Args:
-        runs: The result of `read_runs`.
+        runs: Run folders, or results of `decentral.run` or `read_runs`.
 
     Returns:
         The groups, sorted by place. Numeric settings are in ascending order, and others in the order of the runs.
     """
+    runs = as_runs(runs)
     varied = varying(runs)
+    if any(None in values for key, values in varied.items() if key.startswith("schedule.")):  # of different kinds
+        varied = {key: values for key, values in varied.items() if not key.startswith("schedule.")}
+        varied["schedule.name"] = [settings_text(run.schedule) or "constant step" for run in runs]
     seeds = list(zip(*(varied.pop(key) for key in list(varied) if key.rpartition(".")[2] == "seed"), strict=True))
     setting = [key for key in varied if key.partition(".")[0] in SETTING]
     own = [key for key in varied if key not in setting]
@@ -167,6 +178,7 @@ def groups(runs: Sequence[Run]) -> list[Group]:
             seeds=tuple(seeds[k] for k in same),
             folder=key.curve.folder,
             mark=marked[key.curve],
+            position=same[0],
         )
         for key, same in sorted(members.items(), key=lambda item: item[0].place)
     ]
@@ -336,8 +348,35 @@ def _states(mark: str, key: str) -> bool:
     return table == "algorithm" and name.replace("_", " ") in marks.details(mark).get(marks.VARIANT, "")
 
 
+def problem_text(run: Run) -> str:
+    """Describe the problem of a run. The stored description has tables and lists in Python's notation."""
+    description = str(run.fact("problem", "description", default=""))
+    if "= {" not in description and "= [" not in description:
+        return description
+    keys = {key: value for key, value in run.settings.items() if key.startswith("problem.")}
+    return settings_text(keys | {"problem.name": description.partition(",")[0]})
+
+
+def settings_text(settings: Mapping[str, Any]) -> str:
+    return ", ".join(in_words(key, value) for key, value in settings.items() if value is not None)
+
+
+def value_in_words(value: object) -> str:
+    """Format a value without brackets or quotes. A list reads "32/16", and a long one is told apart by a checksum."""
+    if isinstance(value, Mapping):
+        return settings_text(value)
+    if isinstance(value, list):
+        text = "/".join(map(value_in_words, value)) or "none"
+        return text if len(text) <= 40 else f"list {crc32(repr(value).encode()):08x}"
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, float):
+        return f"{value:.4g}"
+    return "default" if value is None else str(value)
+
+
 def in_words(key: str, value: object) -> str:
     """Format a setting: the name of a graph or component alone, and any other value as in "bits=8"."""
     last = key.rpartition(".")[2]
-    text = "default" if value is None else f"{value:.4g}" if isinstance(value, float) else str(value)
+    text = value_in_words(value)
     return text if last in ("name", "topology") else f"{last}={text}"

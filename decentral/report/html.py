@@ -9,17 +9,16 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from decentral.experiment import shell
+from decentral.experiment import marks, shell
 from decentral.experiment.records import without_old_advice
 from decentral.report import compare, notes, page_data
 from decentral.report.extras import need
 from decentral.report.figures import COLORS, MARK, looks_of
-from decentral.report.groups import Group, groups, listed, method_titles
+from decentral.report.groups import Group, groups, listed, method_titles, problem_text, value_in_words
 from decentral.report.runs import COSTS, Run, find_runs, flat
-from decentral.report.targets import target_text
+from decentral.report.targets import common_target, shared_target, target_text
 from decentral.report.uneven import uneven
 
-WIDE = ("overview", "properties", "gap", "agents")  # pictures as wide as the page, if they have the pixels
 TITLE = 60  # characters that fit one line
 SHOWN = 40  # most entries in the lists of parameters, remarks and commands to resume
 
@@ -34,19 +33,16 @@ def page(runs: Sequence[Run], images: Sequence[tuple[str, str, bytes]], to: Mapp
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    rows = compare.table(runs, to)
+    levels = to or shared_target(runs)
+    to = levels or common_target(runs)
+    rows = compare.table(runs, to, sort="study")
     together = groups(runs)
     names = list(dict.fromkeys(group.label for group in together))
     if len(names) > len(COLORS):
         names = list(method_titles(together).values())
     several = len({group.where for group in together}) > 1
     figures = [
-        {
-            "name": name,
-            "caption": caption,
-            "data": base64.b64encode(png).decode(),
-            "wide": name in WIDE and _pixels(png) > 1000,
-        }
+        {"name": name, "caption": caption, "data": base64.b64encode(png).decode(), "wide": _pixels(png) > 1000}
         for name, caption, png in images
         if not (several and name in (*COSTS, "consensus"))  # large, and the interactive plot replaces them
     ]
@@ -56,7 +52,7 @@ def page(runs: Sequence[Run], images: Sequence[tuple[str, str, bytes]], to: Mapp
     ).render(
         mark=MARK,
         title=_title(runs),
-        said=compare.summary(rows, to),
+        said=_verdicts(rows, to),
         uneven=uneven(together, to),
         summary=_summary(runs, names),
         facts=_facts(runs),
@@ -76,11 +72,29 @@ def page(runs: Sequence[Run], images: Sequence[tuple[str, str, bytes]], to: Mapp
         cite=_distinct(entry.strip() for run in runs for entry in run.fact("cite", default=[])),
         made=_distinct(run.fact("command", default="") for run in runs),
         next=_next_commands(runs, to),
-        data=page_data.data(rows, looks_of(together), to),
+        data=page_data.data(rows, looks_of(together), levels or dict.fromkeys(to)),
         style=(here / "uplot" / "uPlot.min.css").read_text(encoding="utf-8"),
         scripts=[(here / name).read_text(encoding="utf-8") for name in ("uplot/uPlot.iife.min.js", "report.js")],
     )
     return page
+
+
+def _verdicts(rows: Sequence[compare.Row], to: Mapping[str, float]) -> list[str]:
+    """The summary. If a method ran both as published and as a variant, one of the published methods comes first."""
+    published = []
+    varied_methods = set()
+    for row in rows:
+        if marks.details(row.group.mark).keys() & {marks.VARIANT, marks.UNPUBLISHED}:
+            varied_methods.add(row.group.middle.fact("algorithm"))
+        elif row.group.middle.origin:
+            published.append(row)
+    of_all = compare.summary(rows, to)
+    of_published = compare.summary(published, to)
+    if of_published not in ("", of_all) and any(
+        row.group.middle.fact("algorithm") in varied_methods for row in published
+    ):
+        return [f"Published methods: {of_published}", f"With variants: {of_all}"]
+    return [of_all] if of_all else []
 
 
 def _pixels(png: bytes) -> int:
@@ -122,7 +136,7 @@ def _summary(runs: Sequence[Run], names: Sequence[str]) -> str:
 
 def _problem(run: Run) -> str:
     """The loss, its size and its data; "" where they are not known."""
-    if text := _values([run], "problem", "description") or _values([run], "problem", "name"):
+    if text := problem_text(run) or _values([run], "problem", "name"):
         text += f" with {unknowns} unknowns" if (unknowns := _values([run], "problem", "d")) else ""
         text += f" on {data}" if (data := _data([run])) else ""
         text += f" ({rows} samples)" if data and (rows := _values([run], "data", "rows")) else ""
@@ -193,7 +207,7 @@ def _method(group: Group) -> dict[str, Any]:
         "name": group.label,
         "where": group.where,
         "run": str(run.folder),
-        "status": "; ".join(dict.fromkeys(run.status for run in group.runs)),
+        "status": "; ".join(dict.fromkeys("refused" if run.refused else run.status for run in group.runs)),
         "rounds": f"{run.rounds:,}",
         "parameters": [(key, _text(value)) for key, value in parameters.items()],
         "cost": [(key, compare.number(float(value))) for key, value in cost.items() if value is not None],
@@ -208,7 +222,7 @@ def _remarks(together: Sequence[Group]) -> list[tuple[str, str, str]]:
             remarks = [("warning", without_old_advice(str(text))) for text in run.fact("warnings", default=[])]
             if run.status in ("failed", "diverged", "interrupted"):
                 why = str(run.fact("why", default="no reason was recorded"))
-                remarks.insert(0, (run.status, without_old_advice(why)))
+                remarks.insert(0, ("refused" if run.refused else run.status, without_old_advice(why)))
             if run.fact("exact") is False and run.fact("floor_reason"):
                 remarks.append(("floor", str(run.fact("floor_reason"))))
             remarks += [("note", str(text)) for text in run.fact("notes", default=[])]
@@ -260,11 +274,7 @@ def _values(runs: Sequence[Run], *keys: str) -> str:
 
 
 def _text(value: object) -> str:
-    if isinstance(value, bool):
-        return "yes" if value else "no"
-    if isinstance(value, int):
-        return f"{value:,}" if value >= 10_000 else str(value)
-    return f"{value:.4g}" if isinstance(value, float) else str(value)
+    return f"{value:,}" if isinstance(value, int) and value >= 10_000 else value_in_words(value)
 
 
 def _distinct(values: Any) -> list[str]:

@@ -43,11 +43,13 @@ class Sheet:
         stubs: The columns that name the lines. Each part of a broken table repeats them.
         numbers: The other columns.
         above: The LaTeX to put before the line of each index, such as a rule.
+        quartiles: Whether the cells have quartiles.
     """
 
     stubs: list[Column]
     numbers: list[Column]
     above: dict[int, str]
+    quartiles: bool
 
 
 def latex(
@@ -63,7 +65,8 @@ def latex(
         rows: The result of `table`.
         to: The target of the rows.
         columns: The costs to show, such as "rounds" and "bytes". The name "quartiles" adds them to the medians.
-        methods: Whether the methods are "rows" or "columns". By default they are columns if the setting varies.
+        methods: Whether the methods are "rows" or "columns". By default they are columns if the setting varies,
+            unless only rows make one table.
         width: "column", "page" or a number of points. Columns that do not fit continue in a second part below.
 
     Raises:
@@ -71,28 +74,18 @@ def latex(
     """
     limit = _limit(width)
     costs = chosen_columns([name for name in columns if name != "quartiles"])
-    methods = methods or ("columns" if any(row.group.place for row in rows) else "rows")
-    if methods not in LAYOUTS:
+    if methods and methods not in LAYOUTS:
         raise ConfigError(unknown("layout of the methods", methods, LAYOUTS))
-    quartiles = "quartiles" in columns or methods == "rows" and not columns
-    if methods == "rows":
-        usual = ["rounds", "gradients", "bytes_per_agent"]
-        if any(not row.reached for row in rows):
-            usual.append("best")
-        has_best = "best" in (costs or usual)
-        sheet = _methods_as_rows(rows, costs or usual, limit, quartiles)
-        if not columns and len(_parts(sheet, limit)) > 1:
-            sheet, quartiles = _methods_as_rows(rows, usual, limit, False), False
-    else:
-        has_best = False
-        sheet = _methods_as_columns(rows, costs or ["rounds", "bytes_per_agent"], limit, quartiles)
-        if not costs and _height(sheet, limit) > TALLEST:
-            sheet = _methods_as_columns(rows, ["bytes_per_agent"], limit, quartiles)
+    sheets = list(_sheets(rows, costs, "quartiles" in columns, methods, limit))
+    sheet = min(sheets, key=lambda sheet: (max(_height(sheet, limit), TALLEST), len(_parts(sheet, limit))))
     together = [row.group for row in rows]
     comments = ["\\usepackage{booktabs}", f"to reach {target_text(to)}"]
     if _height(sheet, limit) > TALLEST:
         comments.append("This table is taller than a page: choose fewer --columns or runs, or --width page.")
+    elif len(_parts(sheet, limit)) > 1:
+        comments.append("This table is too wide for one part: choose fewer --columns or runs, or a larger --width.")
     comments += [f"{who} {what}" for who, what in (*untold(rows), *sentences(rows, to))]
+    comments += [note for note in cautions(rows) if note not in cautions(rows, reasons=False)]
     comments += [f"Uneven: {reason}." for reason in uneven(together, to)]
     lines = ["% " + " ".join(comment.splitlines()) for comment in comments]  # a line break would end the comment
     lines += [
@@ -102,9 +95,29 @@ def latex(
     for part in _parts(sheet, limit):
         lines += [*_tabular(sheet, part), r"\par\smallskip"]
     lines.append(r"\raggedright")
-    notes = (*_reading_aid(rows, quartiles, has_best), *footnotes(together), *cautions(rows, reasons=False))
+    notes = (*_reading_aid(rows, sheet), *footnotes(together), *cautions(rows, reasons=False))
     lines += [for_latex(note) + r"\par" for note in notes]
     return "\n".join([*lines, r"\end{minipage}"])
+
+
+def _sheets(
+    rows: Sequence[Row], costs: list[str], quartiles: bool, methods: str | None, limit: float
+) -> Iterator[Sheet]:
+    """Yield the layouts that the options allow, the preferred one first."""
+    main_costs = ["rounds", "bytes_per_agent"]
+    has_places = any(row.group.place for row in rows)
+    if methods == "columns" or (has_places and not methods):
+        for shown in [costs] if costs else [main_costs, ["bytes_per_agent"]]:
+            for share in (0.4, 0.25):
+                yield _methods_as_columns(rows, shown, limit, quartiles, share * limit)
+    if methods == "columns":
+        return
+    usual = ["rounds", "gradients", "bytes_per_agent"]
+    if any(not row.reached and not row.refused for row in rows):
+        usual.append("best")
+    yield _methods_as_rows(rows, costs or usual, limit, quartiles or not costs)
+    for shown in (usual, [cost for cost in usual if cost != "gradients"], main_costs):
+        yield _methods_as_rows(rows, costs or shown, limit, quartiles)
 
 
 def _limit(width: str | float) -> float:
@@ -125,8 +138,9 @@ def _points(text: str) -> float:
 
 def _wrapped(text: str, points: float) -> str:
     """Break text into lines of at most this width."""
+    too_long = any(_points(word) > points for word in text.split())
     for characters in range(len(text), 1, -1):
-        lines = textwrap.wrap(text, characters, break_on_hyphens=False)
+        lines = textwrap.wrap(text, characters, break_on_hyphens=too_long)
         if all(_points(line) <= points for line in lines):
             return "\n".join(lines)
     return text
@@ -134,7 +148,7 @@ def _wrapped(text: str, points: float) -> str:
 
 def _number(row: Row, column: str, with_quartiles: bool) -> str:
     if cell_value(row, column) is None:
-        return "–"
+        return "n/a" if row.refused else "–"
     median, _, quartiles = cells_of(row)[column].partition("\n")
     return f"{median}\n({quartiles})" if quartiles and with_quartiles else median
 
@@ -156,18 +170,21 @@ def _methods_as_rows(rows: Sequence[Row], columns: Sequence[str], limit: float, 
     if rows[0].group.place:
         places = _place_column(rows, 0.25 * limit)
         stubs.append(Column(places.heading, [name if k in starts else "" for k, name in enumerate(places.cells)]))
-    stubs.append(Column("method", [_wrapped(row.label, (0.3 if stubs else 0.38) * limit) for row in rows]))
+    name_points = min(0.6 * limit - stubs[0].points, 0.45 * limit) if stubs else 0.38 * limit
+    stubs.append(Column("method", [_wrapped(row.label, name_points) for row in rows]))
     numbers = [Column(COLUMNS[column], [_number(row, column, quartiles) for row in rows]) for column in columns]
-    return Sheet(stubs, numbers, dict.fromkeys(starts, r"\midrule"))
+    return Sheet(stubs, numbers, dict.fromkeys(starts, r"\midrule"), quartiles)
 
 
-def _methods_as_columns(rows: Sequence[Row], columns: Sequence[str], limit: float, quartiles: bool) -> Sheet:
-    """A block for each cost, with a line for each setting."""
+def _methods_as_columns(
+    rows: Sequence[Row], columns: Sequence[str], limit: float, quartiles: bool, name_points: float
+) -> Sheet:
+    """A block for each cost, with a line for each setting, whose name is at most `name_points` wide."""
     places = [list(found) for _, found in itertools.groupby(rows, lambda row: row.group.place)]
-    names = _place_column([place[0] for place in places], 0.4 * limit)
+    names = _place_column([place[0] for place in places], name_points)
     stubs = [Column(names.heading, names.cells * len(columns))]
     numbers = []
-    for label in sorted({row.group.label for row in rows}):
+    for label in dict.fromkeys(row.group.label for row in sorted(rows, key=lambda row: row.group.position)):
         own = [next((row for row in place if row.group.label == label), None) for place in places]
         cells = [
             "" if row is None else _number(row, column, quartiles) + row.label.removeprefix(label).replace(" ", "\n")
@@ -181,11 +198,11 @@ def _methods_as_columns(rows: Sequence[Row], columns: Sequence[str], limit: floa
         + rf"\multicolumn{{2}}{{@{{}}l}}{{\rlap{{\itshape {for_latex(COLUMNS[column])}}}}} \\"
         for k, column in enumerate(columns)
     }
-    sheet = Sheet(stubs, numbers, above)
+    sheet = Sheet(stubs, numbers, above, quartiles)
     gaps = [{row.group.gap for row in place} for place in places]
     if all(len(own) == 1 and None not in own for own in gaps) and any(own != gaps[0] for own in gaps):
         gap = Column("spectral\ngap", [f"{place[0].group.gap:.2g}" for place in places] * len(columns))
-        with_gap = Sheet([*stubs, gap], numbers, above)
+        with_gap = Sheet([*stubs, gap], numbers, above, quartiles)
         if len(_parts(with_gap, limit)) == len(_parts(sheet, limit)):
             return with_gap
     return sheet
@@ -233,15 +250,15 @@ def _cell(text: str, side: str, anchor: str) -> str:
     return rf"\begin{{tabular}}[{anchor}]{{@{{}}{side}@{{}}}}{lines}\end{{tabular}}" if "\n" in text else lines
 
 
-def _reading_aid(rows: Sequence[Row], quartiles: bool, has_best: bool) -> list[str]:
+def _reading_aid(rows: Sequence[Row], sheet: Sheet) -> list[str]:
     """One line that explains the notation in the cells, if there is any."""
     parts = []
     if any(row.costs[1:] for row in rows):
-        parts.append("Medians over seeds, with quartiles in parentheses." if quartiles else "Medians over seeds.")
+        parts.append("Medians over seeds, with quartiles in parentheses." if sheet.quartiles else "Medians over seeds.")
     if any(0 < row.reached < len(row.costs) for row in rows):
         parts.append("(k/n): k of n runs reached the target.")
-    if any(row.median("rounds") is None for row in rows):
+    if any(row.median("rounds") is None and not row.refused for row in rows):
         parts.append("A dash: the target was not reached.")
-    if has_best:
+    if any(column.heading == COLUMNS["best"] for column in sheet.numbers):
         parts.append("Best: the smallest recorded error.")
     return [" ".join(parts)] if parts else []

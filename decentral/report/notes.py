@@ -34,13 +34,19 @@ def footnotes(together: Sequence[Group]) -> list[str]:
 
 
 def cautions(rows: Sequence[Row], reasons: bool = True) -> list[str]:
-    """Return notes on results that could mislead: coinciding methods, silent runs, crashes and wrong starts.
+    """Return notes on results that could mislead: coinciding methods, silent runs, refusals, crashes and wrong starts.
 
     Args:
         rows: The rows of the table or figure.
-        reasons: Whether to quote the error of a crash.
+        reasons: Whether to quote the error of a refusal or a crash.
     """
-    return [*twins([row.group for row in rows]), *_silent(rows), *_crashes(rows, reasons), *_spoiled(rows)]
+    return [
+        *twins([row.group for row in rows]),
+        *_silent(rows),
+        *_refusals(rows, reasons),
+        *_crashes(rows, reasons),
+        *_spoiled(rows),
+    ]
 
 
 def _located(row: Row) -> str:
@@ -57,12 +63,27 @@ def _silent(rows: Sequence[Row]) -> Iterator[str]:
         yield f"{listed(at_start)} met the target at the starting point and sent no bytes for it."
 
 
+def _refusals(rows: Sequence[Row], reasons: bool) -> Iterator[str]:
+    """Name the rows with runs that were refused. The place is left out for a label that ran nowhere."""
+    started = {row.group.label for row in rows if not row.refused}
+    names_by_reason: dict[str, list[str]] = {}
+    for row in rows:
+        if refused := [run for run in row.group.runs if run.refused]:
+            name = _located(row) if row.group.label in started else row.group.label
+            if not row.refused:
+                name += f" with {len(refused)} of {len(row.costs)} seeds"
+            why = refused[0].fact("why") if reasons else "the configuration was refused"
+            names_by_reason.setdefault(why, []).append(name)
+    for why, names in names_by_reason.items():
+        yield f"{listed(names)} did not run: {why}."
+
+
 def _crashes(rows: Sequence[Row], reasons: bool) -> Iterator[str]:
     """Name the methods that crashed before the target. `sentences` names those that crashed after it."""
     for method in dict.fromkeys(row.group.method for row in rows):
         own = [row for row in rows if row.group.method == method]
         outcomes = [pair for row in own for pair in zip(row.group.runs, row.costs, strict=True)]
-        if crashed := [run for run, spent in outcomes if run.status == "failed" and not spent]:
+        if crashed := [run for run, spent in outcomes if run.status == "failed" and not spent and not run.refused]:
             why = f" ({crashed[0].fact('why', default='no reason was recorded')})" if reasons else ""
             count = f" in {len(crashed)} of {len(outcomes)} runs" if len(outcomes) > 1 else ""
             yield f"{method} crashed{count}{why}. A crash counts as a miss, but says nothing about convergence."
@@ -115,7 +136,7 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
     than `FEW` labels the notes are per method. Runs that reached the target and then failed or diverged get a note too,
     and so does each remedy for a failed run.
     """
-    missed = [row for row in rows if row.reached < len(row.costs)]
+    missed = [row for row in rows if row.reached < len(row.costs) and not row.refused]
     many = len({row.group.label for row in missed}) > FEW
     found: dict[tuple[str, bool], list[Row]] = {}
     for row in missed:

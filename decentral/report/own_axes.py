@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -14,8 +13,8 @@ from decentral.report import cost_plots, notes, plots, setting_plots, size_plots
 from decentral.report.figures import Panel, words_above
 from decentral.report.groups import groups
 from decentral.report.rows import Row, table
-from decentral.report.runs import COSTS, Run, read_runs
-from decentral.report.targets import chosen, target_text
+from decentral.report.runs import COSTS, Run, Source, as_runs
+from decentral.report.targets import chosen, shared_target, target_text
 from decentral.report.verdict import in_the_verdict
 
 if TYPE_CHECKING:
@@ -29,22 +28,25 @@ INSIDE = 6  # entries of a legend that has room inside the axes
 
 def draw(
     figure: str,
-    runs: str | os.PathLike[str] | Sequence[Run],
+    runs: Source | Iterable[Source],
     ax: Axes | Sequence[Axes],
     *,
     to: Mapping[str, float] | None = None,
     cost: str = "bytes_per_agent",
     legend: bool = True,
+    metric: str | None = None,
 ) -> list[str]:
     """Draw a figure of the report onto your own axes, in your own matplotlib style.
 
     Args:
         figure: The name of the figure's file in a report, such as "rounds", "bytes_per_agent" or "agents".
-        runs: A folder or glob pattern of runs, or the result of `read_runs`. "graph" and "split" show the first run.
+        runs: Folders or glob patterns, or results of `decentral.run` or `read_runs`.
+            "graph" and "split" show the first run.
         ax: The axes. A figure with several panels, such as the curves on several graphs, needs one for each.
         to: The target, whose first metric the curves show. By default it is that of the runs.
         cost: The cost on the y-axis of "agents", "gap" and "properties".
         legend: Whether to add a legend to the last axes.
+        metric: Another recorded metric for the curves.
 
     Returns:
         The notes for the caption. They explain the marks in the legend, and name results that would mislead.
@@ -56,16 +58,22 @@ def draw(
         raise ConfigError(unknown("figure", figure, FIGURES))
     if cost not in COSTS:
         raise ConfigError(unknown("cost", cost, COSTS))
-    found = read_runs(runs) if isinstance(runs, str | os.PathLike) else list(runs)
-    target, axes = chosen(found, to), list(np.ravel(np.array(ax, dtype=object)))
+    found = as_runs(runs)
+    levels = dict(to or shared_target(found))
+    target = chosen(found, levels)
+    if metric:
+        chosen(found, {metric: 0.0})  # refuses a metric that was not recorded
+    axes = list(np.ravel(np.array(ax, dtype=object)))
     if figure in ("graph", "split"):
         panels = [Panel("", lambda panel: _draw_setting(figure, panel, found[0]))]
         caption_notes = []
     else:
         rows = in_the_verdict(table(found, target))
-        panels = (
-            _cost_panels(figure, rows, cost, target) if figure in OF_COSTS else _curves(figure, found, rows, target)
-        )
+        if figure in OF_COSTS:
+            panels = _cost_panels(figure, [row for row in rows if not row.refused], cost, target)
+        else:
+            rows = rows if levels else plots.without_costs(rows)
+            panels = _curves(figure, found, rows, metric or next(iter(target)), levels)
         caption_notes = [*notes.footnotes([row.group for row in rows]), *notes.cautions(rows, reasons=False)]
     if len(axes) != len(panels):
         titles = "; ".join(panel.title for panel in panels if panel.title)
@@ -86,7 +94,7 @@ def draw(
     return caption_notes
 
 
-def _curves(figure: str, runs: Sequence[Run], rows: Sequence[Row], to: Mapping[str, float]) -> list[Panel]:
+def _curves(figure: str, runs: Sequence[Run], rows: Sequence[Row], metric: str, to: Mapping[str, float]) -> list[Panel]:
     labels = {row.group.runs: row.label for row in rows}
     together = [group for group in groups(runs) if group.runs in labels]
     one_place = len({group.where for group in together}) == 1
@@ -96,7 +104,7 @@ def _curves(figure: str, runs: Sequence[Run], rows: Sequence[Row], to: Mapping[s
         return plots.panels_of(together, "rounds", "consensus", to)
     overview = plots.OVERVIEW if one_place else ("bytes_per_agent",)
     axes = overview if figure == "overview" else (figure,)
-    return [panel for axis in axes for panel in plots.panels_of(together, axis, next(iter(to)), to)]
+    return [panel for axis in axes for panel in plots.panels_of(together, axis, metric, to)]
 
 
 def _cost_panels(figure: str, rows: Sequence[Row], cost: str, to: Mapping[str, float]) -> list[Panel]:

@@ -10,7 +10,7 @@ import numpy as np
 
 from decentral.report import cost_plots
 from decentral.report.figures import AXES, METRICS
-from decentral.report.groups import Group
+from decentral.report.groups import Group, value_in_words
 from decentral.report.plots import EXPECTED, thin
 from decentral.report.rows import Row
 from decentral.report.runs import COSTS, FloatArray
@@ -19,12 +19,13 @@ POINTS = 200  # of a curve, at most
 CELLS = 250_000  # numbers of all curves together, at most: a page of 600 different runs stays small
 LETTERS = METRICS | {"grad_norm_sq": "‖∇F(x̄)‖²", "gap": "F(x̄) − F*", "loss": "F(x̄)"}
 LETTERS |= {"grad_norm_sq_worst": "maxᵢ ‖∇F(xᵢ)‖²", "gap_worst": "maxᵢ F(xᵢ) − F*"}
+LETTERS |= {"distance_sq": "(1/N) Σᵢ ‖xᵢ − x*‖²", "total_error": "total error Σₖ ‖eₖ‖²"}
 
 
-def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> str:
+def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float | None]) -> str:
     """Return the data of the interactive plots as JSON that can be embedded in HTML.
 
-    `looks` has the line style of each label, from `looks_of`, and `to` is the target level of each metric.
+    `looks` has the line style of each label, from `looks_of`, and `to` is the target level of each metric, if any.
 
     Each entry of "groups" has the quartiles of its costs, its varied settings, and its curves. "x" has, for each cost, either its
     value at each of the "rounds" or a single cost per round. "y" has, for each metric, the three quartiles or the only curve, as
@@ -36,6 +37,9 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
         for name in LETTERS
         if any(np.isfinite(group.middle.trace.get(name, np.empty(0))).any() for group in groups)
     ]
+    for name in dict.fromkeys(name for group in groups for name in group.middle.own_metrics):
+        if not any((group.quartiles(name) <= 0).any() for group in groups):  # the axis is logarithmic
+            metrics.append(name)
     width = sum(2 + len(metrics) * (3 if len(group.runs) > 1 else 1) for group in groups)
     points = int(np.clip(CELLS // max(width, 1), 16, POINTS))
     metric = next(iter(to))
@@ -43,7 +47,7 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
     content = {
         "target": dict(to),
         "axes": AXES,
-        "metrics": {name: LETTERS[name] for name in metrics},
+        "metrics": {name: LETTERS.get(name, name) for name in metrics},
         "expected": EXPECTED,
         "properties": list(varied),
         "looks": {
@@ -62,7 +66,9 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
                 "method": row.group.method,
                 "where": row.group.where,
                 "set": [
-                    f"{key} = {value}" for key, value in (row.group.place | row.group.own).items() if value is not None
+                    f"{key} = {value_in_words(value)}"
+                    for key, value in (row.group.place | row.group.own).items()
+                    if value is not None
                 ],
                 "numbers": {name: values[k] for name, values in varied.items()},
                 "cost": row.spread,

@@ -20,6 +20,7 @@ from decentral.report.extras import need
 from decentral.report.figures import (
     AXES,
     COLUMN,
+    METRICS,
     PAGE,
     STYLE,
     Panel,
@@ -47,13 +48,16 @@ if TYPE_CHECKING:
 OVERVIEW = ("rounds", "bytes_per_agent", "modelled", "seconds")
 PANELS = 12  # most panels of a figure, one for each graph and problem
 FEW = 4  # most labels for which the expected rates are drawn too
-GRAPHS = 4  # most graphs and data partitions that get a figure
+GRAPHS = 12  # most graphs that get a figure
+SPLITS = 4  # most data partitions that get one
 EXPECTED = (*WORST, *WORST.values())  # metrics for which the step-size search predicts a rate
 POINTS = 4000  # of a curve; longer ones are thinned
 WIDE = 12.0  # an axis of cost is logarithmic where the methods' needs differ by more than this factor
 
 
-def pictures(runs: Sequence[Run], to: Mapping[str, float] | None = None) -> list[Picture]:
+def pictures(
+    runs: Sequence[Run], to: Mapping[str, float] | None = None, footnotes: bool = True, forecasts: bool = True
+) -> list[Picture]:
     """Draw every figure of a report: progress, cost to reach the target, consensus error, graphs and data partitions.
 
     Raises:
@@ -64,13 +68,18 @@ def pictures(runs: Sequence[Run], to: Mapping[str, float] | None = None) -> list
         raise ConfigError("nothing to draw: no run has recorded a round yet")
     target, all_groups = dict(to or {}), groups(runs)
     rows, aim = in_the_verdict(table(runs, target)), chosen(runs, target)
-    shown = {row.group.runs: row for row in rows}
+    noted = rows if target else without_costs(rows)
+    rows = [row for row in rows if not row.refused]
+    shown = {row.group.runs: row for row in noted if not row.refused}
     together = [group for group in all_groups if group.runs in shown]
     looks = looks_of(together)
     places = len({group.where for group in together})
     # a row's label counts the runs that reached the target: "LEAD (3/5)"
     curves = [replace(group, label=shown[group.runs].label) for group in together] if places == 1 else together
-    drawings = [*_progress_pictures(curves, target), *_cost_pictures(rows, looks, aim)]
+    drawings = [*_progress_pictures(curves, next(iter(aim)), target, forecasts), *_cost_pictures(rows, looks, aim)]
+    for metric in dict.fromkeys(metric for run in runs for metric in run.own_metrics):
+        figure = convergence(curves, "rounds", metric, to=target)
+        drawings.append(Picture(f"metric-{metric}", figure, f"{metric} against rounds.{_seeds_note(curves)}"))
     if any((run.trace.get("consensus", np.empty(0)) > 0).any() for run in runs):
         figure = convergence(curves, "rounds", "consensus", to=target)
         caption = "Consensus error: mean squared distance of the agents from their average."
@@ -79,10 +88,16 @@ def pictures(runs: Sequence[Run], to: Mapping[str, float] | None = None) -> list
         _remark(
             drawings, "all methods were tuned; untuned runs are drawn where they cost less, or the target was missed"
         )
-    footnotes = [*notes.footnotes(together), *notes.cautions(rows, reasons=False)]
-    for picture in drawings:
-        add_footnotes(picture.figure, footnotes)
+    if footnotes:
+        lines = [*notes.footnotes(together), *notes.cautions(noted, reasons=False)]
+        for picture in drawings:
+            add_footnotes(picture.figure, lines)
     return drawings + _setting_pictures(runs)
+
+
+def without_costs(rows: Sequence[Row]) -> list[Row]:
+    """The rows for curves without a target, whose labels and notes must not speak of reaching one."""
+    return [replace(row, costs=tuple({} for _ in row.costs)) for row in rows]
 
 
 def _tuning_needs_remark(all_groups: Sequence[Group], shown: Sequence[Group]) -> bool:
@@ -97,9 +112,10 @@ def _tuning_needs_remark(all_groups: Sequence[Group], shown: Sequence[Group]) ->
     return any(group not in tuned or group.method not in also_untuned for group in shown)
 
 
-def _progress_pictures(curves: Sequence[Group], target: Mapping[str, float]) -> list[Picture]:
-    """Draw the target's first metric in an overview, and against each cost."""
-    metric = next(iter(target), "grad_norm_sq")
+def _progress_pictures(
+    curves: Sequence[Group], metric: str, target: Mapping[str, float], forecasts: bool
+) -> list[Picture]:
+    """Draw a metric in an overview, and against each cost."""
     what = {
         "grad_norm_sq": "squared norm of the gradient at the average iterate",
         "grad_norm_sq_worst": "squared norm of the gradient at the worst agent's model",
@@ -114,9 +130,10 @@ def _progress_pictures(curves: Sequence[Group], target: Mapping[str, float]) -> 
         if places > 1 and axis.startswith("bytes"):  # the overview has it
             continue
         caption = f"Progress against {label}.{seeds_note}"
-        if _expects(curves, axis, metric):
+        if forecasts and _expects(curves, axis, metric):
             caption += " Thin dashed lines: rates predicted by the step-size search."
-        drawings.append(Picture(axis, convergence(curves, axis, metric, to=target), caption + panels_note))
+        figure = convergence(curves, axis, metric, to=target, forecasts=forecasts)
+        drawings.append(Picture(axis, figure, caption + panels_note))
     return drawings
 
 
@@ -149,16 +166,28 @@ def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], target: Ma
 
 
 def _setting_pictures(runs: Sequence[Run]) -> list[Picture]:
-    """Draw the distinct graphs and data partitions of the runs, at most `GRAPHS` of each."""
+    """Draw the distinct graphs and data partitions of the runs, each for one seed."""
+    graphs = _examples([run for run in runs if setting_plots.graph_facts(run)], ("graph.",), "graph.topology")
+    splits = _examples([run for run in runs if setting_plots.split_facts(run)], ("data.",), "data.split")
     drawings = []
-    for name, draw, facts, describe in (
-        ("graph", setting_plots.graph, setting_plots.graph_facts, setting_plots.graph_caption),
-        ("split", setting_plots.split, setting_plots.split_facts, setting_plots.split_caption),
+    for name, examples, draw, describe in (
+        ("graph", graphs[:GRAPHS], setting_plots.graph, setting_plots.graph_caption),
+        ("split", splits[:SPLITS], setting_plots.split, setting_plots.split_caption),
     ):
-        different = {repr(facts(run)): run for run in reversed(runs) if facts(run)}
-        for k, run in enumerate(list(reversed(different.values()))[:GRAPHS], start=1):
+        for k, run in enumerate(examples, start=1):
             drawings.append(Picture(name if k == 1 else f"{name}-{k}", draw(run), describe(run)))
     return drawings
+
+
+def _examples(runs: Sequence[Run], prefixes: tuple[str, ...], kind: str) -> list[Run]:
+    """One run for each size and each value of the keys with these prefixes. The values of `kind` take turns."""
+    by_kind: dict[str, dict[str, Run]] = {}
+    for run in runs:
+        keys = [key for key in run.settings if key.startswith(prefixes) and not key.endswith((".seed", ".weights"))]
+        setting = repr((run.fact("graph", "agents"), {key: run.settings[key] for key in sorted(keys)}))
+        by_kind.setdefault(str(run.settings.get(kind)), {}).setdefault(setting, run)
+    turns = itertools.zip_longest(*(same.values() for same in by_kind.values()))
+    return [run for turn in turns for run in turn if run is not None]
 
 
 def _remark(drawings: Sequence[Picture], words: str) -> None:
@@ -176,6 +205,7 @@ def convergence(
     metric: str = "grad_norm_sq",
     *,
     to: Mapping[str, float] | None = None,
+    forecasts: bool = True,
 ) -> Figure:
     """Draw a metric against a cost: in one panel a column wide, or in a small panel for each graph and problem."""
     if axis not in AXES:
@@ -190,27 +220,46 @@ def convergence(
     rows, width = math.ceil(len(places) / columns), COLUMN if len(places) == 1 else PAGE
     with styled():
         figure = blank(width, (2.35 if rows == 1 else 0.5 + 1.6 * rows) + 0.155 * legend_rows(looks, width))
-        panels = figure.subplots(rows, columns, sharey=True, squeeze=False)
+        frame = figure if len(places) == 1 else figure.add_subfigure(figure.add_gridspec()[0])  # above the legend
+        panels = frame.subplots(rows, columns, sharey=True, squeeze=False)
         handles: list[Any] = []
         curves = [[_curve(group, axis, metric) for group in place] for place in places]
         wide = any(_extent(*pair, to or {}, metric)[1] for pair in zip(places, curves, strict=True))
+        scale = [y[1] for found in curves for _, y in found]
         for k, (panel, place) in enumerate(itertools.zip_longest(panels.flat, places)):
             if place is None:
                 panel.set_visible(False)
                 continue
-            handles += _draw(panel, place, curves[k], looks, axis, metric, to or {}, wide)
-            if _expects(together, axis, metric):
+            handles += _draw(panel, place, curves[k], looks, axis, metric, to or {}, wide, scale)
+            if forecasts and _expects(together, axis, metric):
                 handles += _draw_expected(panel, place, looks, metric)
             if len(places) > 1:
-                panel.set_title(words_above(place[0].where), pad=3)
-                if k + columns < len(places):  # the panel below has the same
-                    panel.set_xlabel("")
-                if panel.get_xscale() == "linear":
-                    panel.locator_params(axis="x", nbins=4)
-        for panel in panels[:, 0]:
-            panel.set_ylabel(metric_label(metric))
+                panel.set_title(words_above(place[0].where, (width - 0.7) / columns), pad=3)
+                panel.set_xlabel("")
+                _thin_ticks(panel, 7 - columns)
+        if len(places) == 1:
+            panels[0, 0].set_ylabel(metric_label(metric))
+        else:
+            frame.supxlabel(_cost_label(drawn, axis), fontsize=STYLE["axes.labelsize"])
+            frame.supylabel(metric_label(metric), fontsize=STYLE["axes.labelsize"])
         legend(figure, handles, width, title=_of_seeds(together))
     return figure
+
+
+def _thin_ticks(panel: Axes, most: int) -> None:
+    """Divide the x-axis of a small panel into at most about so many intervals."""
+    if panel.get_xscale() == "linear":
+        panel.locator_params(axis="x", nbins=most)
+    else:
+        panel.locator_params(axis="x", numticks=most + 1)
+        panel.tick_params(axis="x", which="minor", labelbottom=False)
+
+
+def _cost_label(together: Sequence[Group], axis: str) -> str:
+    """The name of a cost, with the model of the time if all groups share it."""
+    models = {in_words(group.middle) for group in together if group.middle.rows} if axis == "modelled" else set()
+    model = models.pop() if len(models) == 1 else ""
+    return f"{AXES[axis]} ({model})" if model else AXES[axis]
 
 
 def _grid(places: list[list[Group]]) -> tuple[list[list[Group]], int]:
@@ -294,15 +343,18 @@ def _draw(
     metric: str,
     to: Mapping[str, float],
     wide: bool = False,
+    scale: Sequence[FloatArray] = (),
 ) -> list[Any]:
     """Draw the curves `found` and the target, and return a legend handle for each group, even one without a curve.
 
     With `wide`, the x-axis is logarithmic to match other panels, even if these curves do not need it.
+    `scale` has the curves of all panels that share the y-axis.
     """
     right, logarithmic = _extent(together, found, to, metric)
     logarithmic |= wide
-    share = metric.startswith(("error_rate", "test_error"))  # an error rate does not fall by orders of magnitude
-    panel.set_yscale("linear" if share else "log")
+    scale = scale or [y[1] for _, y in found]
+    linear = _is_linear(metric, np.concatenate(scale))
+    panel.set_yscale("linear" if linear else "log")
     if logarithmic:
         panel.set_xscale("log")
     handles = []
@@ -317,30 +369,39 @@ def _draw(
             panel.fill_between(
                 x[kept], y[0, kept], y[2, kept], color=look["color"], alpha=0.18, linewidth=0, zorder=1.5
             )
-    _format_y_axis(panel, [y[1] for _, y in found], to.get(metric), share)
+    _format_y_axis(panel, scale, to.get(metric), linear)
     _format_x_axis(panel, [x for x, _ in found], axis, right, logarithmic)
-    model = in_words(together[0].middle) if axis == "modelled" else ""
-    panel.set_xlabel(f"{AXES[axis]} ({model})" if model else AXES[axis])
+    panel.set_xlabel(_cost_label(together, axis))
     return handles
 
 
-def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], level: float | None, share: bool) -> None:
-    """Set the limits and ticks of the metric's axis, and draw the target's level. A `share` has a linear axis."""
+def _is_linear(metric: str, values: FloatArray) -> bool:
+    """Whether a metric has a linear axis: an error rate, or a loss or a user's metric that spans less than a decade."""
+    if (metric in METRICS and "loss" not in metric) or not values.size:
+        return metric.startswith(("error_rate", "test_error"))
+    return bool(values.min() <= 0 or values.max() < 10 * values.min())
+
+
+def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], level: float | None, linear: bool) -> None:
+    """Set the limits and ticks of the metric's axis, and draw the target's level."""
     ticker = need("matplotlib.ticker", "a figure")
     shown = [y for y in curves if len(y)]
-    if shown:
+    if shown and linear:
+        values = np.concatenate([[0.0], *shown])
+        panel.set_ylim(1.05 * values.min(), 1.05 * values.max() if values.any() else 1)
+    elif shown:
         low, start = min(float(y.min()) for y in shown), max(float(y[0]) for y in shown)
         top = min(max(float(y.max()) for y in shown), 1e4 * start)  # one that diverges does not set the scale
         bottom = max(low / 4, SMALLEST)
         if level:  # room for a word below the line
             bottom = min(bottom, level * min(level / start, 1e-2) ** 0.17)
-        panel.set_ylim(*(0, 1.05 * top) if share else (bottom, max(4 * top, 100 * bottom)))
+        panel.set_ylim(bottom, max(4 * top, 100 * bottom))
     if level and shown:
         panel.axhline(level, color="0.35", linewidth=0.7, dashes=(4, 3), zorder=1)
         panel.annotate(f"target {level:g}", (1, level), (-1, -2.5), xycoords=("axes fraction", "data"),
                        textcoords="offset points", ha="right", va="top", fontsize=6.5, color="0.35", zorder=2.4,
                        bbox={"facecolor": "white", "alpha": 0.8, "linewidth": 0, "pad": 0.5})  # fmt: skip
-    if not share:
+    if not linear:
         decades = math.log10(panel.get_ylim()[1] / panel.get_ylim()[0])
         stride = max(1, 2 * round(decades / 14))
         panel.yaxis.set_major_locator(ticker.LogLocator(base=10.0**stride, numticks=20))
@@ -403,6 +464,8 @@ def _curve(group: Group, axis: str, metric: str) -> tuple[FloatArray, FloatArray
     x, y = group.along(axis), group.quartiles(metric)
     finite = np.isfinite(x) & np.isfinite(y[1])
     x, y = x[finite], y[:, finite]
+    if metric in group.middle.own_metrics:
+        return x, y
     begun = np.logical_or.accumulate(y[1] > SMALLEST)
     return x[begun], y[:, begun]
 
@@ -413,7 +476,8 @@ def _extent(
     """Return the right limit of the x-axis, and whether that axis is logarithmic.
 
     The axis ends shortly after the slowest successful method has reached the target and is within a factor of ten of its best
-    value. Otherwise a method that misses the target would squeeze the others into a corner.
+    value. Otherwise a method that misses the target would squeeze the others into a corner. Without a target, and
+    for a user's metric, the curves are shown whole.
     """
     curves, level = [(x, y[1]) for x, y in found], to.get(metric)
     ends = [
@@ -423,6 +487,6 @@ def _extent(
     ]
     last = max((float(x[-1]) for x, _ in curves if len(x)), default=0.0)
     positive = [end for end in ends if end > 0]
-    if not positive:
+    if not positive or metric not in METRICS:
         return last, False
-    return min(1.02 * last, 1.25 * max(positive)), max(positive) > WIDE * min(positive)
+    return min(1.02 * last, 1.25 * max(positive)) if to else last, max(positive) > WIDE * min(positive)

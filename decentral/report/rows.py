@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -12,11 +12,11 @@ import numpy as np
 
 from decentral.errors import ConfigError, unknown
 from decentral.report.groups import Group, groups
-from decentral.report.runs import COSTS, Run
+from decentral.report.runs import COSTS, Run, Source, as_runs
 from decentral.report.targets import chosen, finite
 from decentral.report.tidy import spent
 
-SORTS = (*COSTS, "bytes", "best")
+SORTS = (*COSTS, "bytes", "best", "study")
 MORE = 1e200  # stands for the cost of a run that did not reach the target: more than that of any other
 
 
@@ -43,6 +43,11 @@ class Row:
         return sum(map(bool, self.costs))
 
     @property
+    def refused(self) -> bool:
+        """Whether none of the runs was allowed to start."""
+        return all(run.refused for run in self.group.runs)
+
+    @property
     def label(self) -> str:
         """The label of the group, followed by a count such as "(3/5)" if only some of its runs reached the target."""
         if 0 < self.reached < len(self.costs):
@@ -51,8 +56,8 @@ class Row:
 
     @property
     def told(self) -> list[tuple[Run, dict[str, Any]]]:
-        """The pairs of a run and its costs, without runs that are interrupted or still running before the target."""
-        pairs = zip(self.group.runs, self.costs, strict=True)
+        """The pairs of a run and its costs, without runs that were refused, or stopped or still run before the target."""
+        pairs = [pair for pair in zip(self.group.runs, self.costs, strict=True) if not pair[0].refused]
         return [(run, spent) for run, spent in pairs if spent or run.status not in ("interrupted", "running")]
 
     @cached_property
@@ -74,13 +79,13 @@ class Row:
         return self.spread[cost][1]
 
 
-def table(runs: Sequence[Run], to: Mapping[str, float] | None = None, *, sort: str = "rounds") -> list[Row]:
+def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None, *, sort: str = "rounds") -> list[Row]:
     """Return one row for each group of runs that differ only in their seeds, with its costs to reach the target.
 
     Args:
-        runs: The result of `read_runs`.
+        runs: Run folders, or results of `decentral.run` or `read_runs`.
         to: The level of each metric, all to be reached in the same round. By default it is the target of the runs.
-        sort: The cost by which the rows are sorted.
+        sort: The cost by which the rows are sorted, or "study" for the order of the runs.
 
     Returns:
         For each graph and problem, first the rows that reached the target, by cost, and then the others, by error.
@@ -90,6 +95,7 @@ def table(runs: Sequence[Run], to: Mapping[str, float] | None = None, *, sort: s
     """
     if sort not in SORTS:
         raise ConfigError(unknown("sort", sort, SORTS))
+    runs = as_runs(runs)
     cost, target = {"bytes": "bytes_per_agent"}.get(sort, sort), chosen(runs, to)
     rows = []
     for group in groups(runs):
@@ -98,6 +104,8 @@ def table(runs: Sequence[Run], to: Mapping[str, float] | None = None, *, sort: s
         rows.append(Row(group, spendings, float(np.median(best)) if best else None))
 
     def order(row: Row) -> tuple[bool, float, float]:
+        if sort == "study":
+            return False, row.group.position, 0.0
         needed, best = row.median("rounds"), np.inf if row.best is None else row.best
         value = best if needed is None or cost == "best" else row.median(cost)
         return needed is None, best if value is None else value, best

@@ -5,9 +5,10 @@ from __future__ import annotations
 import glob
 import json
 import os
+import re
 import tomllib
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
@@ -19,7 +20,7 @@ from numpy.typing import NDArray
 
 from decentral import estimators, formats
 from decentral.errors import BEGAN_AGAIN, ConfigError, nearest, unknown
-from decentral.experiment import marks, shell, wrong_start
+from decentral.experiment import marks, own_metrics, shell, wrong_start
 from decentral.experiment.records import DONE, load_record, read_trace
 from decentral.experiment.samples import freedoms_of
 
@@ -172,6 +173,22 @@ class Run:
         return str(self.fact("status", default="running"))
 
     @property
+    def refused(self) -> bool:
+        """Whether the run never started, because its configuration was not accepted."""
+        crashed = re.match(r"[A-Z]\w+: |its process ", self.fact("why", default=""))  # for records without the key
+        return self.status == "failed" and not self.rows and bool(self.fact("refused", default=not crashed))
+
+    @property
+    def own_metrics(self) -> list[str]:
+        """The columns of the trace that a user's functions computed."""
+        return list(own_metrics.by_column(self.settings.get("record.metrics", ())))
+
+    @property
+    def schedule(self) -> dict[str, Any]:
+        """The `settings` of the table [schedule]."""
+        return {key: value for key, value in self.settings.items() if key.startswith("schedule.")}
+
+    @property
     def rows(self) -> int:
         """How many rounds are recorded."""
         return len(self.trace["round"])
@@ -217,6 +234,21 @@ class Run:
         raise ConfigError(unknown("axis", axis, COSTS))
 
 
+Source = Run | str | os.PathLike[str]
+"""A run, the outcome of `decentral.run`, or a place for `read_runs`."""
+
+
+def as_runs(given: Source | Iterable[Source]) -> list[Run]:
+    """Return the runs of one source or of several, in their order."""
+    sources = list(given) if isinstance(given, Iterable) and not isinstance(given, str) else [given]
+    runs = []
+    for source in sources:
+        if not isinstance(source, Run | str | os.PathLike):
+            raise ConfigError(f"got {type(source).__name__} as a run: give results of decentral.run, or run folders")
+        runs += [source] if isinstance(source, Run) else read_runs(source)
+    return runs
+
+
 def title_of(runs: Sequence[Run]) -> str:
     """One `Run.title` for runs of a method, such as seeds for which "auto" chose different numbers."""
     return marks.title(runs[0].label, marks.mark(run.described for run in runs))
@@ -243,7 +275,7 @@ def read_runs(*places: str | os.PathLike[str]) -> list[Run]:
         else:
             candidates = [Path(match) for match in glob.glob(str(place), recursive=True)]
         found = [Run.read(folder) for candidate in candidates for folder in find_runs(candidate)]
-        listed = all((candidate / LISTED).is_file() for candidate in candidates)
+        listed = all((run.folder.parent / LISTED).is_file() and run.folder not in candidates for run in found)
         beside = path.is_file() and not (path.parent / "run.json").is_file()  # a figure that matches results/demo/*
         if not found and not beside and not (path / "report.html").is_file():
             raise ConfigError(_no_run_folder(path))

@@ -47,7 +47,7 @@ def draw_graph(panel: Axes, run: Run) -> None:
     collections = need("matplotlib.collections", "a figure")
     alpha = min(1.0, max(0.4, 60 / max(len(edges), 1)))
     panel.add_collection(collections.LineCollection(ends, colors="0.45", linewidths=0.8, alpha=alpha, zorder=1))
-    size = float(np.clip(6000 / agents, 12, 300))
+    size = float(np.clip(3600 / agents, 12, 300))
     shares = 100 * np.array(samples) / max(sum(samples), 1)
     uneven = bool(shares.max() > 1.005 * shares.min())
     # the light part of the map, on which black text stays legible

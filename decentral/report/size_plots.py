@@ -24,7 +24,7 @@ from decentral.report.figures import (
     looks_of,
     styled,
 )
-from decentral.report.groups import SETTING
+from decentral.report.groups import SETTING, settings_text
 from decentral.report.rows import Row
 
 if TYPE_CHECKING:
@@ -57,10 +57,11 @@ def lines_of(rows: Sequence[Row]) -> list[Line]:
         family = {key: value for key, value in settings.items() if key.partition(".")[0] in SETTING}
         own = {key: value for key, value in settings.items() if key not in family}
         family = {key: value for key, value in family.items() if (_topology(row), key) not in following}
-        words = cost_plots.settings_text(own | {"folder.name": row.group.folder})
+        words = settings_text(own | {"folder.name": row.group.folder})
         method = marks.short(row.group.method, cost_plots.shared_mark(rows, row, own), words)
-        found.setdefault((method, cost_plots.settings_text(family)), []).append(row)
-    lines = [Line(method, family, same) for (method, family), same in sorted(found.items())]
+        found.setdefault((method, settings_text(family)), []).append(row)
+    lines = [Line(method, family, same) for (method, family), same in found.items()]
+    lines.sort(key=lambda line: min(row.group.position for row in line.rows))
     return lines if any(len({_agents(row) for row in line.rows}) > 1 for line in lines) else []
 
 
@@ -131,15 +132,26 @@ def draw(panel: Axes, lines: Sequence[Line], cost: str) -> list[Any]:
     return handles
 
 
+def _legend_looks(lines: Sequence[Line]) -> dict[str, dict[str, Any]]:
+    """The entries of the legend: the lines, or if that is shorter, the methods' colors and the families' markers."""
+    looks = _looks(lines)
+    short = {line.method: {"color": looks[line.label]["color"], "linewidth": 4} for line in lines}
+    short |= {line.family or "default": looks[line.label] | {"color": "0.3", "markersize": 4} for line in lines}
+    if len(short) >= len(looks):
+        return looks
+    return {name: look | {"label": for_matplotlib(name)} for name, look in short.items()}
+
+
 def figure(rows: Sequence[Row], to: Mapping[str, float]) -> Figure | None:
     """Bytes and rounds against the number of agents. It is None if the size does not vary or no run reached the target."""
     lines, costs = lines_of(rows), ("bytes_per_agent", "rounds")
     if any(all(row.median(cost) is None for line in lines for row in line.rows) for cost in costs):
         return None
+    entries = _legend_looks(lines)
     with styled():
-        drawn = blank(PAGE, 3.1 + 0.155 * legend_rows(_looks(lines), PAGE))
+        drawn = blank(PAGE, 3.1 + 0.155 * legend_rows(entries, PAGE))
         for panel, cost in zip(drawn.subplots(1, 2), costs, strict=True):
-            handles = draw(panel, lines, cost)
+            draw(panel, lines, cost)
         drawn.suptitle(cost_plots.heading(rows, to, PAGE), fontsize=7)
-        legend(drawn, handles, PAGE)
+        legend(drawn, [panel.plot([], [], **look)[0] for look in entries.values()], PAGE)
     return drawn

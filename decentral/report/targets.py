@@ -12,7 +12,7 @@ from decentral.experiment.records import without_old_advice
 from decentral.report.runs import FloatArray, Run
 
 DEFAULT_TARGET = {"grad_norm_sq": 1e-10}
-OTHER_METRICS = ("gap", "test_error", "test_loss", "loss", "error_rate", *WORST.values(), "consensus")
+OTHER_METRICS = ("gap", "distance_sq", "test_error", "test_loss", "loss", "error_rate", *WORST.values(), "consensus")
 GROWN = 100.0
 """Growth of a metric that indicates an instability. Noise around an error floor stays below it."""
 
@@ -59,21 +59,28 @@ def common_target(runs: Sequence[Run]) -> dict[str, float]:
     If the runs share no target, the result is `DEFAULT_TARGET`. If no run recorded its metric, the result is a level
     of another metric that all runs reach.
     """
+    return shared_target(runs) or _reached_by_all([run for run in runs if run.rows])
+
+
+def shared_target(runs: Sequence[Run]) -> dict[str, float]:
+    """Return the target that the runs were given, or {} if they share none."""
     targets = [target for run in runs if (target := run.fact("target"))]
     metrics = [metric for metric in targets[0] if all(metric in target for target in targets)] if targets else []
-    loosest = {metric: max(float(target[metric]) for target in targets) for metric in metrics}
-    return loosest or _reached_by_all(runs)
+    return {metric: max(float(target[metric]) for target in targets) for metric in metrics}
 
 
 def _reached_by_all(runs: Sequence[Run]) -> dict[str, float]:
-    for metric in (*DEFAULT_TARGET, *OTHER_METRICS):
+    own = [metric for run in runs[:1] for metric in run.own_metrics]
+    for metric in (*DEFAULT_TARGET, *OTHER_METRICS, *own):
         found = [values[values > 0] for values in (finite(run, metric) for run in runs)]
         if metric in DEFAULT_TARGET and any(map(len, found)):
             break
         if found and all(map(len, found)):
             level = max(float(values.min()) for values in found)
             digit = 10.0 ** np.floor(np.log10(level))
-            return {metric: float(f"{np.ceil(level / digit) * digit:.0e}")}  # rounded up to a digit
+            if np.ceil(level / digit) * digit >= min(values[0] for values in found):  # a start would meet it
+                digit /= 1000
+            return {metric: float(f"{np.ceil(level / digit) * digit:.3e}")}  # rounded up
     return dict(DEFAULT_TARGET)
 
 
@@ -121,10 +128,10 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
     values = finite(run, worst)
     named = f" of {worst}" if len(target) > 1 else ""
     missing = [metric for metric in target if metric not in run.trace]
+    if not run.rows and run.status == "failed":
+        return f"{'refused' if run.refused else 'failed'}: {run.fact('why')}"
     if missing:
         return f"{missing[0]} was not recorded"
-    if not run.rows and run.status == "failed":
-        return f"failed: {run.fact('why')}"
     if not values.size:
         return "no round recorded" if not run.rows else f"{worst} was never finite"
     # with several metrics the minimum misleads: consensus is best in round 0 if all agents start alike
@@ -132,7 +139,9 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
     rounds = "1 round" if run.rounds == 1 else f"{run.rounds:,} rounds"
     match run.status:
         case "diverged" | "failed":
-            return f"{run.status} after {rounds}: {without_old_advice(str(run.fact('why', default=best)))}"
+            why = without_old_advice(str(run.fact("why", default=best)))
+            why = why.removeprefix(f"round {run.rounds}: ").removesuffix(": the method diverged")
+            return f"{run.status} after {rounds}: {why}"
         case "running":
             return f"still running, {rounds} so far: {best}"
         case "interrupted":

@@ -13,7 +13,7 @@ DIFFUSIONS = ("lead", "cedas", "cold", "nids", "exact-diffusion")
 """Special cases of one recursion, as tests/reductions shows."""
 SHAPE = {"local_steps": 1, "momentum": 0.0, "dual_step": 1.0, "decay": 0.0}
 """The parameters that change this recursion, with their values in a method that lacks them."""
-METRICS = ("grad_norm_sq", "grad_norm_sq_worst", "gap", "loss", "consensus")
+METRICS = ("grad_norm_sq", "grad_norm_sq_worst", "gap", "loss", "consensus", "distance_sq")
 LEAST_ROWS = 5
 """Shorter curves may agree by chance."""
 
@@ -80,8 +80,9 @@ def _recursion(run: Run) -> tuple[object, ...] | None:
     return compressor, parameters.get("estimator"), *shape
 
 
-def _steps(run: Run) -> tuple[float, ...]:
-    return run.fact("parameters", "step_size"), run.fact("parameters", "mixing_step"), _reference_step(run)
+def _steps(run: Run) -> tuple[object, ...]:
+    steps = run.fact("parameters", "step_size"), run.fact("parameters", "mixing_step")
+    return *steps, _reference_step(run), repr(run.schedule)
 
 
 def _warm_start(run: Run) -> bool:

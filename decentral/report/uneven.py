@@ -102,6 +102,8 @@ def _only(methods: Methods, has: Callable[[Run], bool]) -> list[str]:
 
 def _freedoms(methods: Methods) -> Iterator[tuple[str, str]]:
     """Yield a topic and a note for each advantage that only some methods had, such as momentum or tuning."""
+    if scheduled := _only(methods, lambda run: bool(run.schedule)):
+        yield "schedule", f"only {listed(scheduled)} used a step-size schedule"
     known = {name: runs for name, runs in methods.items() if all(run.freedoms is not None for run in runs)}
     used: dict[tuple[str, ...], list[str]] = {}
     for freedom in sorted({one for runs in known.values() for run in runs for one in run.freedoms or ()}):

@@ -106,6 +106,10 @@ class Outcome:
     expected: float | None = None
     lost: list[int] = field(default_factory=list)
 
+    def __fspath__(self) -> str:
+        """An outcome can be given wherever a run folder is expected."""
+        return str(self.folder)
+
     @property
     def exit_status(self) -> int:
         """The exit status of the command line for this result.

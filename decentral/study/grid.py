@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import math
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -48,6 +49,8 @@ from decentral.report.runs import LISTED, STUDY, check_study, read_runs
 from decentral.report.tidy import tidy, to_csv
 from decentral.runner.prepare import setup
 
+MOST_RUNS = 100_000
+
 
 class StudyTable(Struct, frozen=True):
     """The table [study].
@@ -68,10 +71,11 @@ class StudyTable(Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Planned:
-    """A run of a study, with the values of its varied keys and its complete configuration."""
+    """A run of a study, with the values of its varied keys, its configuration, and its position in the file."""
 
     varied: dict[str, Any]
     experiment: Experiment
+    position: int = 0
 
 
 @dataclass(frozen=True)
@@ -85,6 +89,11 @@ class Study:
 
     folder: Path
     runs: list[Planned]
+
+    @property
+    def folders(self) -> list[Path]:
+        """The run folders in the order of the study's file, which tables and figures keep."""
+        return [run.experiment.folder for run in sorted(self.runs, key=lambda run: run.position)]
 
 
 def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
@@ -106,6 +115,7 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
         single = shell.command("run", path)
         raise ConfigError(f'{path} has no table [study]; to run a single configuration, use "{single}"')
     study = construct(StudyTable, table, "study")
+    _check_size(study)
     base = read(path.parent / study.base) if study.base else tables
     file_overrides = list(_leaves(tables)) if study.base else []
     given = {key: values[0] for key, values in _leaves(study.vary) if isinstance(values, list) and values}
@@ -126,9 +136,8 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
             experiment = with_samples(experiment, study.samples_per_round, "study.samples_per_round")
         name = varied.pop("name", str(experiment.algorithm["name"]).rpartition(":")[2])
         experiment = replace(experiment, name=name, out=str(first.folder.parent / first.name))
-        runs.setdefault(
-            experiment.digest, Planned(varied, experiment)
-        )  # an uncompressed method is the same for all bits
+        # an uncompressed method is the same for all bits
+        runs.setdefault(experiment.digest, Planned(varied, experiment, len(runs)))
     for run in runs.values():  # report a misspelled name before any run starts
         topologies.refuse_unknown(run.experiment.graph.topology)
         if name := run.experiment.data.get("name"):
@@ -136,6 +145,22 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
     _check_labels([run.experiment for run in runs.values()])
     ordered = sorted(runs.values(), key=lambda run: run.experiment.setting)
     return Study(first.folder.parent / first.name, ordered)
+
+
+def _check_size(study: StudyTable) -> None:
+    """Refuse a study with too many runs, without listing them."""
+    factors = {"seeds": study.seeds if isinstance(study.seeds, int) else len(study.seeds)}
+    factors["cases"] = max(len(study.cases), 1)
+    for key, values in _leaves(study.vary):
+        if isinstance(values, list) and key != "algorithm.label":
+            factors[f"values of {key}"] = len(values)
+    runs = math.prod(factors.values())
+    if runs > MOST_RUNS:
+        product = " x ".join(f"{count:,} {what}" for what, count in factors.items() if count > 1)
+        raise ConfigError(
+            f"the study has {runs:,} runs ({product}), and at most {MOST_RUNS:,} are allowed: vary less, or split it. "
+            "study.seeds is a number of seeds, and study.seeds = [7] chooses one"
+        )
 
 
 def _check_labels(experiments: Sequence[Experiment]) -> None:
@@ -254,7 +279,7 @@ def begin(study: Study) -> int:
     for run in study.runs:
         read_record(run.experiment.folder)  # refuses a newer format before any worker meets it
         relabel(run.experiment)
-    names = [run.experiment.folder.name for run in study.runs]
+    names = [folder.name for folder in study.folders]
     write_text(study.folder / STUDY, json.dumps(formats.stamp("study")) + "\n")
     write_text(study.folder / LISTED, "\n".join(names) + "\n")
     return sum(path.parent.name not in names for path in study.folder.glob("*/run.json"))
@@ -262,7 +287,7 @@ def begin(study: Study) -> int:
 
 def summary(study: Study) -> Counter[str]:
     """Write study.csv, with a row per existing run. Returns notes, such as reasons of failure, with their numbers of runs."""
-    folders = [run.experiment.folder for run in study.runs if (run.experiment.folder / "run.json").exists()]
+    folders = [folder for folder in study.folders if (folder / "run.json").exists()]
     if not folders:
         return Counter()
     runs = read_runs(*folders)

@@ -26,6 +26,7 @@ from decentral.logs import byte_text
 from decentral.neighborhood.ranks import Ranks, kernel_threads
 from decentral.report.compare import number
 from decentral.report.groups import TUNED
+from decentral.study.grid import MOST_RUNS
 from decentral.study.trials import Trial, Tuning
 from decentral.study.workers import take_turn, worker
 
@@ -78,6 +79,8 @@ def tune(
     Raises:
         ConfigError: If an argument is invalid, or a method has nothing to tune.
     """
+    if trials > MOST_RUNS:
+        raise ConfigError(f"--trials {trials}: give at most {MOST_RUNS:,}")
     if goal not in (*COSTS, *METRICS):
         raise ConfigError(unknown("goal", goal, (*COSTS, *METRICS)))
     for name, given, least in (

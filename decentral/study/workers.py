@@ -60,6 +60,7 @@ def work_off(
         The signal that stopped the work, or 0, and the final counts by status.
     """
     begun = now()
+    workers = min(workers, len(runs))
     current_run = multiprocessing.get_context("fork").Array("i", workers, lock=False)
     stopped: list[int] = []
 
@@ -112,7 +113,7 @@ def _death(status: int) -> str:
 
 
 def over(e: Experiment, begun: str) -> str:
-    """Return the final status of a run, or "" if it must be executed.
+    """Return the final status of a run, "refused", or "" if it must be executed.
 
     A run must be executed if it has not ended, or if it ended before the time `begun` and had failed, used fallback data, or
     has damaged files.
@@ -121,18 +122,19 @@ def over(e: Experiment, begun: str) -> str:
     status = str(record.get("status", ""))
     ended_since = str(record.get("end") or "") >= begun
     if status == "failed" and ended_since:
-        return status
+        return "refused" if record.get("refused") else status
     return status if status in DONE and (ended_since or done(e)) else ""
 
 
-def fail(e: Experiment, why: str) -> None:
+def fail(e: Experiment, why: str, refused: bool = False) -> None:
     """Record in run.json that a run failed and why, unless another worker holds its lock."""
     lock = Lock(e.folder)
     with suppress(ConfigError, OSError):
         lock.take()
         write_text(e.folder / "config.toml", tomli_w.dumps(e.table()))
         facts = {"format": FORMATS["run folder"], "name": e.name, "label": e.method()[0].label, "start": now()}
-        write_record(e.folder, facts | (read_record(e.folder) or {}) | {"status": "failed", "why": why, "end": now()})
+        ending = {"status": "failed", "why": why, "refused": refused, "end": now()}
+        write_record(e.folder, facts | (read_record(e.folder) or {}) | ending)
     lock.release()
 
 
@@ -205,7 +207,10 @@ def _execute(e: Experiment, begun: str) -> None:
         outcome = continued(e)
     except (Exception, SystemExit) as error:
         if not over(e, begun) and not busy(e.folder):  # otherwise another worker took it first
-            fail(e, str(error) if isinstance(error, DecentralError) else import_failure(error, ""))
+            if isinstance(error, DecentralError):
+                fail(e, str(error), refused=not (e.folder / "trace.csv").exists())
+            else:
+                fail(e, import_failure(error, ""))
         return
     if outcome.status == "interrupted":
         sys.exit(outcome.exit_status)

@@ -57,8 +57,8 @@ def test_a_study_has_its_methods_as_columns(sizes):
     rows = table(sizes)
     rounds = {row.group.label: f"{row.median('rounds'):.0f}" for row in rows}
     text = latex(rows, TO, ["rounds"])
-    assert "& DPDC & LEAD \\\\" in text and "bytes" not in text
-    assert text.count(f"& {rounds['DPDC']} & {rounds['LEAD']} \\\\") == 6
+    assert "& LEAD & DPDC \\\\" in text and "bytes" not in text
+    assert text.count(f"& {rounds['LEAD']} & {rounds['DPDC']} \\\\") == 6
     assert "method & rounds \\\\" in latex(rows, TO, ["rounds"], methods="rows")
 
 
@@ -113,11 +113,11 @@ def test_each_method_and_family_has_a_line_over_the_agents(sizes):
     panel = Figure().add_subplot()
     assert draw("agents", sizes, panel) == []
     labels = [text.get_text() for text in panel.get_legend().get_texts()]
-    assert labels == ["DPDC, ring", "DPDC, star", "LEAD, ring", "LEAD, star"]
+    assert labels == ["LEAD, ring", "DPDC, ring", "LEAD, star", "DPDC, star"]
     lines = [line for line in panel.lines if line.get_label() in labels]
     assert len({line.get_linewidth() for line in lines}) == 1
     spent = {row.group.runs[0].settings["graph.agents"]: row for row in table(sizes) if row.group.label == "LEAD"}
-    assert lines[2].get_xydata().tolist() == [[n, spent[n].median("bytes_per_agent")] for n in (4, 8, 16)]
+    assert lines[0].get_xydata().tolist() == [[n, spent[n].median("bytes_per_agent")] for n in (4, 8, 16)]
 
 
 def test_parameters_make_a_family_unless_they_follow_the_size(made):
