@@ -29,9 +29,7 @@ SYNONYMS = {
     "logistic": "logreg logistic-regression",
 }
 """Other names under which the literature knows a component, or a special case of it."""
-ABSENT = (
-    "ad-psgd dcd-psgd ecd-psgd sgp push-sum push-pull push-diging admm d-admm c-gt fedadam feddyn power-sgd sag sarah"
-)
+ABSENT = "ad-psgd dcd-psgd ecd-psgd sgp push-sum push-pull push-diging admm d-admm c-gt fedadam feddyn power-sgd sarah"
 """Known methods that no component implements."""
 
 

@@ -86,11 +86,10 @@ def _curves(group: Group, metrics: Sequence[str], metric: str, points: int) -> d
     run = group.middle
     found = {name: np.log10(group.quartiles(name)) for name in metrics}
     leading = found.get(metric, next(iter(found.values()), np.zeros((3, run.rows))))[1]
-    kept = (
-        thin(leading, points)
-        if np.isfinite(leading).all()
-        else np.unique(np.linspace(0, run.rows - 1, points).astype(int))
-    )
+    recorded = np.flatnonzero(np.isfinite(leading))  # a costly metric is not in every row
+    if not recorded.size:
+        recorded = np.arange(run.rows)
+    kept = recorded[thin(leading[recorded], points)]
     rounds = run.trace["round"]
     x: dict[str, Any] = {}
     for axis in COSTS[1:]:

@@ -56,7 +56,7 @@ class Row:
 
     @property
     def told(self) -> list[tuple[Run, dict[str, Any]]]:
-        """The pairs of a run and its costs, without runs that were refused, or stopped or still run before the target."""
+        """The pairs of a run and its costs, without refused runs and unfinished ones short of the target."""
         pairs = [pair for pair in zip(self.group.runs, self.costs, strict=True) if not pair[0].refused]
         return [(run, spent) for run, spent in pairs if spent or run.status not in ("interrupted", "running")]
 

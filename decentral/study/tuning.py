@@ -79,6 +79,8 @@ def tune(
     Raises:
         ConfigError: If an argument is invalid, or a method has nothing to tune.
     """
+    if experiment.schedule.a:
+        raise ConfigError("schedule.a fixes the step size: leave it out, and step_size is tuned in place of a/b")
     if trials > MOST_RUNS:
         raise ConfigError(f"--trials {trials}: give at most {MOST_RUNS:,}")
     if goal not in (*COSTS, *METRICS):

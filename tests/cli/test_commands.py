@@ -151,7 +151,9 @@ def test_report_in_the_formats_asked_for(
 ) -> None:
     """What is made of them is tested in tests/report."""
     seen: list[object] = []
-    monkeypatch.setattr(report, "report", lambda *arguments: seen.append(arguments[3]) or Path("report.html"))
+    monkeypatch.setattr(
+        report, "report", lambda *arguments, **options: seen.append(arguments[3]) or Path("report.html")
+    )
     command("run", config)
     assert command("report", experiment.load(config).folder, *given).status == 0 and seen == [asked]
 

@@ -172,6 +172,12 @@ def test_the_page_leads_with_the_published_methods(made):
     assert page.index("<th>DPDC") < page.index("<th>LT-ADMM-CC*")
 
 
+def test_the_page_joins_the_rows_that_have_the_metric(made):
+    run = made("LEAD")
+    run.trace["grad_norm_sq"][run.trace["round"] % 100 > 0] = np.nan
+    assert '"rounds":[0,100,200,300,400]' in html.page([run], [], TO)
+
+
 def test_the_default_target_is_not_met_at_the_start(made):
     run = replace(made("LEAD", target=None), trace={"round": np.arange(2.0), "loss": np.array([2.3, 2.1004])})
     assert common_target([run]) == {"loss": 2.101}

@@ -18,3 +18,12 @@ def test_a_huge_study_is_refused_at_once(text, tmp_path, monkeypatch):
     (tmp_path / "s.toml").write_text(f"[study]\n{text}")
     with pytest.raises(ConfigError, match="has 100,000,000 runs .* at most 100,000"):
         grid.load(tmp_path / "s.toml")
+
+
+@pytest.mark.parametrize(
+    "options, expected", [(["--trials", 10**8], "at most 100,000"), (["--set", "schedule={a=5,b=50}"], "leave it out")]
+)
+def test_an_impossible_tuning_is_refused(options, expected, command, tmp_path):
+    (tmp_path / "c.toml").write_text(f'algorithm = "nids"\nout = "{tmp_path}"')
+    result = command("tune", tmp_path / "c.toml", *options)
+    assert result.status == 2 and expected in result.err
