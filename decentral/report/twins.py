@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from decentral.problems import nonsmooth
 from decentral.report.groups import Group, listed
 from decentral.report.runs import Run
 
@@ -73,6 +74,8 @@ def _reference_step(run: Run) -> float:
 def _recursion(run: Run) -> tuple[object, ...] | None:
     """What determines the recursion of one of the `DIFFUSIONS`, apart from step sizes. It is None for other methods."""
     if run.fact("algorithm") not in DIFFUSIONS or not run.origin or not run.fact("parameters"):
+        return None
+    if any(f"problem.{key}" in run.settings for key in nonsmooth.KEYS):  # Their proximal steps differ.
         return None
     parameters = run.fact("parameters")
     compressor = parameters.get("compressor") or {"name": "identity"}

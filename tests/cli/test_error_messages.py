@@ -51,7 +51,7 @@ CASES = [
     (["algorithm.name=choco-sgd", "algorithm.compressor.name=quantize", "algorithm.compressor.bits=77"], "bits", "16"),
     (["graph.topology=base-2", "algorithm.name=lead"], "base-2:6 changes from round to round", '"atc-tracking"'),
     (["graph.topology=base-2", "algorithm.name=choco-sgd"], "keeps variables of its neighbors", '"d-psgd"'),
-    (["x0=random"], 'x0 = "random"', '"consensus"'),
+    (["x0=randm"], 'x0 = "randm"', '"random"'),
     (["graph.topology=regular", "graph.degree=3"], 'unknown key in [graph] "degree"', "graph.params.degree"),
     (
         ["algorithm.name=lead", "algorithm.compressor={name='quantize', norm=2}"],

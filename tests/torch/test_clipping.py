@@ -60,7 +60,7 @@ def test_a_rare_label_keeps_its_rate(keys):
             nn.functional.binary_cross_entropy(predicted, y).backward()
             clip(model.parameters(), 1.0)
             optimizer.step()
-            rates.append(predicted.mean().item())
+            rates.append(peers.mean(predicted.mean().item()))  # This also keeps a rank from finishing alone.
         peers.close()
         return sum(rates[100:]) / 300
 
