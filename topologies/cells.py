@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import ast
 import csv
 import re
 import unicodedata
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
 
 from decentral.errors import GraphError
 
@@ -14,12 +15,14 @@ NUMBER = re.compile(r"[+-]?(\d+[.,]?\d*|[.,]\d+)([eE][+-]?\d+)?")
 QUOTED = re.compile(r'(?<![^\s,;|])"(?:[^"]|"")*"')
 COMMENT = re.compile(r"\s[#%](\s|$)|#(?!\d)\s*[^\s,;|]|(?<![\w])\{|(?<=\d)\{")
 """The start of a comment or of networkx's attributes. "Room #1" and "C#" are names."""
+MISSING = ("", "na", "n/a", "nan", "none", "null")
 ARROW = re.compile(r"<?[-=~–—−]+>?|<>|[>→←↔⇒⇔⟶⟷]")
 
 
 class Row(NamedTuple):
     line: int
     cells: list[str]
+    attributes: Mapping[str, Any] = {}
 
 
 def numeric(cells: list[str]) -> bool:
@@ -30,14 +33,22 @@ def rows_of(text: str, what: str) -> list[Row]:
     """The rows that are not empty, without the columns that are empty in all of them."""
     declared = re.match(r'"?sep=(.)"?[,;]*(?=[\r\n])', text)  # as Excel reads it
     lines = list(_lines(text[declared.end() :] if declared else text, what))
-    separator = declared[1] if declared else _separator([QUOTED.sub("q", line) for _, line in lines[:1000]])
-    rows = [Row(number, cells) for number, line in lines if any(cells := _cells(line, separator))]
+    separator = declared[1] if declared else _separator([QUOTED.sub("q", line) for _, line, _ in lines[:1000]])
+    rows = [Row(number, cells, data) for number, line, data in lines if any(cells := _cells(line, separator))]
     used = {i for row in rows for i, cell in enumerate(row.cells) if cell}
-    return [Row(line, [cell for i, cell in enumerate(cells) if i in used]) for line, cells in rows]
+    return [Row(line, [cell for i, cell in enumerate(cells) if i in used], data) for line, cells, data in rows]
 
 
-def _lines(text: str, what: str) -> Iterator[tuple[int, str]]:
-    """Numbered lines without comments. A quoted cell may span several."""
+def _literal(text: str) -> Any:
+    """Return the value that Python prints as this text, or None. No code is run."""
+    try:
+        return ast.literal_eval(re.sub(r"np\.\w+\(([^()]*)\)", r"\1", text).strip())
+    except (ValueError, SyntaxError, TypeError, RecursionError):
+        return None
+
+
+def _lines(text: str, what: str) -> Iterator[tuple[int, str, dict[str, Any]]]:
+    """Numbered lines without comments, and the attributes that networkx appends. A quoted cell may span lines."""
     lines = enumerate(re.split(r"\r\n|\r|\n", unicodedata.normalize("NFC", text).replace("\xa0", " ")), 1)
     for number, line in lines:
         if re.match(r"#(N/A|REF!|VALUE!|DIV/0!|NAME\?|NUM!|NULL!)", line):
@@ -52,11 +63,12 @@ def _lines(text: str, what: str) -> Iterator[tuple[int, str]]:
             if (more := next(lines, None)) is None or len(line) > 10_000:
                 raise GraphError(f"{what}, line {number}: a quotation mark is not closed")
             line += " " + more[1]
+        attributes = _literal(line[end:]) if line.startswith(("{'", '{"'), end) else None
         line = line[:end]
         if re.fullmatch(r"\s*[\[(]+[^\[\]()]*[\])]+[,;]?\s*", line):  # as Python prints a pair or a row
             line = line.strip().strip("[](),;")
         if line.strip():
-            yield number, line
+            yield number, line, attributes if isinstance(attributes, dict) else {}
 
 
 def _comment_start(line: str) -> int:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from itertools import combinations
+from itertools import combinations, compress
 
 import numpy as np
 
 from decentral.errors import GraphError, nearest
 
-from .cells import numeric
+from .cells import MISSING, numeric
 from .links import Links, components, counted, listing, natural, whole_numbers
 
 CLEAR_ENDS = (
@@ -26,7 +26,6 @@ QUANTITY = re.compile(
 )
 PRESENCE = re.compile(r"(?i)(is|has)?[\W_]?(connected|connection|linked|link|adjacent|adjacency|edge|exists|present)")
 TRUTH = {"false": 0.0, "no": 0.0, "f": 0.0, "n": 0.0, "true": 1.0, "yes": 1.0, "t": 1.0, "y": 1.0}
-MISSING = ("", "na", "n/a", "nan", "none", "null")
 COMPARED = 8
 """The number of leading columns that are checked as alternative endpoints."""
 
@@ -191,6 +190,7 @@ def drop_absent(links: Links, attributes: Mapping[str, list[str]], mask: str | N
         )
     absent = (values == 0) | np.isnan(values) & empty_is_absent
     links.pairs = links.pairs[~absent]
+    links.edge_data = {name: [*compress(column, ~absent)] for name, column in links.edge_data.items()}
     links.directed = links.directed or coverage.all_arcs
     links.notes.append(f"{counted(int(absent.sum()), 'row')} without an edge, by column {mask}")
 

@@ -16,12 +16,14 @@ from decentral.errors import GraphError
 from decentral.graph import Graph
 
 from . import changing, memory
+from .attributes import columns_of
 from .columns import drop_absent
 from .links import Links, Options, of_matrix, refuse_if_edges
 
 ISOLATED = 1_000_000
 """A file that declares more isolated nodes than this is rejected before memory is allocated for them."""
 ENDS = (("source", "target"), ("from", "to"), ("src", "dst"), ("u", "v"))
+NO_ATTRIBUTES = {"key", "id", "index", *(end for pair in ENDS for end in pair)}  # NetworkX and d3 number the edges
 PAJEK_SECTIONS = ("network", "edges", "arcs", "edgeslist", "arcslist", "matrix")
 
 
@@ -46,11 +48,14 @@ def _declared(
     if by_id and names != ids:
         notes.append("agents in the order of the node ids")
     pairs = np.array([(index[a], index[b]) for a, b in edges], np.int64).reshape(-1, 2)
-    return Links(format, ids if by_id else names, pairs, names, notes=notes, **more)
+    node_data = columns_of([*nodes.values()])
+    return Links(format, ids if by_id else names, pairs, names, notes=notes, node_data=node_data, **more)
 
 
 def _of_networkx(format: str, graph: Any, by_id: bool = False) -> Links:
-    links = _declared(format, dict(graph.nodes(data=True)), [*graph.edges()], by_id, directed=graph.is_directed())
+    nodes = {node: graph.graph.get("node_default", {}) | data for node, data in graph.nodes(data=True)}
+    links = _declared(format, nodes, [*graph.edges()], by_id, directed=graph.is_directed())
+    links.edge_data = columns_of([graph.graph.get("edge_default", {}) | data for *_, data in graph.edges(data=True)])
     if any(weight != 1 for *_, weight in graph.edges(data="weight", default=1)):
         links.notes.append("weights ignored")
     return links
@@ -204,6 +209,7 @@ def from_json(text: str, file: Path, options: Options) -> Links | Graph:
         lists = zip(data["nodes"], data["adjacency"], strict=True)
         edges = [{"source": node["id"], "target": other["id"]} for node, others in lists for other in others]
         links = _node_link(data, edges, by_id=True)
+        links.edge_data = columns_of([_attributes(other) for others in data["adjacency"] for other in others])
         links.format, links.twice = "JSON adjacency data", True
         return links
     if isinstance(data, dict) and (keys := [key for key in ("links", "edges") if isinstance(data.get(key), list)]):
@@ -237,7 +243,10 @@ def _mapping(data: dict[str, Any], file: Path, options: Options) -> Links:
         raise ValueError(
             f'the neighbor "{min(stray)}" is not among the nodes; give neighbor lists, or "nodes" and "links"'
         )
-    return Links.between("JSON neighbor lists", arcs, data, twice=True)
+    links = Links.between("JSON neighbor lists", arcs, data, twice=True)
+    if all(isinstance(others, dict) for others in data.values()):
+        links.edge_data = columns_of([_attributes(one) for others in data.values() for one in others.values()])
+    return links
 
 
 def _nested_matrix(data: dict[str, Any], file: Path, options: Options) -> Links | None:
@@ -263,11 +272,11 @@ def _edge_columns(data: dict[str, Any], ends: tuple[str, str], file: Path, optio
 
 def _masked(links: Links, records: list[Any], file: Path, options: Options) -> Links:
     """The links without those that a further field of their records marks as absent."""
+    links.edge_data = columns_of([_attributes(record) for record in records])
     if options.mask is False:
         return links
     if all(isinstance(record, dict) for record in records):
-        skipped = {"key", "id", "index", *(end for pair in ENDS for end in pair)}  # NetworkX and d3 number the edges
-        keys = dict.fromkeys(key for record in records for key in record if key.lower() not in skipped)
+        keys = dict.fromkeys(key for record in records for key in record if key.lower() not in NO_ATTRIBUTES)
         fields = {f'"{key}"': [str(record.get(key)) for record in records] for key in keys}
     elif all(isinstance(record, list) and len(record) == 3 for record in records):
         fields = {"3": [str(record[2]) for record in records]}
@@ -281,6 +290,16 @@ def _masked(links: Links, records: list[Any], file: Path, options: Options) -> L
     if fields:
         drop_absent(links, fields, mask, f'graph file "{file}"')
     return links
+
+
+def _attributes(edge: Any) -> dict[str, Any]:
+    """Return the named fields of an edge other than its ends. Cytoscape keeps them under "data"."""
+    fields = edge[-1] if isinstance(edge, list) and edge else edge
+    if not isinstance(fields, dict):
+        return {}
+    if isinstance(fields.get("data"), dict):
+        fields = fields["data"]
+    return {key: value for key, value in fields.items() if key.lower() not in NO_ATTRIBUTES}
 
 
 def _wrapper(data: dict[str, Any]) -> str | None:

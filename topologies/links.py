@@ -13,6 +13,8 @@ import numpy as np
 from decentral.errors import GraphError
 from decentral.graph import Graph
 
+from .attributes import FileGraph, merged_values
+
 WHOLE = re.compile(r"-?\d{1,30}(\.0*)?|-?\d(\.\d+)?[eE][+-]\d\d?")
 SYMMETRIZE = "set graph.params.symmetrize = true to make one-way links undirected"
 
@@ -50,6 +52,7 @@ class Links:
         positions: The coordinates of the nodes, if the file has them.
         matrix: The entries, dense or sparse, if the file is a matrix.
         labeled: Whether that matrix names its rows.
+        edge_data, node_data: The named attributes, each with a value for each pair or node.
     """
 
     format: str
@@ -65,6 +68,8 @@ class Links:
     positions: list[Any] | None = None
     matrix: Any = None
     labeled: bool = False
+    edge_data: dict[str, list[Any]] = field(default_factory=dict)
+    node_data: dict[str, list[Any]] = field(default_factory=dict)
 
     @classmethod
     def between(cls, format: str, edges: Iterable[Sequence[str]], nodes: Iterable[str] = (), **more: Any) -> Links:
@@ -155,7 +160,8 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
     inside = kept[tail]
     agents = np.flatnonzero(kept).tolist()
     places = links.positions and [links.positions[order[i]] for i in agents]
-    graph = Graph(len(agents), number[tail[inside]], number[head[inside]], positions=places)
+    graph = FileGraph(len(agents), number[tail[inside]], number[head[inside]], positions=places)
+    _attach_attributes(graph, links, [order[i] for i in agents])
     graph.set_names([names[i] for i in agents])
     graph.left_out = tuple(names[i] for i in np.flatnonzero(~kept))
     if order != _order(links, "text" if options.order == "natural" else "natural"):
@@ -166,6 +172,15 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
     graph.reading, graph.note = "; ".join(notes), links.warning
     graph.ignores_weights = links.ignores_weights
     return graph
+
+
+def _attach_attributes(graph: FileGraph, links: Links, nodes: list[int]) -> None:
+    """Give a graph the attributes of its links. `nodes` has the node of each agent."""
+    graph.node_attributes = {name: [column[i] for i in nodes] for name, column in links.node_data.items()}
+    if links.edge_data:
+        place = {tuple(pair): edge for edge, pair in enumerate(np.sort(np.array(nodes)[graph.edges]).tolist())}
+        edges = [place.get(tuple(pair), -1) for pair in np.sort(links.pairs).tolist()]
+        graph.edge_attributes = {key: merged_values(cells, edges, len(place)) for key, cells in links.edge_data.items()}
 
 
 def _order(links: Links, how: str) -> list[int]:

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from decentral.errors import GraphError
 
+from .attributes import columns_of
 from .cells import ARROW, Row, numeric, rows_of
 from .columns import CLEAR_ENDS, drop_absent, label, named_ends, position, refuse_other_ends
 from .links import Links, Options, components, counted, listing, of_matrix, refuse_if_edges, whole_numbers
@@ -402,6 +403,8 @@ def _apply_other_columns(
     """Check that no other columns could be the endpoints, and remove the links that a column marks as absent."""
     width = max((len(row.cells) for row in rows), default=2)
     columns = [[_cell(row, i) for row in rows] for i in range(max(width, 2))]
+    links.edge_data = columns_of([row.attributes for row in rows])
+    links.edge_data |= {name: columns[i] for i, name in enumerate((header or [])[:width]) if name and i not in ends}
     if width > 2:
         if options.source is None and options.index is None:
             refuse_other_ends(columns, ends, header, what)
