@@ -20,6 +20,11 @@ def is_asynchronous(method: Any) -> bool:
     return False
 
 
+def tolerates_failures(method: Any) -> bool:
+    """Whether the method can continue without the messages of some edges."""
+    return bool(method.changing) or is_asynchronous(method)
+
+
 def check_positive(method: Any, *names: str) -> None:
     """Raise ConfigError unless the named numbers are positive and finite (or still "auto")."""
     for name in names:

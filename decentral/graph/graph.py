@@ -11,7 +11,7 @@ Only NumPy is imported here: a rank that receives its arcs from another starts w
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
@@ -71,6 +71,10 @@ class Graph:
     """How the file of the graph was read: its format, and what was skipped or merged."""
     order: str | None = None
     """How the nodes of a file were sorted, "natural" or "text"; None where both give the same numbering."""
+    edge_attributes: Mapping[str, list[Any]] = {}
+    """The attributes of the source by name, each with a value for each of `edges`. A missing value is None."""
+    node_attributes: Mapping[str, list[Any]] = {}
+    """The same with a value for each agent."""
 
     def __init__(
         self,
@@ -168,6 +172,8 @@ class Graph:
             positions if all(len(point) == 2 for point in positions) else None,
         )
         result.set_names([str(node) for node in nodes])
+        result.edge_attributes = _columns([graph.edges[nodes[i], nodes[j]] for i, j in result.edges.tolist()])
+        result.node_attributes = _columns([graph.nodes[node] for node in nodes])
         if any(np.any(weight != 1) for *_, weight in graph.edges(data="weight", default=1)):
             result.note = f'the edge weights of "{name}" are ignored: graph.weights sets the mixing matrix'
             result.ignores_weights = True
@@ -196,6 +202,10 @@ class Graph:
         """The edges as sorted pairs i < j, shape (E, 2)."""
         ahead = self.tail < self.head
         return np.stack([self.tail[ahead], self.head[ahead]], axis=1)
+
+    def arcs_between(self, tail: Ints, head: Ints) -> Ints:
+        """Return the numbers of the arcs from `tail` to `head`, which must exist."""
+        return np.searchsorted(self.tail * self.n_agents + self.head, tail * self.n_agents + head)
 
     def neighbors(self, agent: int) -> Ints:
         """Return the sorted neighbors of an agent."""
@@ -350,6 +360,11 @@ def _distinct(values: Ints) -> Ints:
     """Return the sorted distinct values. np.unique would import numpy.ma, which slows the start."""
     values = np.sort(values)
     return values[np.append(True, values[1:] != values[:-1])]
+
+
+def _columns(records: Sequence[Mapping[Any, Any]]) -> dict[str, list[Any]]:
+    names = dict.fromkeys(name for record in records for name in record)
+    return {str(name): [record.get(name) for record in records] for name in names}
 
 
 def _first(tail: Ints, head: Ints, where: NDArray[np.bool_]) -> tuple[int, int]:

@@ -31,7 +31,7 @@ from decentral import kernels
 from decentral.compressors.identity import Identity
 from decentral.errors import ConfigError, NonFiniteError, TransportError
 from decentral.neighborhood.message import Message
-from decentral.neighborhood.unreliable import Unreliable, failures, on_working_edges, unchanged
+from decentral.neighborhood.unreliable import Unreliable, arcs_in, failures, on_working_edges, unchanged
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Arcs, Array, Known
 
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
     from decentral.kernels.devices import Device
+    from decentral.neighborhood.meter import Meter
 
 Messages = tuple[Message, ...]
 Then = Callable[[Known], Agents]
@@ -130,6 +131,7 @@ class Layout:
         now: The mixing matrix of the round.
         peers: The other ranks that own neighbors.
         sending: The number of messages that the local agents send in an exchange, including lost ones.
+        sending_arcs: Their arcs in the whole graph, or None if these are the arcs of the layout.
         asleep: A mask of the local agents that skip the round, shape (n,), or None if none does.
         failed: Two index arrays of local arcs i→j: those whose message does not reach j, and those on which none arrives
             from j. It is None unless the layout keeps failed arcs (`Neighborhood.asynchronous`).
@@ -147,6 +149,7 @@ class Layout:
         self.heard, reverse = _available_rows(self.arcs, graph.reverse[self.arcs], placement[graph.tail])
         self.g = len(self.known) - self.n
         self.sending = self.m
+        self.sending_arcs: Array | None = None
         self.asleep: Array | None = None
         self.failed: tuple[Array, Array] | None = None
         self.ptr, self.tail, self.head, self.reverse = give(ptr), give(tail), give(head), give(reverse)
@@ -222,6 +225,9 @@ class Neighborhood(Layout):
     asynchronous = False
     """If true, the layout keeps the arcs that fail in a round, and the method handles them with `unless_lost`."""
 
+    meter: Meter | None = None
+    """It counts the traffic of each arc, if lost messages are sent again or the modelled time needs it."""
+
     defer_errors = False
     """If true, rows that are not finite are sent as zeros and set `deferred_error`, instead of raising NonFiniteError."""
     deferred_error: tuple[int, str] | None = None
@@ -258,6 +264,8 @@ class Neighborhood(Layout):
         Edges of agents that skip the round are left out. The choice depends only on k, the seed and `every`, so all
         ranks agree on it without communication.
         """
+        if self.meter is not None:
+            self.meter.turn(self.seed, max(k - self.first, 0))
         if isinstance(self.mixing, Unreliable) or (self.asynchronous and self.graph.changes is not None):
             self._turn_with_failures(k)
             return True
@@ -310,6 +318,7 @@ class Neighborhood(Layout):
         self.weights = layout.weights
         self.peers = layout.peers
         self.sending = layout.sending
+        self.sending_arcs = layout.sending_arcs
         self.asleep = layout.asleep
         self.failed = layout.failed
         self._ids = layout._ids
@@ -324,7 +333,8 @@ class Neighborhood(Layout):
             usable = self.mixing if self.asynchronous else on_working_edges(now, self.graph, fails.delivered)
             self._layouts[key] = Layout(usable, self.placement, self.rank, self.dtype, self.give)
         layout = copy(self._layouts[key])
-        layout.sending = int(np.count_nonzero(self.placement[self.graph.tail[fails.sent]] == self.rank))
+        layout.sending_arcs = np.flatnonzero(fails.sent & (self.placement[self.graph.tail] == self.rank))
+        layout.sending = len(layout.sending_arcs)
         asleep, arcs = ~fails.awake[layout.agents], layout.arcs
         if asleep.any():
             layout.asleep = asleep
@@ -607,8 +617,12 @@ class Neighborhood(Layout):
         exchange.under_way = True
         self._round = k
         exchange.start(messages)
-        self.wire_bytes += self.sending * exchange.wire_bytes
-        self.ideal_bits += self.sending * exchange.ideal_bits
+        transmissions = self.sending
+        if self.meter is not None:
+            arcs = arcs_in(self.now.graph, self.graph)[self.arcs] if self.sending_arcs is None else self.sending_arcs
+            transmissions = int(self.meter.send(arcs, exchange.wire_bytes).sum())
+        self.wire_bytes += transmissions * exchange.wire_bytes
+        self.ideal_bits += transmissions * exchange.ideal_bits
         self.sent += exchange.sent
         self.vectors += len(messages)
         self.begun += 1
@@ -665,6 +679,7 @@ class Neighborhood(Layout):
             points[...] = x[:1]
             return points
         self.sending = self.m  # Sleeping agents send too. The next `turn` resets this.
+        self.sending_arcs = None
         self.exchange(self.to_neighbors(IDENTITY, x, 0), onto=points)
         self.forget()  # The buffers of an uncompressed message are large.
         return points
@@ -695,12 +710,19 @@ class Neighborhood(Layout):
         """
         self._round = k
         self.begun += 1
-        nbytes = sum(len(message) for message in messages.values())
-        self.wire_bytes += nbytes + HEADER * len(messages)
-        self.ideal_bits += 8 * nbytes
+        lengths = np.array([len(message) for message in messages.values()], np.int64)
+        self.count_swap(self.agents[list(messages)], partners, lengths)
         by_agent = {int(self.agents[row]): message for row, message in messages.items()}
         by_agent |= self._from_other_ranks(partners, by_agent, k)
         return {row: by_agent[int(partners[self.agents[row]])] for row in messages}
+
+    def count_swap(self, senders: Array, partners: Array, nbytes: int | Array) -> None:
+        """Count a message with a payload of `nbytes` from each sender, given by its global id, to its partner."""
+        attempts = np.ones(len(senders), np.int64)
+        if self.meter is not None:
+            attempts = self.meter.send(self.graph.arcs_between(senders, partners[senders]), HEADER + nbytes)
+        self.wire_bytes += int((attempts * (HEADER + nbytes)).sum())
+        self.ideal_bits += 8 * int((attempts * nbytes).sum())
 
     def _from_other_ranks(self, partners: Array, messages: dict[int, Array], k: int) -> dict[int, Array]:
         """Swap the messages whose partners are on other ranks. Both dictionaries are by the sender's global id."""

@@ -100,8 +100,7 @@ def arcs_in(part: Graph, whole: Graph) -> Array:
     """Return the number that each arc of a subgraph has in the whole graph."""
     if part is whole:
         return np.arange(whole.n_arcs)
-    n = whole.n_agents
-    return np.searchsorted(whole.tail * n + whole.head, part.tail * n + part.head)
+    return whole.arcs_between(part.tail, part.head)
 
 
 def failures(mixing: MixingMatrix, now: MixingMatrix, seed: int, k: int) -> Failures:
