@@ -69,7 +69,7 @@ from decentral.graph.pairing import DUAL_STEP, MIXING_STEP, Pairing
 from decentral.graph.weights import MixingMatrix
 from decentral.kernels import pairs as passes
 from decentral.kernels.primal_dual import BLOCK
-from decentral.neighborhood import HEADER, Neighborhood
+from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.unreliable import TypicalPairing, Unreliable, working_partners
 from decentral.state import Agents, Array
 
@@ -188,8 +188,7 @@ class _Exchange:
         if hood.asleep is not None:
             in_vain &= ~hood.asleep
         nbytes = 4 * self.s.last.unit.shape[1]  # a unit and a gain of 16 bits for each block
-        hood.wire_bytes += int(in_vain.sum()) * (HEADER + nbytes)
-        hood.ideal_bits += int(in_vain.sum()) * 8 * nbytes
+        hood.count_swap(own[in_vain], scheduled, nbytes)
 
     def agree(self, gains: Agents) -> None:
         """Find the larger Δ and the smaller gain of each pair. The own gains (n, blocks) are given as bfloat16 bits."""

@@ -87,6 +87,7 @@ class Checkpoint(Struct, eq=False):
         attempts: The entries of run.json for the earlier attempts.
         first_reader: Whether a data file is read as by version 0.1.0, which began the run; see `data.first_reader`.
         reader: The value of data.reader with which the data file was read, or "".
+        times: The modelled time of each agent, if the run has a `Clock`.
     """
 
     round: int
@@ -120,6 +121,7 @@ class Checkpoint(Struct, eq=False):
     attempts: list[dict[str, Any]] = field(default_factory=list)
     first_reader: bool = False
     reader: str = ""
+    times: list[float] = field(default_factory=list)
 
     def save(self, path: Path) -> None:
         """Write the file of rank 0. The `parts` of the other ranks must already exist."""
@@ -186,7 +188,7 @@ class Checkpoint(Struct, eq=False):
 FACTS = (
     "round", "seconds", "wire_bytes", "ideal_bits", "transport_bytes", "saturated", "vectors", "down_bytes", "parameters", "kinds",
     "scale", "rows", "origin", "version", "data", "lost", "first", "expected", "errors", "restart", "parts", "begun_by", "attempts",
-    "first_reader", "reader",
+    "first_reader", "reader", "times",
 )  # fmt: skip
 OF_AGENTS = ("evaluations", "sizes", "degrees", "ranks")
 

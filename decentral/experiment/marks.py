@@ -16,16 +16,18 @@ from decentral.algorithms.base import compressor_of
 from decentral.errors import ConfigError
 
 NUMBER = re.compile(r"(?<![\w.])\d+(?:\.\d+)?(?:e[-+]?\d+)?(?![\w.])")
-KEYS = ("origin", "variant", "compressor_reading")
+KEYS = ("origin", "variant", "compressor_reading", "retransmits")
 """The keys of run.json that a mark is made from."""
 VARIANT, RECONSTRUCTED, UNPUBLISHED = "variant", "reconstructed", "unpublished"
+RETRANSMITS = "retransmits"
 ORIGINS = {"paper": "as published", "reading": RECONSTRUCTED, "ours": UNPUBLISHED}
 """Each origin in words."""
-SYMBOLS = {VARIANT: "*", RECONSTRUCTED: "†", UNPUBLISHED: "‡"}
+SYMBOLS = {VARIANT: "*", RECONSTRUCTED: "†", UNPUBLISHED: "‡", RETRANSMITS: "§"}
 MEANINGS = {
     VARIANT: "Variant of the published method.",
     RECONSTRUCTED: "Reconstructed without the full text of its paper.",
     UNPUBLISHED: "Unpublished method of the decentral package.",
+    RETRANSMITS: "Sends lost messages again; its costs count every attempt.",
 }
 
 
@@ -87,6 +89,8 @@ def mark(records: Iterable[Mapping[str, Any]]) -> str:
         parts = [UNPUBLISHED]
     if readings := sorted({name.upper() for record in records if (name := record.get("compressor_reading"))}):
         parts.append(f"{RECONSTRUCTED}: compressor {', '.join(readings)}")
+    if any(record.get("retransmits") for record in records):
+        parts.append(RETRANSMITS)
     return "; ".join(parts)
 
 

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any, Literal
+
 from msgspec import Struct
 
+from decentral.algorithms.checks import tolerates_failures
 from decentral.errors import ConfigError
+
+BYTES_PER_SECOND = {"byte": 1.0, "bit": 0.125, "kbit": 125.0, "mbit": 125e3, "gbit": 125e6}
+SECONDS = {"s": 1.0, "ms": 1e-3, "us": 1e-6}
 
 
 class TimeTable(Struct, frozen=True):
@@ -14,13 +20,42 @@ class TimeTable(Struct, frozen=True):
         t_g: The time of one sample gradient.
         t_c: The time of exchanging a vector with all neighbors, or between clients and hub in a federated method.
         t_server: The time of exchanging a vector between hub and server, which happens once per cohort.
+        bandwidth, latency: A number for all edges, or the name of an edge attribute. Either replaces `t_c`.
+        speed: The divisor of `t_g` for each agent, or the name of a node attribute.
+        bandwidth_unit, latency_unit: The units of these numbers. That of the bandwidth is per second.
     """
 
     t_g: float = 0.1
     t_c: float = 1.0
     t_server: float = 0.0
+    bandwidth: float | str | None = None
+    latency: float | str | None = None
+    speed: list[float] | str | None = None
+    bandwidth_unit: Literal["byte", "bit", "kbit", "mbit", "gbit"] = "byte"
+    latency_unit: Literal["s", "ms", "us"] = "s"
+
+    @property
+    def has_links(self) -> bool:
+        return self.bandwidth is not None or self.latency is not None
+
+    @property
+    def is_per_agent(self) -> bool:
+        """Whether each agent is timed by its own gradients, and not by the mean of all."""
+        return self.has_links or self.speed is not None
 
     def check(self) -> None:
+        for key in ("bandwidth", "latency", "speed"):
+            given = getattr(self, key)
+            for value in given if isinstance(given, list) else [given]:
+                if value == "" or (isinstance(value, int | float) and not 0 < value < float("inf")):
+                    raise ConfigError(
+                        f"time.{key} has the value {value!r}: give a positive finite number, or the name of an "
+                        "attribute of the graph, or leave the key out"
+                    )
+        if self.has_links and self.t_c not in (0, TimeTable().t_c):
+            raise ConfigError(
+                f"time.t_c = {self.t_c:g} has no effect with time.bandwidth or time.latency: leave it out"
+            )
         for key, number in ("t_g", self.t_g), ("t_c", self.t_c), ("t_server", self.t_server):
             if not 0 <= number < float("inf"):
                 raise ConfigError(f"time.{key} = {number}: give a finite number, at least 0")
@@ -34,15 +69,28 @@ class NetworkTable(Struct, frozen=True):
         burst: The mean number of consecutive rounds in which an arc loses its messages. 0 draws each round
             independently.
         sleep: The probability that an agent skips a round.
+        retransmit: Whether a lost message is sent again until it arrives. With "auto", only the methods that need
+            every message do so.
     """
 
     loss: float = 0.0
     burst: float = 0.0
     sleep: float = 0.0
+    retransmit: bool | Literal["auto"] = "auto"
 
     @property
     def is_reliable(self) -> bool:
         return not (self.loss or self.sleep)
+
+    def retransmits(self, method: Any) -> bool:
+        """Whether this method sends lost messages again."""
+        can_ignore = tolerates_failures(method) or method.name == "lt-admm-cc"  # It changes to form D.
+        wanted = not can_ignore if self.retransmit == "auto" else self.retransmit
+        return wanted and self.loss > 0
+
+    def delivers_all(self, method: Any) -> bool:
+        """Whether this method has the iterates of a reliable network."""
+        return not self.sleep and (not self.loss or self.retransmits(method))
 
     def check(self) -> None:
         for key, probability in ("loss", self.loss), ("sleep", self.sleep):

@@ -34,6 +34,7 @@ from decentral.experiment.graphs import topologies
 from decentral.experiment.parsing import homes, parse
 from decentral.experiment.schema import Experiment, Top
 from decentral.graph import Graph
+from decentral.graph.attributes import of_agents, of_arcs
 from decentral.problems import resolved
 from decentral.state import Array
 
@@ -78,7 +79,9 @@ def configure(**keys: Any) -> Experiment:
     if "weights" in table and not isinstance(table.get("graph"), dict):
         table["graph"] = {"weights": table.pop("weights"), **({"topology": table["graph"]} if "graph" in table else {})}
     if "graph" in table:
-        table["graph"] = _graph(table["graph"], out, _names_nodes(table.get("data")))
+        time: dict[str, Any] = table | _table("time", table.get("time", {}))
+        named = {key: time[key] for key in ("bandwidth", "latency", "speed") if isinstance(time.get(key), str)}
+        table["graph"] = _graph(table["graph"], out, _names_nodes(table.get("data")), named)
     if "data" in table:
         table["data"] = _data(table["data"], out)
     if hasattr(table.get("x0"), "shape"):
@@ -150,8 +153,11 @@ def _names_nodes(data: Any) -> bool:
     return False
 
 
-def _graph(graph: Any, out: Path, names: bool) -> Any:
-    """Return the table [graph]. A graph object is saved to a file, which has the names of its nodes if `names` is true."""
+def _graph(graph: Any, out: Path, names: bool, attributes: dict[str, str]) -> Any:
+    """Return the table [graph]. A graph object is saved to a file, which has the names of its nodes if `names` is true.
+
+    `attributes` has the attributes to save with it, by the key of [time] that names them.
+    """
     table = dict(graph) if isinstance(graph, dict) else {"topology": graph}
     topology, weights = table.get("topology", ""), table.get("weights")
     if (
@@ -167,10 +173,10 @@ def _graph(graph: Any, out: Path, names: bool) -> Any:
         text = "".join(" ".join(map(repr, row)) + "\n" for row in rows.tolist())
         table["weights"] = {"name": "given", "matrix": _keep(place, lambda: write_text(place, text))}
     if not isinstance(topology, str):
-        text = json.dumps(content := _content(topology, names))
+        text = json.dumps(content := _content(topology, names, attributes))
         path = out / f"graph-{sha256(text.encode()).hexdigest()[:16]}.json"
         table["topology"] = "file:" + _keep(path, lambda: write_text(path, text))
-        if isinstance(content, dict):
+        if isinstance(content, dict) and content["nodes"][0]["id"] != 0:
             table["params"] = _order(path, [node["id"] for node in content["nodes"]]) | table.get("params", {})
     return table
 
@@ -185,7 +191,7 @@ def _order(path: Path, names: list[str]) -> dict[str, str]:
     )
 
 
-def _content(topology: Any, names: bool) -> Any:
+def _content(topology: Any, names: bool, attributes: dict[str, str]) -> Any:
     """Return a graph as JSON values: adjacency lists, named nodes and links, or the edges of each round if it is time-varying."""
     import networkx as nx
 
@@ -203,10 +209,22 @@ def _content(topology: Any, names: bool) -> Any:
         graph = Graph.from_networkx(graph)
         if graph.note:
             log.warning(graph.note)
-    if names and graph.names:
-        nodes = [graph.names[i] for i in graph.ids]
+    if attributes or (names and graph.names):
+        nodes: list[Any] = list(range(graph.n_agents))
+        if names and graph.names:
+            nodes = [graph.names[i] for i in graph.ids]
         links = [{"source": nodes[i], "target": nodes[j]} for i, j in graph.edges.tolist()]
-        return {"nodes": [{"id": name} for name in nodes], "links": links}
+        records = [{"id": name} for name in nodes]
+        for key, name in attributes.items():
+            if key == "speed":
+                owners = records
+                values = of_agents(graph, name, "time.speed")
+            else:
+                owners = links
+                values = of_arcs(graph, name, f"time.{key}")[graph.tail < graph.head]
+            for owner, value in zip(owners, values.tolist(), strict=True):
+                owner[name] = value
+        return {"nodes": records, "links": links}
     return [graph.neighbors(i).tolist() for i in range(graph.n_agents)]
 
 

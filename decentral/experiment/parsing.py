@@ -222,6 +222,8 @@ def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
         keys["algorithm"] = ["estimator", *(f.name for f in fields if f.init)]
     # A newer key that another table has too, such as the loss of a neural network, stays that table's.
     newer = {"network": keys.pop("network"), "schedule": keys.pop("schedule"), "problem": problems.nonsmooth.KEYS}
+    newer["time"] = keys["time"]
+    keys["time"] = ["t_g", "t_c", "t_server"]
     for table, added in newer.items():
         unclaimed = [key for key in added if not any(key in others for others in keys.values())]
         keys[table] = [*keys.get(table, ()), *unclaimed]
@@ -268,7 +270,7 @@ def _with_defaults(experiment: Experiment) -> Experiment:
     if not isinstance(table.get("name"), str):
         raise ConfigError('[algorithm] requires a name, e.g. name = "d-psgd". See: decentral list algorithms')
     algorithm, estimator = experiment.method()
-    if experiment.published and (fixed := paper_values(algorithm, table, experiment.network.is_reliable)):
+    if experiment.published and (fixed := paper_values(algorithm, table, experiment.network.delivers_all(algorithm))):
         algorithm = dataclasses.replace(algorithm, **fixed)
     filled: dict[str, Any] = {"name": table["name"]}
     if experiment.label is not None:

@@ -261,6 +261,10 @@ def _times(runs: Sequence[Run]) -> str:
     if "network" in cost:
         return f"in seconds, on a network of {cost['network']}"
     text = "gradients per agent · t_g + exchanges · t_c"
+    if any(run.fact("retransmits") for run in runs):
+        text += " + waits for retransmissions"
+    if cost.get("per_agent"):
+        text += ", for each agent at its own speed,"
     if None in (cost.get("t_g"), cost.get("t_c")):
         return f"{text}, as the runs recorded it"
     if cost.get("t_server"):

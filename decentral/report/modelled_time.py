@@ -61,8 +61,20 @@ class Network:
         gradients = run.column("seconds") * ranks / agents if t_g is None else run.column("gradients") * t_g
         # the bytes of a federated method are per client, and not per arc
         busiest = sent / agents if run.fact("down_bytes") else sent / max(2 * edges, 1) * most
-        exchanges = np.minimum(run.trace.get("vectors", rounds), rounds)
+        exchanges = np.minimum(run.trace.get("vectors", rounds), rounds) * _slowdown(run)
         return gradients + exchanges * self.latency + busiest / self.bandwidth
+
+
+def _slowdown(run: Run) -> FloatArray | float:
+    """Return the factor by which waiting for retransmissions has lengthened the exchanges, at each recorded round."""
+    if not run.fact("retransmits"):
+        return 1.0
+    cost = run.fact("cost")
+    if not cost["t_c"] or "network" in cost:
+        raise ConfigError(f"{run.folder} has no record of its waits for retransmissions: run it with time.t_c above 0")
+    waited = run.column("modelled_seconds") - run.column("gradients") * cost["t_g"]
+    factor: FloatArray = waited / (cost["t_c"] * np.maximum(run.column("vectors"), 1))
+    return factor
 
 
 def timed(
@@ -77,6 +89,11 @@ def timed(
         if value is not None and not (np.isfinite(value) and value >= 0):
             raise ConfigError(f"{name} = {value}: the time of an operation must be finite and at least 0")
     cost = dict(run.fact("cost", default={}))
+    if cost.get("per_agent") and any(given is not None for given in (t_g, t_c, network, t_server)):
+        raise ConfigError(
+            f"{run.folder} was timed with time.bandwidth, time.latency or time.speed, and its trace has only totals: "
+            "for other times, change [time] and run it again"
+        )
     if network is not None:
         if t_c is not None:
             raise ConfigError("t_c and a network both set the time of an exchange: give only one of them")
@@ -91,7 +108,7 @@ def timed(
         vectors = run.trace.get("vectors")
         if vectors is None:  # an older trace
             vectors = run.column("round") * float(cost.get("exchanges_per_round", 1))
-        times = run.column("gradients") * gradient + vectors * exchange
+        times = run.column("gradients") * gradient + vectors * exchange * _slowdown(run)
         cost |= {"t_g": gradient, "t_c": exchange}
         if t_server is not None:
             cost["t_server"] = t_server

@@ -21,7 +21,14 @@ if TYPE_CHECKING:
 
 GRAPH = ("agents", "edges", "degree_min", "degree_max", "diameter", "gap", "effective_neighbors")
 UNTOLD = ("name", "out", "record")  # keys that say nothing of what was computed
-OMITTED = {"published": False, "problem.l1": 0.0, "network.loss": 0.0, "network.burst": 0.0, "network.sleep": 0.0}
+OMITTED = {
+    "published": False,
+    "problem.l1": 0.0,
+    "network.loss": 0.0,
+    "network.burst": 0.0,
+    "network.sleep": 0.0,
+    "network.retransmit": "auto",
+}
 """The values of keys that a stored configuration may lack."""
 
 

@@ -19,6 +19,7 @@ from decentral.experiment.schema import Experiment
 from decentral.experiment.site_metrics import SiteMetrics
 from decentral.loop import Setup, rounds
 from decentral.neighborhood.stragglers import Patience
+from decentral.runner.clock import Clock
 from decentral.runner.health import Health, finite
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.output import Output
@@ -77,6 +78,10 @@ class Attempt:
             e.time.t_server, cohort_rounds_of(setup.method),
         )  # fmt: skip
         _configure_metrics(self.metrics, e, setup)
+        self.clock = None if self.hood.meter is None else Clock(e, setup, self.ranks)
+        if self.clock and start:
+            self.clock.restore(start.times, start.evaluations, start.vectors)
+        self._times: dict[float, float] = {}  # the time of the clock in each pending row, by round
         self.health = Health(e, setup, self.metrics, start)
         self._sent = np.zeros(4)  # wire bytes and ideal bits at the last evaluated row: of all ranks, then of this one
 
@@ -102,7 +107,7 @@ class Attempt:
     def _rounds(self) -> Ending | None:
         """The loop over rounds. Between heartbeats and recorded rounds it does nothing but call the method."""
         hood, output, last = self.hood, self.output, self.until
-        every, evaluations = self.experiment.record.checkpoint, self.setup.oracle.evaluations
+        every = self.experiment.record.checkpoint
         states = rounds(self.setup, last, output.start)
         self.k, self.state = next(states)
         x = self._take_first_state()
@@ -114,13 +119,15 @@ class Attempt:
         save_at = np.inf if every else since + CHECKPOINT_INTERVAL
         for k, state in states:
             self.k, self.state = k, state
+            if self.clock:
+                self.clock.advance()
             recorded, save = output.records(k), bool(every) and k % every == 0 and k < last
             if not (recorded or save or k >= self._next_beat):
                 continue
             x = hood.take(state.x) if recorded else x  # waits for a device, which belongs to the time of the rounds
             self.seconds += time.perf_counter() - since
             if recorded:
-                self.metrics.take(k, x, evaluations, self.seconds, state)
+                self._take_row(x)
             number, flush = 0, False
             if k >= self._next_beat or self.metrics.full or k == last:
                 flush = time.perf_counter() - flushed > FLUSH
@@ -141,6 +148,8 @@ class Attempt:
         """Check and record the state from which the rounds start, and return its models."""
         hood, start = self.hood, self.output.start
         list(rows(self.state))  # refuses now what could not be saved later
+        if self.clock and not (start and start.kinds):  # A checkpoint with a state has paid for the initialization.
+            self.clock.advance()
         if start is not None:
             start.arrays = {}  # closes its file
             self._sent[:] = start.wire_bytes, start.ideal_bits, hood.wire_bytes, hood.ideal_bits
@@ -148,8 +157,13 @@ class Attempt:
         if start is None and getattr(self.setup.method, "warm_start", False):
             x = self.setup.start  # The curves of all methods begin at x0.
         if self.output.records(self.k):
-            self.metrics.take(self.k, x, self.setup.oracle.evaluations, self.seconds, self.state)
+            self._take_row(x)
         return x
+
+    def _take_row(self, x: Array) -> None:
+        self.metrics.take(self.k, x, self.setup.oracle.evaluations, self.seconds, self.state)
+        if self.clock:
+            self._times[self.k] = self.clock.now
 
     def _save_periodically(self) -> float:
         """Write a checkpoint, and return the time of `perf_counter` at which the next is due. COLLECTIVE."""
@@ -193,6 +207,9 @@ class Attempt:
     def _flush(self) -> Ending | None:
         """Evaluate and check the pending rows, and write those up to the ending, if there is one. COLLECTIVE."""
         failure, pending = self._non_finite_message(), self.metrics.flush()
+        if self.clock:
+            for row in pending:
+                row["modelled_seconds"] = self._times.pop(row["round"])
         if pending:
             self._sent[:] = pending[-1]["wire_bytes"], pending[-1]["ideal_bits"], *self.metrics.sent
         valid = [row for row in pending if failure is None or row["round"] <= failure.round]
@@ -235,6 +252,8 @@ class Attempt:
         """Write a checkpoint; `later` has the rows up to this state that are not in the trace. COLLECTIVE."""
         errors = [(b, *span) for b, span in self.health.spans.items()]
         facts = {"seconds": self.seconds, "scale": self.health.scale, "errors": errors, "rows": later or []}
+        if self.clock:
+            facts["times"] = self.clock.times.tolist()
         self.output.save(self.k, self.state, keep, **facts)
 
     def _conclude(self) -> Ending:
@@ -269,7 +288,7 @@ class Attempt:
         setup, hood, start = self.setup, self.hood, self.output.start
         assert setup.placement is not None
         wire, ideal, own_wire, own_ideal = self._sent.tolist()
-        common = [self.k, self.seconds, hood.vectors, wire, ideal]
+        common = [self.k, self.seconds, hood.vectors, wire, ideal, self.clock.now if self.clock else 0.0]
         own = [hood.wire_bytes - own_wire, hood.ideal_bits - own_ideal, hood.sent, hood.saturated, hood.down_bytes]
         models = setup.start if self.state is None else hood.take(self.state.x)
         agents = (setup.graph.ids, setup.placement, models, setup.oracle.evaluations)

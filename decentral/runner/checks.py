@@ -12,7 +12,7 @@ import numpy as np
 from decentral import logs
 from decentral.algorithms.abilities import check_proximal, check_schedule
 from decentral.algorithms.base import Algorithm, compressor_of
-from decentral.algorithms.checks import is_asynchronous
+from decentral.algorithms.checks import tolerates_failures
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment, own_metrics
@@ -28,7 +28,7 @@ log = logs.Logger(__name__)
 
 def check_graph(e: Experiment, method: Algorithm, graph: Graph) -> None:
     """The method must allow for edges that change, and for stragglers that skip rounds."""
-    if graph.changes is not None and not (method.changing or is_asynchronous(method)):
+    if graph.changes is not None and not tolerates_failures(method):
         why = _why_static(method)
         instead = '"d-psgd"' if method.floor else '"atc-tracking", which reaches the optimum as well'
         raise ConfigError(
@@ -81,25 +81,30 @@ def check_network(e: Experiment, method: Algorithm) -> None:
             f"with network.sleep = {e.network.sleep:g}, an agent of {method.label} could sleep through a delayed exchange that "
             "its partner applies: leave out algorithm.delay"
         )
-    if not (method.changing or is_asynchronous(method)):
+    if not (tolerates_failures(method) or e.network.delivers_all(method)):
         why = _why_static(method)
+        remedy = "set network.retransmit = true"
+        if e.network.sleep:
+            given = f"network.sleep = {e.network.sleep:g}"
+            remedy = "leave out network.sleep"
         raise ConfigError(
             f"{given} makes edges fail, and {method.label} {why}: "
-            'set algorithm.name = "lt-admm", "lt-admm-cc", "atc-tracking" or "d-psgd", or leave out [network]'
+            f'{remedy}, or set algorithm.name = "lt-admm", "lt-admm-cc", "atc-tracking" or "d-psgd"'
         )
 
 
 def with_needed_form(e: Experiment, method: Any, graph: Graph) -> Any:
     """Return LT-ADMM-CC in form D where edges fail, and any other method as it is. Forms B and C are refused there."""
-    if (e.network.is_reliable and graph.changes is None) or method.name != "lt-admm-cc" or method.form == "D":
+    if (e.network.delivers_all(method) and graph.changes is None) or method.name != "lt-admm-cc" or method.form == "D":
         return method
     why = (
         "on an unreliable network" if graph.changes is None else f"on {graph.name}, which changes from round to round,"
     )
     if method.form not in ("auto", "E") and not (method.form == "A" and e.published):
+        remedy = "" if graph.changes or e.network.sleep else ", or set network.retransmit = true"
         raise ConfigError(
             f'algorithm.form = "{method.form}" keeps one reference of x for all neighbors, and {why} they do not all '
-            'get each message: give form = "D", or leave it out'
+            f'get each message: give form = "D", or leave it out{remedy}'
         )
     log.info(f"{why} {method.label} takes form D, which has one message and one reference for each arc")
     return replace(method, form="D")

@@ -15,9 +15,11 @@ from decentral.experiment.assembly import build_graph, build_mixing
 from decentral.experiment.graphs import topologies
 from decentral.graph import Graph, MixingMatrix
 from decentral.neighborhood import Neighborhood, place
+from decentral.neighborhood.meter import Meter
 from decentral.neighborhood.ranks import Ranks
 from decentral.neighborhood.unreliable import Unreliable
 from decentral.runner import checks
+from decentral.runner.clock import Rates
 
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
@@ -88,15 +90,47 @@ def neighborhood(e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatri
 
     `cublas` says whether the chosen GPU also needs cuBLAS, which the built-in losses use to multiply matrices.
     """
-    if not e.network.is_reliable:
-        weights = Unreliable(weights, e.network.loss, e.network.burst, e.network.sleep)
+    network = e.network
+    meter = None
+    if e.time.is_per_agent:
+        _check_time(e)
+        Rates.read(e, graph, ranks)  # Refuse invalid attributes before the search for step sizes.
+        meter = Meter(graph.n_arcs)
+    if network.loss and network.retransmits(e.method()[0]):
+        log.info("lost messages are sent again (network.retransmit), and bytes and modelled time count every attempt")
+        meter = Meter(graph.n_arcs, network.loss, network.burst)
+        if network.sleep:
+            weights = Unreliable(weights, sleep=network.sleep)
+    elif not network.is_reliable:
+        weights = Unreliable(weights, network.loss, network.burst, network.sleep)
     placement = place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
     checks.check_faults(e, graph, placement, ranks.size)
     hood = ranks.neighborhood(graph, weights, placement, e)
+    hood.meter = meter
     if e.device != "cpu":
         local_rank = ranks.local_rank()
         hood.to_device(ranks.together(lambda: _choose_gpu(e.device, local_rank, ranks.rank, cublas)))
     return hood
+
+
+def _check_time(e: Experiment) -> None:
+    """Raise ConfigError if the run cannot be timed with time.bandwidth, time.latency and time.speed."""
+    method = e.method()[0]
+    if e.time.has_links and method.common:
+        raise ConfigError(
+            f"time.bandwidth and time.latency describe edges, and {method.label} averages over all agents without "
+            "them: give time.t_c, or time the finished run with `decentral compare --network`"
+        )
+    if e.transport.patience:
+        raise ConfigError(
+            "time.bandwidth, time.latency and time.speed make all ranks meet in every round: remove transport.patience"
+        )
+    named = [key for key in ("bandwidth", "latency", "speed") if isinstance(getattr(e.time, key), str)]
+    if named and (e.faults or e.transport.on_loss == "continue"):
+        raise ConfigError(
+            f"time.{named[0]} names an attribute, and the graph that is repaired after a loss of agents has none: "
+            'give numbers, or remove [[faults]] and transport.on_loss = "continue"'
+        )
 
 
 def _choose_gpu(name: str, local_rank: int, rank: int, cublas: bool) -> Device:

@@ -69,6 +69,12 @@ class Output:
         e, start = self.experiment, self.start
         record = provenance(e, self.setup, self.ranks, hosts)
         record |= {"lost": start.lost if start else [], "attempts": self.attempts}
+        if e.network.retransmits(self.setup.method):
+            record["retransmits"] = True
+        if e.time.is_per_agent:
+            record["cost"]["per_agent"] = True
+        if e.time.has_links:
+            record["cost"]["network"] = "the configured links"
         earlier: list[Row] = []
         if start is not None:
             if start.kinds and (begun_by := start.begun_by or start.version or formats.UNNAMED) != version():

@@ -156,7 +156,7 @@ def build(
         unresolved.schedule = None if e.schedule.is_constant else e.schedule
         facts = Facts(**ranks.share(lambda: constants | _facts(unresolved)))
         results = cache.setdefault("searches", {} if searches is None else searches)
-        if not e.network.is_reliable:  # the cache is shared by runs on other networks
+        if not e.network.delivers_all(method):  # the cache is shared by runs on other networks
             results = results.setdefault(repr(e.network), {})
         restart = restart or (checkpoint.restart if checkpoint else 0)
         resolved = resolve(Searches(e, unresolved, facts, ranks, results), checkpoint, formulas, restart)

@@ -107,15 +107,15 @@ class Left(Struct, frozen=True, eq=False):
     def checkpoint(self, ranks: Ranks, folder: Path) -> Checkpoint:
         """Return the checkpoint from which the remaining agents continue. It holds the costs so far, but no state. COLLECTIVE."""
         costs = np.array([self.costs] if ranks.comm is None else ranks.comm.allgather(self.costs))
-        k, seconds, vectors, wire, ideal = costs[:, :5].max(axis=0)
-        new_wire, new_ideal, sent, clipped, down = costs[:, 5:].sum(axis=0)
+        k, seconds, vectors, wire, ideal, modelled = costs[:, :6].max(axis=0)
+        new_wire, new_ideal, sent, clipped, down = costs[:, 6:].sum(axis=0)
         evaluations = np.zeros(len(self.ids), np.int64)
         evaluations[self.placement == ranks.rank] = self.evaluations
         return Checkpoint(
             int(k), float(seconds), int(wire + new_wire), float(ideal + new_ideal), int(sent), {}, {}, {}, evaluations,
             np.zeros(len(self.ids), np.int64), int(clipped), int(vectors), self.scale, down_bytes=int(down), first=int(k),
             lost=[loss | {"round": int(k) if loss["round"] is None else loss["round"]} for loss in self.lost],
-            path=next(iter(checkpoints(folder)), folder / "checkpoint" / "none"),
+            path=next(iter(checkpoints(folder)), folder / "checkpoint" / "none"), times=[float(modelled)],
         )  # fmt: skip
 
 

@@ -56,7 +56,7 @@ def remedies(e: Experiment, record: Mapping[str, Any]) -> list[list[Change]]:
     Within a set, the changes that alter the experiment most come first.
     """
     method, estimator = e.method()
-    published = paper_values(method, {}, e.network.is_reliable) if e.published else {}
+    published = paper_values(method, {}, e.network.delivers_all(method)) if e.published else {}
     likely = [*_if_warned(LAZY_WEIGHTS, record), *_other_compressor(method, record["problem"]["d"])]
     unlikely = list(_easier_setting(e))
     resets = [*_defaults(method, "algorithm", published), *_defaults(estimator, "algorithm.estimator", {})]
@@ -113,7 +113,7 @@ def _if_warned(change: Change, record: Mapping[str, Any]) -> list[Change]:
 
 
 def _easier_setting(e: Experiment) -> Iterator[Change]:
-    if not e.network.is_reliable:
+    if not e.network.delivers_all(e.method()[0]):
         yield Change("network", {}, "the lost messages or sleeping agents of [network]")
     if e.dtype != "float64" and e.problem["name"] != "torch":
         yield Change("dtype", "float64", f"the rounding errors of {e.dtype}")

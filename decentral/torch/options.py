@@ -97,6 +97,8 @@ class Options:
                 "[network] simulates lost messages and sleeping agents in decentral.run, and join trains on the real "
                 'network: leave it out. For ranks that are slow or fail, give patience or on_loss="continue"'
             )
+        if e.time.is_per_agent:
+            raise ConfigError("[time] models links and speeds, and join trains on the real network: leave it out")
         if not e.schedule.is_constant:
             raise ConfigError("[schedule] is for decentral.run: with join, use a scheduler of torch.optim.lr_scheduler")
         for key in sorted(self.keys.keys() & nonsmooth.KEYS & e.problem.keys()):
