@@ -6,7 +6,7 @@
 
 Each run is appended to finetune.csv when it ends, and a run that the file has is skipped. Delete the file to measure again.
 """
-# It takes over 20 minutes of processor time.
+# It takes about 20 minutes on two cores.
 
 from __future__ import annotations
 
