@@ -15,6 +15,9 @@ NUMBER = re.compile(r"[+-]?(\d+[.,]?\d*|[.,]\d+)([eE][+-]?\d+)?")
 QUOTED = re.compile(r'(?<![^\s,;|])"(?:[^"]|"")*"')
 COMMENT = re.compile(r"\s[#%](\s|$)|#(?!\d)\s*[^\s,;|]|(?<![\w])\{|(?<=\d)\{")
 """The start of a comment or of networkx's attributes. "Room #1" and "C#" are names."""
+R_POSITIONS = re.compile(r"^\s*(\[\d+,\]|(\[,\d+\]\s*)+$)")
+SPARSE_ENTRY = re.compile(r"\s*\((\d+), ?(\d+)\):?\s+([\d.e+-]+|True)\s*")
+"""An entry of a sparse matrix, as SciPy and MATLAB print it."""
 MISSING = ("", "na", "n/a", "nan", "none", "null")
 ARROW = re.compile(r"<?[-=~–—−]+>?|<>|[>→←↔⇒⇔⟶⟷]")
 
@@ -31,12 +34,35 @@ def numeric(cells: list[str]) -> bool:
 
 def rows_of(text: str, what: str) -> list[Row]:
     """The rows that are not empty, without the columns that are empty in all of them."""
+    if printed := _printed_rows(text):
+        return printed
     declared = re.match(r'"?sep=(.)"?[,;]*(?=[\r\n])', text)  # as Excel reads it
     lines = list(_lines(text[declared.end() :] if declared else text, what))
     separator = declared[1] if declared else _separator([QUOTED.sub("q", line) for _, line, _ in lines[:1000]])
     rows = [Row(number, cells, data) for number, line, data in lines if any(cells := _cells(line, separator))]
     used = {i for row in rows for i, cell in enumerate(row.cells) if cell}
     return [Row(line, [cell for i, cell in enumerate(cells) if i in used], data) for line, cells, data in rows]
+
+
+def _printed_rows(text: str) -> list[Row] | None:
+    """Return the rows of a list of lists or a dictionary of lists as Python prints it, whole or one item a line."""
+    text = unicodedata.normalize("NFC", text).replace("\r", "\n").strip()
+    if whole := re.fullmatch(r"(?s)(?:\w+ *= *)?(?:\w+\()?([\[{].*[\]}])\)?", text):
+        value = _literal(whole[1])
+        items = [([f"{key}:"], cells) for key, cells in value.items()] if isinstance(value, dict) else []
+        if isinstance(value, list | set):
+            items = [([], cells) for cells in value]
+    else:
+        items = []
+        for line in re.finditer(r"(?m)^[^#\n].*", text):
+            if not (item := re.fullmatch(r"([^\[{]+?(?=:| ->)|[^\s,]+)(?::| ->| ) *([\[{].*[\]}])\s*", line[0])):
+                return None
+            items.append(([item[1].strip("'\" ") + ":"], _literal(item[2])))
+    if not all(isinstance(cells, list | tuple | set) for _, cells in items):
+        return None
+    if not all(isinstance(cell, str | int | float) for _, cells in items for cell in cells):
+        return None
+    return [Row(i, [*key, *map(str, cells)]) for i, (key, cells) in enumerate(items, 1) if key or cells]
 
 
 def _literal(text: str) -> Any:
@@ -64,7 +90,9 @@ def _lines(text: str, what: str) -> Iterator[tuple[int, str, dict[str, Any]]]:
                 raise GraphError(f"{what}, line {number}: a quotation mark is not closed")
             line += " " + more[1]
         attributes = _literal(line[end:]) if line.startswith(("{'", '{"'), end) else None
-        line = line[:end]
+        line = R_POSITIONS.sub("", line[:end])
+        if entry := SPARSE_ENTRY.fullmatch(line):
+            line = " ".join(entry.groups())
         if re.fullmatch(r"\s*[\[(]+[^\[\]()]*[\])]+[,;]?\s*", line):  # as Python prints a pair or a row
             line = line.strip().strip("[](),;")
         if line.strip():

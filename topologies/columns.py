@@ -132,6 +132,8 @@ def _fits_better(other: tuple[list[str], list[str]], chosen: tuple[list[str], li
         return one_pair or _overlap(*other) > shared and 4 * _loops(*other) <= len(other[0])
     if _kind(chosen[0]) == _kind(chosen[1]) == "names":
         return False
+    if _kind(chosen[0]) != "numbers":
+        return _is_simple(*other) and _is_connected(*other)
     # Integer weights often look like nodes, so they win only if the chosen columns form an implausible graph.
     if _overlap(*other) <= shared or not _is_simple(*other) or not _is_connected(*other):
         return False

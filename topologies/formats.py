@@ -6,7 +6,8 @@ import io
 import json
 import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,15 +16,18 @@ import numpy as np
 from decentral.errors import GraphError
 from decentral.graph import Graph
 
-from . import changing, memory
+from . import changing, layouts, memory
 from .attributes import columns_of
 from .columns import drop_absent
-from .links import Links, Options, of_matrix, refuse_if_edges
+from .links import Links, Options, of_matrix
+from .readings import Reading, choose, is_consistent, reversed_share
 
 ISOLATED = 1_000_000
 """A file that declares more isolated nodes than this is rejected before memory is allocated for them."""
 ENDS = (("source", "target"), ("from", "to"), ("src", "dst"), ("u", "v"))
 NO_ATTRIBUTES = {"key", "id", "index", *(end for pair in ENDS for end in pair)}  # NetworkX and d3 number the edges
+GML_ENTRY = re.compile(r'"[^"]*"|#.*|\b([A-Za-z]\w*)[ \t]+([^\s"#\[\]]+)')
+"""A string, a comment, or a key with a value that is not quoted."""
 PAJEK_SECTIONS = ("network", "edges", "arcs", "edgeslist", "arcslist", "matrix")
 
 
@@ -67,7 +71,20 @@ def gml(text: str) -> Links:
     # NetworkX accepts only ASCII, and parallel links only after "multigraph 1", which Topology Zoo files lack.
     text = re.sub(r"(?m)^\s*multigraph\s+\d", "", text).encode("ascii", "xmlcharrefreplace").decode()
     text = re.sub(r"(?m)^([^\"#\n]*\bgraph\s*\[)", r"\1 multigraph 1 ", text, count=1)
-    return _of_networkx("GML", nx.parse_gml(text, label=None))
+    return _of_networkx("GML", nx.parse_gml(GML_ENTRY.sub(_standard_entry, text), label=None))
+
+
+def _standard_entry(entry: re.Match[str]) -> str:
+    """Spell a value such as Inf, NA, TRUE or 1e-05 as NetworkX needs it."""
+    key, value = entry.groups()
+    if key is None or key in ("id", "source", "target", "label") or re.fullmatch(r"[+-]?\d+", value):
+        return entry[0]
+    if value.lower() in ("true", "false"):
+        return f"{key} {int(value.lower() == 'true')}"
+    try:
+        return f"{key} {float(value):.17E}"
+    except ValueError:
+        return f'{key} "{value}"'
 
 
 def graphml(content: bytes) -> Links:
@@ -140,6 +157,7 @@ def dimacs(text: str) -> Links:
     n = int(next(words for words in lines if words[0] == "p")[-2])
     _check_size(n, len(lines))
     edges = [(int(words[1]), int(words[2])) for words in lines if words[0] in ("e", "a")]
+    edges += [(int(words[0]), int(words[1])) for words in lines if words[0].isdecimal()]  # as PACE writes them
     return _declared("DIMACS", {i + 1: {} for i in range(n)}, edges, directed=any(words[0] == "a" for words in lines))
 
 
@@ -191,6 +209,8 @@ def arrays(content: bytes, file: Path, options: Options) -> Links:
                     f"it has the arrays {', '.join(archive.files)}; save one, or use scipy.sparse.save_npz"
                 )
             found = archive[archive.files[0]]
+    if found.shape == (3, 3) or options.format in ("edge-index", "neighbor-rows", "metis"):
+        return _rows(_loaded(json.dumps(found.tolist())), file, options, "NumPy")
     matrix = options.format == "matrix" or (found.shape == (2, 2) and np.isin(found, (0, 1)).all())
     if found.ndim == 2 and 2 in found.shape and found.dtype.kind in "iuU" and found.size and not matrix:
         memory.require(memory.PER_END * found.size, f'graph file "{file}"')
@@ -198,11 +218,16 @@ def arrays(content: bytes, file: Path, options: Options) -> Links:
     return of_matrix(found, file, options)
 
 
-def from_json(text: str, file: Path, options: Options) -> Links | Graph:
-    """Read any JSON layout of docs/graphs.md. Lists of edges by round give a time-varying `Graph`."""
-    data = json.loads(
+def _loaded(text: str) -> Any:
+    """Parse JSON, with 1.0 as the integer 1."""
+    return json.loads(
         text, parse_float=lambda word: int(x) if (x := float(word)).is_integer() and abs(x) < 2**53 else x
     )
+
+
+def from_json(text: str, file: Path, options: Options) -> Links | Graph:
+    """Read any JSON layout of docs/graphs.md. Lists of edges by round give a time-varying `Graph`."""
+    data = _loaded(text)
     while isinstance(data, dict) and (key := _wrapper(data)):
         data = data[key]
     if isinstance(data, dict) and "nodes" in data and "adjacency" in data:
@@ -214,6 +239,9 @@ def from_json(text: str, file: Path, options: Options) -> Links | Graph:
         return links
     if isinstance(data, dict) and (keys := [key for key in ("links", "edges") if isinstance(data.get(key), list)]):
         records = [edge for key in keys for edge in data[key]]
+        has_two_rows = len(records) == 2 and all(isinstance(row, list) and len(row) > 2 for row in records)
+        if has_two_rows and _rows(records, file, options).format == "edge index":
+            records = [[*edge] for edge in zip(*records, strict=True)]
         return _masked(_node_link(data, records), records, file, options)
     if isinstance(data, dict):
         return _mapping(data, file, options)
@@ -243,6 +271,8 @@ def _mapping(data: dict[str, Any], file: Path, options: Options) -> Links:
         raise ValueError(
             f'the neighbor "{min(stray)}" is not among the nodes; give neighbor lists, or "nodes" and "links"'
         )
+    if options.format is None:
+        layouts.refuse_columns({node: [*map(str, others)] for node, others in data.items()}, f'graph file "{file}"')
     links = Links.between("JSON neighbor lists", arcs, data, twice=True)
     if all(isinstance(others, dict) for others in data.values()):
         links.edge_data = columns_of([_attributes(one) for others in data.values() for one in others.values()])
@@ -376,57 +406,47 @@ def _links_by_position(edges: list[list[Any]], ids: list[Any], key: str | None) 
     return has_names or not {*map(str, ends)} <= {*map(str, ids)}
 
 
-def _rows(rows: list[list[Any]], file: Path, options: Options) -> Links:
+def _rows(rows: list[list[Any]], file: Path, options: Options, kind: str = "JSON") -> Links:
     """Read a list of lists, which is a matrix, the neighbors of each agent, or edges."""
-    n = len(rows)
-    format = options.format or _format_of_square(rows, file)
-    if format == "matrix":
+    what = f'graph file "{file}"'
+    if options.format == "matrix":
         return of_matrix(np.array(rows), file, options)
-    shifted = {(str(i), str(j)) for i, row in enumerate(rows, 1) for j in row}
-    if format != "edges" and all(rows) and _is_undirected(shifted):
-        return Links.between("JSON neighbor lists, counted from 1", sorted(shifted), twice=True)
-    if format == "edges" or format is None and _are_edges(rows, file):
-        links = Links.between("JSON edge list", ([*map(_name, _ends(row))] for row in rows))
-        return _masked(links, rows, file, options)
-    listed = [(str(i), _name(j)) for i, row in enumerate(rows) for j in row]
-    links = Links.between("JSON neighbor lists", listed, map(str, range(n)), twice=True)
-    if format is None and not all(node.isdecimal() for node in links.nodes):
-        raise ValueError(f"its rows are neither edges nor the neighbors of agents 0 to {n - 1}")
-    return links
-
-
-def _format_of_square(rows: list[list[Any]], file: Path) -> str | None:
-    """Return the format of N rows of N numbers, or None for other rows. No agent has N neighbors."""
-    n = len(rows)
-    if {len(row) for row in rows} != {n} or not all(isinstance(cell, int | float) for row in rows for cell in row):
-        return None
-    a = np.array(rows)
-    if n > 3 or (a == a.T).all() or np.isin(a, (0, 1)).all():
-        refuse_if_edges(a, file)
-        return "matrix"
-    return "edges"
-
-
-def _is_undirected(arcs: set[tuple[str, str]]) -> bool:
-    """Return whether every arc has its opposite, and none is a self-loop."""
-    return arcs == {(j, i) for i, j in arcs if i != j}
-
-
-def _are_edges(rows: list[list[Any]], file: Path) -> bool:
-    """Return whether the rows are edges rather than neighbor lists. Raise GraphError if they may be either."""
-    n = len(rows)
     widths = {len(row) for row in rows}
-    if not widths or not widths <= {2, 3}:
-        return False
-    arcs = {(str(i), str(j)) for i, row in enumerate(rows) for j in row}
-    agents = {*map(str, range(n))}
-    if not all(j in agents for _, j in arcs):
-        return len(widths) == 1 or not all(type(cell) is int for row in rows for cell in row)
-    if len(widths) > 1 or _is_undirected(arcs):
-        return False
-    if not any(i == j for i, j in arcs):
-        raise GraphError(
-            f'graph file "{file}" is ambiguous: its {n} rows may be edges, or the neighbors of agents 0 to {n - 1}. '
-            'Write {"edges": [...]}, or set graph.params.format = "edges" or "neighbors"'
-        )
-    return True
+    cells = [[*map(str, row)] for row in rows]
+    readings = []
+    if not options.format and widths == {len(rows)} and np.array(rows).dtype.kind in "biuf":
+        reading = layouts.matrix(np.array(rows, np.float64), file, options)
+        readings += [reading] if reading.exact or len(rows) > 3 else []
+    lists = [*_neighbor_readings(cells, options)]
+    readings += lists
+    has_ends = all(type(end) in (int, str) for row in rows for end in row[:2])
+    if options.format == "edges" or (not options.format and widths <= {2, 3} and (has_ends or not readings)):
+        links = Links.between(f"{kind} edge list", ([*map(_name, _ends(row))] for row in rows))
+        reading = Reading('format = "edges"', links, len(widths) == 1 and is_consistent(links))
+        reading.coincidence = len(rows) > 4 and any(reversed_share(other.links) == 1 for other in lists)
+        try:
+            _masked(links, rows, file, options)
+        except GraphError as error:
+            reading.objection = str(error)
+        readings.append(reading)
+    readings += layouts.edge_index(cells, options)
+    if not readings:
+        raise GraphError(f"{what} is not {layouts.SHAPES.get(options.format, layouts.SHAPES[None])}")
+    return choose(readings, options, what)
+
+
+def _neighbor_readings(rows: list[list[str]], options: Options) -> Iterator[Reading]:
+    """Read row i as neighbors of agent i. Lists that count from 0 need to have each edge at only one of its ends."""
+    if options.format not in (None, "neighbors", "neighbor-rows"):
+        return
+    for reading in layouts.neighbor_rows(rows, 1, "JSON neighbor lists, counted from 1"):
+        if reading.exact or (not all(rows) and any(str(len(rows)) in row for row in rows)):
+            yield reading
+            return
+    if options.format:
+        arcs = [(str(i), other) for i, row in enumerate(rows) for other in row]
+        yield Reading("", Links.between("JSON neighbor lists", arcs, map(str, range(len(rows))), twice=True), True)
+        return
+    for reading in layouts.neighbor_rows(rows, 0, "JSON neighbor lists"):
+        if reversed_share(reading.links) == 1 or not any(str(i) in row for i, row in enumerate(rows)):
+            yield replace(reading, exact=is_consistent(reading.links))

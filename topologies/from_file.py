@@ -25,7 +25,7 @@ FILES = Path(__file__).with_name("files")
 READERS = {
     **dict.fromkeys((".edges", ".edgelist", ".txt", ".csv", ".tsv", ".adjlist", ".el", ".edge", ".ncol"), "a table"),
     ".npy": "NumPy arrays", ".npz": "NumPy arrays", ".graphml": "GraphML", ".json": "JSON", ".gml": "GML", ".gexf": "GEXF",
-    ".net": "Pajek", ".paj": "Pajek", ".mtx": "Matrix Market",
+    ".graph": "a table", ".metis": "a table", ".net": "Pajek", ".paj": "Pajek", ".mtx": "Matrix Market",
 }  # fmt: skip
 """The format of each extension, unless the content has the signature of another."""
 SIGNATURES = {
@@ -36,17 +36,18 @@ SIGNATURES = {
     "GML": r"(?m)^\s*graph\s*\[",
     "DIMACS": r"(?m)^p [a-z]{2,} +\d+ +\d+\s*$",
     "DOT": r"(?m)^\s*(strict +)?(di)?graph\b[^\n{,]*\{\s*(?![\s'}])",
-    "JSON": r'\A\s*(\{\s*"|\[\s*\{|\[\s*\[[^\]]*\],)',
+    "JSON": r'\A\s*(\{\s*"|\[\s*\{|\[\s*\[("[^"]*"|[^\]"\'])*\],)',
 }
 COMPRESSED = {".gz": "gzip", ".bz2": "bz2", ".xz": "lzma", ".zip": "zipfile"}
 MAGIC = {b"\x1f\x8b": "gzip", b"BZh91AY": "bz2", b"\xfd7zXZ": "lzma"}
-UNSUPPORTED = (".dot", ".gv", ".graph", ".g6", ".mat", ".xlsx", ".xls", ".xml", ".pkl", ".gpickle", ".tgz", ".dat")
+UNSUPPORTED = (".dot", ".gv", ".g6", ".mat", ".xlsx", ".xls", ".xml", ".pkl", ".gpickle", ".tgz", ".dat")
 """Extensions that get a message about graph files, and not one about configurations or modules."""
 LARGEST = 1 << 30
 """The largest allowed size in bytes of a decompressed file."""
 CHOICES: dict[str, tuple[Any, ...]] = {
     "component": ("largest",), "symmetrize": (True, False), "order": ("natural", "text"),
-    "format": ("edges", "neighbors", "matrix"), "header": (True, False), "index": (True, False),
+    "format": ("edges", "neighbors", "matrix", "edge-index", "neighbor-rows", "metis"),
+    "header": (True, False), "index": (True, False),
 }  # fmt: skip
 """The values of each of the `Options`."""
 COLUMNS = ("source", "target", "mask")
@@ -59,7 +60,7 @@ TOML = re.compile(rb"""(?m)^\s*(\[+[A-Za-z_.]+\]|[\w.-]+\s*=\s*[\w"'{\[+-])""")
 def is_graph_file(path: str) -> bool:
     """Return whether a path names a graph file. If its extension is not conclusive, the file itself is checked."""
     suffix = Path(path).suffix.lower()
-    if suffix in (".net", ".el", ".edge", ".ncol", *UNSUPPORTED):
+    if suffix in (".net", ".el", ".edge", ".ncol", ".graph", ".metis", *UNSUPPORTED):
         return "/" in path and ":" not in path or Path(path).expanduser().is_file()
     if suffix in READERS or suffix in COMPRESSED:
         return True
@@ -145,6 +146,8 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
                 raise GraphError(f'{what} is read as {format}, where "{key}" has no effect; leave it out')
         if suffix == ".adjlist" and options.format is None:
             options = replace(options, format="neighbors")
+        if suffix in (".graph", ".metis") and format == "a table" and options.format is None:
+            options = replace(options, format="metis")
         memory.require(memory.estimate(format, content), what)
         links = _links(format, content, text, file, options)
     except (GraphError, MemoryError):

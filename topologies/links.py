@@ -213,18 +213,6 @@ def of_matrix(a: Any, file: Path | str, options: Options, names: list[str] | Non
     return links
 
 
-def refuse_if_edges(a: Any, file: Path) -> None:
-    """Raise GraphError if a matrix of two or three rows could equally be an edge list."""
-    ends = a[:, :2]
-    if len(a) > 3 or not np.diag(a).any() or (ends < 0).any() or (ends % 1).any():
-        return
-    if len(np.unique(ends)) > 2 and (ends[:, 0] != ends[:, 1]).all():
-        raise GraphError(
-            f'graph file "{file}" is ambiguous: its {len(a)} rows may be edges, or a matrix. '
-            'Set graph.params.format = "edges" or "matrix"'
-        )
-
-
 def neighbors(a: Any, file: Path | str, one_way: bool = False) -> tuple[Any, bool]:
     """Return which agents are neighbors in an adjacency matrix, and whether it may be a mixing matrix.
 

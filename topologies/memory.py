@@ -8,7 +8,7 @@ import zipfile
 from decentral.data import limits
 from decentral.errors import DataError, GraphError
 
-PER_LINE = {"a table": 450}
+PER_LINE = {"a table": 600}
 PER_WORD = {
     "a table": 80, "JSON": 170, "GML": 110, "GraphML": 300, "GEXF": 300, "Pajek": 100, "DIMACS": 200, "Matrix Market": 130,
 }  # fmt: skip

@@ -1,9 +1,13 @@
-"""Read a table as an adjacency matrix, neighbor lists or an edge list. An ambiguous table is rejected."""
+"""Find every reading of a text table: as neighbor lists, a matrix or edges. `readings.choose` decides among them."""
 
 from __future__ import annotations
 
 import re
 import unicodedata
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 
 import numpy as np
@@ -11,57 +15,103 @@ from numpy.typing import NDArray
 
 from decentral.errors import GraphError
 
+from . import layouts
 from .attributes import columns_of
 from .cells import ARROW, Row, numeric, rows_of
 from .columns import CLEAR_ENDS, drop_absent, label, named_ends, position, refuse_other_ends
-from .links import Links, Options, components, counted, listing, of_matrix, refuse_if_edges, whole_numbers
+from .links import Links, Options, counted, listing, whole_numbers
+from .readings import Reading, choose, is_consistent, reversed_share
 
 INDEX = ("", "unnamed: 0", "index", "idx", "id", "edge", "edge_id", "edgeid", "no", "no.", "nr", "row")
 NO_NODES = ("na", "nan", "n/a", "#n/a", "null", "none", "?", "total", "sum")
 VALUES = {"": "nan", "true": "1", "false": "0", "na": "nan"}
+SYNTAX = re.compile(r"^[\[\]:=]|[,:;]$|--|->|^\.+$|:\d*\.\d+$|^[^(]*\)|\([^)]*$|^[^\[]*\]|\[[^\]]*$")
+"""What remains in a name if a line was split in the wrong places."""
+IF_NEIGHBORS = 'may list a node and its neighbors in each row. If so, set graph.params.format = "neighbors"'
 IF_EDGES = 'If it is an edge list, set graph.params.format = "edges"'
 
 
 def table(text: str, file: Path, options: Options) -> Links:
-    """Return the links of a text file in one of the three layouts. A title and a count above the table are skipped."""
+    """Return the links of a text file. Raise GraphError unless it has exactly one reading."""
     what = f'graph file "{file}"'
     rows = rows_of(text, what)
-    if options.format == "neighbors" or (options.format is None and rows and all(map(_has_colon, rows))):
+    if options.format == "neighbors":
         return _neighbor_lists(rows, _has_list_header(rows, options))
-    notes = []
-    while len(rows) > 1 and len(filled := _filled(rows[0])) == 1 and not numeric(filled):
-        notes.append(f'line {rows.pop(0).line} skipped as a title ("{filled[0]:.40}")')
-    count = rows.pop(0) if _starts_with_count(rows) else None
-    links = _read_layout(rows, file, what, options)
-    if count:
-        _check_count(links, int(_filled(count)[0]), f"{what}, line {count.line}")
-        notes.append(f"line {count.line} is a count")
-    links.notes[:0] = notes
+    if options.format is None and rows and all(map(_has_colon, rows)):
+        layouts.refuse_columns(dict(map(_node_and_neighbors, rows)), what)
+        links = _neighbor_lists(rows, _has_list_header(rows, options))
+    else:
+        links = _only_reading(rows, file, what, options)
+    if options.format is None and links.matrix is None:
+        _refuse_syntax_in_names(links, what)
     return links
 
 
-def _starts_with_count(rows: list[Row]) -> bool:
-    """Return whether the first row is a single number that counts the nodes or edges, and is not itself a node."""
-    if len(rows) < 2:
-        return False
-    top = _filled(rows[0])
-    if len(top) != 1 or not top[0].isdecimal():
-        return False
-    is_node = _are_neighbor_lists(rows) and any(top[0] in row.cells[1:] for row in rows[1:])
-    return not is_node
+def _only_reading(rows: list[Row], file: Path, what: str, options: Options) -> Links:
+    """Try each format that the parameters allow. A title and a count above the table are skipped."""
+    notes = []
+    whole = [*_positional_readings(rows, options), *_list_readings(rows, what, options)]
+    while len(rows) > 1 and len(filled := _filled(rows[0])) == 1 and not re.fullmatch(r"[\d.,:eE+-]*\d", filled[0]):
+        notes.append(f'line {rows.pop(0).line} skipped as a title ("{filled[0]:.40}")')
+    count = None
+    if len(rows) > 1 and len(filled := _filled(rows[0])) == 1 and filled[0].isdecimal():
+        count = rows.pop(0)
+        notes.append(f"line {count.line} is a count")
+    readings = []
+    if notes:
+        whole = [reading for reading in whole if reading.exact and 0 in reading.links.pairs]
+        readings = [*_positional_readings(rows, options), *_list_readings(rows, what, options)]
+    if rows and options.format in (None, "matrix"):
+        readings += _matrix_readings([row.cells for row in rows], file, options)
+    if options.format in (None, "edges"):
+        try:
+            readings += _edge_readings(rows, what, options)
+        except GraphError:
+            if all(one.objection and not one.exact and "matrix" not in one.keys for one in readings + whole):
+                raise
+    for reading in readings:
+        reading.links.notes[:0] = notes
+        if count:
+            _check_count(reading, int(_filled(count)[0]), f"{what}, line {count.line}")
+    if not readings and not whole:
+        raise GraphError(f"{what} is not {layouts.SHAPES[options.format]}")
+    return choose(sorted(readings + whole, key=_preference), options, what)
 
 
-def _read_layout(rows: list[Row], file: Path, what: str, options: Options) -> Links:
-    """Read the rows as a matrix if they are one, else as neighbor lists if they are such, else as an edge list."""
-    if options.format != "edges" and rows and (links := _matrix([row.cells for row in rows], file, options)):
-        return links
-    if options.format == "matrix":
-        raise GraphError(f"{what} is not an adjacency matrix, which has N rows of N numbers and optional names")
-    if options.format is None:
-        header = _has_list_header(rows, options) and max(len(row.cells) for row in rows) > 2
-        if _are_neighbor_lists(rows[1:] if header else rows):
-            return _neighbor_lists(rows, header)
-    return _edge_list(rows, what, options)
+def _preference(reading: Reading) -> int:
+    """Order the readings of one graph, which may differ in the names of its nodes."""
+    if reading.links.format == "adjacency matrix" and len(reading.links.nodes) > 2:
+        return 1
+    return {"neighbor lists": 0, "edge list": 2}.get(reading.links.format, 3)
+
+
+def _positional_readings(rows: list[Row], options: Options) -> Iterator[Reading]:
+    """Yield the readings in which the position of a row says what it holds."""
+    if not rows or (options.format is None and (options.header, options.index) != (None, None)):
+        return
+    cells = [*map(_filled, rows)]
+    yield from layouts.edge_index(cells, options)
+    if options.format in (None, "metis"):
+        yield from layouts.metis(cells)
+    all_are_listed = len({cell for row in cells for cell in row}) == len(rows)
+    if options.format in (None, "neighbor-rows") and all_are_listed:
+        for first in (0, 1):
+            yield from (reading for reading in layouts.neighbor_rows(cells, first, "neighbor rows") if reading.exact)
+
+
+def _refuse_syntax_in_names(links: Links, what: str) -> None:
+    """Raise GraphError if the name of a node holds punctuation of another format, or is a list of other nodes."""
+    nodes = set(links.nodes)
+    odd = []
+    for name in links.nodes:
+        parts = re.findall(r"[^\s,;:|()]+", name)
+        if SYNTAX.search(name) or (parts != [name] and nodes.issuperset(parts)):
+            odd.append(name)
+    if len(odd) > 1 or (odd and not re.fullmatch(r"\w+:", odd[0])):
+        raise GraphError(
+            f"{what}, read as {links.format}, has the nodes {listing(odd, 3):.100}. Write two names in each line; "
+            'or, if these are names, set graph.params.format = "edges" or "neighbors"'
+        )
 
 
 def _filled(row: Row) -> list[str]:
@@ -72,11 +122,13 @@ def _has_colon(row: Row) -> bool:
     return bool(re.search(r":( |$)", row.cells[0]))
 
 
-def _check_count(links: Links, count: int, where: str) -> None:
-    """Raise GraphError unless `count` is the number of nodes or of edges."""
+def _check_count(reading: Reading, count: int, where: str) -> None:
+    """Object to a reading unless `count` is its number of nodes or of edges."""
+    links = reading.links
     edges = len(np.unique(np.sort(links.pairs), axis=0))
     if count not in (len(links.nodes), len(links.pairs), edges):
-        raise GraphError(
+        reading.exact = False
+        reading.objection = (
             f"{where} gives the count {count}, but {len(links.nodes)} nodes and {edges} edges follow: "
             "a node has no edge, or the file is incomplete. Correct or remove the line"
         )
@@ -85,21 +137,34 @@ def _check_count(links: Links, count: int, where: str) -> None:
 # --- matrices ---
 
 
-def _matrix(rows: list[list[str]], file: Path, options: Options) -> Links | None:
-    """Return the links of an adjacency matrix, with or without names above and beside it, or None for another table."""
-    height = len(rows)
-    width = len(rows[0])
-    if height > width + 2 and width < 4 and height > len(rows[-1]) + 1:
-        return None
-    for read in (_matrix_with_names_on_both_sides, _matrix_without_names, _matrix_with_names_on_one_side):
-        if links := read(rows, file, options):
-            return links
-    if (a := _values(rows)) is not None and a.shape[1] > 3 and np.isin(a, (0, 1)).all():
-        return of_matrix(a, file, options)  # refuses its shape
-    return None
+def _matrix_readings(rows: list[list[str]], file: Path, options: Options) -> Iterator[Reading]:
+    """Yield the readings as an adjacency matrix, with or without names above and beside it."""
+    if len(rows) > len(rows[-1]) + 1:
+        return
+    top = rows[0]
+    beside = [row[0] for row in rows]
+    forced = options.format == "matrix"
+    labeled = _matrix_with_names_on_both_sides(rows, file, options)
+    a = _square(rows)
+    if labeled and a is not None and top[0]:  # the corner holds a number
+        for header, reading in ((True, labeled), (False, layouts.matrix(a, file, options))):
+            if options.header in (None, header):
+                yield replace(reading, keys=f"{reading.keys}, header = {str(header).lower()}")
+    elif labeled:
+        yield labeled
+    elif a is not None:
+        reading = layouts.matrix(a, file, options)
+        if forced or len(a) > 3 or (reading.exact and len(a) > 1 and (len(a) == 3 or a[0, 0] == a[1, 1])):
+            yield reading
+    for names, body in ((top, rows[1:]), (beside, [row[1:] for row in rows])):
+        a = _square(body)
+        if a is not None and len(set(names) - {""}) == len(names) == len(a) > 1:
+            reading = layouts.matrix(a, file, options, names)
+            if forced or (len(a) > 2 and reading.exact and not named_ends(names, CLEAR_ENDS)):
+                yield reading
 
 
-def _matrix_with_names_on_both_sides(rows: list[list[str]], file: Path, options: Options) -> Links | None:
+def _matrix_with_names_on_both_sides(rows: list[list[str]], file: Path, options: Options) -> Reading | None:
     """Read a matrix whose first row and first column hold names. The cell in the corner may be missing."""
     top = rows[0]
     n = len(rows) - 1
@@ -110,48 +175,22 @@ def _matrix_with_names_on_both_sides(rows: list[list[str]], file: Path, options:
     spelled = {name.casefold(): name for name in beside}
     if len(spelled) == n:
         above = [spelled.get(name.casefold(), name) for name in above]
-    distinct = all(above) and len(set(above)) == len(set(beside)) == n
-    named = len(top) == n or not numeric(top[:1])
-    if not distinct or not named:
+    if not all(above) or not len(set(above)) == len(set(beside)) == n:
         return None
-    forced = options.format == "matrix"
-    if set(above) == set(beside) and (forced or n > 2 or not top[0]):
-        return of_matrix(a[:, [above.index(name) for name in beside]], file, options, beside)
-    if (forced and n > 1) or (n > 2 and not named_ends(top) and _is_plausible_matrix(a)):
-        return of_matrix(a, file, options, beside if numeric(above) else above)
-    return None
-
-
-def _matrix_without_names(rows: list[list[str]], file: Path, options: Options) -> Links | None:
-    """Read a square of numbers. Raise GraphError if its rows may just as well be edges."""
-    a = _square(rows)
-    if a is None:
-        return None
-    if options.format == "matrix":
-        return of_matrix(a, file, options)
-    n = len(rows)
-    if n < 3 or n == 3 and not _is_plausible_matrix(a):
-        return None
-    weighted = (a != a.T).any() and np.count_nonzero(np.diag(a)) > n / 2 and not np.isin(a, (0, 1)).all()
-    if weighted and whole_numbers([cell for row in rows for cell in row[:2]]):
-        raise GraphError(
-            f'graph file "{file}" is ambiguous: its {n} rows may be edges with attributes, or a matrix that is not symmetric. '
-            'Set graph.params.format = "edges" or "matrix"'
+    if len(top) > n and numeric(top[:1]):
+        is_numbered = (
+            beside[-1] not in ("0", "1")
+            and n > 1
+            and above == beside
+            and whole_numbers(above) in ([*range(n)], [*range(1, n + 1)])
         )
-    refuse_if_edges(a, file)
-    return of_matrix(a, file, options)
-
-
-def _matrix_with_names_on_one_side(rows: list[list[str]], file: Path, options: Options) -> Links | None:
-    """Read a matrix that has names either in its first row or in its first column."""
-    names_above = (rows[0], rows[1:])
-    names_beside = ([row[0] for row in rows], [row[1:] for row in rows])
-    for names, body in (names_above, names_beside):
-        a = _square(body)
-        if a is None or not len(set(names) - {""}) == len(names) == len(a) > 1:
-            continue
-        if options.format == "matrix" or len(a) > 2 and _is_plausible_matrix(a) and not named_ends(names, CLEAR_ENDS):
-            return of_matrix(a, file, options, names)
+        return layouts.matrix(a, file, options, beside) if is_numbered else None
+    forced = options.format == "matrix"
+    if set(above) == set(beside) and (forced or n > 2 or not top[0] or len(top) == n):
+        return layouts.matrix(a[:, [above.index(name) for name in beside]], file, options, beside)
+    reading = layouts.matrix(a, file, options, beside if numeric(above) else above)
+    if n > 1 and (forced or (reading.exact and (n > 2 or a[0, 0] == a[1, 1]) and not named_ends(top, CLEAR_ENDS))):
+        return reading
     return None
 
 
@@ -168,26 +207,29 @@ def _square(rows: list[list[str]]) -> NDArray[np.float64] | None:
     return _values(rows) if rows and all(len(row) == len(rows) for row in rows) else None
 
 
-def _is_plausible_matrix(a: NDArray[np.float64]) -> bool:
-    """Whether a square of numbers is a matrix rather than a few edges with attributes."""
-    a = np.nan_to_num(a)
-    pattern = len(a) > 3 and ((a != 0) == (a.T != 0)).all() and not a.all()
-    return bool((a == a.T).all() or np.isin(a, (0, 1)).all() or pattern or np.allclose(a.sum(axis=1), 1))
-
-
 # --- neighbor lists ---
 
 
-def _are_neighbor_lists(rows: list[Row]) -> bool:
-    """Whether each node has one row, with all its neighbors or, as networkx writes it, with those not yet listed."""
-    lists = {cells[0]: cells[1:] for cells in map(_filled, rows)}
-    arcs = [(node, other) for node, others in lists.items() for other in others]
-    if len(lists) < len(rows) or all(len(others) == 1 for others in lists.values()) or not arcs:
-        return False
-    known = set(arcs)
-    if len(known) < len(arcs) or any(other not in lists or other == node for node, other in arcs):
-        return False
-    return all((other, node) in known for node, other in arcs) or not all(lists.values())
+def _list_readings(rows: list[Row], what: str, options: Options) -> Iterator[Reading]:
+    """Read each row as a node and its neighbors. This is exact if every node has one row."""
+    if options.format or not rows or len({row.cells[0] for row in rows[1:]}) < len(rows) - 1:
+        return
+    if options.header is None and rows[0].cells[0] == str(len(rows) - 1) and len(rows[0].cells) == 2:
+        below = _neighbor_lists(rows, True)
+        if reversed_share(below) == 1 and rows[0].cells[1] == str(len(below.pairs) // 2):
+            yield Reading('format = "neighbors", header = true', below, is_consistent(below))
+    header = _has_list_header(rows, options) and max(len(row.cells) for row in rows) > 2
+    lengths = [len(_filled(row)) for row in rows[header:]]
+    if set(lengths) in ({1}, {2}) or len({row.cells[0] for row in rows[header:]}) < len(lengths):
+        return
+    links = _neighbor_lists(rows, header)
+    complete = len(links.nodes) == len(lengths) and lengths == [len(set(_filled(row))) for row in rows[header:]]
+    reading = Reading('format = "neighbors"', links, complete and is_consistent(links))
+    if not complete or (reversed_share(links) < 1 and min(lengths) > 1):  # networkx leaves the last row empty
+        reading.objection = f"{what} {IF_NEIGHBORS}. {IF_EDGES}"
+    is_possible = max(lengths) > 2 and layouts.are_alike(links.nodes) and not named_ends(rows[0].cells, CLEAR_ENDS)
+    if complete or (is_possible and options.index is None):
+        yield reading
 
 
 def _has_list_header(rows: list[Row], options: Options) -> bool:
@@ -212,12 +254,17 @@ def _neighbor_lists(rows: list[Row], header: bool) -> Links:
     nodes, edges = [], []
     notes = [f"line {rows[0].line} is a header"] if header else []
     for row in rows[1:] if header else rows:
-        first, *others = _filled(row)
-        node, *after = re.split(r":(?: +|$)", first, maxsplit=1)
-        after = after[0].split() if after and numeric(after[0].split()) else after
+        node, others = _node_and_neighbors(row)
         nodes.append(node)
-        edges += [(node, other) for other in after + others]
+        edges += [(node, other) for other in others]
     return Links.between("neighbor lists", edges, nodes, notes=notes)
+
+
+def _node_and_neighbors(row: Row) -> tuple[str, list[str]]:
+    first, *others = _filled(row)
+    node, *after = re.split(r":(?: +|$)", first, maxsplit=1)
+    after = after[0].split() if after and numeric(after[0].split()) else after
+    return node, [other.removesuffix(",") for other in after + others]
 
 
 # --- edge lists ---
@@ -256,7 +303,7 @@ def _differs_in_kind(top: list[str], texts: list[int], body: list[list[str]]) ->
     return top == [*map(str, range(len(top)))] and not any(numeric(cells[:1]) for cells in body)
 
 
-def _declared_nodes(rows: list[Row], what: str, options: Options) -> list[str] | None:
+def _declared_nodes(rows: list[Row]) -> list[str] | None:
     """Read a first row "N E" or "N N E", which gives the numbers of nodes and edges.
 
     Returns:
@@ -274,19 +321,12 @@ def _declared_nodes(rows: list[Row], what: str, options: Options) -> list[str] |
     isolated = len(names) < n <= 2 * len(names) and ids_in_range and edges > max(ids) + 1
     if len(names) != n and not isolated:
         return None
-    if len(top) == 2 and n != edges and ids and edges <= max(ids) + 1 and options.header is None:
-        if [*map(str, top)] in [row.cells[1::-1] for row in rows[1:]]:  # an edge, given in both directions
-            return None
-        raise GraphError(
-            f'{what}, line {rows[0].line}: "{n} {edges}" may be an edge, or count the {n} nodes and {edges} edges that follow. '
-            "Set graph.params.header = true for a count, or false for an edge"
-        )
     return [str(first + i) for i in range(n)] if isolated else []
 
 
 def _size_line(rows: list[Row]) -> list[int] | None:
     """Return the numbers of a first row "N E" or "N N E", if E edges follow, each in one direction or each in both."""
-    top = whole_numbers(_filled(rows[0])) if len(rows) > 2 else None
+    top = whole_numbers(_filled(rows[0])) if len(rows) > 1 else None
     body = rows[1:]
     if not top or len(top) not in (2, 3) or top[0] != top[-2] or len(body) not in (top[-1], 2 * top[-1]):
         return None
@@ -295,63 +335,124 @@ def _size_line(rows: list[Row]) -> list[int] | None:
     return top
 
 
-def _has_index(rows: list[Row], what: str) -> bool:
-    """Whether the first column of a table without a header numbers its rows."""
-    first = whole_numbers([row.cells[0] for row in rows]) if len(rows) > 2 else None
-    if not first or first[0] > 1 or first != [*range(first[0], first[0] + len(rows))]:
-        return False
-    if any(len(_filled(row)) < 3 for row in rows):
-        return False
-    tails, heads = ([row.cells[i] for row in rows] for i in (1, 2))
-    if not any(numeric([cell]) for cell in tails + heads):
-        return True
-    other = Links.between("", zip(tails, heads, strict=True))
-    simple = len(np.unique(other.pairs, axis=0)) == len(rows) and (other.pairs[:, 0] != other.pairs[:, 1]).all()
-    alike = whole_numbers(heads) and (len({*tails}) == 1 or len({*heads}) > 1 and {*tails} & {*heads})
-    if (
-        simple
-        and alike
-        and not _weighted_path(first, tails, heads)
-        and not components(len(other.nodes), other.pairs).any()
-    ):
-        raise GraphError(
-            f"{what} is ambiguous: its first column may number the rows, or its third may hold weights. "
-            "Add a header with source and target, or set graph.params.index = true or false. "
-            'If a row lists a node and its neighbors, set graph.params.format = "neighbors"'
-        )
-    return False
-
-
-def _weighted_path(first: list[int], second: list[str], third: list[str]) -> bool:
-    """Whether two columns list a path or a ring, and the third is irregular, as weights are."""
-    ends, weights = whole_numbers(second) or [], whole_numbers(third) or []
-    if ends[:-1] != first[1:] or len(set(weights)) == len(weights):
-        return False
-    return len({weight < end for end, weight in zip(ends, weights, strict=True)}) > 1
-
-
-def _edge_list(rows: list[Row], what: str, options: Options) -> Links:
-    """Read a table that has one edge in each row."""
-    notes = []
-    header = None
-    nodes = _declared_nodes(rows, what, options) if options.header is not False else None
+def _edge_readings(rows: list[Row], what: str, options: Options) -> list[Reading]:
+    """Return the readings with one edge in each row. The first row may be a header, or count the nodes and edges."""
+    nodes = _declared_nodes(rows) if options.header is not False else None
     if nodes is not None:
-        notes.append(f"line {rows[0].line} counts the nodes and edges")
-        rows = rows[1:]
-    elif rows and _takes_header(rows, what, options):
-        top = rows[0]
-        notes.append(f"line {top.line} is a header")
-        rows = [row for row in rows if row.cells != top.cells]
-        header = _aligned_header(top.cells, rows, options)
-        if options.format is None:
-            _refuse_matrix_with_names(header, rows, what)
+        below = _readings_of_columns(rows[1:], None, nodes, what, options)
+        note = "counts the nodes and edges"
+    elif rows and (_takes_header(rows, what, options) or (options.header is None and _numbers_columns(rows))):
+        body = [row for row in rows[1:] if row.cells != rows[0].cells or numeric(row.cells)]
+        headers = _aligned_headers(rows[0].cells, body, options)
+        below = [one for header in headers for one in _readings_of_columns(body, header, [], what, options)]
+        note = "is a header"
+    else:
+        return _readings_of_columns(rows, None, [], what, options)
+    for reading in below:
+        reading.links.notes.insert(0, f"line {rows[0].line} {note}")
+        reading.keys += ", header = true"
+    may_be_edge = numeric(rows[0].cells) and numeric(rows[-1].cells[:2]) and rows[0].cells[:1] != rows[0].cells[1:2]
+    if options.header is None and may_be_edge and not nodes:
+        with suppress(GraphError):
+            whole = _readings_of_columns(rows, None, [], what, options)
+            for reading in whole:
+                reading.keys += ", header = false"
+                reading.coincidence = _has_gaps(reading.links) and not _has_gaps(below[0].links)
+            return below + whole
+    return below
+
+
+def _has_gaps(links: Links) -> bool:
+    """Return whether the nodes are integers that are not consecutive."""
+    ids = whole_numbers(links.nodes) or [0]
+    return max(ids) - min(ids) >= len(ids)
+
+
+def _numbers_columns(rows: list[Row]) -> bool:
+    """Return whether the first row is 0, 1, … above a column of decimals, as pandas writes unnamed columns."""
+    top = rows[0].cells
+    has_decimals = len(rows) > 1 and all("." in _cell(row, len(top) - 1) for row in rows[1:])
+    return has_decimals and top == [*map(str, range(len(top)))]
+
+
+def _readings_of_columns(
+    rows: list[Row], header: list[str] | None, nodes: list[str], what: str, options: Options
+) -> list[Reading]:
+    """Return the reading of the usual two columns, and that of the next two if the first may number the rows."""
     ends = _end_columns(rows, header, what, options)
+    is_open = options.format is None and options.index is None and (not header or numeric(header[:1]))
+    index = whole_numbers([row.cells[0] for row in rows]) if is_open and len(rows) > 1 else None
+    is_counting = index and index[0] in (0, 1) and index == [*range(index[0], index[0] + len(rows))]
+    if not is_counting or not layouts.are_alike([_cell(row, i) for row in rows for i in (1, 2)]):
+        return [_edge_list(rows, header, nodes, ends, what, options)]
+    indexed = _edge_list(rows, header, nodes, (1, 2), what, replace(options, index=True, format="edges"))
+    if not numeric(indexed.links.nodes):
+        return [indexed]
+    indexed.objection = (
+        f"{what}: its first column may number the rows, or its third may hold weights. "
+        "Add a header with source and target, or set graph.params.index = true or false"
+    )
+    plain = _edge_list(rows, header, nodes, ends, what, options)
+    if not indexed.exact or len(rows[0].cells) > len(rows) + 2:
+        return [plain]
+    is_path = all(row.cells[1] == following.cells[0] for row, following in pairwise(rows))
+    repeats_weights = len({row.cells[2] for row in rows}) < len(rows)
+    has_pattern = (is_path and repeats_weights) or reversed_share(_neighbor_lists(rows, False)) == 1
+    indexed.coincidence = _has_gaps(indexed.links) or (has_pattern and len(rows) > 4)
+    return [plain, indexed]
+
+
+def _edge_list(
+    rows: list[Row], header: list[str] | None, nodes: list[str], ends: tuple[int, int], what: str, options: Options
+) -> Reading:
+    """Read two columns as the ends of edges. Raise GraphError if the table is no edge list."""
     edges = [_edge(row, ends, what, options) for row in rows]
-    links = Links.between("edge list", edges, nodes or (), notes=notes)
+    links = Links.between("edge list", edges, nodes)
+    labeled = bool(header and named_ends(header) and not named_ends(header, [("3", "4")]))  # unlike V1 … V4
+    reading = Reading('format = "edges"', links, True)
+    if any(len(row.cells) > 2 for row in rows):
+        reading.keys += f", source = {ends[0] + 1}, target = {ends[1] + 1}"
     if options.format is None:
-        _check(links, rows, edges, what, bool(header and named_ends(header)))
-    _apply_other_columns(links, rows, header, ends, what, options)
-    return links
+        _refuse_matrix_with_names(header or [], rows, what)
+        _check(links, rows, edges, what, labeled)
+        if not labeled and _leaves_out_nodes(set(links.nodes), rows, max(ends) + 1, bool(header)):
+            reading.exact = False
+            reading.objection = f"{what} {IF_NEIGHBORS}. {IF_EDGES}"
+    try:
+        _apply_other_columns(links, rows, header, ends, what, options)
+    except GraphError as error:
+        reading.objection = str(error)
+    has_loops = (links.pairs[:, 0] == links.pairs[:, 1]).any()
+    reading.exact = reading.exact and not has_loops and is_consistent(links)
+    if reading.exact and not labeled and any(len(row.cells) > 2 for row in rows):
+        reading.exact = "-1" not in links.nodes and _has_regular_attributes(rows, edges, max(ends) + 1)
+    return reading
+
+
+def _has_regular_attributes(rows: list[Row], edges: list[list[str]], start: int) -> bool:
+    """Return whether all rows have equally many cells, and those from `start` on agree in both directions."""
+    attributes: dict[tuple[str, ...], Row] = {}
+    for edge, row in zip(edges, rows, strict=True):
+        if attributes.setdefault(tuple(sorted(edge)), row).cells[start:] != row.cells[start:]:
+            return False
+    return len({len(_filled(row)) for row in rows}) == 1
+
+
+def _leaves_out_nodes(nodes: set[str], rows: list[Row], start: int, has_header: bool) -> bool:
+    """Return whether the cells from column `start` on look like further nodes, and not like columns of attributes."""
+    further = [cell for row in rows for cell in row.cells[start:] if cell]
+    lengths = {len(_filled(row)) - start for row in rows}
+    if further and not has_header and nodes.issuperset(further) and not numeric(further):
+        return True
+    if len(further) < 2 or (len(rows) > 1 and len(set(further)) < 2) or not layouts.are_alike(further):
+        return False
+    if max(lengths) > len(rows) and numeric(further) == numeric([*nodes]):
+        return True
+    if len(lengths) > 1:
+        return 2 * sum(cell in nodes for cell in further) > len(further)
+    one_row_each = len({row.cells[0] for row in rows}) == len(rows) == len(nodes)
+    no_repeats = all(len(set(row.cells)) == len(row.cells) for row in rows)
+    return one_row_each and no_repeats and nodes >= set(further) and max(lengths) > 1
 
 
 def _takes_header(rows: list[Row], what: str, options: Options) -> bool:
@@ -362,16 +463,17 @@ def _takes_header(rows: list[Row], what: str, options: Options) -> bool:
     return by_name or _has_header(rows, what)
 
 
-def _aligned_header(header: list[str], rows: list[Row], options: Options) -> list[str]:
-    """Add an empty name to a header that is one cell shorter than all rows."""
+def _aligned_headers(header: list[str], rows: list[Row], options: Options) -> list[list[str]]:
+    """Return the ways to complete a header that is one cell short. R and pandas print no name above the row names."""
     first_cells = [row.cells[0] for row in rows]
-    if {len(row.cells) for row in rows} != {len(header) + 1} or len(set(first_cells)) < len(rows):
-        return header
-    if options.index is None and whole_numbers(first_cells) != [*range(1, len(rows) + 1)]:
-        return [*header, ""]
-    if options.index is not False:
-        return ["", *header]  # R writes no name above the row numbers
-    return header
+    is_short = {len(row.cells) for row in rows} == {len(header) + 1}
+    if not is_short or len(set(first_cells)) < len(rows) or options.index is False:
+        return [header]
+    if options.index or whole_numbers(first_cells) == [*range(1, len(rows) + 1)]:
+        return [["", *header]]
+    if options.format is None and layouts.are_alike([cell for row in rows for cell in row.cells[1:3]]):
+        return [[*header, ""], ["", *header]]
+    return [[*header, ""]]
 
 
 def _refuse_matrix_with_names(header: list[str], rows: list[Row], what: str) -> None:
@@ -433,8 +535,6 @@ def _end_columns(rows: list[Row], header: list[str] | None, what: str, options: 
     index = options.index
     if index is None and header and narrowest > 2 and header[0].lower() in INDEX:
         index = len({row.cells[0] for row in rows}) == len(rows)
-    elif index is None and options.format is None and (not header or numeric(header[:1])):
-        index = _has_index(rows, what)
     return (1, 2) if index else (0, 1)
 
 
@@ -446,6 +546,12 @@ def _check(links: Links, rows: list[Row], edges: list[list[str]], what: str, lab
         raise GraphError(
             f'{what}, line {line}: "{words[0]}" looks like a missing value or a total, because the other nodes are numbers; remove the line'
         )
+    numbers = set(links.nodes) - set(words)
+    declared = [set(column) for column in zip(*edges[: len(numbers)], strict=True)]
+    if 1 < len(numbers) == len(words) < len(edges) and declared == [numbers, set(words)]:
+        raise GraphError(f"{what} seems to name its nodes in the first {len(numbers)} rows: remove them. {IF_EDGES}")
+    if edges and all(re.fullmatch(r"\w+-\w+", tail) and head in numbers for tail, head in edges):
+        raise GraphError(f'{what} seems to have both ends in one cell, "{edges[0][0]}": separate them. {IF_EDGES}')
     filled = [_filled(row) for row in rows]
     if not labeled and max(map(len, filled), default=0) > 2:
         fractional = not words and not whole_numbers(links.nodes)
@@ -455,7 +561,6 @@ def _check(links: Links, rows: list[Row], edges: list[list[str]], what: str, lab
                 f"{what} looks like a matrix, but has {len(rows)} rows of {lengths} cells; "
                 f"an adjacency matrix has N rows of N numbers. {IF_EDGES}"
             )
-        _refuse_neighbor_lists(set(links.nodes), filled, what)
     _warn_of_names(links, words, what)
 
 
@@ -465,26 +570,8 @@ def _resembles_matrix(links: Links, filled: list[list[str]]) -> bool:
     loops = (links.pairs[:, 0] == links.pairs[:, 1]).any()
     nearly_square = width > 3 and abs(len(filled) - width) < 3
     if nearly_square and (loops or "0" in links.nodes and any("0" in cells[2:] for cells in filled)):
-        return len(filled) > 2
-    return bool(len(filled) > 2 and len(links.nodes) < 3 and loops)
-
-
-def _refuse_neighbor_lists(nodes: set[str], filled: list[list[str]], what: str) -> None:
-    """Raise GraphError if the cells after the second column look like further neighbors."""
-    lengths = {*map(len, filled)}
-    further = [cell for cells in filled for cell in cells[2:]]
-    if len(lengths) > 1 and len({*further}) > 1 and 2 * sum(cell in nodes for cell in further) > len(further):
-        raise GraphError(
-            f"{what} has rows of different lengths, with names of nodes after the second column. "
-            f'If a row lists a node and its neighbors, set graph.params.format = "neighbors". {IF_EDGES}'
-        )
-    one_row_each = len({cells[0] for cells in filled}) == len(filled) == len(nodes) > 4
-    no_repeats = all(len({*cells}) == len(cells) for cells in filled)
-    if max(lengths) > 3 and one_row_each and nodes >= {*further} and no_repeats:
-        raise GraphError(
-            f"{what} has a row for each node, with names of nodes after the second column. "
-            f'If these are its neighbors, set graph.params.format = "neighbors". {IF_EDGES}'
-        )
+        return len(filled) > 2 or len(links.nodes) < 3
+    return len(filled) > 2 and set(links.nodes) <= {"-1", "0", "1"} or bool(len(links.nodes) < 3 and loops)
 
 
 def _warn_of_names(links: Links, words: list[str], what: str) -> None:

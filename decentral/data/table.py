@@ -74,6 +74,8 @@ class Table:
         sample = list(islice(self._records(), SAMPLE))
         if not sample:
             raise DataError(f"{path} is empty")
+        if header is not False:
+            self._align_row_names(sample, names)
         start = self._start(sample, names)
         self.line, self.first = sample[start][0], [cell.strip() for cell in sample[start][1]]
         if titles := [cells for _, cells in sample[:start] if not re.match("#|sep=", cells[0].lstrip())]:
@@ -131,6 +133,25 @@ class Table:
                 ) from None
             if any(map(str.strip, cells)):
                 yield number, cells
+
+    def _align_row_names(self, sample: list[Row], names: list[str]) -> None:
+        """Insert the empty cell that R's write.table and a printed data frame leave out above the names of the rows."""
+        plain = [row for row in sample if not row[1][0].startswith("#")]
+        start = max((i for i, (_, cells) in enumerate(plain) if len(cells) != len(plain[-1][1])), default=None)
+        if start is None:
+            return
+        number, top = plain[start]
+        below = [cells for _, cells in plain[start + 1 :]]
+        labels = [cells[0].strip() for cells in below]
+        if len(top) + 1 != len(below[0]) or len(set(labels)) < len(labels) or not any(c[-1].strip() for c in below):
+            return
+        quoted = all(line.startswith('"') for line in islice(self.lines(), number - 1, number + 1))
+        counting = any(labels == [str(first + i) for i in range(len(labels))] for first in (0, 1))
+        label = (names or ["label"])[0]
+        is_header = label in map(str.strip, top) or (quoted and len(top) > 1 and not any(map(is_number, top)))
+        if is_header and any(map(is_number, below[0])) and (quoted or counting or not any(map(is_number, labels))):
+            self.note(f"line {number} has one cell less than the rows, whose first cells are read as their names")
+            top.insert(0, "")
 
     def _start(self, sample: list[Row], names: list[str]) -> int:
         """The position of the table's first row, below titles and comments."""

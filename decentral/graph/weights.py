@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from decentral import logs
 from decentral.errors import GraphError, install_command, nearest, unknown
 from decentral.graph.effective import effective_neighbors
 from decentral.graph.spectrum import extremes, rounded, sums
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
     Floats = NDArray[np.float64]
 
+log = logs.Logger(__name__)
 FASTEST = 100
 """The most agents for which the fastest weights are computed. That takes two minutes, and seconds for 50 agents."""
 
@@ -267,7 +269,7 @@ def given(graph: Graph, matrix: Any) -> MixingMatrix:
 
     Raises:
         GraphError: The file cannot be read, or the matrix has the wrong shape, is not symmetric, has a row that does not sum
-            to one, or has a weight where the graph has no edge. Also if an eigenvalue other than the 1 of the constant
+            to one up to rounding, or has a weight where the graph has no edge. Also if an eigenvalue other than the 1 of the constant
             vector lies outside (−1, 1).
     """
     try:
@@ -293,16 +295,28 @@ def given(graph: Graph, matrix: Any) -> MixingMatrix:
             f'mixing matrix "given" has w[{i}, {j}] = {dense[i, j]:.9g}, but {graph.name} has no such edge'
         )
     w = MixingMatrix(graph, dense[graph.tail, graph.head], "given")
-    wrong = ~(np.abs(np.diag(dense) - w.self_weights) <= 1e-6)  # the tolerance admits float32 input
-    if wrong.any():
-        i = int(np.flatnonzero(wrong)[0])
-        raise GraphError(f'mixing matrix "given": row {i} sums to {dense[i].sum():.9g}; it must sum to 1')
+    totals = dense.sum(axis=1)
+    errors = np.abs(totals - 1)
+    if not (errors <= 1e-6).all():  # the tolerance admits float32 input
+        wrong = ~(errors <= 1e-6 + _rounding_errors(dense))
+        i = int(wrong.argmax() if wrong.any() else errors.argmax())
+        found = f'mixing matrix "given": row {i} sums to {totals[i]:.9g}'
+        if wrong.any():
+            raise GraphError(f"{found}; it must sum to 1")
+        log.warning(f"{found}, as rounded entries do; the matrix is normalized")
+        w = MixingMatrix(graph, w.weights / np.maximum(totals[graph.tail], totals[graph.head]), "given")
     if w.spectral_gap <= 1e-12:
         raise GraphError(
             f'mixing matrix "given" does not lead to consensus: its eigenvalues are lambda_2 = {w.lambda_2:.9g}, lambda_min = '
             f"{w.lambda_min:.9g}; both must lie strictly between -1 and 1"
         )
     return w
+
+
+def _rounding_errors(dense: Floats) -> Floats:
+    """Return how far each row's sum can be off, at most by 0.05, with the number of digits that the entries have."""
+    digits = max(len(f"{abs(entry):.7f}".replace(".", "").strip("0")) for entry in np.unique(dense))
+    return np.minimum(0.05, np.count_nonzero(dense, axis=1) * 10.0 ** -max(2, digits))
 
 
 RULES: dict[str, Callable[..., MixingMatrix]] = {

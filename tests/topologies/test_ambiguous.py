@@ -155,7 +155,7 @@ def test_one_way_neighbor_lists_are_not_cut_to_one_neighbor():
     [("a.json", [[0, 1], [1, 2]]), ("a.json", [[1, 2], [2, 3]]), ("a.csv", [[0, 1, 2], [1, 2, 3], [2, 3, 4]])],
 )
 def test_a_path_that_is_a_symmetric_matrix_too_is_refused(name, rows):
-    with pytest.raises(GraphError, match='format = "edges" or "matrix"'):
+    with pytest.raises(GraphError, match='(?s)format = "matrix".*format = "edges"'):
         build(saved(json.dumps(rows) if name == "a.json" else rows, name))
     assert edges(name, format="edges") == [[i, i + 1] for i in range(len(rows))]
 

@@ -75,8 +75,8 @@ RIGHT = {
 }  # fmt: skip
 REFUSED = {
     "pairs.json": ("[[1, 2], [2, 3], [3, 4], [4, 5], [5, 0], [0, 1]]", "is ambiguous"),
-    "index.csv": ("0,1,2\n1,2,3\n2,3,4\n3,4,5\n4,5,6\n5,6,1\n", "first column may number the rows"),
-    "tree.txt": ("4 3\n0 1\n1 2\n2 3\n", "may be an edge, or count"),
+    "index.csv": ("0,1,2\n1,2,3\n2,3,4\n3,4,5\n4,5,6\n5,6,1\n", "source = 2, target = 3 }: edge list, 6 agents"),
+    "tree.txt": ("4 3\n0 1\n1 2\n2 3\n", "header = true }: edge list, 4 agents"),
     "count.txt": ("8\n" + LINES, "gives the count 8, but 6 nodes"),
     "hole.csv": (",1,0,0,1\n1,0,1,1,0\n0,1,0,1,0\n0,1,1,0,1\n1,0,0,1,0\n", "a[0, 0] = nan"),
     "ragged.csv": ("0,1,1,0\n1,0,1\n1,1,0,1\n0,0,1,0\n", "looks like a matrix"),

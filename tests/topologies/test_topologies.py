@@ -338,7 +338,7 @@ def test_a_contradiction_in_the_number_of_agents_is_refused() -> None:
 
 FILES = {
     "one-way.csv": ("0,1,1,1\n1,0,0,0\n1,0,0,0\n0,0,0,0\n", "a[0, 3] = 1 but a[3, 0] = 0; edges go both ways"),
-    "oblong.csv": ("0,1,1,1\n1,0,0,0\n1,0,0,0\n", "of shape (3, 4); an adjacency matrix has shape (N, N)"),
+    "oblong.csv": ("0,1,1,1\n1,0,0,0\n1,0,0,0\n", "3 rows of 4 cells; an adjacency matrix has N rows"),
     "one.edges": ("0 1\n2\n", 'line 2: "2" is not an edge; give two agents'),
     "named.csv": ("left,right\nann,bob\nbob,cy\ncy,ann\n", 'line 1: "left" and "right" appear in no other edge'),
     "apart.csv": ("0,1\n2,3\n", "is not connected: 2 of 4 agents"),
