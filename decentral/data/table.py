@@ -54,6 +54,7 @@ class Table:
         header: Whether the first row names the columns, or None to infer it.
         notes: The list to which warnings are appended.
         frame: The metadata of a Parquet file or spreadsheet.
+        needs_names: Whether the label is to be found by its default name.
     """
 
     is_site = False
@@ -67,6 +68,7 @@ class Table:
         header: bool | None,
         notes: list[str],
         frame: Frame | None = None,
+        needs_names: bool = False,
     ):
         self.path, self.lines, self.notes = path, lines, notes
         self.frame = frame or Frame()
@@ -75,7 +77,7 @@ class Table:
         if not sample:
             raise DataError(f"{path} is empty")
         if header is not False:
-            self._align_row_names(sample, names)
+            self._align_row_names(sample, names, bool(header or names or needs_names))
         start = self._start(sample, names)
         self.line, self.first = sample[start][0], [cell.strip() for cell in sample[start][1]]
         if titles := [cells for _, cells in sample[:start] if not re.match("#|sep=", cells[0].lstrip())]:
@@ -134,7 +136,7 @@ class Table:
             if any(map(str.strip, cells)):
                 yield number, cells
 
-    def _align_row_names(self, sample: list[Row], names: list[str]) -> None:
+    def _align_row_names(self, sample: list[Row], names: list[str], needs_header: bool) -> None:
         """Insert the empty cell that R's write.table and a printed data frame leave out above the names of the rows."""
         plain = [row for row in sample if not row[1][0].startswith("#")]
         start = max((i for i, (_, cells) in enumerate(plain) if len(cells) != len(plain[-1][1])), default=None)
@@ -150,6 +152,10 @@ class Table:
         label = (names or ["label"])[0]
         is_header = label in map(str.strip, top) or (quoted and len(top) > 1 and not any(map(is_number, top)))
         if is_header and any(map(is_number, below[0])) and (quoted or counting or not any(map(is_number, labels))):
+            if not needs_header and self._is_preamble(top, len(below[0]), len(below[0])):
+                # The line may be a title, and stored runs have the first column among their features.
+                self.note(f"if line {number} names the columns and column 0 the rows, set data.header = true")
+                return
             self.note(f"line {number} has one cell less than the rows, whose first cells are read as their names")
             top.insert(0, "")
 

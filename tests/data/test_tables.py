@@ -40,9 +40,7 @@ SAME: dict[str, str | bytes] = {
     "numbered header": "0,1,2\n" + BARE,
     "header as a comment": "# " + PLAIN,
     "spaces": PLAIN.replace(",", "  "),
-    "R's row names": '"a" "b" "label"\n"7" 1.5 -2 0.5\n"2" 2.25 4 1.5\n"x y" 3 8 -1\n',
     "R's row names without quotes": "a\tb\tlabel\nu\t1.5\t-2\t0.5\nv\t2.25\t4\t1.5\nw\t3\t8\t-1\n",
-    "printed frame": "   a  b label\n0 1.5 -2 0.5\n1 2.25 4 1.5\n2 3 8 -1\n",
     "bars": PLAIN.replace(",", " | "),
     "sep line": "sep=;\n" + GERMAN,
     "title": "Survey, 2020\n\n" + PLAIN,
@@ -67,6 +65,13 @@ def test_the_same_table_however_it_is_saved(how: str, tmp_path: Path) -> None:
     for label in (-1, None) if "header" not in how else (-1,):
         found = read(tmp_path, SAME[how], "mine.data", label=label)
         assert found.X.tolist() == [[1.5, -2], [2.25, 4], [3, 8]] and found.y.tolist() == [0.5, 1.5, -1]
+
+
+@pytest.mark.parametrize("text", ['"a" "label"\n"7" 1.5 0\n"2" 2.5 1\n', "  a label\n0 1.5 0\n1 2.5 1\n"])
+def test_row_names_below_a_short_header_are_left_out(text: str, tmp_path: Path) -> None:
+    for keys in ({}, {"label": "label"}, {"label": -1, "header": True}):
+        assert read(tmp_path, text, **keys).X.tolist() == [[1.5], [2.5]]
+    assert any("set data.header = true" in note for note in read(tmp_path, text, label=-1).notes)
 
 
 def test_text_and_truth_values_are_encoded(tmp_path: Path) -> None:
