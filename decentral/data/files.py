@@ -211,7 +211,7 @@ class _Files:
             self.choices.append(frame.choice)
             self.notes.append(f"{path}: {frame.choice[0].lower()}{frame.choice[1:]}")
         header = True if kind == "Parquet" and keys.header is None else keys.header
-        table = _table(path, frame, keys.names(), header, self.notes, keys.label is None)
+        table = _table(path, frame, keys.names(), header, self.notes)
         if site:
             table.is_site = True
             table.respell(keys.names())
@@ -346,21 +346,14 @@ def _kind(path: Path, labeled: bool) -> str:
     return "LibSVM text" if sparse or path.suffix.lower() in (".svm", ".libsvm") else "table"
 
 
-def _table(
-    path: Path,
-    frame: frames.Frame | None,
-    names: list[str],
-    header: bool | None,
-    notes: list[str],
-    needs_names: bool = False,
-) -> Table:
+def _table(path: Path, frame: frames.Frame | None, names: list[str], header: bool | None, notes: list[str]) -> Table:
     if frame is None:
         limits.require_text(path, 8)
 
     def lines() -> Iterator[str]:
         return decoding.lines(path, notes) if frame is None else io.StringIO(frame.text, newline=None)
 
-    return Table(path, lines, names, header, notes, frame, needs_names)
+    return Table(path, lines, names, header, notes, frame)
 
 
 def _absent(table: Table, drop: list[str | int]) -> tuple[str, ...]:

@@ -54,7 +54,6 @@ class Table:
         header: Whether the first row names the columns, or None to infer it.
         notes: The list to which warnings are appended.
         frame: The metadata of a Parquet file or spreadsheet.
-        needs_names: Whether the label is to be found by its default name.
     """
 
     is_site = False
@@ -68,7 +67,6 @@ class Table:
         header: bool | None,
         notes: list[str],
         frame: Frame | None = None,
-        needs_names: bool = False,
     ):
         self.path, self.lines, self.notes = path, lines, notes
         self.frame = frame or Frame()
@@ -77,7 +75,7 @@ class Table:
         if not sample:
             raise DataError(f"{path} is empty")
         if header is not False:
-            self._align_row_names(sample, names, bool(header or names or needs_names))
+            self._align_row_names(sample, names, bool(header or names))
         start = self._start(sample, names)
         self.line, self.first = sample[start][0], [cell.strip() for cell in sample[start][1]]
         if titles := [cells for _, cells in sample[:start] if not re.match("#|sep=", cells[0].lstrip())]:
