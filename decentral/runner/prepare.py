@@ -233,6 +233,7 @@ def _network(e: Experiment, ranks: Ranks, cache: Cache, stored: StoredGraph | No
     graph, weights = network.graph_and_weights(e, ranks, check_memory, stored.build if stored else build_graph)
     old, old_weights = cache.reuse_network(graph, weights)
     same = (old.names, old.reading, old.note) == (graph.names, graph.reading, graph.note)
+    same &= repr((old.edge_attributes, old.node_attributes)) == repr((graph.edge_attributes, graph.node_attributes))
     return (old, old_weights) if same else (graph, weights)
 
 

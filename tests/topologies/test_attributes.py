@@ -5,13 +5,14 @@ import json
 import networkx as nx
 import pytest
 
+import decentral
 from topologies import build
 
 WRITERS = {
     "a.gml": nx.write_gml,
     "a.graphml": nx.write_graphml,
     "a.gexf": nx.write_gexf,
-    "a.json": lambda g, file: file.write_text(json.dumps(nx.node_link_data(g, edges="links"))),
+    "a.json": lambda g, file: file.write_text(json.dumps(node_link(g))),
     "adjacency.json": lambda g, file: file.write_text(json.dumps(nx.adjacency_data(g))),
     "cytoscape.json": lambda g, file: file.write_text(json.dumps(nx.cytoscape_data(g))),
     "a.edges": nx.write_edgelist,
@@ -34,3 +35,16 @@ def test_named_columns_are_attributes(tmp_path):
     file = tmp_path / "a.csv"
     file.write_text("bandwidth;from;to;up\n7;a;c;0\n1,5;c;b;1\n1,5;b;c;1\n2;b;a;1\n3;a;b;1\n;c;d;1\n1,000;d;e;1\n")
     assert build(str(file), mask="up").edge_attributes["bandwidth"] == [(2, 3), 1.5, None, "1,000"]
+
+
+def node_link(graph):
+    links = [{"source": a, "target": b, **data} for a, b, data in graph.edges(data=True)]
+    return {"nodes": [{"id": node, **data} for node, data in graph.nodes(data=True)], "links": links}
+
+
+def test_a_second_run_sees_changed_attributes(tmp_path):
+    file = tmp_path / "sites.csv"
+    for delay in (1, 5):
+        file.write_text(f"source,target,delay\na,b,{delay}\nb,c,{delay}\n")
+        keys = {"graph": str(file), "algorithm": "d-psgd", "rounds": 3, "time": {"t_g": 0, "latency": "delay"}}
+        assert decentral.run(keys | {"out": str(tmp_path)}).row["modelled_seconds"] == 3 * delay
