@@ -15,9 +15,9 @@ import numpy as np
 
 from decentral.errors import GraphError
 from decentral.graph import Graph
+from decentral.graph.graph import columns_of
 
 from . import changing, layouts, memory
-from .attributes import columns_of
 from .columns import drop_absent
 from .links import Links, Options, of_matrix
 from .readings import Reading, choose, is_consistent, reversed_share

@@ -13,7 +13,7 @@ import numpy as np
 from decentral.errors import GraphError
 from decentral.graph import Graph
 
-from .attributes import FileGraph, merged_values
+from .attributes import merged_values
 
 WHOLE = re.compile(r"-?\d{1,30}(\.0*)?|-?\d(\.\d+)?[eE][+-]\d\d?")
 SYMMETRIZE = "set graph.params.symmetrize = true to make one-way links undirected"
@@ -160,7 +160,7 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
     inside = kept[tail]
     agents = np.flatnonzero(kept).tolist()
     places = links.positions and [links.positions[order[i]] for i in agents]
-    graph = FileGraph(len(agents), number[tail[inside]], number[head[inside]], positions=places)
+    graph = Graph(len(agents), number[tail[inside]], number[head[inside]], positions=places)
     _attach_attributes(graph, links, [order[i] for i in agents])
     graph.set_names([names[i] for i in agents])
     graph.left_out = tuple(names[i] for i in np.flatnonzero(~kept))
@@ -174,7 +174,7 @@ def assemble(links: Links, options: Options, what: str) -> Graph:
     return graph
 
 
-def _attach_attributes(graph: FileGraph, links: Links, nodes: list[int]) -> None:
+def _attach_attributes(graph: Graph, links: Links, nodes: list[int]) -> None:
     """Give a graph the attributes of its links. `nodes` has the node of each agent."""
     graph.node_attributes = {name: [column[i] for i in nodes] for name, column in links.node_data.items()}
     if links.edge_data:

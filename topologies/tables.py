@@ -14,9 +14,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from decentral.errors import GraphError
+from decentral.graph.graph import columns_of
 
 from . import layouts
-from .attributes import columns_of
 from .cells import ARROW, Row, numeric, rows_of
 from .columns import CLEAR_ENDS, drop_absent, label, named_ends, position, refuse_other_ends
 from .links import Links, Options, counted, listing, whole_numbers

@@ -172,8 +172,8 @@ class Graph:
             positions if all(len(point) == 2 for point in positions) else None,
         )
         result.set_names([str(node) for node in nodes])
-        result.edge_attributes = _columns([graph.edges[nodes[i], nodes[j]] for i, j in result.edges.tolist()])
-        result.node_attributes = _columns([graph.nodes[node] for node in nodes])
+        result.edge_attributes = columns_of([graph.edges[nodes[i], nodes[j]] for i, j in result.edges.tolist()])
+        result.node_attributes = columns_of([graph.nodes[node] for node in nodes])
         if any(np.any(weight != 1) for *_, weight in graph.edges(data="weight", default=1)):
             result.note = f'the edge weights of "{name}" are ignored: graph.weights sets the mixing matrix'
             result.ignores_weights = True
@@ -184,7 +184,7 @@ class Graph:
         self.names = None if all(name == str(i) for i, name in enumerate(names)) else tuple(names)
 
     def to_networkx(self) -> nx.Graph:
-        """Return a NetworkX graph with nodes 0 … N−1, and the attribute ``pos`` if positions are known."""
+        """Return a NetworkX graph with nodes 0 … N−1 and their attributes, among them ``pos`` if positions are known."""
         import networkx as nx
 
         graph = nx.Graph(name=self.name)
@@ -192,6 +192,12 @@ class Graph:
         graph.add_edges_from(self.edges.tolist())
         if self.positions is not None:
             nx.set_node_attributes(graph, dict(enumerate(map(tuple, self.positions.tolist()))), "pos")
+        edges = [graph.edges[edge] for edge in self.edges.tolist()]
+        for records, attributes in ((edges, self.edge_attributes), (graph.nodes.values(), self.node_attributes)):
+            for name, values in attributes.items():
+                for record, value in zip(records, values, strict=True):
+                    if value is not None and name != "weight":  # NetworkX would use it in its matrices.
+                        record.setdefault(name, value)
         return graph
 
     def __repr__(self) -> str:
@@ -362,7 +368,8 @@ def _distinct(values: Ints) -> Ints:
     return values[np.append(True, values[1:] != values[:-1])]
 
 
-def _columns(records: Sequence[Mapping[Any, Any]]) -> dict[str, list[Any]]:
+def columns_of(records: Sequence[Mapping[Any, Any]]) -> dict[str, list[Any]]:
+    """Return the values of each key, with None where a record lacks it."""
     names = dict.fromkeys(name for record in records for name in record)
     return {str(name): [record.get(name) for record in records] for name in names}
 

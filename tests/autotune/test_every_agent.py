@@ -47,6 +47,7 @@ def test_a_method_with_an_error_floor_gets_every_agent_to_the_target(tmp_path):
 def test_agents_that_stay_apart_end_the_attempt(recorded):
     class Metrics:
         beyond = (0,)
+        thinning = None
 
     e = parsed({"grad_norm_sq_worst": 1e-9}, record={"metrics": ["consensus", *recorded]})
     health = Health(e, decentral.setup(e), Metrics(), None)

@@ -12,6 +12,7 @@ from tests.documents.examples import ROOT, blocks
 BLOCKS = blocks(ROOT / "docs/recipes.md")
 RECIPES = [block for block in BLOCKS if block.language == "toml"]
 TINY_NETWORK = ["data.name=digits", "data.test=0.1", "graph.agents=2", "problem.crop=1", "algorithm.estimator.batch=16"]
+TINY_NETWORK += ["algorithm.estimator.step_size=0.02", "schedule.warm_up=5", "schedule.milestones=[40]"]
 
 
 @pytest.mark.parametrize("recipe", RECIPES, ids=lambda block: f"line {block.line}")
@@ -23,7 +24,7 @@ def test_a_recipe_runs(recipe, tmp_path, monkeypatch):
             Path(block.file).write_text(block.code)
     Path("recipe.toml").write_text(recipe.code)
     command = "study" if "[study" in recipe.code else "run"
-    overrides = ["rounds=30", "record.every=30", *(TINY_NETWORK if "cifar" in recipe.code else ())]
+    overrides = ["rounds=60", "record.every=60", *(TINY_NETWORK if "cifar" in recipe.code else ())]
     assert main([command, "recipe.toml", *(f"--set={override}" for override in overrides)]) == 0
     traces = [read_trace(path) for path in Path("results").rglob("trace.csv")]
     assert traces
