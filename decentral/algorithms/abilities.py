@@ -47,7 +47,8 @@ def nonsmooth_of(oracle: Any) -> Nonsmooth | None:
 
 def check_proximal(method: Any, term: Nonsmooth | None) -> None:
     """Raise ConfigError if there is a nonsmooth term that the method would ignore."""
-    if term is None or declared(method, "proximal"):
+    own_label = declared(method, "proximal")  # A user's method may have a hyperparameter of this name.
+    if term is None or (isinstance(own_label, str) and own_label):
         return
     labels = {name: declared(algorithms.load(name), "proximal") for name in algorithms.NAMES}
     able = ", ".join(f'"{name}" ({label})' for name, label in labels.items() if label)

@@ -45,6 +45,8 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         keys.append(method.proximal.lower())
         if method.name == "lt-admm-cc":
             naming["variant"] = ", ".join(filter(None, [naming["variant"], "proximal steps"]))
+    if setup.schedule is not None and method.name == "cedas":  # Its published form is that of the key `decay`.
+        naming["variant"] = ", ".join(filter(None, [naming["variant"], "rescaled dual"]))
     return {
         "format": formats.FORMATS["run folder"], "status": "running", "why": None, "name": e.name, "digest": e.digest, "files": e.files,
         "algorithm": method.name,

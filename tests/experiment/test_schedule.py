@@ -55,11 +55,19 @@ def test_every_method_changes_its_step_at_a_milestone(tmp_path, name):
     assert [np.array_equal(*pair) for pair in zip(constant, dropping, strict=True)] == [True] * 3 + [False] * 2
 
 
+def test_cedas_with_a_schedule_is_marked_as_a_variant(tmp_path):
+    keys = {"published": True, "rounds": 2}
+    assert run(tmp_path, "cedas", schedule={"b": 10}, **keys).record["variant"] == "rescaled dual"
+    assert run(tmp_path, "cedas", decay=0.1, **keys).record["variant"] == ""
+
+
 def test_a_method_that_cannot_follow_refuses(tmp_path):
     with pytest.raises(ConfigError, match=r"SPPM-AS cannot follow \[schedule\]"):
         run(tmp_path, "sppm-as", schedule={"b": 10})
 
     class Own(algorithms.load("nids")):
+        proximal = 0.01  # a coefficient of its own, as in FedProx
+
         def round(self, s, k, hood, oracle):
             return s
 
