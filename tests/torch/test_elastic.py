@@ -113,6 +113,13 @@ for k in run.peers.range(301):
 show("two are slow", own=run.own())
 run.peers.close()
 
+run = Run(patience=1.5)
+for k in run.peers.range(100):
+    run.step(0.04 if name == 2 else 0.002)
+    run.peers.mean(k)
+show("a call in each step", own=run.own())
+run.peers.close()
+
 # With the learning rate 0 the mean must stay, and an exchange at one end alone would move it.
 run = Run(patience=1.01)
 run.optimizer.param_groups[0]["lr"] = 0.0
@@ -147,6 +154,7 @@ def test_patience(tmp_path):
     counts = [shown["own steps"][name]["count"] for name in range(3)]
     assert counts[2] < min(counts[:2])
     assert shown["two are slow"] == on_each(range(3), own=approx(10, abs=2.5)), err  # rank 2 alone would stay at 16
+    assert shown["a call in each step"] == on_each(range(3), own=approx(10, abs=0.5)), err
     assert shown["jitter"] == on_each(range(3), error=approx(0, abs=1e-3), exchanged=True)
     assert shown["one partner"] == on_each(range(2), own=approx(5, abs=2)), err
     assert "rank 1 has not answered for 3 s, which ends all ranks" in err

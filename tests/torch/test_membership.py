@@ -24,7 +24,7 @@ from decentral.torch.job import Job, empty_message
 from decentral.torch.link import Link
 from decentral.torch.peers import Peers
 from tests.torch.simulated_network import Fault, Network
-from tests.torch.simulated_training import SimulatedTraining, times_true
+from tests.torch.simulated_training import QuickPartners, SimulatedTraining, times_true
 
 SCHEDULES = int(os.environ.get("DECENTRAL_SCHEDULES", "300"))
 TIMEOUT = 4.0
@@ -283,6 +283,53 @@ def test_patience_saves_the_time_of_a_slow_rank():
     patient = Simulation(replace(schedule, patience=1.5)).run()
     assert patient.finished[0] < waiting.finished[0] / 2
     assert all(training.sources == {0, 1, 2, 3} for training in patient.trainings)
+
+
+@pytest.mark.parametrize(
+    ("ranks", "topology", "slowness", "every", "steps"),
+    [
+        (2, "ring", {0: 8}, 1, 1),
+        (2, "ring", {0: 8}, 1, 4),
+        (5, "star", {3: 8}, 1, 2),
+        (5, "star", {0: 8}, 3, 4),
+        (5, "one-peer", {4: 8}, 3, 6),
+        (6, "ring", {1: 4, 4: 12}, 1, 3),
+        (5, "path", {1: 8, 2: 8}, 3, 5),
+    ],
+)
+def test_stragglers_exchange_between_frequent_collective_calls(ranks, topology, slowness, every, steps):
+    epochs = 120 // steps
+    # The simulated step times vary by a factor of 3, so with less patience some waits would expire.
+    schedule = Schedule(0, ranks, topology, patience=3, every=every, epochs=epochs, steps=steps, slowness=slowness)
+    simulation = Simulation(schedule).run()
+    counts = Counter((end.name, end.other.name) for end in simulation.exchanges())
+    for name in range(ranks):
+        partners = QuickPartners(topology, list(range(ranks)), name)
+        turns = 120 // (every * partners.pairing.cycle)
+        for neighbor in partners.neighbors:  # Every other call is followed by a wait for the neighbor's next turn.
+            assert counts[name, neighbor] >= min(epochs, turns) // 2 - 1, counts
+
+
+def test_two_adjacent_stragglers_do_not_split_the_graph():
+    schedule = Schedule(0, 5, "path", patience=1.5, every=3, epochs=1, steps=120, slowness={1: 8, 2: 8})
+    assert {1, 2} in [end.terms.pair for end in Simulation(schedule).run().exchanges()]
+
+
+def test_the_wait_for_an_overdue_neighbor_is_limited():
+    class EarlyCalls(Simulation):
+        def _step(self, process, trainings, step):
+            if (process.name, step) == (1, 2):
+                process.sleep(50)
+            super()._step(process, trainings, step)
+            if step < 2:
+                self._average(trainings, 1 + step)
+            if (process.name, step) == (0, 1):
+                assert trainings[0].matchmaker._overdue == {1}
+            if process.name == 0:
+                self.last_step = process.now()
+
+    schedule = Schedule(0, 2, patience=1.5, timeout=60, epochs=1, steps=20, slowness={1: 8})
+    assert EarlyCalls(schedule).run().last_step < 10
 
 
 def test_a_rank_that_stalls_under_patience_leaves_the_team_and_returns():

@@ -7,6 +7,10 @@ confirm. A rank that gives up moves on without confirming, so both ends always r
 With the option `patience`, a rank waits only for a partner that is known to keep up. A straggler skips ahead to the
 exchange that its neighbors have reached, and waits there. It meets its neighbors in turn, because stragglers would
 otherwise keep meeting each other, and leave a fast rank to train alone.
+
+A straggler cannot skip ahead of neighbors that wait for it in a collective call. If such calls are frequent, it would
+never exchange. So a neighbor that a rank has not met between two calls is *overdue*, and the rank waits for it. This
+wait is limited by the time between these calls, which includes the steps of the slowest rank.
 """
 
 from __future__ import annotations
@@ -123,6 +127,11 @@ class Matchmaker:
         self._last_target = -1
         self._missed: dict[int, Position] = {}  # It holds the last status of each partner that was too late.
         self._met: set[int] = set()  # These neighbors have had their turn.
+        self._met_since_call: set[int] = set()
+        self._overdue: set[int] = set()
+        self._has_stepped_since_call = False
+        self._last_call = roster.timer.now()
+        self._time_between_calls = 0.0
 
     def _busy_time(self) -> float:
         return self.roster.timer.now() - self.roster.waited
@@ -131,6 +140,17 @@ class Matchmaker:
         now = self._busy_time()
         self._step_times.append(now - self._last_step)
         self._last_step = now
+        self._has_stepped_since_call = True
+
+    def note_call(self, partners: Partners) -> None:
+        """Mark the neighbors that this rank has not met in the steps since the previous collective call as overdue."""
+        now = self.roster.timer.now()
+        if self._has_stepped_since_call:
+            self._overdue = set(partners.neighbors) - self._met_since_call
+            self._time_between_calls = now - self._last_call
+        self._met_since_call.clear()
+        self._has_stepped_since_call = False
+        self._last_call = now
 
     @property
     def step_time(self) -> float:
@@ -175,24 +195,35 @@ class Matchmaker:
         self.roster.mailbox.discard(lambda topic: topic[:2] == (EXCHANGE, self.model))
         wait = Wait(self.roster)
         behind = bool(self.patience) and self._frontier(partners) > exchange + 1
-        if behind:
-            exchange = self._frontier(partners) - 1
-        last = exchange + 2 * partners.pairing.cycle if behind else exchange
         if self._met.issuperset(partners.neighbors):
             self._met.clear()
+        if behind:
+            exchange = self._skip_ahead(partners, exchange)
+        last = exchange + 2 * partners.pairing.cycle if behind else exchange
         while True:
             partner = partners.of(exchange)
             if behind and partner in self._met:
                 partner = None
             if partner is not None and self._meet(partners, partner, exchange, sample, wait, meanwhile):
                 self._met.add(partner)
+                self._met_since_call.add(partner)
+                self._overdue.discard(partner)
                 return exchange, self.link(partner, (exchange,))
             declined = partner is not None and self.position(partner).state is State.WAITING
-            if exchange == last or declined or self._is_out_of_patience(wait):
+            if exchange == last or declined or self._is_out_of_patience(wait, self.step_time):
                 if behind:  # the neighbors whose turn it was are not available
                     self._met.clear()
                 return exchange, None
             exchange += 1
+
+    def _skip_ahead(self, partners: Partners, exchange: int) -> int:
+        """Return the exchange at which a rank that lags continues. It does not pass a neighbor that waits for its turn."""
+        target = self._frontier(partners) - 1
+        for name in partners.neighbors:
+            offered = self.position(name).exchange
+            if name not in self._met and exchange <= offered < target and self.offers(name, offered):
+                target = offered
+        return target
 
     def _frontier(self, partners: Partners) -> int:
         """Return the highest exchange number that any neighbor has announced since the last collective call."""
@@ -200,8 +231,8 @@ class Matchmaker:
         current = (one for one in positions if one.meeting == self.meeting and one.state is not State.REQUESTING)
         return max((one.exchange for one in current), default=0)
 
-    def _is_out_of_patience(self, wait: Wait) -> bool:
-        return bool(self.patience) and wait.seconds >= self.patience * self.step_time
+    def _is_out_of_patience(self, wait: Wait, expected_wait: float) -> bool:
+        return bool(self.patience) and wait.seconds >= self.patience * expected_wait
 
     def _has_passed(self, name: int, exchange: int) -> bool:
         position = self.position(name)
@@ -213,10 +244,15 @@ class Matchmaker:
         """Offer an exchange to the partner, and return whether the partner offers it too.
 
         No offer is made if the partner has already passed this exchange, or if `patience` is set and the partner is too
-        slow.
+        slow and not overdue.
         """
         known = self.position(partner)
-        keeps_up = known.step_time <= SLOW * self.step_time and self._missed.get(partner) is not known
+        expected_wait = self.step_time
+        is_worth_waiting = known.step_time <= SLOW * self.step_time
+        if partner in self._overdue:
+            expected_wait = max(expected_wait, self._time_between_calls)
+            is_worth_waiting = True
+        keeps_up = is_worth_waiting and self._missed.get(partner) is not known
         if self._has_passed(partner, exchange) or not (keeps_up or not self.patience or self.offers(partner, exchange)):
             return False
         self.announce([], exchange, State.OFFERING, partner, sample)
@@ -225,7 +261,7 @@ class Matchmaker:
                 return True
             if self._has_passed(partner, exchange):
                 return False
-            if self._is_out_of_patience(wait):
+            if self._is_out_of_patience(wait, expected_wait):
                 self._missed[partner] = self.position(partner)
                 return False
             meanwhile(partner)

@@ -438,7 +438,12 @@ class ElasticTraining(Training):
         counted = [one for one in gathered if one is not None] or [own]
         self.steps = max(one.steps for one in counted)
         self.matchmaker.meeting = 1 + max(one.meeting for one in counted)
-        self._sit_out(until=max(one.exchange for one in counted))
+        if self.matchmaker.patience:
+            self.matchmaker.note_call(self.engine.partners)
+            # A straggler may have offered later exchanges to ranks in this call. Those pairs must not lose their turn.
+            self.engine.round = self.steps // self.every
+        else:
+            self._sit_out(until=max(one.exchange for one in counted))
         self.attendance.finished = False
         self._silent_since = {}
 
