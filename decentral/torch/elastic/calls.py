@@ -138,7 +138,8 @@ class Calls:
         The result is None if the other ranks completed the call without this one.
 
         Args:
-            ticket: The call's identifier from `new_ticket`, or an empty tuple for the synchronization before a first step.
+            ticket: The call's identifier from `new_ticket`, or an empty tuple for gradient clipping and for the
+                synchronization before a first step.
             own: The value that this rank sends to the others when it enters the call.
             work: The body of the call, which receives the `own` of each participant. It returns the result, and a flag that
                 is false if it only ran the synchronization before a first step. While it runs, the collectives of the job's
@@ -176,8 +177,10 @@ class Calls:
         roster = self.roster
         if roster.commit.serial == self._attended:
             return False
-        if not ticket:  # A rank that has caught up learns from the sender of its state whether to synchronize.
-            return roster.holds(AWAY, roster.name)
+        if not ticket:
+            # A rank that has caught up learns from the sender of its state whether to synchronize. One that is behind
+            # must not attend, because it would then take the others' next call for the one that it has missed.
+            return roster.holds(AWAY, roster.name) or self.is_behind
         return ticket <= roster.commit.ticket
 
     def _work(
