@@ -62,6 +62,24 @@ def test_a_reading_that_needs_a_coincidence_is_a_warning(tmp_path):
     assert 'format = "edges"' in graph.note
 
 
+@pytest.mark.parametrize("text", ["0,1\n0,2\n2,1\n1,3\n3,4\n2,4\n", "0,1,2\n1,3,7\n3,2,9\n2,4,7\n4,5,8\n3,5,6\n"])
+def test_pandas_column_numbers_are_not_silently_an_edge(text, tmp_path):
+    file = tmp_path / "edges.csv"
+    file.write_text(text)
+    assert "graph.params.header" in build(str(file)).note
+    for header, edges in (True, 5), (False, 6):
+        graph = build(str(file), header=header)
+        assert (len(graph.edges), graph.note) == (edges, "")
+
+
+@pytest.mark.parametrize("text", ["0,1\n0,1\n1,2\n2,3\n", "source,target\n0,1\n1,2\n2,3\n", "0,1\na,b\nb,c\nc,d\n"])
+def test_no_warning_if_the_first_row_cannot_change_the_graph(text, tmp_path):
+    file = tmp_path / "edges.csv"
+    file.write_text(text)
+    graph = build(str(file))
+    assert (len(graph.edges), graph.note) == (3, "")
+
+
 @pytest.mark.parametrize(
     ("word", "value"),
     [("Inf", math.inf), ("-Inf", -math.inf), ("NaN", math.nan), ("NA", None), ("1e-05", 1e-5), ("TRUE", 1)],
