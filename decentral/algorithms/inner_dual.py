@@ -8,6 +8,7 @@ from typing import Any, ClassVar, Literal, Protocol
 
 import numpy as np
 
+from decentral import kernels
 from decentral.algorithms.base import AUTO, Algorithm, Number, auto
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
@@ -68,8 +69,7 @@ class InnerDual(Algorithm):
             g = oracle(s.memory, s.x, k, t)
             if self.delay and k and not t:
                 self._pull(s, k - 1, hood)
-            for columns in column_ranges(s.x):
-                self._step(s, columns, g[:, columns], eta, k * K + t + 1, hood.graph.n_agents)
+            self._step(s, g, eta, k * K + t + 1, hood.graph.n_agents)
             del g  # It would otherwise stay in memory beside the next gradient.
         self._exchange(s, self._divisors(s, (k + 1) * K), eta * K, k, hood)
         if not self.delay:
@@ -79,22 +79,39 @@ class InnerDual(Algorithm):
     def _step_size(self, facts: Facts) -> float:
         return auto(self.step_size, 0.03 / facts.L if facts.L else self.usual_step)
 
-    def _step(self, s: OptimizerState, columns: slice, g: Agents, eta: float, n: int, agents: int) -> None:
-        """Make step n = 1, 2, … of the optimizer on a range of columns, whose gradient is g."""
+    def _step(self, s: OptimizerState, g: Agents, eta: float, n: int, agents: int) -> None:
+        """Make step n = 1, 2, … of the optimizer."""
+        if s.raw is not None:
+            for columns in column_ranges(g):
+                raw = s.raw[:, blocks_of(columns)]
+                raw += (1 - self.beta2) * (_block_means(g[:, columns] * g[:, columns]) - raw)
+        arrays = (g, s.dual, self._penalty_term(s), s.x, s.m, s.v)
+        if s.v is not None and _suit_kernel([array for array in arrays if array is not None]):
+            betas = (self.beta1, self.beta2)
+            bias_corrections = (1 - self.beta1**n, 1 - self.beta2**n)
+            kernels.training.adamw(
+                *arrays, eta, *betas, *bias_corrections, self.epsilon, self.weight_decay, sqrt(agents)
+            )
+            return
+        for columns in column_ranges(s.x):
+            self._plain_step(s, columns, g[:, columns], eta, n, agents)
+
+    def _plain_step(self, s: OptimizerState, columns: slice, g: Agents, eta: float, n: int, agents: int) -> None:
+        """Apply (1) to (3) to a range of columns. The kernel gives the same bits, except that it flushes subnormal numbers."""
         x = s.x[:, columns]
         m = s.m[:, columns]
-        correction = self._correction(s, columns)
-        if s.v is None or s.raw is None:
+        correction = s.dual[:, columns]
+        if (penalty := self._penalty_term(s)) is not None:
+            correction = correction + penalty[:, columns]
+        if s.v is None:
             m += (1 - self.beta1) * (g + self.weight_decay * x - m)  # (1)
             x -= eta / (1 - self.beta1) * (m + correction)  # (3)
             return
         v = s.v[:, columns]
-        raw = s.raw[:, blocks_of(columns)]
         m += (1 - self.beta1) * (g - m)  # (1)
         unbiased = m / (1 - self.beta1**n)
         H = unbiased + (g - unbiased) / sqrt(agents) + correction
         v += (1 - self.beta2) * (H * H - v)  # (2)
-        raw += (1 - self.beta2) * (_block_means(g * g) - raw)
         x *= 1 - eta * self.weight_decay
         x -= eta * (unbiased + correction) / (np.sqrt(v / (1 - self.beta2**n)) + self.epsilon)  # (3)
 
@@ -108,10 +125,9 @@ class InnerDual(Algorithm):
         P: Agents = np.minimum(means, np.sqrt(s.raw)) / sqrt(1 - self.beta2**n)
         return P
 
-    def _correction(self, s: Any, columns: slice) -> Agents:
-        """Return what (2) and (3) add to the gradient in a range of columns."""
-        dual: Agents = s.dual[:, columns]
-        return dual
+    def _penalty_term(self, s: Any) -> Agents | None:
+        """Return what (2) and (3) add to the gradient beside the dual variable, if anything."""
+        return None
 
     def _exchange(self, s: Any, P: Agents, T: float, k: int, hood: Neighborhood) -> None:
         """Make the exchange of round k. P (n, blocks) is that of (4), and T is the sum of the round's step sizes."""
@@ -120,6 +136,13 @@ class InnerDual(Algorithm):
     def _pull(self, s: Any, k: int, hood: Neighborhood) -> None:
         """Apply the exchange of round k, which is the last one."""
         raise NotImplementedError
+
+
+def _suit_kernel(arrays: list[Agents]) -> bool:
+    """Return whether the compiled step can take these arrays. A user's gradient may have any layout and type."""
+    if kernels.training is None or not isinstance(arrays[0], np.ndarray):
+        return False
+    return all(array.flags.c_contiguous and array.dtype == arrays[0].dtype for array in arrays)
 
 
 def zeros_by_block(x: Agents) -> Agents:

@@ -22,7 +22,8 @@ x_i in its equation (9), and with the penalty w_ij min(G_i, G_j) on each edge. I
     x_i ← x_i − γ Σ_j w_ij (x̂_i − x̂_j)                                                                    (9)
 
 Adam's division bounds the pull of p_i, so (9) is needed to keep agents with different data together. It also feeds the compression
-error back into the next message: a variance ω needs about ω (1 + γ e)² < 1 for each eigenvalue e of I − W.
+error back into the next message. With `eden`, whose variance ω is large, (5) therefore adds only q_j/(1 + ω) to the replicas. That
+minimizes their error, and damps this feedback.
 
 Symbols    x (n, d) iterate;  m, v (n, d) moments;  dual (n, d) λ;  b (n, d) b, or p;  raw (n, blocks) running mean of g²;
            xh (n + g, d) replicas x̂, which start at the agents' starting points;  gains (n + g, blocks) G;  N agents
@@ -31,8 +32,9 @@ Parameters step_size > 0: η.  local_steps ≥ 1: K.  optimizer: "adamw", or "sg
            warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
            mixing_momentum in [0, 1): μ. "auto" is ((√χ − 1)/(√χ + 1))², where χ is the ratio of the largest to the smallest nonzero
            eigenvalue of I − W.
-           mixing_step ≥ 0: γ. "auto" is 0.1 to 0.8: see `_mixing_step`. 0 selects the recursion of releases up to 0.4.0, which
-           has γ = 1 on the edges whose gain is 0, and does not mix on the others.
+           mixing_step ≥ 0: γ. "auto" is 0.1 to 1: see `_mixing_step`. 0 selects the recursion of releases up to 0.4.0, which
+           has γ = 1 on the edges whose gain is 0, does not mix on the others, and adds all of q_j.
+           penalty > 0: ρ, a factor on κ in `LTADMMCCInner`. "auto" is 4/3 where strong mixing allows it, and otherwise 1.
            delay: apply (6) and (7) after the next gradient has been computed, so that an exchange can overlap that computation.
            compressor: C; see `suits`. The default sends 4.25 bits per entry, including its scales and G.
            `LTADMMCCInner` also takes `eden`.
@@ -56,11 +58,12 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Codec, Number, auto
+from decentral.algorithms.base import AUTO, PLAIN, Codec, Number, auto, is_auto
+from decentral.algorithms.checks import check_positive
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.inner_dual import InnerDual, zeros_by_block
 from decentral.compressors import Identity, Quantize
-from decentral.compressors.eden import Eden
+from decentral.compressors.eden import DampedEden, Eden
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
 from decentral.kernels.columns import blocks_of, column_ranges
@@ -110,6 +113,14 @@ class _DualInOptimizer(InnerDual):
         """Return whether this method is known to work with a compressor."""
         return suits(compressor)
 
+    def codec(self) -> Codec:
+        """Return the compressor as it advances the replicas."""
+        return self.compressor
+
+    def gain_factor(self) -> float:
+        """Return the factor on P/T in (5)."""
+        return self.dual_step
+
     def check(self, facts: Facts) -> list[str]:
         super().check(facts)
         if self.takes(self.compressor) or facts.agents == 1:
@@ -127,9 +138,10 @@ class _DualInOptimizer(InnerDual):
 
     def _exchange(self, s: State, P: Agents, T: float, k: int, hood: Neighborhood) -> None:
         """Advance the replicas, and replace the gains: (5)."""
-        G = P * (self.dual_step / T if T else 0.0)
-        q = hood.to_neighbors(self.compressor, s.x, k, minus=s.xh)
-        _, gains = hood.exchange(q, hood.to_neighbors(PLAIN, G.astype(np.float32), k, 1), onto=(s.xh, None))  # type: ignore[arg-type]
+        G = P * (self.gain_factor() / T if T else 0.0)
+        q = hood.to_neighbors(self.codec(), s.x, k, minus=s.xh)
+        plain = hood.to_neighbors(PLAIN, G.astype(np.float32), k, 1)
+        _, gains = hood.exchange(q, plain, onto=(s.xh, None))  # type: ignore[arg-type]
         s.gains[...] = gains
         # G travels with q and has 1/256 of its entries: its bytes count, but it is not a second vector.
         hood.vectors -= 1
@@ -169,12 +181,14 @@ class PrimalDual(_DualInOptimizer):
 class LTADMMCCInner(_DualInOptimizer):
     dual_step: float = 0.25
     mixing_step: Number = AUTO
+    penalty: Number = AUTO
     name: ClassVar[str] = "lt-admm-cc-inner"
     label: ClassVar[str] = "LT-ADMM-CC inside the optimizer"
     origin: ClassVar[str] = "ours"
 
     def __post_init__(self) -> None:
         super().__post_init__()
+        check_positive(self, "penalty")
         if not 0 <= auto(self.mixing_step, 0.0) < inf:
             raise ConfigError(
                 f'algorithm.mixing_step = {self.mixing_step}: give a finite number, at least 0, or "auto"'
@@ -184,23 +198,42 @@ class LTADMMCCInner(_DualInOptimizer):
     def takes(compressor: Codec) -> bool:
         return suits(compressor) or isinstance(compressor, Eden)
 
+    def codec(self) -> Codec:
+        if self.mixing_step and type(self.compressor) is Eden:
+            return DampedEden(self.compressor.bits)
+        return self.compressor
+
+    def gain_factor(self) -> float:
+        return self.dual_step * auto(self.penalty, 1.0)
+
     def tuned(self, facts: Facts) -> LTADMMCCInner:
-        mixing_step = auto(self.mixing_step, self._mixing_step(facts))
-        return replace(self, step_size=self._step_size(facts), mixing_step=mixing_step)
+        has_defaults = is_auto(self, "mixing_step") and self.dual_step == LTADMMCCInner.dual_step
+        penalty = auto(self.penalty, 4 / 3 if has_defaults and self._can_mix_strongly() else 1.0)
+        mixing_step = auto(self.mixing_step, self._mixing_step(facts, self.dual_step * penalty))
+        return replace(self, step_size=self._step_size(facts), mixing_step=mixing_step, penalty=penalty)
 
-    def _mixing_step(self, facts: Facts) -> float:
-        """Return the default of γ.
+    def _can_mix_strongly(self) -> bool:
+        """Whether the replicas follow the models closely enough for a γ near the stability limit."""
+        compressor = self.compressor
+        if self.local_steps > 1 or self.delay or not self.takes(compressor):
+            return False
+        if isinstance(compressor, Quantize):
+            return compressor.bits > 4 or compressor == FOUR_BITS
+        return compressor != Eden(bits=1)
 
-        Without noise, an eigenvalue ℓ of I − W is stable if (2γ + 3κ) ℓ < 4. Compression and delay need a margin.
+    def _mixing_step(self, facts: Facts, gain: float) -> float:
+        """Return the default of γ for the gain κρ.
+
+        Without noise, an eigenvalue ℓ of I − W is stable if (2γ + 3κρ) ℓ < 4. Compression needs a margin, which the
+        damped replicas of `eden:2` give by themselves.
         """
-        if self.compressor == Eden(bits=1):
-            return 0.1
-        if self.local_steps > 1 or self.delay or self.dual_step > 0.25:
-            return 0.5
-        return min(0.8, 1.1 / max(facts.beta_w, 1.0))
+        if not self._can_mix_strongly():
+            return 0.1 if self.compressor == Eden(bits=1) else 0.5
+        limit = 4.0 if self.compressor == Eden(bits=2) else 3.8
+        return float(np.clip((limit / max(facts.beta_w, 1.0) - 3 * gain) / 2, 0.1, 1.0))
 
-    def _correction(self, s: State, columns: slice) -> Agents:
-        return s.dual[:, columns] + s.b[:, columns]
+    def _penalty_term(self, s: State) -> Agents:
+        return s.b
 
     def _pull(self, s: State, k: int, hood: Neighborhood) -> None:
         for columns in column_ranges(s.x):

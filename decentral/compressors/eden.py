@@ -112,3 +112,17 @@ class Eden(Compressor):
 
     def delta(self, d: int) -> float | None:
         return self._short.delta(d) if d < rotated.SHORTEST else 1 - OMEGA[self.bits]
+
+
+class DampedEden(Eden):
+    """The messages of `Eden`, of which `advance` adds only 1/(1 + ω). That share minimizes the error of the reference."""
+
+    def advance(self, payload: Array, u: Array, step: float) -> Array:
+        """Return the reference itself, which is the best estimate."""
+        d = u.shape[1]
+        step /= 1 + OMEGA[self.bits]
+        if d < rotated.SHORTEST or not u.flags.c_contiguous:
+            super().advance(payload, u, step)
+        else:
+            self._decode(payload, d, u, None, step)
+        return u

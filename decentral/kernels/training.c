@@ -1,4 +1,5 @@
-/* Fused kernels for the three passes of the primal-dual method. primal_dual.py defines them and describes their arguments.
+/* Fused kernels for the passes of the primal-dual method. primal_dual.py defines them and describes their arguments;
+ * algorithms/inner_dual.py defines `adamw`.
  *
  * The elementwise operations are those of the NumPy code, in its order; only the sums over a block are ordered differently.
  * Compile with -ffp-contract=off. Results depend neither on the vector width nor on the number of threads.
@@ -51,6 +52,12 @@ typedef struct {
     int admm;
     int64_t n, blocks, degree;
 } Pull;
+
+typedef struct {
+    const void *g, *dual, *penalty;
+    void *x, *m, *v;
+    double eta, beta1, beta2, unbias1, unbias2, epsilon, decay, root;
+} Adamw;
 
 /* As np.minimum: NaN if either is NaN. */
 #define MINIMUM(a, b) ((a) < (b) || (a) != (a) ? (a) : (b))
@@ -165,7 +172,19 @@ FUNCTION(pull) {
     return done(call, none());
 }
 
-static PyMethodDef methods[] = {METHOD(use_threads), METHOD(correct), METHOD(gain), METHOD(pull), {NULL, NULL, 0, NULL}};
+FUNCTION(adamw) {
+    const void *g, *dual, *penalty;
+    void *x, *m, *v;
+    double eta, beta1, beta2, unbias1, unbias2, epsilon, decay, root;
+    int64_t rows = ANY, d = ANY;
+    TAKE(IN(g, &rows, &d), IN(dual, &rows, &d), MAYBE(penalty, &rows, &d), OUT(x, &rows, &d), OUT(m, &rows, &d), OUT(v, &rows, &d),
+         IN(eta), IN(beta1), IN(beta2), IN(unbias1), IN(unbias2), IN(epsilon), IN(decay), IN(root));
+    Adamw job = {g, dual, penalty, x, m, v, eta, beta1, beta2, unbias1, unbias2, epsilon, decay, root};
+    run(6, rows * d, OF_REAL(adamw), &job);
+    return done(call, none());
+}
+
+static PyMethodDef methods[] = {METHOD(use_threads), METHOD(correct), METHOD(gain), METHOD(pull), METHOD(adamw), {NULL, NULL, 0, NULL}};
 
 static struct PyModuleDef module = {.m_base = PyModuleDef_HEAD_INIT,
                                     .m_name = "decentral.kernels._training",
@@ -279,6 +298,29 @@ CLONES static void NAME(pull)(void *context, const Part *part) {
     int64_t start = part->begin;
     for (; start + STRIP <= part->end; start += STRIP) NAME(pull_strip)(&job, start, STRIP);
     if (start < part->end) NAME(pull_strip)(&job, start, (int)(part->end - start));
+}
+
+INLINE void NAME(adamw_entries)(const Adamw *job, const Part *part, int has_penalty) {
+    const REAL *restrict g = job->g, *restrict dual = job->dual, *restrict penalty = job->penalty;
+    REAL *restrict x = job->x, *restrict m = job->m, *restrict v = job->v;
+    const REAL rest1 = (REAL)(1 - job->beta1), rest2 = (REAL)(1 - job->beta2), kept = (REAL)(1 - job->eta * job->decay);
+    const REAL unbias1 = (REAL)job->unbias1, unbias2 = (REAL)job->unbias2;
+    const REAL eta = (REAL)job->eta, epsilon = (REAL)job->epsilon, root = (REAL)job->root;
+#pragma GCC ivdep
+    for (int64_t e = part->begin; e < part->end; e++) {
+        const REAL correction = has_penalty ? dual[e] + penalty[e] : dual[e];
+        m[e] += rest1 * (g[e] - m[e]);
+        const REAL unbiased = m[e] / unbias1;
+        const REAL h = unbiased + (g[e] - unbiased) / root + correction;
+        v[e] += rest2 * (h * h - v[e]);
+        x[e] = x[e] * kept - eta * (unbiased + correction) / (SQRT(v[e] / unbias2) + epsilon);
+    }
+}
+
+CLONES static void NAME(adamw)(void *context, const Part *part) {
+    const Adamw *job = context;
+    if (job->penalty) NAME(adamw_entries)(job, part, 1);
+    else NAME(adamw_entries)(job, part, 0);
 }
 
 #endif

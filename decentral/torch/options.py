@@ -26,7 +26,7 @@ STEP = 0.1
 """This is the default `step_size` of a method that receives gradients, because `join` was given no optimizer."""
 PATIENCE = 600.0
 """This is the default of `transport.timeout` in seconds. It is long, because a rank may be busy with an evaluation."""
-THEIR_KEYS = {"name", "compressor", "dual_step", "mixing_momentum", "mixing_step", "delay"}
+THEIR_KEYS = {"name", "compressor", "dual_step", "mixing_momentum", "mixing_step", "penalty", "delay"}
 """A method that works inside the optimizer accepts only these keys. The user's optimizer determines the others."""
 LEAD_KEYS = {"step_size", "mixing_step", "reference_step", "warm_start", "estimator"}
 """If one of these keys is given and no method is named, `join` uses LEAD."""

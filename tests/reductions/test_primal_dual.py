@@ -9,8 +9,9 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from decentral import algorithms, compressors
-from decentral.algorithms.primal_dual import PrimalDual, suits
+from decentral import algorithms, compressors, kernels
+from decentral.algorithms.primal_dual import FOUR_BITS, PrimalDual, suits
+from decentral.compressors.eden import Eden
 from decentral.errors import ConfigError
 from decentral.estimators.optimizers import scheduled
 from decentral.kernels import columns
@@ -85,7 +86,7 @@ def by_the_equations(o: Any, rounds: int, problem: Problem, graph: nx.Graph, x: 
             else:
                 unit = by_block(np.max, np.abs(x - xh)) / 7
                 xh += np.round((x - xh) / unit) * unit
-            G[...] = o.dual_step * P / (K * eta)
+            G[...] = o.dual_step * (o.penalty if inner else 1) * P / (K * eta)
             if not o.delay:
                 pull()
     return x
@@ -258,3 +259,53 @@ def test_column_ranges_change_no_bit(name: str, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(columns, "ENTRIES", 0)
     monkeypatch.setattr(columns, "NARROWEST", 512)
     np.testing.assert_array_equal(iterates(), whole)
+
+
+@pytest.mark.skipif(kernels.training is None, reason=kernels.why)
+@both
+@pytest.mark.parametrize("dtype", [np.float32, np.float64])
+def test_the_compiled_step_changes_no_bit(name: str, dtype: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def iterates() -> np.ndarray:
+        hood = hood_of(GRAPHS["random"], dtype=dtype)
+        return run(make(name, step_size=0.01, local_steps=2), 4, uneven(301, dtype), hood).state.x
+
+    with monkeypatch.context() as patched:
+        patched.delattr("decentral.algorithms.inner_dual.InnerDual._plain_step")
+        compiled = iterates()
+    monkeypatch.setattr(kernels, "training", None)
+    np.testing.assert_array_equal(iterates(), compiled)
+
+
+@pytest.mark.parametrize(
+    "compressor",
+    [Eden(2), Eden(3), FOUR_BITS, compressors.Quantize(3, block=256, rounding="nearest"), compressors.Identity()],
+    ids=str,
+)
+@pytest.mark.parametrize(
+    "graph",
+    [GRAPHS["ring"], nx.complete_graph(10), nx.complete_bipartite_graph(5, 5)],
+    ids=["ring", "complete", "bipartite"],
+)
+def test_the_default_mixing_does_not_amplify_the_compression_error(compressor, graph) -> None:
+    """SGD without gradients is linear, so nothing bounds an unstable feedback."""
+    flat = Logistic(np.zeros((10, 300)), np.ones(10), np.arange(11), l2=0.0)
+    x0 = np.random.default_rng(0).normal(size=(10, 300))
+    method = make("lt-admm-cc-inner", step_size=0.01, optimizer="sgd", weight_decay=0.0)
+    method = replace(method, compressor=compressor)
+    x = run(method, 600, flat, hood_of(graph), x0=x0).state.x
+    np.testing.assert_allclose(x, np.tile(x0.mean(axis=0), (10, 1)), atol=1e-4)
+
+
+@pytest.mark.parametrize(
+    ("fields", "mixing_step", "penalty"),
+    [
+        ({"compressor": {"name": "eden", "bits": 2}}, 1.0, 4 / 3),
+        ({}, 0.925, 4 / 3),
+        ({"dual_step": 0.5}, 0.675, 1.0),
+        ({"local_steps": 5}, 0.5, 1.0),
+        ({"mixing_step": 0.0}, 0.0, 1.0),
+    ],
+)
+def test_the_defaults_on_a_ring(fields, mixing_step, penalty) -> None:
+    method = make("lt-admm-cc-inner", **fields).tuned(facts_of(hood_of(GRAPHS["ring"]), uneven()))
+    assert (method.mixing_step, method.penalty) == pytest.approx((mixing_step, penalty))

@@ -501,3 +501,17 @@ def test_a_state_of_release_0_4_keeps_its_recursion(as_released):
         peers.load_state_dict(state)
         train(model, optimizer, 6)
         torch.testing.assert_close(peers.state_dict()["parameters"], expected, rtol=0, atol=0)
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize(("mixing_step", "share"), [("auto", 1 / 1.14), (0.0, 1.0)])
+def test_all_replicas_get_the_same_share_of_an_eden_message(mixing_step, share):
+    model = nn.Linear(4096, 1, bias=False)
+    nn.init.zeros_(model.weight)
+    optimizer = torch.optim.SGD(model.parameters(), lr=1.0)
+    keys = {"algorithm": "lt-admm-cc-inner", "compressor": "eden:2", "mixing_step": mixing_step}
+    with decentral.torch.join(model, optimizer, **keys) as peers:
+        model.weight.sum().backward()
+        optimizer.step()
+        piece, *_ = peers.state_dict()["engine"]["parameters"]["weight"]["pieces"]
+    assert piece["known"].mean(dim=1).tolist() == pytest.approx([-share] * len(piece["known"]), rel=1e-3)

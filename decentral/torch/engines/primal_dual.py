@@ -103,6 +103,7 @@ class PrimalDualEngine:
         setup = team.connect(parameters)
         method: Any = setup.method
         self.method = method
+        self._compressor = method.codec()
         self.hood = setup.hood
         self._rank = team.own_name
         self.correction = correction
@@ -214,7 +215,7 @@ class PrimalDualEngine:
         self._channel.drain(self._where)
         self._finished = self._posted = 0
         self._post_receives()
-        gain_bytes = self._gains.send(self.method.dual_step, self._where)
+        gain_bytes = self._gains.send(self.method.gain_factor(), self._where)
         for bucket in self.buckets:
             with gpus.using(self._gpu):
                 message = None if self._failure else self._encode(bucket)
@@ -250,7 +251,7 @@ class PrimalDualEngine:
 
         The quantized difference is also added to this rank's own record of that copy, its replica.
         """
-        one, compressor, own = piece.parameter, self.method.compressor, piece.known[:1]
+        one, compressor, own = piece.parameter, self._compressor, piece.known[:1]
         _, agent = self._constants[tensors.on_device(one.tensor), one.dtype]
         key = Key(self.hood.seed, Purpose.AGENT_MESSAGE, self.round, agent, piece.number)
         with one.array(one.tensor, piece.span) as x:
@@ -281,7 +282,7 @@ class PrimalDualEngine:
                 for piece in bucket.pieces:
                     for j, message in enumerate(messages, 1):  # This updates the neighbors' replicas.
                         codes = message[at : at + piece.nbytes].reshape(1, -1)
-                        self.method.compressor.advance(codes, piece.known[j : j + 1], 1.0)
+                        self._compressor.advance(codes, piece.known[j : j + 1], 1.0)
                     self._mix(piece)
                     at += piece.padded_bytes
 
