@@ -28,7 +28,6 @@ from decentral.autotune.step_sizes import SINGLE
 from decentral.errors import ConfigError, DecentralError
 from decentral.experiment import Experiment, parse, wrong_start
 from decentral.experiment.folder import Lock, busy
-from decentral.experiment.metrics import METRICS
 from decentral.experiment.parsing import value_of
 from decentral.experiment.published import ceilings, has_paper
 from decentral.experiment.recorder import unwritable
@@ -42,6 +41,8 @@ from decentral.runner import inputs
 from decentral.runner.prepare import setup
 from decentral.study.workers import continued
 
+COSTS = ("rounds", "gradients", "bytes", "modelled", "seconds")
+"""The costs of reaching a target."""
 NEAR, FAR = 1.5, 4.0
 """The initial factor of the pattern search, if the step-size search of "auto" has a prediction and if it has none."""
 SAME = 1.01
@@ -85,7 +86,7 @@ class Tuning:
         self.name = method.rpartition("/")[2].replace(".py:", "-").replace(":", "-")
         self.folder = Path(e.out) / f"{e.name}-tune"
         table = e.table() | {"out": str(self.folder), "name": self.name}
-        if goal in METRICS:
+        if goal not in COSTS:
             metrics = list(dict.fromkeys([*e.record.metrics, goal]))
             table |= {"target": {}, "record": table["record"] | {"metrics": metrics}}
         elif not e.target:
@@ -420,7 +421,7 @@ class Tuning:
         elif not trial.get("set"):
             trial["set"] = self._next_step_sizes(start)
         trial["rounds"] = self.base.rounds
-        if not self.varied and self.goal not in METRICS:  # a trial that needs more rounds than the best cannot win
+        if not self.varied and self.goal in COSTS:  # a trial that needs more rounds than the best cannot win
             needed = [other["rounds"] for other in self.done().values() if other["reached"]]
             trial["rounds"] = min(needed, default=self.base.rounds)
         self.study.set_user_attr(str(n), trial)
@@ -475,11 +476,11 @@ def judged(run: Run, goal: str, target: Mapping[str, float]) -> Trial:
 
     If the run missed the target, its cost is extrapolated from its progress on a logarithmic scale.
     """
-    metric = goal if goal in METRICS else next(iter(target))
+    metric = next(iter(target)) if goal in COSTS else goal
     trial = {"folder": str(run.folder), "rounds": run.rounds, "reached": False, "value": float(run.trace[metric][-1])}
     if run.status == "diverged":
         return trial | {"cost": DIVERGED}
-    if goal in METRICS:
+    if goal not in COSTS:
         return trial | {"cost": trial["value"], "reached": True}
     spent = run.along("bytes_per_agent" if goal == "bytes" else goal)
     if (row := first_row(run, target)) is not None:

@@ -20,20 +20,17 @@ from decentral import logs
 from decentral.errors import ConfigError, unknown
 from decentral.experiment import Experiment
 from decentral.experiment.folder import write_text
-from decentral.experiment.metrics import METRICS
+from decentral.experiment.metrics import METRICS, TEST_GROUPS
 from decentral.launcher import launched
 from decentral.logs import byte_text
 from decentral.neighborhood.ranks import Ranks, kernel_threads
 from decentral.report.compare import number
 from decentral.report.groups import TUNED
 from decentral.study.grid import MOST_RUNS
-from decentral.study.trials import Trial, Tuning
+from decentral.study.trials import COSTS, Trial, Tuning
 from decentral.study.workers import take_turn, worker
 
 log = logs.Logger(__name__)
-
-COSTS = ("rounds", "gradients", "bytes", "modelled", "seconds")
-"""The costs of reaching a target."""
 
 
 class Progress(Protocol):
@@ -83,7 +80,10 @@ def tune(
         raise ConfigError("schedule.a fixes the step size: leave it out, and step_size is tuned in place of a/b")
     if trials > MOST_RUNS:
         raise ConfigError(f"--trials {trials}: give at most {MOST_RUNS:,}")
-    if goal not in (*COSTS, *METRICS):
+    is_of_task = (
+        experiment.is_task and goal.startswith("test_") and goal not in TEST_GROUPS
+    )  # The first trial checks it.
+    if goal not in (*COSTS, *METRICS) and not is_of_task:
         raise ConfigError(unknown("goal", goal, (*COSTS, *METRICS)))
     for name, given, least in (
         ("trials", trials, 1),

@@ -60,6 +60,8 @@ def test_commands(command):
     assert "from 0 to 3" in command("export", folder, "--agent", 7).err
     assert command("study", "study.toml").status == 0
     assert command("tune", "job.toml", "--for", "test_loss", "--trials", 2).status == 0
+    assert "minimize test_accuracy" in command("tune", "job.toml", "--for", "test_accuracy", "--trials", 1).out
+    assert '"test_accuracy"?' in command("tune", "job.toml", "--for", "test_acuracy", "--trials", 1).err
     assert command("report", folder).status == 0
     assert "test_accuracy" in next(Path().rglob("report.html")).read_text()
 
