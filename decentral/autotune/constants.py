@@ -18,6 +18,8 @@ MAX_AGENTS = 1024
 """The largest graph that gets a search: on larger ones the affordable rounds show too little."""
 MAX_SAMPLED_ENTRIES = 20_000_000
 """The most entries of the data matrix X for a search with stochastic gradients, which runs on all of the data."""
+MAX_MODEL_ENTRIES = 1 << 20
+"""The most entries of all agents' models that rank 0 simulates. Beyond that, trials run on the ranks."""
 SPARSE_ROW = 100
 """The number of entries that a sparse sample counts toward `MAX_SAMPLED_ENTRIES`."""
 DIGITS = 10.0

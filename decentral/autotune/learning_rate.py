@@ -21,18 +21,14 @@ from decentral.autotune.constants import (
     RATE_ROUNDS,
     RATE_SAMPLES,
 )
+from decentral.autotune.failures import FAILURES, TrialOracle, deferring_errors, has_failed
 from decentral.autotune.surrogate import Losses
-from decentral.errors import DecentralError, DivergedError
-from decentral.estimators import Memory, Oracle
 from decentral.experiment.metrics import Metrics
 from decentral.loop import Setup, rounds
 from decentral.neighborhood import InProcess
 from decentral.problems import Problem
-from decentral.state import Agents, Array
 
 log = logs.Logger(__name__)
-FAILURES = (DecentralError, ArithmeticError, ValueError)
-"""What a loss may raise for a model that has diverged."""
 
 
 def sample_stride(facts: Facts) -> int:
@@ -86,55 +82,21 @@ def raced(made: Setup, facts: Facts, losses: Losses) -> float:
     return search(Setup(made.method, InProcess(made.graph, made.weights), made.oracle, start), facts, problem)
 
 
-class TrialOracle(Oracle):
-    """An oracle that notes an error instead of raising it, because a rank cannot leave a round alone."""
-
-    failed = False
-
-    def begin(self, memory: Memory | None, x: Agents, k: int, who: Array | None = None) -> None:
-        try:
-            super().begin(memory, x, k, who)
-        except FAILURES:
-            self.failed = True
-
-    def __call__(self, memory: Memory | None, x: Agents, k: int, t: int = 0) -> Agents:
-        try:
-            return super().__call__(memory, x, k, t)
-        except FAILURES:
-            self.failed = True
-            return np.zeros_like(x)
-
-
-@np.errstate(all="ignore")
 def _late_loss(trial: Setup, count: int) -> float:
     """The loss of the mean model, averaged over three late rounds because it oscillates, or infinity. COLLECTIVE."""
     hood = trial.hood
-    assert isinstance(trial.oracle, TrialOracle)
     measured = {count * tenths // 10 for tenths in (8, 9, 10)}
     total = 0.0
-    hood.defer_errors = True
-    device = hood.device
-    if device is not None:  # Rows that are not finite are sent as they are, so their receivers flag them too.
-        device.holds_errors = True
-    try:
+    with deferring_errors(hood):
         for k, state in rounds(trial, count):
             own = _loss_of_mean(trial, state) if k in measured else 0.0
-            if trial.oracle.failed or hood.deferred_error or (device is not None and device.clear_errors()):
+            if has_failed(trial):
                 own = math.inf
             total += float(hood.sum(np.array([own]))[0])
             if not math.isfinite(total):
                 return math.inf
-    except DivergedError:
-        if hood.ranks > 1:
-            raise
-        return math.inf
-    finally:
-        hood.defer_errors = False
-        hood.deferred_error = None
-        if device is not None:
-            device.clear_errors()
-            device.holds_errors = False
-    return total / len(measured) / hood.graph.n_agents
+        return total / len(measured) / hood.graph.n_agents
+    return math.inf
 
 
 def _loss_of_mean(trial: Setup, state: Any) -> float:

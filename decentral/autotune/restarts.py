@@ -13,12 +13,13 @@ from msgspec.structs import replace
 
 from decentral import logs
 from decentral.algorithms.facts import Facts
-from decentral.autotune import step_sizes
+from decentral.autotune import direct, step_sizes
 from decentral.autotune.constants import MAX_DATA_ENTRIES
 from decentral.autotune.served import Service
 from decentral.autotune.surrogate import Losses
 from decentral.autotune.trial import gradient_counts
 from decentral.data.lazy import Rows
+from decentral.errors import DivergedError, ProblemError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import without_data
 from decentral.loop import Setup
@@ -76,11 +77,20 @@ class Searches:
             key += " published"
         if key not in self.cache:
             began = time.perf_counter()
-            best = self.on_rank_zero(lambda losses: step_sizes.choose(self.setup, self.facts, losses, e.target))
+            best = self._search()
             seconds = time.perf_counter() - began
             self.cache[key] = Candidate(best[0], float(best[1]), best[2], seconds) if best else FORMULAS
         candidate: Candidate = self.cache[key]
         return candidate
+
+    def _search(self) -> Any:
+        """Return what `step_sizes.choose` does, on every rank. COLLECTIVE."""
+        if step_sizes.exceeds_one_rank(self.setup, self.facts):
+            log.info("the problem is large, so trials choose only step_size; decentral tune searches the other keys")
+            with self.ranks.aborting(ProblemError, DivergedError):
+                return direct.choose(self.setup, self.facts)
+        target = self.experiment.target
+        return self.on_rank_zero(lambda losses: step_sizes.choose(self.setup, self.facts, losses, target))
 
     def on_rank_zero(self, search: Callable[[Losses], Any]) -> Any:
         """Call `search` on rank 0 with the losses of all agents, and return its result on every rank. COLLECTIVE.

@@ -7,7 +7,7 @@ multiple of 1/L depends on the method, the graph, the compressor and the data. S
 `choose` builds the surrogate (`surrogate`), runs a pattern search on it (`search`, `score`), and checks the result on
 the real problem (`checks`). The surrogate has no sampling noise, so with sampled gradients the search runs on the real
 problem, and the surrogate bounds the rounds from below. Rank 0 does all of it, so the result does not depend on the
-number of ranks.
+number of ranks. A problem that is too large for that gets the simpler search of `direct`.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from decentral.experiment.metrics import WORST
 from decentral.loop import Setup
 from decentral.neighborhood import InProcess
 from decentral.problems import Problem
+from decentral.problems.quadratic import Quadratic
 from decentral.random import Key, Purpose
 from decentral.state import Array
 
@@ -67,15 +68,35 @@ def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
         return "the method uses public samples, which the step-size search does not support"
     if facts.agents > c.MAX_AGENTS:
         return f"the step-size search supports at most {c.MAX_AGENTS} agents"
-    width = min(facts.d, c.SPARSE_ROW) if surrogate.has_sparse_samples(made.problem) else facts.d
-    if facts.stochastic and facts.agents * facts.samples * width > c.MAX_SAMPLED_ENTRIES:
+    if facts.stochastic and _data_entries(made, facts) > c.MAX_SAMPLED_ENTRIES:
         return "the data set is too large for a step-size search with stochastic gradients"
     if made.problem.nonsmooth_term is not None:
         if method.floor or not is_auto(method, "step_size"):
             return "with a nonsmooth term, only the step size of an exact method is searched"
-        if facts.agents * facts.samples * width > c.MAX_SAMPLED_ENTRIES or (made.data and made.data.shares):
+        if _data_entries(made, facts) > c.MAX_SAMPLED_ENTRIES or (made.data and made.data.shares):
             return "with a nonsmooth term, the search needs a small data set that one rank can read"
+    if exceeds_one_rank(made, facts) and (method.floor or not is_auto(method, "step_size")):
+        return "on a problem of this size, only the step size of an exact method is searched"
     return ""
+
+
+def exceeds_one_rank(made: Setup, facts: Facts) -> bool:
+    """Return whether `choose` would hold too much on rank 0. The answer does not depend on the number of ranks."""
+    problem = made.problem
+    if isinstance(problem, Quadratic) and facts.agents * facts.d**2 > c.MAX_SAMPLED_ENTRIES:
+        return True
+    width = facts.d
+    if problem.nonsmooth_term is not None:
+        if _data_entries(made, facts) > c.MAX_DATA_ENTRIES:
+            return True
+    elif made.data is not None and made.data.shares is None:
+        width = surrogate.reduced_width(problem, facts)
+    return facts.agents * width > c.MAX_MODEL_ENTRIES
+
+
+def _data_entries(made: Setup, facts: Facts) -> float:
+    width = min(facts.d, c.SPARSE_ROW) if surrogate.has_sparse_samples(made.problem) else facts.d
+    return facts.agents * facts.samples * width
 
 
 def searched_again(method: Any, facts: Facts) -> bool:

@@ -259,6 +259,18 @@ def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
     return narrow
 
 
+def reduced_width(kind: Any, facts: Facts) -> int:
+    """Return about how many entries the longest row of an agent has in a search with `reduced_problem`."""
+    is_projected = type(kind) in LINEAR_MODELS and not facts.stochastic and kind.X.shape[1] > MAX_COLUMNS
+    if not is_projected and not has_sparse_samples(kind):
+        return facts.d
+    columns: int = kind.X.shape[1]
+    outputs = facts.d // columns
+    if has_sparse_samples(kind):
+        return min(columns, SKETCH_COLUMNS[0]) * outputs
+    return max(columns, MIN_COLUMNS * outputs)  # At least one whole sample of each agent is read.
+
+
 def has_sparse_samples(problem: Any) -> bool:
     return sparse.is_sparse(getattr(problem, "X", None))
 
