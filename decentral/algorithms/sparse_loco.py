@@ -100,13 +100,13 @@ class SparseLoCo(OwnOptimizer):
         s.e = self.error_decay * s.e + (s.x - y)  # (2)
         message = hood.to_neighbors(self.compressor, s.e, k)  # (3)
         s.e -= message.decode()
-        payloads = hood.gather_payloads(message)
         total = np.zeros_like(s.x[:1])
         senders = np.zeros_like(total)
-        for i in range(len(payloads)):
-            q = self.compressor.decode(payloads[i : i + 1], message.d, message.dtype)
-            total += q
-            senders += abs(q) > 0
-        n = np.maximum(senders, 1) if self.average == "senders" else len(payloads)
+        for payloads in hood.gather_payloads(message):
+            for i in range(len(payloads)):
+                q = self.compressor.decode(payloads[i : i + 1], message.d, message.dtype)
+                total += q
+                senders += abs(q) > 0
+        n = np.maximum(senders, 1) if self.average == "senders" else hood.taking_part
         s.x -= self.outer_step * total / n  # (4)
         return s

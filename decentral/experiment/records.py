@@ -129,8 +129,8 @@ def final_rows(path: Path, name: str) -> Iterator[Array]:
 
 
 def read_with_mean(path: Path) -> dict[str, Array]:
-    """Like `read_arrays`, but "x" is the mean model, of shape (1, d) and type float64."""
-    arrays = read_arrays(path, without="x")
+    """Like `read_arrays`, but "x" is the mean model, of shape (1, d) and type float64, and "statistics" is left out."""
+    arrays = read_arrays(path, without=("x", "statistics"))
     total: Any = np.float64(0)
     count = 0
     for row in final_rows(path, "x") if path.exists() else ():
@@ -142,14 +142,14 @@ def read_with_mean(path: Path) -> dict[str, Array]:
     return arrays
 
 
-def read_arrays(path: Path, without: str = "", file: IO[bytes] | None = None) -> dict[str, Array]:
+def read_arrays(path: Path, without: tuple[str, ...] = (), file: IO[bytes] | None = None) -> dict[str, Array]:
     """The arrays of final.npz by name; none where there is no file. Raises ConfigError for a damaged one.
 
-    `without` names an array to leave out, and `file` is the file if it is open already.
+    `without` names arrays to leave out, and `file` is the file if it is open already.
     """
     try:
         with nullcontext(file) if file else path.open("rb") as opened, np.load(opened, allow_pickle=False) as arrays:
-            return {name: arrays[name] for name in arrays if name != without}
+            return {name: arrays[name] for name in arrays if name not in without}
     except FileNotFoundError:
         return {}
     except (OSError, EOFError, ValueError, zipfile.BadZipFile):

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from decentral.estimators.base import Memory
 from decentral.estimators.training import mode_of
+from decentral.experiment.records import final_rows
 from decentral.problems.base import Problem
 from decentral.state import Agents, Array, aligned_empty
 
@@ -27,18 +29,31 @@ def statistics_of(state: Any, hood: Neighborhood) -> Agents | None:
 
 
 @np.errstate(invalid="ignore")
-def pooled(mode: Any, rows: Agents, total: Callable[[Array], Array] = np.asarray) -> Array:
+def pooled(mode: Any, rows: Iterable[Array], total: Callable[[Array], Array] = np.asarray) -> Array:
     """Return the statistics (s,) of the mean model. Agents that still have the initial ones are left out.
 
     `total` sums an array over the ranks, if each has only its own `rows`.
     """
     origin = np.where(np.isfinite(mode.start), mode.start, 0).astype(np.float64)
-    changes = rows[(rows != mode.start).any(axis=1)] - origin
-    sums = total(np.concatenate((changes.sum(axis=0), np.square(changes).sum(axis=0), [len(changes)])))
+    moments = np.zeros((2, len(origin)))
+    count = 0
+    for row in rows:
+        if (row != mode.start).any():
+            change = row - origin
+            moments[0] += change
+            moments[1] += np.square(change)
+            count += 1
+    sums = total(np.append(moments, count))
     if not sums[-1]:
         return mode.start
     mean, mean_square = sums[:-1].reshape(2, -1) / sums[-1]
     return mode.pool(origin + mean, np.maximum(mean_square - mean**2, 0))
+
+
+def final_statistics(path: Path, problem: Problem) -> Array:
+    """Return the statistics (1, s) of the mean model of a final.npz, from one agent at a time. s may be 0."""
+    mode = mode_of(problem)
+    return np.zeros((1, 0)) if mode is None else pooled(mode, final_rows(path, "statistics"))[None]
 
 
 class RunningStatistics:

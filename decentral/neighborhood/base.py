@@ -792,23 +792,26 @@ class Neighborhood(Layout):
         This suits sparse messages, whose mean would be dense. Traffic is counted as with a server: one message from
         each agent, and the N − 1 others back. An all-gather without a server sends (N − 1)/N of that.
         """
-        return message.compressor.decode(self.gather_payloads(message), message.d, message.dtype)
+        batches = list(self.gather_payloads(message))
+        return message.compressor.decode(np.concatenate(batches), message.d, message.dtype)
 
-    def gather_payloads(self, message: Message) -> Array:
-        """Like `gather`, but leave the rows compressed, so that the caller can decode one at a time."""
+    def gather_payloads(self, message: Message) -> Iterator[Array]:
+        """Like `gather`, but yield batches of compressed rows as they arrive. All ranks must exhaust the iterator."""
         self._round = message.round
         compressor, d, dtype = message.compressor, message.d, message.dtype
-        payloads = self._all_payloads(message)
         nbytes, bits = compressor.sizes(message.payload, d, dtype)
-        all_bytes, all_bits = (
-            size.sum() if compressor.varying else size * self.taking_part
-            for size in compressor.sizes(payloads, d, dtype)
-        )
+        all_bytes = 0 if compressor.varying else nbytes * self.taking_part
+        all_bits = 0 if compressor.varying else bits * self.taking_part
+        for payloads in self._payload_batches(message):
+            if compressor.varying:
+                batch_bytes, batch_bits = compressor.sizes(payloads, d, dtype)
+                all_bytes += batch_bytes.sum()
+                all_bits += batch_bits.sum()
+            yield payloads
         self._count(HEADER + nbytes, bits)
         self._count(HEADER + all_bytes - nbytes, all_bits - bits, down=True)
         self.vectors += 1
         self.begun += 1
-        return payloads
 
     def tell(self, compressor: Compressor, x: Array, k: int, stream: int = 0) -> Array:
         """Simulate a server's broadcast of x, shape (1, d), and return x as the agents would decode it after compression.
@@ -845,17 +848,22 @@ class Neighborhood(Layout):
         q_i is agent i's decoded row of `message`, and w_i its weight, or 1 if `weights` is None. This call is COLLECTIVE
         over all ranks.
         """
-        rows = message.compressor.decode(self._all_payloads(message), message.d, message.dtype)
-        return in_order(rows if weights is None else rows * self.everybody(weights))
+        factors = None if weights is None else self.everybody(weights)
+        total: Any = None
+        first = 0
+        for payloads in self._payload_batches(message):
+            rows = message.compressor.decode(payloads, message.d, message.dtype)
+            if factors is not None:
+                rows = rows * factors[first : first + len(rows)]
+            if total is not None:
+                rows[:1] += total
+            total = in_order(rows) if len(rows) > 1 else rows
+            first += len(rows)
+        return total  # type: ignore[no-any-return]
 
-    def _all_payloads(self, message: Message) -> Array:
-        """All-gather the encoded rows of the participating agents, in agent order. This call is COLLECTIVE over all ranks."""
-        compressor, payload = message.compressor, message.payload
-        if not compressor.varying or self.ranks == 1:
-            return self.everybody(payload)
-        # All bytes beyond the longest payload are zero, so they are not sent.
-        longest = int(self.everybody(compressor.sizes(payload, message.d, message.dtype)[0][:, None]).max())
-        return np.pad(self.everybody(payload[:, :longest]), ((0, 0), (0, payload.shape[1] - longest)))
+    def _payload_batches(self, message: Message) -> Iterator[Array]:
+        """Yield the encoded rows of the participating agents, in agent order. This call is COLLECTIVE over all ranks."""
+        yield self.everybody(message.payload)
 
     def take_part(self, who: Array | None) -> None:
         """Restrict `mean` and `gather` to the agents of the mask `who`, shape (N,). None selects all agents.

@@ -18,6 +18,8 @@ from decentral.state import Array
 
 LIMIT = 1 << 30
 """One MPI call moves at most this many bytes."""
+SMALL_MEAN = 1 << 16
+"""Up to this many bytes of all agents together, a mean is computed from an all-gather."""
 
 
 def broadcast(comm: Any, array: Array, root: int = 0) -> None:

@@ -60,7 +60,7 @@ MOST = 1 << 30
 """From this many bytes on, a request counts in blocks of `UNIT` bytes, because MPI counts in 32 bits."""
 SURVIVES = survivable()
 """Whether the job can continue after ranks die."""
-FEW = 1 << 16
+FEW = collectives.SMALL_MEAN
 """If the rows of a mean have at most this many bytes, one all-gather is faster than summing by columns in two calls."""
 DECODED = 1 << 23
 """A mean of compressed rows decodes this many bytes at a time, or one row."""
@@ -474,9 +474,6 @@ class MPINeighborhood(Neighborhood):
 
     def sum_rows(self, message: Message, weights: Array | None) -> Array:
         """Sum the rows of all agents. Large uncompressed rows are split by columns, and each rank sums one part."""
-        batch = max(1, DECODED // (message.d * np.dtype(message.dtype).itemsize))
-        if message.compressor.name != "identity" and self.taking_part > batch:
-            return self._sum_in_batches(message, weights, batch)
         if message.compressor.name != "identity" or self.taking_part * message.row_bytes <= FEW:
             return super().sum_rows(message, weights)
         rows = message.payload.view(message.dtype)
@@ -487,31 +484,24 @@ class MPINeighborhood(Neighborhood):
             self._sum_columns(rows[:, at : at + step], total[0, at : at + step])
         return self.give(total)
 
-    def _sum_in_batches(self, message: Message, weights: Array | None, batch: int) -> Array:
-        """Gather, decode and add the compressed rows of `batch` agents at a time, in order. This call is COLLECTIVE."""
+    def _payload_batches(self, message: Message) -> Iterator[Array]:
+        """All-gather as many rows at a time as decode to `DECODED` bytes, or one. This call is COLLECTIVE."""
+        batch = max(1, DECODED // (message.d * np.dtype(message.dtype).itemsize))
         compressor = message.compressor
         payload = self.take(self.awake_rows(message.payload))
         longest = payload.shape[1]
         if compressor.varying:  # All bytes beyond the longest payload are zero.
             longest = int(self.everybody(compressor.sizes(message.payload, message.d, message.dtype)[0][:, None]).max())
         self.sent += len(payload) * longest * (self.ranks - 1)
-        factors = None if weights is None else self.everybody(weights)
         owners = self.placement[self.who]
         own_places = np.flatnonzero(owners == self.rank)
-        total: Any = None
         for at in range(0, len(owners), batch):
             senders = owners[at : at + batch]
             own = payload[slice(*np.searchsorted(own_places, [at, at + batch])), :longest]
             received = collectives.all_gather(self.comm, own, np.bincount(senders, minlength=self.ranks))
             payloads = np.zeros((len(senders), payload.shape[1]), payload.dtype)
             payloads[np.argsort(senders, kind="stable"), :longest] = received
-            rows = compressor.decode(self.give(payloads), message.d, message.dtype)
-            if factors is not None:
-                rows = rows * factors[at : at + batch]
-            if total is not None:
-                rows[:1] += total
-            total = in_order(rows) if len(rows) > 1 else rows
-        return total  # type: ignore[no-any-return]
+            yield self.give(payloads)
 
     def _sum_columns(self, rows: Array, total: Array) -> None:
         """Write the sum of the rows of all ranks into `total`. Each rank sums a range of columns. This call is COLLECTIVE."""

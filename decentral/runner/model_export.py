@@ -10,11 +10,10 @@ import numpy as np
 
 from decentral import logs
 from decentral.errors import ConfigError, install_command, nearest
-from decentral.estimators.training import mode_of
 from decentral.experiment import Experiment, load, parse, tasks
 from decentral.experiment.folder import replaced
-from decentral.experiment.records import final_rows, read_record
-from decentral.experiment.running_statistics import pooled
+from decentral.experiment.records import final_rows, read_record, read_with_mean
+from decentral.experiment.running_statistics import final_statistics
 from decentral.neighborhood.ranks import Ranks
 from decentral.networks import task_digest
 from decentral.runner.prepare import setup
@@ -95,18 +94,13 @@ def _rebuilt(e: Experiment, record: dict[str, Any], folder: Path) -> Any:
 
 def _point(final: Path, problem: Any, row: int | None) -> Array:
     """Return the parameters and then the statistics of the model in this row of final.npz, or of the mean model."""
-    mode = mode_of(problem)
-    statistics = np.array(list(final_rows(final, "statistics")))
-    point = np.zeros(problem.d + statistics.shape[-1])
-    count = 0
-    for index, parameters in enumerate(final_rows(final, "x")):
-        if row is None or row == index:
-            point[: problem.d] += parameters
-            count += 1
-    point /= count
-    if len(statistics):
-        point[problem.d :] = pooled(mode, statistics) if row is None else statistics[row]
-    return point.astype(problem.start.dtype)
+    if row is None:
+        parts = [read_with_mean(final)["x"][0], final_statistics(final, problem)[0]]
+    else:
+        parts = []
+        for name in ("x", "statistics"):  # Reading to the end verifies the checksum.
+            parts += [values for index, values in enumerate(final_rows(final, name)) if index == row]
+    return np.concatenate(parts, dtype=problem.start.dtype)
 
 
 def _save(module: Any, path: Path) -> None:

@@ -16,6 +16,7 @@ from decentral.data.new_rows import encode
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, load
 from decentral.experiment.records import read_record, read_with_mean
+from decentral.experiment.running_statistics import final_statistics
 from decentral.networks.keys import UNREADABLE
 from decentral.networks.tensors import tensor_of
 from decentral.state import Array
@@ -57,7 +58,9 @@ def predict(run: Outcome | str | Path, rows: Any) -> Array:
             f"{folder} was written by an earlier version, which did not record how the data were scaled: run it again with --force"
         )
     X = _prepared(_as_matrix(rows, described, folder), described, final)
-    return _predictions(e, final, X, described["classes"], record["problem"].get("target_shape", []))
+    return _predictions(
+        e, folder / "final.npz", final["x"], X, described["classes"], record["problem"].get("target_shape", [])
+    )
 
 
 def _select_columns(rows: Any, names: list[str], folder: Path) -> Any:
@@ -94,8 +97,10 @@ def _as_matrix(rows: Any, described: dict[str, Any], folder: Path) -> Any:
     return X
 
 
-def _predictions(e: Experiment, final: dict[str, Array], X: Any, classes: list[Any], target_shape: list[int]) -> Array:
-    """The classes or numbers that the mean model of final.npz predicts for the scaled rows X."""
+def _predictions(
+    e: Experiment, final: Path, parameters: Array, X: Any, classes: list[Any], target_shape: list[int]
+) -> Array:
+    """The classes or numbers that the mean model of final.npz, with `parameters` (1, d), predicts for the scaled rows X."""
     if problems.load(e.problem["name"]).targets == "numbers" and len(classes) > 2:
         classes = []
     count = X.shape[0]
@@ -107,10 +112,8 @@ def _predictions(e: Experiment, final: dict[str, Array], X: Any, classes: list[A
     y = np.zeros(count, np.int64) if len(classes) > 2 else np.ones((count, *target_shape), e.dtype)
     own = problems.OwnData(np.zeros(1, np.int64), e.seed, e.dtype, X, y, np.array([0, count]), len(classes), 1)
     problem: Any = problems.build(e.problem, own)
-    mean = final["x"].mean(axis=0, dtype=np.float64).astype(e.dtype)
-    if "statistics" in final:
-        mean = problem.mean_model(final)
-    found = problem.outputs(mean[None], X)[0].reshape(count, -1)
+    mean = np.concatenate((parameters, final_statistics(final, problem)), axis=1, dtype=e.dtype)
+    found = problem.outputs(mean, X)[0].reshape(count, -1)
     if not classes:
         return found if e.problem["name"] == "torch" and found.shape[1] > 1 else found[:, 0]
     if e.problem["name"] == "torch":

@@ -40,6 +40,7 @@ from decentral.experiment import Experiment, load
 from decentral.experiment.folder import save_arrays
 from decentral.experiment.metrics import Metrics
 from decentral.experiment.records import read_with_mean
+from decentral.experiment.running_statistics import final_statistics
 from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.networks.array_problem import TorchModule
 from decentral.networks.tensors import import_torch, tensor_of
@@ -433,6 +434,7 @@ def prune_run(
     batches = [part for own in problem.slices() for part in tensor_of(problem.X[own][::every]).split(BATCH)]
     batches = [problem.inputs(batch) for batch in batches]
     torch = import_torch()
+    final |= ranks.share(lambda: {"statistics": final_statistics(folder / "final.npz", problem)})
     model = problem.mean_module(final)
     mean, statistics = np.split(problem.mean_model(final), [problem.d])
     memory = Memory(statistics=np.tile(statistics, (hood.n, 1)))
