@@ -118,6 +118,12 @@ def keep_freed_memory() -> bool:
     return bool(mallopt(M_MMAP_MAX, 0) and mallopt(M_TRIM_THRESHOLD, -1))
 
 
+def release_freed_memory() -> None:
+    """Return the freed pages of glibc's heap to the system, once."""
+    with suppress(AttributeError, OSError, TypeError):  # another C library
+        ctypes.CDLL(None).malloc_trim(0)
+
+
 def map_large_arrays(model_bytes: int) -> None:
     """Make glibc return arrays of a large model's size to the system when they are freed, and keep smaller ones for reuse.
 
@@ -130,7 +136,7 @@ def map_large_arrays(model_bytes: int) -> None:
         libc.mallopt(M_MMAP_MAX, 1 << 16)
         libc.mallopt(M_MMAP_THRESHOLD, min(model_bytes, LARGEST_THRESHOLD))
         libc.mallopt(M_TRIM_THRESHOLD, 2 * LARGEST_THRESHOLD)
-        libc.malloc_trim(0)
+    release_freed_memory()
 
 
 @contextmanager

@@ -87,7 +87,7 @@ def read_file(
         sheet: The sheet of a workbook.
         reader: SECOND_READER, to read tables as that version did.
         labels, test_labels: If `path` and `test` are .npy files, those with their labels.
-        on_demand: Whether large uncompressed arrays and folders of images become `lazy.Rows`.
+        on_demand: Whether large dense arrays and folders of images become `lazy.Rows`.
 
     Returns:
         The samples, their labels, and the warnings.

@@ -6,6 +6,7 @@ The functions also take arrays, and give the same bits for both.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from enum import IntEnum
 from functools import reduce
 from typing import Any
 
@@ -19,19 +20,28 @@ BLOCK = 1 << 17
 """About this many entries are processed at once."""
 
 
-class Rows:
-    """A matrix of `count` rows, which `read` returns by their numbers. Indexing it gives an array.
+class Origin(IntEnum):
+    """Where rows are read from. Rows of several origins have the last of these."""
 
-    Attributes:
-        is_slow: Whether rows must be decoded, so that those in repeated use should be kept.
+    MAPPED = 0
+    DECODED = 1
+    """Reading is slow, so rows in repeated use should be kept."""
+    TEMPORARY = 2
+    """A file that only this process has."""
+
+
+class Rows(np.lib.mixins.NDArrayOperatorsMixin):
+    """A matrix of `count` rows, which `read` returns by their numbers.
+
+    Indexing it gives an array. NumPy's other operators and methods read all rows.
     """
 
     ndim = 2
     nbytes = 0
 
-    def __init__(self, count: int, read: Callable[[Array], Array], is_slow: bool = False):
+    def __init__(self, count: int, read: Callable[[Array], Array], origin: Origin = Origin.MAPPED):
         self.read = read
-        self.is_slow = is_slow
+        self.origin = origin
         nothing = read(np.zeros(0, np.int64))
         self.dtype = nothing.dtype
         self.shape = (count, nothing.shape[1])
@@ -46,6 +56,16 @@ class Rows:
         index = np.arange(len(self))[key]
         return self.read(index.reshape(-1)).reshape(*index.shape, self.shape[1])
 
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or not hasattr(np.ndarray, name):
+            raise AttributeError(name)
+        return getattr(np.asarray(self), name)
+
+    def __array_ufunc__(self, ufunc: np.ufunc, method: str, /, *inputs: Any, **options: Any) -> Any:
+        if any(isinstance(out, Rows) for out in options.get("out", ())):
+            raise ValueError("the samples are read-only")
+        return getattr(ufunc, method)(*map(loaded, inputs), **options)
+
     def __array__(self, dtype: Any = None, copy: bool | None = None) -> Array:
         out = np.empty(self.shape, dtype or self.dtype)
         first = 0
@@ -55,12 +75,12 @@ class Rows:
         return out
 
 
-def of_mapped(X: Array) -> Any:
+def of_mapped(X: Array, origin: Origin = Origin.MAPPED) -> Any:
     """Return a large mapped matrix of numbers as `Rows`, and any other array as a copy."""
     # NumPy adds up a single column in another order than `column_sums`.
     if X.nbytes <= SMALL or X.ndim != 2 or X.shape[1] == 1 or X.dtype.kind not in "iufb":
         return np.array(X)
-    return Rows(len(X), np.asarray(X).__getitem__)
+    return Rows(len(X), np.asarray(X).__getitem__, origin)
 
 
 def blocks(X: Any) -> Iterator[Array]:
@@ -79,15 +99,15 @@ def taken(X: Any, key: Array | slice) -> Any:
         return X[key]
     if isinstance(key, slice):
         span = range(len(X))[key]
-        return Rows(len(span), lambda index: X.read(span.start + span.step * index), X.is_slow)
-    return Rows(len(key), lambda index: X.read(key[index]), X.is_slow)
+        return Rows(len(span), lambda index: X.read(span.start + span.step * index), X.origin)
+    return Rows(len(key), lambda index: X.read(key[index]), X.origin)
 
 
 def applied(X: Any, function: Callable[[Array], Array]) -> Any:
     """Return function(X) without reading it. The function must treat each row by itself."""
     if not isinstance(X, Rows):
         return function(X)
-    return Rows(len(X), lambda index: function(X.read(index)), X.is_slow)
+    return Rows(len(X), lambda index: function(X.read(index)), X.origin)
 
 
 def stacked(parts: Sequence[Any]) -> Any:
@@ -105,7 +125,7 @@ def stacked(parts: Sequence[Any]) -> Any:
             out[inside] = loaded(taken(part, index[inside] - first))
         return out
 
-    return Rows(int(starts[-1]), read, any(part.is_slow for part in unread))
+    return Rows(int(starts[-1]), read, max(part.origin for part in unread))
 
 
 def loaded(X: Any) -> Any:
@@ -113,7 +133,7 @@ def loaded(X: Any) -> Any:
 
 
 def for_reuse(X: Any) -> Any:
-    return loaded(X) if isinstance(X, Rows) and X.is_slow else X
+    return loaded(X) if isinstance(X, Rows) and X.origin == Origin.DECODED else X
 
 
 def first_not_finite(X: Any) -> tuple[int, int] | None:

@@ -12,7 +12,7 @@ from typing import IO, Any
 
 import numpy as np
 
-from decentral.data import lazy, limits, sparse
+from decentral.data import lazy, limits, scratch, sparse
 from decentral.data.dataset import Raw
 from decentral.errors import DataError
 from decentral.state import Array
@@ -35,7 +35,7 @@ def read(path: Path, on_demand: bool = False) -> Raw:
         if "y" not in arrays or not (is_sparse or "X" in arrays):
             raise DataError(f"{path} has {', '.join(arrays) or 'no arrays'}; it must hold X and y")
         names = [*(SPARSE if is_sparse else ["X"]), "y", "agent", "group", "columns"]
-        X = _mapped(arrays.zip, path) if on_demand and not is_sparse else None
+        X = large_member(arrays.zip, "X", path) if on_demand and not is_sparse else None
         if X is not None:
             names.remove("X")
         limits.require(sum(_bytes(arrays.zip, name, path) for name in names), f"the content of {path}")
@@ -66,24 +66,36 @@ def _mapped_file(path: Path) -> Array:
         ) from None
 
 
-def _mapped(archive: zipfile.ZipFile, path: Path) -> Any:
-    """Map the member X and verify its checksum. Return None if it is small or compressed."""
-    member = archive.NameToInfo.get("X.npy")
-    if member is None or member.compress_type != zipfile.ZIP_STORED or member.file_size <= lazy.SMALL:
+def large_member(archive: zipfile.ZipFile, name: str, path: Path) -> Any:
+    """Map an array of an .npz file with `lazy.of_mapped`, and verify its checksum. Return None if it is small."""
+    member = archive.NameToInfo.get(f"{name}.npy")
+    if member is None or member.file_size <= lazy.SMALL:
         return None
     with archive.open(member) as file:
         shape, is_fortran, dtype = _header(file)
         header_length = file.tell()
-    if dtype.hasobject:
-        return None
+        if dtype.hasobject:
+            return None
+        if member.compress_type != zipfile.ZIP_STORED:
+            limits.require(float(math.prod(shape)) * dtype.itemsize, f"the content of {path}")
+            X = _unpacked(file, math.prod(shape), dtype)
+            return lazy.of_mapped(X.reshape(shape, order="F" if is_fortran else "C"), lazy.Origin.TEMPORARY)
     entry = np.memmap(path, np.uint8, "r", member.header_offset).data
     local_header = struct.Struct("<26xHH")  # It ends with the lengths of the two fields that precede the content.
     first = local_header.size + sum(local_header.unpack_from(entry))
     content = entry[first : first + member.file_size]
     if zlib.crc32(content) != member.CRC:
-        raise DataError(f"{path} cannot be read: it is damaged, as the checksum of X shows")
+        raise DataError(f"{path} cannot be read: it is damaged, as the checksum of {name} shows")
     X = np.frombuffer(content, dtype, math.prod(shape), header_length)
     return lazy.of_mapped(X.reshape(shape, order="F" if is_fortran else "C"))
+
+
+def _unpacked(file: IO[bytes], count: int, dtype: np.dtype[Any]) -> Array:
+    entries = scratch.empty((count,), dtype)
+    for first in range(0, count, lazy.BLOCK):
+        block = entries[first : first + lazy.BLOCK]
+        block[:] = np.frombuffer(file.read(block.nbytes), dtype, len(block))
+    return entries
 
 
 def _header(file: IO[bytes]) -> tuple[tuple[int, ...], bool, np.dtype[Any]]:

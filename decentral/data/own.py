@@ -13,7 +13,7 @@ A function of Hugging Face's `datasets` also works if DECENTRAL_TRUST lists that
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -21,7 +21,7 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.data import lazy, limits, sparse
+from decentral.data import lazy, limits, scratch, sparse
 from decentral.data.dataset import USE_TASK, Raw
 from decentral.errors import DataError, install_command
 from decentral.registry import own_function
@@ -37,7 +37,7 @@ def own(name: str, params: dict[str, Any], seed: int = 0, regression: bool = Fal
     """Call the user's data function with the keyword arguments `params`, and return its samples and targets as arrays in a `Raw`.
 
     `name` is "file.py:function" or "package.module:function". Whole numbers are classes, unless `regression` is set.
-    With `on_demand`, a large read-only `numpy.memmap` becomes `lazy.Rows`. Raises ConfigError or DataError.
+    With `on_demand`, a large Dataset or read-only `numpy.memmap` becomes `lazy.Rows`. Raises ConfigError or DataError.
     """
     what = f'data.name = "{name}"'
     if not isinstance(regression, bool):
@@ -129,15 +129,17 @@ def arrays(data: Any, on_demand: bool = False) -> tuple[Array, Array]:
             raise DataError(
                 f"it returned {type(data).__name__}: return a Dataset with __len__ and __getitem__, or arrays (X, y)"
             )
-        X, y = _read(data)
+        X, y = _read(data, scratch.empty if on_demand else np.empty)
     X = X.reshape(len(X), -1)
     if len(X) != len(y) or X.dtype.kind not in "iufb":
         raise DataError(
             f"it returned samples {X.shape} of {X.dtype} and {len(y)} targets: return numbers, and a target for each sample"
         )
-    is_mapped = isinstance(data, tuple) and isinstance(data[0], np.memmap) and data[0].mode in ("r", "c")
-    if on_demand and is_mapped and X.flags.c_contiguous and y.shape != X.shape:
-        X = lazy.of_mapped(X)
+    if on_demand and X.flags.c_contiguous and y.shape != X.shape:
+        if not isinstance(data, tuple):
+            X = lazy.of_mapped(X, lazy.Origin.TEMPORARY)
+        elif isinstance(data[0], np.memmap) and data[0].mode in ("r", "c"):
+            X = lazy.of_mapped(X)
     if X.dtype.kind == "f":
         X = lazy.applied(X, lambda rows: rows.astype(np.promote_types(rows.dtype, np.float32), copy=False))
         if place := lazy.first_not_finite(X):
@@ -145,11 +147,11 @@ def arrays(data: Any, on_demand: bool = False) -> tuple[Array, Array]:
     return X, y
 
 
-def _read(data: Any) -> tuple[Array, Array]:
-    """Read all samples and targets of a Dataset, and warn if they are random."""
+def _read(data: Any, empty: Callable[..., Array]) -> tuple[Array, Array]:
+    """Read a Dataset's targets, and its samples into an array from `empty`. Warn if they are random."""
     first, first_target = _pair(data, 0)
     limits.require(len(data) * first.nbytes, f"an array of its {len(data):,} samples", f"To read on demand, {USE_TASK}")
-    X = np.empty((len(data), *first.shape), first.dtype)
+    X = empty((len(data), *first.shape), first.dtype)
     targets = []
     for i in range(len(data)):
         sample, target = _pair(data, i)
@@ -203,7 +205,7 @@ def pictures(folder: Path, size: int = 32, on_demand: bool = False) -> Raw:
     labels = np.array([file.parent.name for file in files])
     if on_demand and 3 * len(files) * size**2 > lazy.SMALL:
         limits.require(3 * size**2, f"{folder}: an image of {size} x {size} pixels", "Give a smaller data.size")
-        rows: Any = lazy.Rows(len(files), read, is_slow=True)
+        rows: Any = lazy.Rows(len(files), read, lazy.Origin.DECODED)
         return Raw(rows, labels, unit=255.0)
     what = f"{folder}: an array of {len(files):,} images of {size} x {size} pixels"
     limits.require(3 * len(files) * size**2, what, "Give a smaller data.size")

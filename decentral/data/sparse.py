@@ -6,6 +6,7 @@ only for sparse data.
 
 from __future__ import annotations
 
+import mmap
 import sys
 from collections.abc import Sequence
 from typing import Any
@@ -109,6 +110,14 @@ def dense(X: Sparse, what: str, advice: str = "") -> Array:
 def nbytes(X: Any) -> int:
     """Return the number of bytes that a dense or sparse matrix occupies."""
     return int(X.data.nbytes + X.indices.nbytes + X.indptr.nbytes if is_sparse(X) else X.nbytes)
+
+
+def is_mapped(X: Any) -> bool:
+    """Return whether the entries of a dense or sparse matrix are in a mapped file."""
+    memory = X.data if is_sparse(X) else X
+    while isinstance(memory, np.ndarray):
+        memory = memory.base
+    return isinstance(memory, mmap.mmap)
 
 
 def equal(a: Any, b: Any) -> bool:

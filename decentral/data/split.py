@@ -218,7 +218,10 @@ def partition(
     order, sizes = local_rows[np.argsort(at, kind="stable")], np.bincount(at, minlength=len(own))
     parts = [order[end - size : end : every] for end, size in zip(np.cumsum(sizes), sizes, strict=True)]
     rows = np.concatenate([*parts, np.empty(0, np.int64)])
-    return numbers(lazy.taken(dataset.X, rows), dataset.unit, dtype), dataset.y[rows], np.cumsum([0, *map(len, parts)])
+    X: Any = dataset.X
+    if isinstance(X, np.ndarray) and X.nbytes > lazy.SMALL:  # Converting in blocks saves a copy of the share.
+        X = lazy.Rows(len(X), X.__getitem__)
+    return numbers(lazy.taken(X, rows), dataset.unit, dtype), dataset.y[rows], np.cumsum([0, *map(len, parts)])
 
 
 def numbers(X: Array, unit: float, dtype: str) -> Array:

@@ -61,8 +61,6 @@ NOT_KEYS = {
     "on_demand": "large files are read on demand where that is possible",
 }
 """The arguments of `data.load` that the run sets."""
-LARGE = 1 << 28
-"""If X has more bytes than this, each rank reads it instead of receiving it from rank 0."""
 
 
 class Data(Struct, eq=False):
@@ -159,12 +157,23 @@ class Data(Struct, eq=False):
             how += f"({', '.join(f'{k}={v}' for k, v in split.items())})"
         return cls(dataset, owner, how, first_reader=first_reader)
 
+    @property
+    def is_on_disk(self) -> bool:
+        """Whether other processes that see the same files can load the samples without a large copy of them."""
+        X = self.dataset.X
+        if isinstance(X, lazy.Rows):
+            return X.origin != lazy.Origin.TEMPORARY
+        return self.dataset.name in data.RECIPES and (sparse.nbytes(X) <= lazy.SMALL or sparse.is_mapped(X))
+
     def parts(self) -> dict[str, Any]:
-        """Return the arrays and JSON values to send to other ranks. Rows that are on disk or `LARGE` are omitted."""
+        """Return the arrays and JSON values to send to other ranks. Rows that are not in memory are omitted."""
+        if self.dataset.name in data.RECIPES or isinstance(self.dataset.X, lazy.Rows):
+            return {"owner": self.owner, "split": self.split}
+        return self.all_parts()
+
+    def all_parts(self) -> dict[str, Any]:
+        """Return the arrays, `lazy.Rows` and JSON values from which `whole` rebuilds the data."""
         found: dict[str, Any] = {"owner": self.owner, "split": self.split}
-        is_on_disk = self.dataset.name in data.RECIPES or isinstance(self.dataset.X, lazy.Rows)
-        if is_on_disk or sparse.nbytes(self.dataset.X) > LARGE:
-            return found
         for name, value in asdict(self.dataset).items():
             if name in PAIRS:
                 found |= {f"{name}.{i}": part for i, part in enumerate(value or ())}

@@ -7,6 +7,7 @@ from decentral.data import sparse
 from decentral.data.limits import available_memory
 from decentral.errors import ConfigError
 from decentral.experiment.schema import Experiment
+from decentral.experiment.site_files import SiteTable
 from decentral.logs import byte_text
 from decentral.state import kinds
 
@@ -52,12 +53,11 @@ def takes(
     """
     own, itemsize = -(-agents // ranks), 4 if e.dtype == "float32" else 8
     rows, features, classes, alone = known or data.size(e.data, agents)
-    whole, entries = 8.0 * rows * features * alone, 0 if known else data.nonzeros(e.data)
+    entries = 0 if known else data.nonzeros(e.data)
+    whole = 8.0 * rows * features * alone if known and dataset is None else _all_rows(e, agents, dataset)
     if dataset is not None:
         rows, features, classes = len(dataset.y), dataset.X.shape[1], len(dataset.classes)
-        whole, entries = _bytes(dataset), dataset.X.size if sparse.is_sparse(dataset.X) else 0
-    elif entries:
-        whole = sparse.ENTRY * entries
+        entries = dataset.X.size if sparse.is_sparse(dataset.X) else 0
     copied = entries * (itemsize + 4) if entries else rows * features * itemsize
     d, held = problems.load(e.problem["name"]).size(e.problem, features, classes)
     arrays = kinds(e.method()[0])
@@ -69,6 +69,14 @@ def takes(
         "losses": float(own * held * itemsize),
         "state": 2.0 * vectors * d * itemsize,  # the temporaries of a round double it
     }
+
+
+def _all_rows(e: Experiment, agents: int, dataset: data.Dataset | None) -> float:
+    """Return the bytes of the samples that the rank which reads them has in memory."""
+    if dataset is not None:
+        return _bytes(dataset)
+    rows, features, _, is_copied = data.size(e.data, agents)
+    return sparse.ENTRY * data.nonzeros(e.data) or 8.0 * rows * features * is_copied
 
 
 def _bytes(dataset: data.Dataset) -> float:
@@ -86,6 +94,8 @@ def check(e: Experiment, agents: int, arcs: float, ranks: int, here: int, datase
     parts = takes(e, agents, arcs, ranks, dataset=dataset)
     available = available_memory() + (0 if dataset is None else _bytes(dataset))
     need = sum(parts.values()) * here
+    if here > 1 and not isinstance(e.data, SiteTable):  # The ranks of a host share one copy of all rows.
+        need -= (here - 1) * _all_rows(e, agents, dataset)
     if need > available:
         most = max(parts, key=parts.__getitem__)
         each = f" for {here} ranks" if here > 1 else ""

@@ -206,6 +206,10 @@ class LinearModel(Problem):
         step = max(ROWS, PART // self.d)
         return [slice(a, a + step) for a in range(0, len(self.X), step)]
 
+    def _logits(self, points: Array) -> Array:
+        """Return X pointsᵀ. Points of another type would otherwise convert all of X at once."""
+        return np.concatenate([self.X[part] @ points.T for part in self._parts()])
+
     def judge(self, points: Array, X: Array, y: Array) -> Array:
         t, b = X @ points.T, y[:, None]
         wrong = (t * b <= 0).sum(axis=0) if self.targets == "signs" else np.zeros(len(points))
@@ -297,7 +301,7 @@ class Logistic(LinearModel):
         return loss, t
 
     def error_rate(self, points: Array) -> Array:
-        return self._sample_weights() @ (self.X @ points.T * self.y[:, None] <= 0)
+        return self._sample_weights() @ (self._logits(points) * self.y[:, None] <= 0)
 
     def curvature(self, t: Array, b: Array) -> Array:
         s = sigmoid_of_minus(b * t)

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 WIDE = 8192
 """Above this many features, the smoothness is computed from the smaller of the two Gram matrices."""
+PART = 1 << 20
+"""Metrics and Hessians read this many entries of X at a time, because they copy what they read."""
 
 
 def _by_agent(rows: Array, agents: slice) -> Array:
@@ -155,14 +157,25 @@ class Softmax(Problem):
     def regularizer(self, x: Agents) -> Agents | float:
         return self.l2 * x if self.l2 else 0.0
 
+    def _parts(self) -> list[slice]:
+        rows = max(1, PART // self.X.shape[1])
+        return [slice(first, first + rows) for first in range(0, len(self.X), rows)]
+
+    def _logits(self, W: Array) -> Array:
+        return np.concatenate([self.X[part] @ W.T for part in self._parts()])
+
+    def _weighted_sums(self, weights: Array) -> Array:
+        """Return weightsᵀ X for weights (S, classes)."""
+        return np.asarray(sum(weights[part].T @ self.X[part] for part in self._parts()))
+
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         weights = np.repeat(1.0 / self.sizes, self.sizes)
 
         def of_point(W: Array) -> tuple[float, Array]:
-            t = self.X @ W.T
+            t = self._logits(W)
             t -= t.max(axis=1, keepdims=True)
             loss = weights @ (np.log(np.exp(t).sum(axis=1)) - t[np.arange(len(t)), self.y])
-            return loss, (((weights[:, None] * self._error(t)).T) @ self.X).ravel()
+            return loss, self._weighted_sums(weights[:, None] * self._error(t)).ravel()
 
         losses, gradients = zip(*kernels.each(of_point, list(self._matrix(points))), strict=True)
         ridge = self.n * self.l2
@@ -170,7 +183,7 @@ class Softmax(Problem):
 
     def error_rate(self, points: Array) -> Array:
         weights = np.repeat(1.0 / self.sizes, self.sizes)
-        return np.array([weights @ ((self.X @ W.T).argmax(axis=1) != self.y) for W in self._matrix(points)])
+        return np.array([weights @ (self._logits(W).argmax(axis=1) != self.y) for W in self._matrix(points)])
 
     def judge(self, points: Array, X: Array, y: Array) -> Array:
         totals = np.empty((len(points), 2))
@@ -191,14 +204,14 @@ class Softmax(Problem):
     def hessian(self, point: Array) -> Array:
         p = self.X.shape[1]
         weights = np.repeat(1.0 / self.sizes, self.sizes)
-        prob = self._error(self.X @ self._matrix(point).T)
+        prob = self._error(self._logits(self._matrix(point)))
         prob[np.arange(len(prob)), self.y] += 1
         H = np.empty((self.classes, p, self.classes, p))
 
         def fill_block(pair: tuple[int, int]) -> None:
             a, b = pair
             w = weights * prob[:, a] * ((a == b) - prob[:, b])
-            H[a, :, b, :] = self.X.T @ (w[:, None] * self.X)
+            H[a, :, b, :] = sum(self.X[part].T @ (w[part, None] * self.X[part]) for part in self._parts())
             H[b, :, a, :] = H[a, :, b, :]
 
         list(kernels.each(fill_block, [(a, b) for a in range(self.classes) for b in range(a + 1)]))

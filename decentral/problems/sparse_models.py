@@ -79,6 +79,12 @@ class SparseGradients:
     def to_device(self, device: Device) -> NoReturn:
         raise ConfigError('sparse data cannot be used on a GPU: set device = "cpu", or data.sparse = false')
 
+    def _logits(self, W: Array) -> Array:
+        return np.asarray(self.X @ W.T)
+
+    def _weighted_sums(self, weights: Array) -> Array:
+        return np.asarray(weights.T @ self.X)
+
     def _weights(self) -> Array:
         return np.repeat(1.0 / self.sizes, self.sizes)
 

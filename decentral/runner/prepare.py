@@ -7,7 +7,6 @@ ranks have the same bits.
 from __future__ import annotations
 
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -17,8 +16,6 @@ from decentral.algorithms.facts import Facts
 from decentral.autotune.resolve import resolve
 from decentral.autotune.restarts import Searches
 from decentral.data import sparse
-from decentral.data.dataset import USE_TASK
-from decentral.data.site_paths import FILE_KEYS
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
 from decentral.experiment import Experiment, memory, starts, tasks
@@ -33,7 +30,7 @@ from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, kernel_threads
 from decentral.problems import Problem
 from decentral.problems.reference import is_unique, optimum
-from decentral.runner import checks, network, sites, task_setup
+from decentral.runner import checks, common_data, network, sites, task_setup
 from decentral.runner.cache import MAX_DATA, Cache, cache_for
 from decentral.runner.starting_points import starting_points
 from decentral.runner.stored_graph import StoredGraph
@@ -42,8 +39,6 @@ from decentral.state import Array
 log = logs.Logger(__name__)
 OVERDETERMINED = 50
 """With at least this many samples per parameter, the optimum of a subsample is a good start for finding F*."""
-NOTABLE_DATA = 10**8
-"""The user is told if every rank holds more bytes of samples than this."""
 MAX_CURVATURE = 1e100
 STORED_GRAPH = "stored graph"
 """The key in `searches` by which the later attempts of a resumed run keep its graph."""
@@ -256,55 +251,18 @@ def _network(e: Experiment, ranks: Ranks, cache: Cache, stored: StoredGraph | No
 def _losses(
     e: Experiment, ranks: Ranks, hood: Neighborhood, placement: Array, first_reader: bool
 ) -> tuple[Data | None, Problem]:
-    """The data set and the losses on it. Rank 0 reads it first, and sends what is not in the data cache. COLLECTIVE."""
+    """The data set and the losses on it. COLLECTIVE."""
     agents, own = hood.graph.n_agents + len(e.gone), hood.graph.ids[hood.agents]
     if not e.data:
         return None, ranks.together(lambda: without_data(e, own, agents))
-    loaded: Data | None = None
-    hosts = ranks.hosts()
     if isinstance(e.data, SiteTable):
+        hosts = ranks.hosts()
         mine = sites.load(e, ranks, hood.graph, placement)
         size = hood.graph.n_agents, hood.graph.n_arcs, ranks.size, hosts.count(hosts[ranks.rank])
         ranks.together(lambda: memory.check(e, *size, mine.dataset))
         return mine, ranks.together(lambda: mine.problem(e, own))
-
-    on_demand = _see_same_files(e, ranks)
-
-    def load_first() -> dict[str, Any]:
-        nonlocal loaded
-        loaded = Data.load(e, agents, graph=hood.graph, first_reader=first_reader, on_demand=on_demand)
-        memory.check(e, hood.graph.n_agents, hood.graph.n_arcs, ranks.size, hosts.count(hosts[0]), loaded.dataset)
-        size = sparse.nbytes(loaded.dataset.X)
-        if ranks.size > 1 and size > NOTABLE_DATA and (e.data["name"] == "file" or ":" in e.data["name"]):
-            log.warning(
-                f"every rank holds all {logs.byte_text(size)} of samples. To hold only its share, give a file per agent, "
-                f"or uncompressed .npz or .npy files on a file system that all hosts share, or {USE_TASK}"
-            )
-        return loaded.parts() if ranks.size > 1 else {}
-
-    def load() -> tuple[Data, Problem]:
-        data = loaded or (
-            Data.whole(parts)
-            if "dataset.X" in parts
-            else Data.load(e, agents, parts=parts, graph=hood.graph, first_reader=first_reader, on_demand=on_demand)
-        )
-        return data, data.problem(e, own)
-
-    parts = ranks.share(load_first)
-    return ranks.together(load)
-
-
-def _see_same_files(e: Experiment, ranks: Ranks) -> bool:
-    """Whether the data files have the same sizes and dates on all ranks. COLLECTIVE."""
-    if "path" not in e.data or ranks.size == 1:
-        return True
-    stamps = []
-    for key in FILE_KEYS:
-        with suppress(KeyError, TypeError, ValueError, OSError):  # The key names no file here.
-            status = Path(e.data[key]).expanduser().stat()
-            stamps.append([status.st_size, int(status.st_mtime)])
-    differs = stamps != ranks.share(lambda: {"stamps": stamps})["stamps"]
-    return not ranks.sum(np.array([float(differs)]))[0]
+    data = common_data.load(e, ranks, hood.graph, first_reader)
+    return data, ranks.together(lambda: data.problem(e, own))
 
 
 def _note_small_agents(batch: int, problem: Problem, hood: Neighborhood) -> None:

@@ -1,6 +1,7 @@
 """Large arrays and folders of images stay on disk: a rank gets the same bits, and holds only its share."""
 
 import hashlib
+import tempfile
 import tracemalloc
 from pathlib import Path
 
@@ -9,7 +10,7 @@ import pytest
 
 import decentral
 from decentral import data
-from decentral.data import lazy
+from decentral.data import lazy, sparse
 from decentral.errors import DecentralError
 from decentral.experiment.assembly import Data
 from decentral.neighborhood.ranks import Ranks
@@ -19,10 +20,28 @@ SOURCES = {
     "npz": {"path": "0.npz", "test": 0.2, "public": 5},
     "npy": PAIR | {"test": "X1.npy", "test_labels": "y1.npy", "classes": [2, 0]},
     "function": {"name": "mapped.py:samples", "test": 0.2},
+    "compressed": {"path": "compressed.npz", "test": 0.2},
+    "dataset": {"name": "mapped.py:Items", "test": 0.2},
     "npz per agent": {"path": "{agent}.npz", "test": 0.2},
     "npy per agent": {"path": "X{agent}.npy", "labels": "y{agent}.npy", "test": 0.2},
     "images": {"path": "images", "size": 4, "test": 0.2},
 }
+FUNCTIONS = """
+from numpy import load
+
+def samples():
+    return load("X0.npy", "r"), load("y0.npy")
+
+class Items:
+    def __init__(self):
+        self.X, self.y = samples()
+
+    def __len__(self):
+        return len(self.y)
+
+    def __getitem__(self, i):
+        return self.X[i].copy(), self.y[i]
+"""
 
 
 def write(rows, features):
@@ -34,6 +53,7 @@ def write(rows, features):
         np.savez(f"{i}.npz", y=y, X=X)
         np.save(f"X{i}.npy", X)
         np.save(f"y{i}.npy", y)
+    np.savez_compressed("compressed.npz", X=np.asfortranarray(X), y=y)
 
 
 @pytest.fixture(autouse=True)
@@ -41,7 +61,7 @@ def files(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(lazy, "SMALL", 0)
     monkeypatch.setattr(lazy, "BLOCK", 500)
-    Path("mapped.py").write_text("from numpy import load\ndef samples(): return load('X0.npy', 'r'), load('y0.npy')")
+    Path("mapped.py").write_text(FUNCTIONS)
     write(101, 37)
 
 
@@ -77,6 +97,11 @@ def test_the_bits_are_those_of_arrays_in_memory(source, scale, monkeypatch):
     np.testing.assert_array_equal(found.data.dataset.test[0][::-2], expected.data.dataset.test[0][::-2], strict=True)
 
 
+def test_rows_on_disk_work_like_the_array_of_released_versions():
+    found, expected = (data.load("file", path="0.npz", on_demand=flag).X for flag in (True, False))
+    np.testing.assert_array_equal(found.T @ (2 * found) - found.mean(), expected.T @ (2 * expected) - expected.mean())
+
+
 @pytest.mark.parametrize("scale", ["unit", "standard"])
 def test_long_rows_keep_their_bits(scale):
     write(7, 20_001)
@@ -84,7 +109,7 @@ def test_long_rows_keep_their_bits(scale):
     np.testing.assert_array_equal(found, expected)
 
 
-@pytest.mark.parametrize("source", ["npz", "npy", "function"])
+@pytest.mark.parametrize("source", ["npz", "npy", "function", "compressed", "dataset"])
 def test_memory_grows_with_the_share(source, monkeypatch):
     monkeypatch.setattr(lazy, "BLOCK", 10_000)
     sizes = []
@@ -179,3 +204,39 @@ def test_the_search_leaves_the_samples_on_their_ranks(tmp_path, monkeypatch):
     shared.close()
     assert max(problem.sizes.sum() for problem in held) <= 450
     assert shared.method.step_size == pytest.approx(alone.method.step_size)
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("disk", ["shared", "two hosts", "none on rank 0"])
+@pytest.mark.parametrize(
+    "table",
+    [
+        SOURCES["dataset"] | {"scale": "standard"},
+        {"path": "table.csv", "test": 0.2, "public": 5},
+        {"path": "0.npz", "sparse": True, "test": 0.2},
+        {"name": "digits", "scale": "unit", "test": 0.2},
+    ],
+    ids=["dataset", "table", "sparse", "named"],
+)
+def test_other_sources_are_in_one_temporary_file_per_host(table, disk, tmp_path, monkeypatch):
+    ranks = Ranks.start()
+    rows = np.column_stack((np.load("X0.npy")[:, 2:4], np.load("y0.npy")))
+    np.savetxt("table.csv", rows, delimiter=",", header="a,b,label", comments="")
+    monkeypatch.chdir(ranks.all_gather(str(tmp_path))[0])
+    expected = Data.load(experiment(table), 3, on_demand=False).dataset
+    has_disk = disk != "none on rank 0" or ranks.rank > 0
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path if has_disk else tmp_path / "absent"))
+    monkeypatch.setattr("decentral.experiment.npz.PIECE", 99)
+    if disk == "two hosts":
+        monkeypatch.setattr(Ranks, "hosts", lambda self: [str(rank % 2) for rank in range(self.size)])
+    said = []
+    setup = decentral.setup(experiment(table), say=said.append)
+    setup.close()
+    found = setup.data.dataset
+    assert all(map(sparse.equal, (found.X, found.y, *found.test), (expected.X, expected.y, *expected.test)))
+    assert sparse.is_mapped(found.X) == sparse.is_mapped(found.test[0]) == has_disk
+    assert ("set TMPDIR" in str(said)) != has_disk
+    assert not list(tmp_path.glob("decentral-*"))
+    if has_disk and Path("/proc/self/maps").exists():
+        is_owner = {"shared": ranks.rank == 0, "two hosts": ranks.rank < 2, "none on rank 0": True}[disk]
+        assert (f"{tmp_path}/decentral-" in Path("/proc/self/maps").read_text()) == is_owner

@@ -18,7 +18,7 @@ def chosen(**data: object) -> experiment.Experiment:
 
 
 def test_ranks_share_the_rows_of_the_cache() -> None:
-    """70 000 x 784 numbers of 8 bytes; a set that is scaled is copied by every rank."""
+    """70 000 x 784 numbers of 8 bytes; a set that is scaled is copied by the rank that reads it."""
     one, many = (memory.takes(chosen(name="mnist"), 64, 128, ranks)["data"] for ranks in (1, 64))
     assert one == 64 * many == 70_000 * 784 * 8
     assert memory.takes(chosen(name="mnist", scale="unit"), 64, 128, 64)["data"] == one + many
@@ -34,7 +34,7 @@ def test_the_limit_of_a_container_holds(tmp_path: Path, monkeypatch: pytest.Monk
     assert memory.available_memory() == 300_000_000
     memory.check(chosen(name="mnist", scale="unit", rows=9), 64, 128, 64, 0)
     with pytest.raises(
-        ConfigError, match="about 892 MB of memory for 2 ranks, most of it for the data .* this machine has 300 MB"
+        ConfigError, match="about 453 MB of memory for 2 ranks, most of it for the data .* this machine has 300 MB"
     ):
         memory.check(chosen(name="mnist", scale="unit"), 64, 128, 64, 2)
 

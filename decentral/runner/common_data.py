@@ -1,0 +1,121 @@
+"""Bring a data set that all agents divide to the ranks, without a copy of all samples in each of them.
+
+Rank 0 reads it first. The others open it too if it stays on disk. Otherwise they receive it, and its large arrays go
+into one temporary file per host.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from decentral import host
+from decentral.data import lazy, scratch
+from decentral.data.site_paths import FILE_KEYS
+from decentral.experiment import Experiment, memory, npz
+from decentral.experiment.assembly import Data
+from decentral.graph import Graph
+from decentral.neighborhood import collectives
+from decentral.neighborhood.ranks import Ranks
+from decentral.state import Array
+
+
+def load(e: Experiment, ranks: Ranks, graph: Graph, first_reader: bool) -> Data:
+    """Return the data of a run, once rank 0 has checked that its machine has the memory for it. COLLECTIVE."""
+    hosts = ranks.hosts()
+    see_same_files = _see_same_files(e, ranks)
+    loaded: Data | None = None
+    large: dict[str, Any] = {}
+
+    def read(parts: dict[str, Any] | None = None) -> Data:
+        return Data.load(e, graph.n_agents + len(e.gone), parts=parts, graph=graph, first_reader=first_reader)
+
+    def read_first() -> dict[str, Any]:
+        nonlocal loaded
+        data = read()
+        memory.check(e, graph.n_agents, graph.n_arcs, ranks.size, hosts.count(hosts[0]), data.dataset)
+        if ranks.size == 1 or (see_same_files and data.is_on_disk):
+            loaded = data
+            return {"owner": data.owner, "split": data.split}
+        parts = data.all_parts()
+        for name in list(parts):
+            if _is_large(parts[name]):
+                large[name] = parts.pop(name)
+        return parts | {"large": {name: [array.shape, array.dtype.str] for name, array in large.items()}}
+
+    parts = ranks.share(read_first)
+    if "large" not in parts:
+        return ranks.together(lambda: loaded or read(parts))
+    for name, (shape, dtype) in parts.pop("large").items():
+        parts[name] = _on_each_host(large.pop(name, None), tuple(shape), dtype, ranks)
+    host.release_freed_memory()
+    data = Data.whole(parts)
+    data.first_reader = first_reader
+    return data
+
+
+def _see_same_files(e: Experiment, ranks: Ranks) -> bool:
+    """Whether the data files have the same sizes and dates on all ranks. COLLECTIVE."""
+    if "path" not in e.data or ranks.size == 1:
+        return True
+    stamps = []
+    for key in FILE_KEYS:
+        with suppress(KeyError, TypeError, ValueError, OSError):  # The key names no file here.
+            status = Path(e.data[key]).expanduser().stat()
+            stamps.append([status.st_size, int(status.st_mtime)])
+    differs = stamps != ranks.share(lambda: {"stamps": stamps})["stamps"]
+    return not ranks.sum(np.array([float(differs)]))[0]
+
+
+def _is_large(value: Any) -> bool:
+    return isinstance(value, lazy.Rows) or (isinstance(value, np.ndarray) and value.nbytes > lazy.SMALL)
+
+
+def _on_each_host(source: Any, shape: tuple[int, ...], dtype: str, ranks: Ranks) -> Array:
+    """Broadcast the array or the `lazy.Rows` of rank 0 in pieces, and return a read-only map of it. COLLECTIVE."""
+    array, must_write = _shared_empty(shape, dtype, ranks)
+    pieces = _pieces(source)
+    for target in _pieces(array):
+        piece = ranks.together(lambda: next(pieces) if ranks.rank == 0 else None)  # An image may be damaged.
+        if piece is None:
+            piece = np.empty_like(target)
+        collectives.broadcast(ranks.comm, piece)
+        if must_write:
+            target[...] = piece
+    ranks.comm.Barrier()
+    array.setflags(write=False)
+    return array
+
+
+def _pieces(array: Any) -> Iterator[Array]:
+    height = max(1, npz.PIECE // math.prod(array.shape[1:]))
+    for first in range(0, len(array), height):
+        yield lazy.loaded(lazy.taken(array, slice(first, first + height)))
+
+
+def _shared_empty(shape: tuple[int, ...], dtype: str, ranks: Ranks) -> tuple[Array, bool]:
+    """Return an array that the ranks of a host share if they can, and whether this rank must fill it. COLLECTIVE."""
+    hosts = ranks.hosts()
+    first_here = hosts.index(hosts[ranks.rank])
+    is_first = ranks.rank == first_here
+    array = None
+    path = ""
+    with ExitStack() as cleanup:
+        if is_first:
+            with suppress(OSError):
+                file = scratch.new_file(math.prod(shape) * np.dtype(dtype).itemsize, cleanup)
+                array = np.memmap(file, dtype, "r+", shape=shape)
+                path = file.name
+        path = ranks.all_gather(path)[first_here]
+        if not is_first:
+            with suppress(OSError):  # Each rank may be in a container of its own.
+                array = np.memmap(path, dtype, "r", shape=shape)
+        ranks.comm.Barrier()
+    if array is None:
+        return scratch.empty(shape, dtype), True
+    return np.asarray(array), is_first
