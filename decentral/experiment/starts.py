@@ -11,10 +11,9 @@ import numpy as np
 from msgspec import Struct
 
 from decentral import logs
-from decentral.data import decoding
+from decentral.data import decoding, lazy, npz
 from decentral.errors import ConfigError, nearest
 from decentral.registry import construct
-from decentral.state import Array
 
 log = logs.Logger(__name__)
 NAMES = ("zero", "model", "random")
@@ -55,21 +54,25 @@ def check(x0: Any) -> None:
         )
 
 
-def given_rows(x0: Any, agents: int, d: int) -> Array:
-    """Return the number, the array or the file that `x0` gives, with the shape (1, d) or (agents, d)."""
+def given_rows(x0: Any, agents: int, d: int) -> Any:
+    """Return the number, the array or the file that `x0` gives, with the shape (1, d) or (agents, d).
+
+    The rows of a large binary file are `lazy.Rows`.
+    """
     if isinstance(x0, int | float):
         return np.full((1, d), float(x0))
     what = f'x0 = "{x0}"' if is_file(x0) else "x0"
     allowed = f"give {d} finite numbers, or such a row for each of the {agents} agents"
     try:
-        rows = np.asarray(_read(Path(x0)) if is_file(x0) else x0).astype(np.float64, casting="same_kind")
+        given = _read(Path(x0)) if is_file(x0) else x0
+        rows = lazy.applied(given, lambda block: np.asarray(block).astype(np.float64, casting="same_kind"))
     except Exception as error:  # NumPy and zipfile raise many kinds for a damaged file.
         raise ConfigError(f"{what} is not an array of numbers ({str(error):.80}): {allowed}") from None
     if rows.shape in ((d,), (d, 1)):
         rows = rows.reshape(1, d)
     if rows.shape not in ((1, d), (agents, d)):
         raise ConfigError(f"{what} has the shape {rows.shape}: {allowed}")
-    if not np.isfinite(rows).all():
+    if lazy.first_not_finite(rows):
         raise ConfigError(f"{what} contains NaN or infinity: {allowed}")
     return rows
 
@@ -78,10 +81,13 @@ def _read(path: Path) -> Any:
     if path.suffix.lower() not in BINARY:
         return [[float(cell) for cell in _cells(line)] for line in _lines(path)]
     with path.open("rb") as file:
-        content = np.load(file, allow_pickle=False)
-        if isinstance(content, np.ndarray):
-            return content
-        return content[content.files[0] if len(content.files) == 1 else "x"]
+        if file.read(len(np.lib.format.MAGIC_PREFIX)) == np.lib.format.MAGIC_PREFIX:
+            return lazy.of_mapped(np.load(path, mmap_mode="r"))
+        file.seek(0)
+        arrays = np.load(file, allow_pickle=False)
+        name = arrays.files[0] if len(arrays.files) == 1 else "x"
+        rows = npz.large_member(arrays.zip, name, path)
+        return arrays[name] if rows is None else rows
 
 
 def _lines(path: Path) -> list[str]:

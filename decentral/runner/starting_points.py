@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from decentral.errors import ConfigError
 from decentral.experiment import Experiment, starts, tasks
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
+from decentral.neighborhood.tags import Tag
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -37,23 +39,46 @@ def starting_points(e: Experiment, setup: Setup, ranks: Ranks) -> Agents:
 
 def _rows(e: Experiment, setup: Setup, ranks: Ranks) -> Array:
     """Return one row for all agents, or one for each of this rank."""
-    ids = setup.graph.ids
     random = starts.random_start(e.x0)
-    row_of: Callable[[int], Array]
     if random is None:
-        agents = len(ids) + len(e.gone)
-        given = ranks.share(lambda: {"rows": starts.given_rows(e.x0, agents, setup.problem.d)})["rows"]
-        row_of = given.__getitem__
-        is_common = len(given) == 1
-    else:
-        row_of = partial(_draw, e, setup, random.scale)
-        is_common = random.common
-    if is_common:
+        return _given(e, setup, ranks)
+    row_of = partial(_draw, e, setup, random.scale)
+    if random.common:
         return row_of(0)[None]
     if setup.method.common:
-        log.info(f"{setup.method.label} keeps one model, so it starts at the mean of the agents' x0")
-        return np.atleast_2d(sum(map(row_of, ids)) / len(ids))
-    return np.array([row_of(agent) for agent in ids[setup.hood.agents]])
+        return _mean(row_of, setup)
+    return np.array([row_of(agent) for agent in setup.graph.ids[setup.hood.agents]])
+
+
+def _given(e: Experiment, setup: Setup, ranks: Ranks) -> Array:
+    """Rank 0 reads the given rows, and sends each to the ranks that need it. COLLECTIVE."""
+    ids = setup.graph.ids
+    given: Any = None
+
+    def read() -> dict[str, Array]:
+        nonlocal given
+        given = starts.given_rows(e.x0, len(ids) + len(e.gone), setup.problem.d)
+        if len(given) == 1:
+            return {"row": np.asarray(given)}
+        return {"row": _mean(given.__getitem__, setup)} if setup.method.common else {}
+
+    if common := ranks.share(read):
+        return np.asarray(common["row"])
+    rows = np.empty(setup.start.shape)
+    unfilled = iter(rows)
+    for agent, rank in zip(ids, setup.hood.placement.tolist(), strict=True):
+        if rank == ranks.rank == 0:
+            next(unfilled)[:] = given[agent]
+        elif ranks.rank == 0:
+            ranks.comm.Ssend(np.ascontiguousarray(given[agent]), rank, Tag.LARGE_COLLECTIVE)
+        elif ranks.rank == rank:
+            ranks.comm.Recv(next(unfilled), 0, Tag.LARGE_COLLECTIVE)
+    return rows
+
+
+def _mean(row_of: Callable[[int], Array], setup: Setup) -> Array:
+    log.info(f"{setup.method.label} keeps one model, so it starts at the mean of the agents' x0")
+    return np.atleast_2d(sum(map(row_of, setup.graph.ids)) / setup.graph.n_agents)
 
 
 def _draw(e: Experiment, setup: Setup, scale: float, agent: int) -> Array:

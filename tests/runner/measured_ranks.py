@@ -1,6 +1,7 @@
 """Runs under mpirun with one agent per rank. Each rank writes what they have cost it to costs-RANK.json."""
 
 import errno
+import gc
 import json
 import os
 import shutil
@@ -14,6 +15,8 @@ from unittest.mock import patch
 import numpy as np
 
 import decentral
+from decentral.autotune import constants
+from decentral.data import lazy
 from decentral.experiment import checkpoint, metrics, npz
 from decentral.neighborhood import mpi
 from decentral.neighborhood.ranks import Ranks
@@ -74,6 +77,36 @@ def stop_and_resume():
     return outcome
 
 
+def peak_memory(experiment):
+    """The interpreter may resize a table of its own in one of the two runs."""
+    peaks = []
+    for _ in range(2):
+        gc.collect()
+        tracemalloc.start()
+        outcome = decentral.run(experiment, force=True)
+        peaks.append(tracemalloc.get_traced_memory()[1])
+        tracemalloc.stop()
+    if ranks.rank == 0:
+        alone = decentral.parse(experiment.table() | {"transport": {}})
+        np.testing.assert_array_equal(outcome.x, decentral.run(alone, force=True, ranks=Ranks()).x)
+    return min(peaks)
+
+
+def memory_of_options():
+    constants.MAX_MODEL_ENTRIES = mpi.DECODED = lazy.SMALL = lazy.BLOCK = 0
+    if ranks.rank == 0:
+        np.savez("start.npz", x=np.random.default_rng(0).normal(size=(ranks.size, D)))
+    ranks.comm.Barrier()
+    backwards = {"placement": list(reversed(range(ranks.size)))}
+    options = {
+        "search": {"algorithm": "nids"},
+        "x0": {"algorithm": "nids", "step_size": 0.1, "x0": "start.npz", "transport": backwards},
+        "sparseloco": {"algorithm": "sparseloco", "local_steps": 1, "step_size": 0.1, "compressor": "identity"},
+    }
+    common = {"graph": f"ring:{ranks.size}", "problem": {"name": "consensus", "d": D}, "rounds": 2}
+    return {f"memory of {name}": peak_memory(decentral.configure(**common, **keys)) for name, keys in options.items()}
+
+
 def main():
     warnings.simplefilter("ignore")
     # These limits treat a model of 400 kB as large.
@@ -97,6 +130,7 @@ def main():
         shutil.rmtree(resumed.folder)
         np.testing.assert_array_equal(resumed.x, decentral.run(configured("alone"), ranks=Ranks()).x)
         found |= {"straight": straight.record, "resumed": resumed.record, "scalar": scalar.record}
+    found |= memory_of_options()
     Path(f"costs-{ranks.rank}.json").write_text(json.dumps(found, default=str))
 
 

@@ -34,7 +34,14 @@ def costs(tmp_path_factory):
 @pytest.mark.extended
 @pytest.mark.parametrize(
     ("what", "slack"),
-    [("memory", MODEL / 2), ("bytes", MODEL / 10), ("largest message", 0), ("messages", 0), ("files", 0)],
+    [
+        ("memory", MODEL / 2),
+        ("bytes", MODEL / 10),
+        ("largest message", 0),
+        ("messages", 0),
+        ("files", 0),
+        *((f"memory of {option}", MODEL / 2) for option in ("search", "x0", "sparseloco")),
+    ],
 )
 def test_no_cost_of_a_rank_grows(costs, what, slack):
     """The slack is for what has some bytes per agent, such as the graph."""
