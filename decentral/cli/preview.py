@@ -34,8 +34,8 @@ from decentral.state import Array
 
 MOST = 1000
 """A method that sends nothing in this many rounds is assumed never to send."""
-LIBRARIES = 70e6
-PYTORCH = 220e6
+LIBRARIES = 60e6
+PYTORCH = 230e6
 """The resident bytes of a rank with NumPy and MPI, and what the CPU build of PyTorch adds."""
 STANDARD = {"name": "quadratic", "d": 20, "L": 1.0, "mu": 0.1}
 """The problem on which graphs are compared."""
@@ -91,6 +91,8 @@ class RoundCost:
     Attributes:
         gradients: The sample gradients per agent.
         bytes_per_unit: The bytes per arc, or per client of a federated method.
+        sent_per_unit: The same, without what a server sends back.
+        first_per_unit: What is sent before the first round.
         unit: "arc" or "client".
         units: The number of arcs or clients.
         is_average: Whether the bytes are scaled from a round that sent more or fewer vectors than the average one.
@@ -99,6 +101,8 @@ class RoundCost:
 
     gradients: float
     bytes_per_unit: float
+    sent_per_unit: float
+    first_per_unit: float
     unit: str
     units: float
     is_average: bool
@@ -111,14 +115,19 @@ def _measure_round(prepared: Setup, vectors: float) -> RoundCost:
     running = rounds(prepared, MOST)
     _, state = next(running)  # some methods exchange before round 0
     bytes_before = hood.wire_bytes
+    down_before = hood.down_bytes
     vectors_before = hood.vectors
     gradients_before = oracle.evaluations.mean()
     count = next(k for k, _ in running if hood.vectors > vectors_before or k == MOST)
     moved = max(1, hood.vectors - vectors_before)
     units = prepared.graph.n_agents if hood.down_bytes else max(1.0, prepared.weights.sent)
+    both_ways = hood.wire_bytes - bytes_before
+    back = hood.down_bytes - down_before
     return RoundCost(
         gradients=(oracle.evaluations.mean() - gradients_before) / count,
-        bytes_per_unit=(hood.wire_bytes - bytes_before) / units * vectors / moved,
+        bytes_per_unit=both_ways / units * vectors / moved,
+        sent_per_unit=(both_ways - back) / units * vectors / moved,
+        first_per_unit=(bytes_before - down_before) / units,
         unit="client" if hood.down_bytes else "arc",
         units=units,
         is_average=vectors != moved,
@@ -138,12 +147,15 @@ def _cost_lines(experiment: Experiment, prepared: Setup, cost: RoundCost) -> lis
     ]
 
 
-def _memory_line(experiment: Experiment, prepared: Setup, ranks: int) -> str:
+def _memory_line(experiment: Experiment, prepared: Setup, costs: RankCosts) -> str:
     graph = prepared.graph
     dataset = prepared.data.dataset if prepared.data is not None else None
     sparse = dataset is not None and is_sparse(dataset.X)
     read = dataset if sparse or not data.size(experiment.data, graph.n_agents)[0] else None
-    parts = takes(experiment, graph.n_agents, graph.n_arcs, ranks, dataset=read)
+    parts = takes(experiment, graph.n_agents, graph.n_arcs, costs.ranks, dataset=read)
+    parts["state"] = costs.state().max()
+    other_models = costs.agents + 2  # the starting points, the mean model and its gradient
+    parts["temporaries"] = (costs.temporaries() + other_models * costs.footprint.model).max()
     parts["libraries"] = LIBRARIES + (PYTORCH if experiment.problem["name"] == "torch" else 0)
     return _memory_text(parts)
 
@@ -209,14 +221,16 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
     scale = compressor.nbytes(problem.d, short.hood.dtype) / compressor.nbytes(short.problem.d, short.hood.dtype)
     if getattr(method, "matchings", False):  # An agent uses one of its arcs in a round.
         scale *= graph.n_agents / max(weights.sent, 1)
+    if clients := getattr(method, "clients", 0):
+        scale *= clients / graph.n_agents
     state = state_bytes(cost.state, problem.d / short.problem.d)
-    footprint = Footprint(problem.start.nbytes, state, scale * cost.bytes_per_unit)
+    footprint = Footprint(problem.start.nbytes, state, scale * cost.sent_per_unit)
     costs = RankCosts(short.method, footprint, graph, weights, placement)
     memory = {"PyTorch, model and data": plain, "state": costs.state().max(), "temporaries": costs.temporaries().max()}
     lines = [
         *_plan(e, f"{method.label} on {graph.name}, {graph.n_agents} agents on {ranks} rank{'s' * (ranks > 1)}", ""),
         _memory_text(memory),
-        *costs.lines(e),
+        *costs.lines(e, averages_start=False),
         "",
         card(graph, [weights]),
         "",
@@ -249,7 +263,8 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
     placement = place(graph.n_agents, ranks, experiment.transport.placement, experiment.seed)
     record = provenance(experiment, prepared, here, [])
     cost = _measure_round(prepared, prepared.method.vectors)
-    footprint = Footprint(cost.state.x[0].nbytes, state_bytes(cost.state), cost.bytes_per_unit)
+    footprint = Footprint(cost.state.x[0].nbytes, state_bytes(cost.state), cost.sent_per_unit, cost.first_per_unit)
+    costs = RankCosts(prepared.method, footprint, graph, prepared.weights, placement)
     lines = [card(graph, [prepared.weights]), "", f"problem    {constants(record['problem'])}"]
     lines += _data_lines(prepared, record["data"])
     lines += [f"method     {title(record)}", *(f"             {line}" for line in parameters(record["parameters"]))]
@@ -260,8 +275,8 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
     summary = [
         *_plan(experiment, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
         *_cost_lines(experiment, prepared, cost),
-        _memory_line(experiment, prepared, ranks),
-        *RankCosts(prepared.method, footprint, graph, prepared.weights, placement).lines(experiment),
+        _memory_line(experiment, prepared, costs),
+        *costs.lines(experiment, averages_start=True),
         *(f"warning    {text}" for text in warnings),
     ]
     return "\n".join([*summary, "", *lines, f"folder     {experiment.folder}"])

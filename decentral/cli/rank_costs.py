@@ -13,6 +13,7 @@ from decentral.experiment import Experiment
 from decentral.experiment.metrics import OF_MEAN
 from decentral.graph import Graph, MixingMatrix
 from decentral.logs import byte_text
+from decentral.neighborhood.collectives import SMALL_MEAN
 from decentral.state import Array, rows
 
 
@@ -23,12 +24,14 @@ class Footprint:
     Attributes:
         model: One model.
         state: Per row of each kind of `decentral.state`. That of "samples" is per agent.
-        message: Per round and arc, or per round and client of a federated method.
+        message: Per round and arc, or what a client uploads in a round of a federated method.
+        first_message: The same before the first round, as when the agents start apart.
     """
 
     model: float
     state: dict[str, float]
     message: float
+    first_message: float = 0.0
 
 
 def state_bytes(state: Any, scale: float = 1.0) -> dict[str, float]:
@@ -75,21 +78,34 @@ class RankCosts:
             vectors = vectors + self.arcs
         if compressor_of(self.method).name == "eden":  # A single agent decodes in pieces.
             vectors = vectors + np.where(self.agents > 1, self.agents + self.halo, 0)
-        return vectors * self.footprint.model + 2 * self.traffic()
+        messages = self.agents if self.method.common else self.messages
+        return vectors * self.footprint.model + 2 * messages * self.footprint.message
 
     def traffic(self) -> Array:
         """The bytes that leave the rank in a round."""
         if not self.method.common:
             return self.messages * self.footprint.message
-        return (self.agents + 1) / 2 * self.footprint.message * (self.ranks - 1) / self.ranks
+        if self._gathers():
+            return self.agents * self.footprint.message * (self.ranks - 1)
+        return (self.agents + 1) * self.footprint.message * (self.ranks - 1) / self.ranks
 
-    def lines(self, e: Experiment) -> list[str]:
-        """Describe the traffic and the disk space of the rank that needs most."""
+    def _gathers(self) -> bool:
+        """Whether every rank receives all messages. Otherwise each sums a range of their columns."""
+        is_small = self.agents.sum() * self.footprint.model <= SMALL_MEAN
+        return is_small or compressor_of(self.method).name != "identity" or self.method.name == "sparseloco"
+
+    def lines(self, e: Experiment, averages_start: bool) -> list[str]:
+        """Describe the traffic and the disk space of the rank that needs most.
+
+        `averages_start` says whether the metrics of round 0 average the models too.
+        """
         traffic = self.traffic().max()
-        sends = f"{byte_text(traffic)} per rank and round, {byte_text(traffic * e.rounds)} in all"
+        first = traffic * self.footprint.first_message / (self.footprint.message or 1)
+        sends = f"{byte_text(traffic)} per rank and round, {byte_text(first + traffic * e.rounds)} in all"
         tests_mean = any(not name.endswith(("_agents", "_worst")) for name in e.test_metrics)
         if tests_mean or set(OF_MEAN) & set(e.metrics):
-            all_reduces = -(-e.rounds // e.record.every) * (2 if "grad_norm_sq" in e.metrics else 1)
+            recorded = -(-e.rounds // e.record.every) + averages_start
+            all_reduces = recorded * (2 if "grad_norm_sq" in e.metrics else 1)
             averaging = all_reduces * 2 * self.footprint.model * (self.ranks - 1) / self.ranks
             sends += f", and about {byte_text(averaging)} for the metrics of the mean model"
         checkpoint = self.checkpoint()

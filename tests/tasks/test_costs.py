@@ -79,3 +79,24 @@ def test_show_does_not_hold_all_agents():
 @pytest.mark.parametrize("name", sorted(set(algorithms.NAMES) - {"kta"}))
 def test_show_knows_every_method(name):
     assert "per rank and round" in preview(jobs.configured(algorithm=name), 2)
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize(
+    ("name", "compressor"),
+    [("fedavg", "identity"), ("fedavg", "quantize:4"), ("sparseloco", "top-k:900"), ("lt-admm-cc", "eden:2")],
+)
+def test_show_predicts_the_traffic_of_means_and_of_different_starts(name, compressor, tmp_path):
+    ranks = Ranks.start()
+    e = decentral.configure(
+        algorithm={"name": name, "compressor": compressor, "step_size": 0.1},
+        problem={"name": "consensus", "d": 20_000},
+        graph=f"complete:{2 * ranks.size}",
+        rounds=3,
+        out=ranks.all_gather(str(tmp_path))[0],
+    )
+    record = decentral.run(e).record
+    if ranks.rank == 0:
+        text = preview(e, ranks.size)
+        assert ranks.size * predicted(text, "and round,") == pytest.approx(record["transport_bytes"], rel=0.05)
+        assert ranks.size * predicted(text, "and about") == pytest.approx(record["overhead_bytes"]["metrics"], rel=0.05)
