@@ -33,6 +33,7 @@ from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.oracle import in_parts
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Arcs, blend
 
@@ -48,9 +49,10 @@ def local_training(method: Any, s: Any, c: Agents, k: int, oracle: Oracle) -> No
     """(2), (3): τ steps φ ← φ − γ g(φ) − β c from x, in place on s.x."""
     oracle.begin(s.memory, s.x, k)
     for t in range(method.local_steps):
-        g = oracle(s.memory, s.x, k, t)
-        blend(-method.step_size, g, -method.dual_step, c, 1.0, s.x, out=s.x)  # φ − (γ g + β c), in one pass
-        del g  # It would otherwise stay in memory beside the next gradient.
+        for part, g in in_parts(oracle, s.memory, s.x, k, t):
+            x = s.x[part]
+            blend(-method.step_size, g, -method.dual_step, c[part], 1.0, x, out=x)  # φ − (γ g + β c), in one pass
+            del g  # It would otherwise stay in memory beside the next gradient.
         proximal_step(oracle, s.x, method.step_size)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import numpy as np
@@ -13,7 +13,7 @@ from decentral.estimators.sgd import SGD
 from decentral.estimators.svrg import SVRG
 from decentral.estimators.training import Training, check_estimator, mode_of
 from decentral.problems.base import Problem
-from decentral.random import Key, Purpose
+from decentral.random import Key, Purpose, minibatches
 from decentral.state import Agents, Array
 
 REDUCED = ("saga", "svrg", "l-svrg")
@@ -164,3 +164,18 @@ class Oracle:
                 rows[masks[name]] = getattr(own, name)
         self.evaluations[who] = part.evaluations
         return result
+
+
+def in_parts(oracle: Oracle, memory: Memory | None, x: Agents, k: int, t: int) -> Iterable[tuple[Any, Array]]:
+    """Return the result of the oracle's call in parts, each with its index into x. The caller may update x there at once.
+
+    The minibatch gradient of a task then needs no flat array, which saves a copy of the model and two passes over it.
+    """
+    is_plain = type(oracle) is Oracle and type(oracle.estimator) is SGD and oracle.who is None
+    if not is_plain or not getattr(oracle.problem, "trains_in_parts", False):
+        return [(..., oracle(memory, x, k, t))]
+    task: Any = oracle.problem
+    estimator: Any = oracle.estimator
+    oracle.evaluations += np.minimum(task.sizes, estimator.batch)
+    step = minibatches(Key(oracle.seed, Purpose.BATCH, k, oracle.agents, t), task.sizes, estimator.batch)
+    return task.train_in_parts(x, *step, memory.statistics if memory else None)  # type: ignore[no-any-return]

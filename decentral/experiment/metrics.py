@@ -62,7 +62,7 @@ OF_MEAN = ("grad_norm_sq", "consensus", "gap", "loss", "error_rate")
 """The metrics that need x̄, besides those on the test set."""
 FINAL_SAMPLES = 256
 """About this many test samples compare the agents' final models with their mean."""
-COLUMNS = 1 << 18
+COLUMNS = 1 << 17
 """Large models are averaged in pieces of this many entries."""
 TOLD = ("total_error", "energy")
 """Metrics that the state of a method holds, summed over the rounds."""

@@ -80,6 +80,28 @@ class TaskModel:
         for parameter, part in parts:
             is_alike = part.dtype == parameter.dtype and part.device == parameter.device
             parameter.grad = part if is_alike else None  # Autograd then adds to `out`, also sparse gradients.
+        loss = self._backward(batch, seed, weight)
+        for parameter, part in parts:
+            if parameter.grad is not None and parameter.grad is not part:
+                part += parameter.grad.to(part.device, part.dtype)
+        return loss
+
+    def gradients(self, batch: Any, seed: int) -> list[Tensor]:
+        """Return the gradient on a batch as a dense vector for each parameter, in the type of a row."""
+        self.module.zero_grad()
+        self._backward(batch, seed, 1.0)
+        vectors = []
+        for parameter in self.parameters.values():
+            gradient = parameter.grad
+            if gradient is None:
+                gradient = torch.zeros_like(parameter)
+            elif gradient.is_sparse:
+                gradient = torch.zeros_like(parameter).add_(gradient)
+            vectors.append(gradient.to(self.start).contiguous().view(-1))
+            parameter.grad = None
+        return vectors
+
+    def _backward(self, batch: Any, seed: int, weight: float) -> float:
         versions = self._versions()
         with seeded(seed, self.device), torch.enable_grad(), self._differentiable(), users_code("the loss"):
             loss = self.task.loss_of(copied_to(batch, self.device))
@@ -87,9 +109,6 @@ class TaskModel:
                 raise ProblemError("the loss does not depend on the parameters: remove detach(), item() or no_grad()")
             (weight * loss).backward()
         self._check_unchanged(versions)
-        for parameter, part in parts:
-            if parameter.grad is not None and parameter.grad is not part:
-                part += parameter.grad.to(part.device, part.dtype)
         return float(loss.detach())
 
     def _differentiable(self) -> AbstractContextManager[Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, field
 from itertools import chain, count
@@ -131,16 +132,44 @@ class TaskProblem(Problem):
 
     def train(self, x: Agents, batches: list[Array], key: Key, statistics: Agents | None) -> Agents:
         """Return the gradients (n, d) on the minibatches, or zero for an empty one. `statistics` is updated in place."""
+        gradients = kernels.namespace(x).zeros(x.shape, x.dtype)
+        for i in self._fetch_step(batches, key):
+            with self._training(i, x, statistics) as (batch, seed):
+                self.model.add_gradient(batch, seed, tensor_of(gradients)[i])
+        return gradients
+
+    @property
+    def trains_in_parts(self) -> bool:
+        """Whether `train_in_parts` can be used. Clipping needs a whole row, and on a GPU each part would be a launch."""
+        return self.device is None and not self.keys.clip_norm
+
+    def train_in_parts(
+        self, x: Agents, batches: list[Array], key: Key, statistics: Agents | None
+    ) -> Iterator[tuple[Any, Array]]:
+        """Yield the result of `train` on the CPU for each agent and tensor: an index into x, and autograd's own array."""
+        for i in self._fetch_step(batches, key):
+            with self._training(i, x, statistics) as (batch, seed):
+                vectors = self.model.gradients(batch, seed)
+            end = self.d
+            while vectors:
+                first = end - len(vectors[-1])
+                yield np.s_[i : i + 1, first:end], vectors.pop().numpy()[None]
+                end = first
+
+    def _fetch_step(self, batches: list[Array], key: Key) -> list[int]:
+        """Read the minibatches of a step, and return the rows of the agents that have one."""
         requests = self._requests(batches, key)
         self._fetch(list(requests.values()), max(map(len, batches)), key)
-        gradients = kernels.namespace(x).zeros(x.shape, x.dtype)
-        for i, request in requests.items():
-            buffers = tensor_of(self.training_mode.start) if statistics is None else tensor_of(statistics)[i]
-            _, batch = self._last_batches[request.source]
-            with self.model.holding(tensor_of(x)[i], buffers, training=True):
-                self.model.add_gradient(batch, request.seed + 1, tensor_of(gradients)[i])
-                self.training_mode.save(buffers)
-        return gradients
+        return list(requests)
+
+    @contextmanager
+    def _training(self, i: int, x: Agents, statistics: Agents | None) -> Iterator[tuple[Any, int]]:
+        """Make the module that of local agent i, and give its fetched batch with the seed of the random layers."""
+        buffers = tensor_of(self.training_mode.start) if statistics is None else tensor_of(statistics)[i]
+        request, batch = self._last_batches[self.shares[i].agent]
+        with self.model.holding(tensor_of(x)[i], buffers, training=True):
+            yield batch, request.seed + 1
+            self.training_mode.save(buffers)
 
     def clip(self, gradients: Agents) -> None:
         """Scale each row down to the norm `clip_norm` in place, as `torch.nn.utils.clip_grad_norm_` does."""

@@ -10,6 +10,7 @@ import torch
 from safetensors.torch import load_file
 
 import decentral
+from decentral.networks.task_problem import TaskProblem
 from tests.tasks import jobs
 
 SGD = {"name": "d-psgd", "step_size": 0.3, "estimator": {"batch": 4}}
@@ -49,6 +50,19 @@ def seed():
 @pytest.mark.parametrize("job", [*JOBS.split(), pytest.param("lora", marks=pytest.mark.extended)])
 def test_sgd(job):
     compare(getattr(jobs, job)(), SGD, lambda parameters: torch.optim.SGD(parameters, 0.3))
+
+
+@pytest.mark.parametrize("job", JOBS.split())
+def test_a_step_tensor_by_tensor_has_the_bits_of_a_flat_one(job, monkeypatch):
+    task = getattr(jobs, job)()
+    keys = {"graph": "star:3", "algorithm": SGD | {"name": "lt-admm-cc", "step_size": 0.03}, "rounds": 2}
+    with monkeypatch.context() as patched:
+        patched.delattr(TaskProblem, "train")
+        in_parts = jobs.run(task, out="parts", **keys)
+    monkeypatch.setattr(TaskProblem, "trains_in_parts", False)
+    flat = jobs.run(task, out="flat", **keys)
+    np.testing.assert_array_equal(in_parts.x, flat.x)
+    assert in_parts.row | {"seconds": 0} == flat.row | {"seconds": 0}
 
 
 def test_clipping():
