@@ -9,6 +9,7 @@ import json
 import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from functools import reduce
 from typing import Any
 
 import numpy as np
@@ -60,9 +61,13 @@ def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
             )
     if not first["inputs"]:
         return []
+    rows = sum(site["rows"] for site in sites)
+    if all(site["inputs"] is first["inputs"] for site in sites):
+        sites = sites[:2]  # The others would add nothing.
     _check_names(sites, [[one["name"] for one in site["inputs"]] for site in sites])
     places = [positions(site["inputs"], first["inputs"]) for site in sites]
-    rows, agreed, faults = sum(site["rows"] for site in sites), [], []
+    agreed = []
+    faults = []
     for c, column in enumerate(first["inputs"]):
         forms = [site["inputs"][place[c]] for site, place in zip(sites, places, strict=True)]
         name = json.dumps(column["name"], ensure_ascii=False) if column["name"] else f"number {c} among the features"
@@ -205,14 +210,19 @@ def moments(X: Any, scale: str) -> Summary:
     return {"mean": mean, "squares": lazy.column_sums(lazy.applied(X, lambda rows: np.square(rows - mean)))}
 
 
-def scaling(sites: Sequence[Summary], scale: str) -> tuple[Array | None, Array | None]:
-    """Combine the `moments` of all sites into `Dataset.shift` and `Dataset.size`."""
+def scaling(sites: Iterable[Summary], scale: str) -> tuple[Array | None, Array | None]:
+    """Combine the `moments` of all sites into `Dataset.shift` and `Dataset.size`. It iterates several times."""
     if scale == "maxabs":
-        size = np.max([site["largest"] for site in sites], axis=0)
+        size = reduce(np.maximum, (site["largest"] for site in sites))
         return np.zeros(1), np.where(size > 0, size, 1.0)
     if scale != "standard":
         return None, None
-    rows, origin = sum(site["rows"] for site in sites), sites[0]["mean"]
-    mean = origin + sum(site["rows"] * (site["mean"] - origin) for site in sites) / rows
+    origin = next(iter(sites))["mean"]
+    rows = 0
+    total = 0
+    for site in sites:
+        rows += site["rows"]
+        total += site["rows"] * (site["mean"] - origin)
+    mean = origin + total / rows
     deviation = np.sqrt(sum(site["squares"] + site["rows"] * (site["mean"] - mean) ** 2 for site in sites) / rows)
     return mean, np.where(deviation > 0, deviation, 1.0)

@@ -20,6 +20,7 @@ from decentral.data.columns import TRUTH
 from decentral.data.dataset import SCALES, Dataset, Raw, _encode, _held_out, _scaled, divided, stored, with_ones
 from decentral.data.nodes import Nodes, listed, plain
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, spellings
+from decentral.data.site_summaries import Gather, InBatches, Summarize, without_repeats
 from decentral.data.table import folded
 from decentral.errors import DataError, unknown
 from decentral.logs import byte_text
@@ -33,8 +34,6 @@ REFUSED = {
     "adopt": "would move the rows of a lost site to the others",
     "rows": "draws from the rows of all sites",
 }
-Gather = Callable[[Callable[[], dict[int, Summary]]], list[Summary]]
-"""Calls a function that summarizes the local agents, and returns the summaries of all agents; see `Ranks.gather`."""
 
 
 class Shares(NamedTuple):
@@ -110,11 +109,11 @@ def load(
     scale = table.get("scale", "none")
     sites = {agent: Site(table, names, agent) for agent in own}
 
-    def each(step: Callable[[Site], Summary]) -> list[Summary]:
-        return gather(lambda: {agent: {"path": site.path} | step(site) for agent, site in sites.items()})
+    def each(step: Callable[[Site], Summary]) -> Summarize:
+        return lambda: {agent: {"path": site.path} | step(site) for agent, site in sites.items()}
 
-    agreement.check_private(each(Site.read))
-    files = each(Site.describe)
+    agreement.check_private(without_repeats(gather, each(Site.read), "columns"))
+    files = without_repeats(gather, each(Site.describe), "inputs")
     notes = list(dict.fromkeys(note for file in files for note in file["notes"]))
     inputs = agreement.inputs(files, notes)
     _unify_booleans(files, sites.values())
@@ -123,7 +122,7 @@ def load(
     classes: tuple[Any, ...] = ()
     codings = ""
     if not agreement.is_regression(files, numbers and "classes" not in table):
-        classes, codings = _classes(each(Site.labels), table.get("classes"), notes)
+        classes, codings = _classes(gather(each(Site.labels)), table.get("classes"), notes)
     elif "classes" in table:
         raise DataError("data.classes chooses among classes, but this data has regression targets")
     first, width = _index_range(files)
@@ -133,10 +132,11 @@ def load(
 
     def encode(site: Site) -> Summary:
         site.align(inputs, first, width, is_sparse, needs_dense)
-        return site.choose(classes, seed) | agreement.moments(site.rows()[0], scale)
+        return site.choose(classes, seed)
 
-    parts = each(encode)
-    shift, size = agreement.scaling(parts, scale)
+    parts = gather(each(encode))
+    moments = {i: {"rows": len(site.train)} | agreement.moments(site.rows()[0], scale) for i, site in sites.items()}
+    shift, size = agreement.scaling(InBatches(gather, moments, list(names), width), scale)
     agents = [{"agent": i, "samples": p["rows"], "classes": p["classes"]} for i, p in zip(names, parts, strict=True)]
     test_rows = sum(part["test"] for part in parts)
     if table.get("test") and not test_rows:

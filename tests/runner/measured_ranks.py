@@ -77,10 +77,11 @@ def stop_and_resume():
     return outcome
 
 
-def peak_memory(experiment):
+def peak_memory(keys):
     """The interpreter may resize a table of its own in one of the two runs."""
     peaks = []
     for _ in range(2):
+        experiment = decentral.configure(**keys)
         gc.collect()
         tracemalloc.start()
         outcome = decentral.run(experiment, force=True)
@@ -96,15 +97,21 @@ def memory_of_options():
     constants.MAX_MODEL_ENTRIES = mpi.DECODED = lazy.SMALL = lazy.BLOCK = 0
     if ranks.rank == 0:
         np.savez("start.npz", x=np.random.default_rng(0).normal(size=(ranks.size, D)))
+    X = np.random.default_rng(ranks.rank).normal(size=(2, 2000))
+    np.savez(f"dense{ranks.rank}.npz", X=X, y=[0, 1])
+    Path(f"sparse{ranks.rank}.svm").write_text(f"0 1:{ranks.rank + 1}\n1 {D}:2\n")
     ranks.comm.Barrier()
+    on_sites = {"algorithm": "nids", "problem": "least-squares", "record": {"metrics": ["loss"]}}
     backwards = {"placement": list(reversed(range(ranks.size)))}
     options = {
-        "search": {"algorithm": "nids"},
+        "search": on_sites | {"data": {"path": "sparse{agent}.svm", "scale": "maxabs"}},
+        "scaling": on_sites | {"data": {"path": "sparse{agent}.svm", "scale": "maxabs"}, "step_size": 0.1},
+        "columns": on_sites | {"data": {"path": "dense{agent}.npz", "scale": "standard"}, "step_size": 1e-4},
         "x0": {"algorithm": "nids", "step_size": 0.1, "x0": "start.npz", "transport": backwards},
         "sparseloco": {"algorithm": "sparseloco", "local_steps": 1, "step_size": 0.1, "compressor": "identity"},
     }
     common = {"graph": f"ring:{ranks.size}", "problem": {"name": "consensus", "d": D}, "rounds": 2}
-    return {f"memory of {name}": peak_memory(decentral.configure(**common, **keys)) for name, keys in options.items()}
+    return {f"memory of {name}": peak_memory(common | keys) for name, keys in options.items()}
 
 
 def main():

@@ -25,7 +25,7 @@ def costs(tmp_path_factory):
     found = {}
     for ranks in (4, 7):
         with chdir(tmp_path_factory.mktemp("ranks")):
-            status, _, err = mpirun(ranks, "-m", "mpi4py", "-m", "tests.runner.measured_ranks", seconds=120)
+            status, _, err = mpirun(ranks, "-m", "mpi4py", "-m", "tests.runner.measured_ranks", seconds=300)
             assert status == 0, err
             found[ranks] = [json.loads(Path(f"costs-{rank}.json").read_text()) for rank in range(ranks)]
     return found
@@ -40,7 +40,7 @@ def costs(tmp_path_factory):
         ("largest message", 0),
         ("messages", 0),
         ("files", 0),
-        *((f"memory of {option}", MODEL / 2) for option in ("search", "x0", "sparseloco")),
+        *((f"memory of {option}", MODEL / 2) for option in ("search", "scaling", "columns", "x0", "sparseloco")),
     ],
 )
 def test_no_cost_of_a_rank_grows(costs, what, slack):
