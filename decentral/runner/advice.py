@@ -44,6 +44,8 @@ EARLY_GROWTH = 2.0
 ROUNDS_TO_STALL = 100
 FAR_WORSE = {"agents": 0.4, "worst": 1.0}
 """The shares of the mean model's test loss by which the agents' average loss, and the worst agent's, may exceed it."""
+SUSPECT = 0.5
+"""If a run did not learn, this part of `FAR_WORSE` suggests that its agents drifted apart."""
 NEGLIGIBLE = 0.05
 """A difference of losses below this share of the first loss does not count."""
 
@@ -93,7 +95,7 @@ def _metric(e: Experiment, outcome: Outcome) -> str:
     return next((name for name in names if name in outcome.trace and outcome.trace[name][0] > 1e-12), "")
 
 
-def _drift(e: Experiment, outcome: Outcome) -> str:
+def _drift(e: Experiment, outcome: Outcome, tolerance: float = 1.0) -> str:
     """Return how much worse than their mean model the agents ended, or "" if they are close to it or meant to differ."""
     losses = outcome.record.get("final_losses")
     if not losses or None in losses.values() or getattr(e.method()[0], "personalized", False):
@@ -101,7 +103,9 @@ def _drift(e: Experiment, outcome: Outcome) -> str:
     metric = _metric(e, outcome)
     negligible = NEGLIGIBLE * outcome.trace[metric][0] if metric in LOSSES else 0.0
     mean = losses["mean_model"]
-    if not any(losses[name] - mean > max(share * abs(mean), negligible) for name, share in FAR_WORSE.items()):
+    if not any(
+        losses[name] - mean > max(tolerance * share * abs(mean), negligible) for name, share in FAR_WORSE.items()
+    ):
         return ""
     return (
         f"left its agents far worse than their mean model (test loss {losses['agents']:.3g} on average "
@@ -127,12 +131,22 @@ def _drift_advice(e: Experiment, outcome: Outcome, trials: Trials | None = None)
     return _guess(what, changes)
 
 
+def _diagnosis(e: Experiment, outcome: Outcome, what: str) -> tuple[str, list[list[Change]]]:
+    """Return the symptom `what` with any drift that may explain it, and the remedies, the most promising first."""
+    options = remedies(e, outcome.record)
+    drift = _drift(e, outcome, SUSPECT) if what == "did not learn" else ""
+    if drift and (changes := against_drift(e, outcome.record)):
+        return f"{what} and {drift}", [changes, *options]
+    return what, options
+
+
 def untried(e: Experiment, outcome: Outcome) -> dict[str, Any] | None:
     """Return the entry "advice" of run.json with the most promising remedy, or None if the run needs or has none."""
     what = symptom(e, outcome)
     if not what:
         return _drift_advice(e, outcome)
-    if not (options := remedies(e, outcome.record)):
+    what, options = _diagnosis(e, outcome, what)
+    if not options:
         return None
     return _guess(what, options[0])
 
@@ -151,7 +165,7 @@ def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> dict[
     # A smaller step size must not count as a cure because it only postpones a stall.
     level = outcome.trace[_metric(e, outcome)][-1] / 10 if what == "stalled" else math.inf
     trials = Trials(e, run, time.process_time() + seconds, level)
-    options = remedies(e, outcome.record)
+    what, options = _diagnosis(e, outcome, what)
     cures = []
     can_reach_target = e.target and outcome.record["exact"]
     while options and not trials.expired:
@@ -163,7 +177,7 @@ def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> dict[
             options.pop(0)
     if cures:
         cure = trials.smallest(max(cures, key=lambda cure: cure.digits))
-        causes = " and ".join(change.cause for change in cure.changes)
+        causes = " and ".join(dict.fromkeys(change.cause for change in cure.changes))
         return _entry(f"{what} because of {causes}. A trial {cure.result} with", cure.changes, tried=True)
     if options:
         return _guess(what, options[0])

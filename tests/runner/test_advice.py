@@ -215,3 +215,13 @@ def test_drift_is_reported_if_it_is_large_and_unwanted(method, agents, remedy):
 def test_a_result_without_the_mixing_that_its_configuration_implies_is_marked(given, used, noticed):
     config = {"algorithm": {"name": "lt-admm-cc-inner", **given}}
     assert bool(wrong_start.notice(config, {"begun_by": "0.4.0", "parameters": used})) == noticed
+
+
+@pytest.mark.parametrize(("agents", "is_drift"), [(3.3, True), (2.6, False)])
+def test_drift_is_the_first_suspect_of_a_run_that_did_not_learn(agents, is_drift):
+    e = load("run.toml", ["target=", "rounds=30", "algorithm.step_size=1e-9", 'record.metrics=["loss"]'])
+    outcome = decentral.run(e, try_remedies=False, watch=advice.Silent())
+    outcome.record["final_losses"] = {"mean_model": 2.55, "agents": agents, "worst": agents}
+    found = advice.untried(e, outcome)
+    assert found["text"].startswith("did not learn") and ("far worse" in found["text"]) == is_drift
+    assert (found["set"] == ["algorithm.local_steps=1", "rounds=150"]) == is_drift
