@@ -22,8 +22,8 @@ x_i in its equation (9), and with the penalty w_ij min(G_i, G_j) on each edge. I
     x_i ← x_i − γ Σ_j w_ij (x̂_i − x̂_j)                                                                    (9)
 
 Adam's division bounds the pull of p_i, so (9) is needed to keep agents with different data together. It also feeds the compression
-error back into the next message. With `eden`, whose variance ω is large, (5) therefore adds only q_j/(1 + ω) to the replicas. That
-minimizes their error, and damps this feedback.
+error back into the next message. With `eden`, whose variance is ω, and γ > 1/2, (5) therefore adds only q_j/(1 + ω) to the replicas.
+That minimizes their error and damps this feedback, at the price of a lag.
 
 Symbols    x (n, d) iterate;  m, v (n, d) moments;  dual (n, d) λ;  b (n, d) b, or p;  raw (n, blocks) running mean of g²;
            xh (n + g, d) replicas x̂, which start at the agents' starting points;  gains (n + g, blocks) G;  N agents
@@ -33,7 +33,7 @@ Parameters step_size > 0: η.  local_steps ≥ 1: K.  optimizer: "adamw", or "sg
            mixing_momentum in [0, 1): μ. "auto" is ((√χ − 1)/(√χ + 1))², where χ is the ratio of the largest to the smallest nonzero
            eigenvalue of I − W.
            mixing_step ≥ 0: γ. "auto" is 0.1 to 1: see `_mixing_step`. 0 selects the recursion of releases up to 0.4.0, which
-           has γ = 1 on the edges whose gain is 0, does not mix on the others, and adds all of q_j.
+           has γ = 1 on the edges whose gain is 0, and does not mix on the others.
            penalty > 0: ρ, a factor on κ in `LTADMMCCInner`. "auto" is 4/3 where strong mixing allows it, and otherwise 1.
            delay: apply (6) and (7) after the next gradient has been computed, so that an exchange can overlap that computation.
            compressor: C; see `suits`. The default sends 4.25 bits per entry, including its scales and G.
@@ -199,7 +199,7 @@ class LTADMMCCInner(_DualInOptimizer):
         return suits(compressor) or isinstance(compressor, Eden)
 
     def codec(self) -> Codec:
-        if self.mixing_step and type(self.compressor) is Eden:
+        if auto(self.mixing_step, 0.0) > 0.5 and type(self.compressor) is Eden:
             return DampedEden(self.compressor.bits)
         return self.compressor
 

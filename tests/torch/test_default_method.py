@@ -504,7 +504,7 @@ def test_a_state_of_release_0_4_keeps_its_recursion(as_released):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize(("mixing_step", "share"), [("auto", 1 / 1.14), (0.0, 1.0)])
+@pytest.mark.parametrize(("mixing_step", "share"), [("auto", 1 / 1.14), (0.5, 1.0)])
 def test_all_replicas_get_the_same_share_of_an_eden_message(mixing_step, share):
     model = nn.Linear(4096, 1, bias=False)
     nn.init.zeros_(model.weight)
