@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from msgspec import Struct
 
-from decentral import data
+from decentral import data, host
 from decentral.data.sparse import is_sparse
 from decentral.experiment import own_metrics
 from decentral.experiment.running_statistics import RunningStatistics
@@ -207,6 +207,7 @@ class Metrics:
         self.beyond = totals[:, 5]
         wanted = set(self.names)
         self.statistics.flush()
+        self._release_memory()
         mean = self._mean(x) if self._needs_mean() else None
         columns = self._of_agents(x)
         if mean is not None:
@@ -234,7 +235,14 @@ class Metrics:
             rows.append(row | self._of_user(x[i]))
         if "grad_norm_sq_worst" in wanted or ("gap_worst" in wanted and self.f_star is not None):
             self._add_worst(rows, self.statistics.appended(x), mean)
+        del mean
+        self._release_memory()
         return rows
+
+    def _release_memory(self) -> None:
+        """Training and evaluating a network leave holes of different sizes in the heap, which would add up."""
+        if self._is_large_network:
+            host.release_freed_memory()
 
     @property
     def test_names(self) -> tuple[str, ...]:
