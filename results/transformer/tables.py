@@ -20,8 +20,6 @@ def setting(run: Run) -> tuple[str, ...]:
     """The method, its optimizer, its work between two exchanges, and its bits."""
     keys = run.settings
     work = f"{keys.get('algorithm.local_steps', 1)} × {keys['algorithm.estimator.batch']}"
-    if keys.get("algorithm.cosine"):
-        work += ", with a schedule"
     return *METHODS[keys["algorithm.name"]], work, str(keys.get("algorithm.compressor.bits", 32))
 
 
