@@ -43,7 +43,8 @@ METHODS: dict[str, dict[str, Any]] = {
     "COLD": {"name": "cold"},
 }
 PLAIN = "plain PyTorch"
-ROWS = [(model, way) for model in MODELS for way in (PLAIN, "DDP", *(METHODS if model == "11 M" else ["LT-ADMM-CC"]))]
+MEASURED = {"1 M": ["LT-ADMM-CC", "LT-ADMM-CC with problem.model"], "11 M": list(METHODS), "82 M": ["LT-ADMM-CC"]}
+ROWS = [(model, way) for model in MODELS for way in (PLAIN, "DDP", *MEASURED[model])]
 
 
 def configured(model: str, way: str, out: str, more_rounds: int = 0) -> decentral.Experiment:
@@ -55,7 +56,11 @@ def configured(model: str, way: str, out: str, more_rounds: int = 0) -> decentra
     table["record"] = {"every": 1}
     table["transport"] = {"timeout": 600}
     if "problem.model" in way:
-        table["problem"] = {"name": "torch", "model": "mlp", "params": {"hidden": [2150, 2150]}}
+        table["problem"] = {
+            "name": "torch",
+            "model": "mlp",
+            "params": {"hidden": 2 * [MODELS[model]["params"]["width"]]},
+        }
         table["data"] = {"name": f"{JOBS}:noise", "test": 32}
         table["dtype"] = "float32"
     return decentral.parse(table)
