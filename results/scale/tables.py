@@ -36,3 +36,12 @@ def data() -> str:
         share = growth.pop("share_bytes")
         rows.append([source, *(f"{grown / share:.1f}" for grown in growth.values())])
     return markdown(["source", "peak of other ranks", "peak of rank 0", "rank 0 at the end"], rows)
+
+
+def network() -> str:
+    measured = read("network.csv")
+    alone = float(measured[0]["seconds"])
+    rows = []
+    for row in measured:
+        rows.append([row["way"], f"{float(row['seconds']) / alone:.1f}", f"{100 * float(row['test_error']):.1f}"])
+    return markdown(["training", "time of the job", "% wrong"], rows)
