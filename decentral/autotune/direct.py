@@ -34,6 +34,15 @@ class Trial(NamedTuple):
 
 def choose(setup: Setup, facts: Facts, count: int = ROUNDS) -> tuple[dict[str, Any], float, None] | None:
     """Return what `step_sizes.choose` does, from trials of `count` rounds on the ranks of `setup`. COLLECTIVE."""
+    seed = setup.hood.seed
+    setup.hood.seed = 0  # Runs with other seeds may reuse the result.
+    try:
+        return _climb(setup, facts, count)
+    finally:
+        setup.hood.seed = seed
+
+
+def _climb(setup: Setup, facts: Facts, count: int) -> tuple[dict[str, Any], float, None] | None:
     method: Any = setup.method.tuned(facts)
     oracle = TrialOracle(setup.oracle.problem, setup.oracle.estimator, setup.hood.agents, seed=1)
     trials: list[Trial] = []

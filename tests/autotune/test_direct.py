@@ -3,7 +3,7 @@
 import pytest
 
 import decentral
-from decentral.autotune import constants
+from decentral.autotune import constants, direct
 from decentral.autotune.restarts import Searches
 from decentral.neighborhood.ranks import Ranks
 
@@ -34,3 +34,13 @@ def test_the_ranks_choose_what_one_process_does(keys):
     shared.close()
     assert shared.method == decentral.setup(experiment, ranks=Ranks(), optimum=False).method
     assert shared.search_failed == ("dual_step" in keys)
+
+
+def test_the_trials_do_not_depend_on_the_seed():
+    """The runs of a study share a search if their agents have the same data."""
+    keys = CASE | {"data": {"name": "breast-cancer", "split": "sorted"}, "compressor": "quantize:3"}
+    setup = decentral.setup(decentral.configure(**keys), formulas=True, optimum=False)
+    first = direct.choose(setup, setup.facts)
+    setup.hood.seed = 7
+    assert first is not None and direct.choose(setup, setup.facts) == first
+    assert setup.hood.seed == 7
