@@ -80,9 +80,8 @@ def tune(
         raise ConfigError("schedule.a fixes the step size: leave it out, and step_size is tuned in place of a/b")
     if trials > MOST_RUNS:
         raise ConfigError(f"--trials {trials}: give at most {MOST_RUNS:,}")
-    is_of_task = (
-        experiment.is_task and goal.startswith("test_") and goal not in TEST_GROUPS
-    )  # The first trial checks it.
+    # A task's own metrics are known only once it is built, so the first trial checks their names.
+    is_of_task = experiment.is_task and goal.startswith("test_") and goal not in TEST_GROUPS
     if goal not in (*COSTS, *METRICS) and not is_of_task:
         raise ConfigError(unknown("goal", goal, (*COSTS, *METRICS)))
     for name, given, least in (
