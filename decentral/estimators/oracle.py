@@ -13,7 +13,7 @@ from decentral.estimators.sgd import SGD
 from decentral.estimators.svrg import SVRG
 from decentral.estimators.training import Training, check_estimator, mode_of
 from decentral.problems.base import Problem
-from decentral.random import Key, Purpose, minibatches
+from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
 REDUCED = ("saga", "svrg", "l-svrg")
@@ -166,16 +166,21 @@ class Oracle:
         return result
 
 
+def _has_parts(oracle: Oracle) -> bool:
+    if type(oracle) is not Oracle or type(oracle.estimator) is not SGD or oracle.who is not None:
+        return False
+    return hasattr(oracle.problem, "trains_in_parts") and oracle.problem.trains_in_parts(oracle.estimator.batch)
+
+
 def in_parts(oracle: Oracle, memory: Memory | None, x: Agents, k: int, t: int) -> Iterable[tuple[Any, Array]]:
     """Return the result of the oracle's call in parts, each with its index into x. The caller may update x there at once.
 
-    The minibatch gradient of a task then needs no flat array, which saves a copy of the model and two passes over it.
+    The minibatch gradient of a network then needs no flat array, which saves a copy of the model and two passes over it.
     """
-    is_plain = type(oracle) is Oracle and type(oracle.estimator) is SGD and oracle.who is None
-    if not is_plain or not getattr(oracle.problem, "trains_in_parts", False):
+    if not _has_parts(oracle):
         return [(..., oracle(memory, x, k, t))]
-    task: Any = oracle.problem
+    network: Any = oracle.problem
     estimator: Any = oracle.estimator
-    oracle.evaluations += np.minimum(task.sizes, estimator.batch)
-    step = minibatches(Key(oracle.seed, Purpose.BATCH, k, oracle.agents, t), task.sizes, estimator.batch)
-    return task.train_in_parts(x, *step, memory.statistics if memory else None)  # type: ignore[no-any-return]
+    oracle.evaluations += np.minimum(network.sizes, estimator.batch)
+    key = Key(oracle.seed, Purpose.BATCH, k, oracle.agents, t)
+    return network.train_in_parts(x, key, estimator.batch, memory.statistics if memory else None)  # type: ignore[no-any-return]

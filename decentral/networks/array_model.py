@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable
-from contextlib import ExitStack, nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
 from copy import copy, deepcopy
 from dataclasses import dataclass
 from functools import partial, reduce
@@ -147,13 +147,30 @@ class ArrayModel:
 
     def gradient(self, row: Tensor, X: Tensor, y: Tensor, out: Tensor, factor: float | None = None) -> None:
         """Run `backward` for the mean loss of one row on a batch, in the module's present mode."""
+        with self._single_loss(row, X, y) as (loss, leaves):
+            self.backward(loss, leaves, out, factor)
+
+    def gradient_parts(self, row: Tensor, X: Tensor, y: Tensor) -> list[Tensor]:
+        """Return the gradient of one row of at least `WIDE` parameters as autograd's own tensors."""
+        parts: dict[int, Tensor] = {}
+        if self._needs_loop(agents=1, batch=len(X)):
+            with self._single_loss(row, X, y) as (loss, leaves):
+                each_gradient(loss, leaves, parts.__setitem__)
+        else:
+            loss, leaves = self._summed_loss(row[None], X[None], y[None])
+            each_gradient(loss, leaves, parts.__setitem__)
+        return [parts[i].to_dense() if i in parts else torch.zeros_like(leaf) for i, leaf in enumerate(leaves)]
+
+    @contextmanager
+    def _single_loss(self, row: Tensor, X: Tensor, y: Tensor) -> Iterator[tuple[Tensor, list[Tensor]]]:
+        """Give the mean loss of one row and its leaves, which are the module's own parameters."""
         parameters = self._trainable()
         loss = cross_entropy_alone if self.loss is cross_entropy else self.loss
         before = [parameter.data for parameter in parameters]
         for parameter, part in zip(parameters, self.parts(row), strict=True):
             parameter.data = part
         try:
-            self.backward(loss(self.module(self.inputs(X)), y), parameters, out, factor)
+            yield loss(self.module(self.inputs(X)), y), parameters
         finally:
             for parameter, data in zip(parameters, before, strict=True):
                 parameter.data = data
@@ -162,9 +179,7 @@ class ArrayModel:
         """Run `backward` for rows (r, d), each with its own batch: X has shape (r, B, p), and y has shape (r, B)."""
         if self.training_mode:
             self.training_mode.prepare(self.module, None)
-        on_cpu = self.device.type == "cpu"
-        suits_loop = len(rows) == 1 or X.shape[1] * self.bytes_per_sample > CONVOLVED
-        if not self.use_vmap or (self._convolves and on_cpu and suits_loop):
+        if self._needs_loop(agents=len(rows), batch=X.shape[1]):
             for i, row in enumerate(rows):
                 self.gradient(row, X[i], y[i], out[i], factor)
             return
@@ -176,6 +191,11 @@ class ArrayModel:
                 self.gradients(rows[some], X[some], y[some], out[some], factor)
         else:
             self.backward(*self._summed_loss(rows, X, y), out, factor)
+
+    def _needs_loop(self, agents: int, batch: int) -> bool:
+        """Whether the module is called for each agent, and not through vmap."""
+        suits_loop = agents == 1 or batch * self.bytes_per_sample > CONVOLVED
+        return not self.use_vmap or (self._convolves and self.device.type == "cpu" and suits_loop)
 
     def _summed_loss(self, rows: Tensor, X: Tensor, y: Tensor) -> tuple[Tensor, list[Tensor]]:
         """Return the sum of the rows' losses, and its leaves. Autograd outside vmap is faster than torch.func.grad."""

@@ -27,6 +27,7 @@ PyTorch is imported only when it is needed.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
@@ -41,8 +42,9 @@ from decentral.errors import ConfigError, ProblemError
 from decentral.kernels import gpu
 from decentral.networks.keys import MODELS, TorchLoss, function_of
 from decentral.networks.losses import cross_entropy, mse, soft_cross_entropy
-from decentral.networks.tensors import import_torch, layers_of, tensor_of, torch_device
+from decentral.networks.tensors import import_torch, layers_of, parts_of_row, tensor_of, torch_device
 from decentral.problems.base import OwnData, Problem, samples_of, sizes_of
+from decentral.random import Key, minibatches, sample_batches
 from decentral.registry.seeding import call_seeded
 from decentral.state import ALIGNMENT, Agents, Array, Samples
 
@@ -53,7 +55,6 @@ if TYPE_CHECKING:
     from decentral.kernels.devices import Device
     from decentral.networks.array_model import ArrayModel, Weights
     from decentral.networks.readout import Readout
-    from decentral.random import Key
 
 SAMPLES = 1 << 14
 """The activations of at most this many samples are held at once."""
@@ -250,7 +251,7 @@ class TorchModule(Problem):
         if not self.l2:
             return
         step = BLOCK if self.device is None else CHUNK
-        for a in range(0, self.d, step):
+        for a in range(0, x.shape[1], step):
             gradients[:, a : a + step] += self.l2 * x[:, a : a + step]
 
     def _gradients(self, rows: Tensor, X: Tensor, y: Tensor) -> Tensor:
@@ -276,35 +277,62 @@ class TorchModule(Problem):
             key: It determines the crops, the flips and the draws of random layers.
             statistics: The running statistics, shape (n, s), which are updated in place. None if the module has none.
         """
+        out = _empty_like(tensor_of(x))
+        words = _random_words(key, batches)
+        for i, batch in enumerate(batches):
+            if not len(batch):
+                out[i] = 0
+                continue
+            with self._training(i, x, batch, words[i], statistics) as (row, X, y):
+                self.model.gradient(row, X, y, out[i])
+        gradients = self.array_of(out)
+        self._add_regularizer(gradients, x)
+        return gradients
+
+    @contextmanager
+    def _training(
+        self, i: int, x: Agents, batch: Array, words: Array, statistics: Agents | None
+    ) -> Iterator[tuple[Tensor, Tensor, Tensor]]:
+        """Prepare the module for a step of local agent i, and give that agent's row, inputs and targets."""
         from decentral.networks.training_mode import seeded
 
         mode = self.training_mode
         assert mode is not None
-        rows = tensor_of(x)
-        out = _empty_like(rows)
-        words = key.words(1 + 3 * max(map(len, batches)))  # a seed, then three words per image
-        for i, samples in enumerate(self.slices()):
-            if not len(batches[i]):
-                out[i] = 0
-                continue
-            at = tensor_of(samples.start + batches[i]).to(rows.device)
-            X = mode.augmented(self._X[at], words[i, 1 : 1 + 3 * len(at)].reshape(-1, 3))
-            y = self._y[at]
-            if mode.norms and len(at) == 1:  # BatchNorm refuses a single sample.
-                X = X[[0, 0]]
-                y = y[[0, 0]]
-            own = None if statistics is None else tensor_of(statistics)[i]
-            mode.prepare(self.module, own, train=True)
-            row = rows[i]
-            if row.data_ptr() % ALIGNMENT or not row.is_contiguous():  # Rounding may depend on the alignment.
-                row = row.clone()
-            with seeded(int(words[i, 0]), rows.device):
-                self.model.gradient(row, X, y, out[i])
-            if own is not None:
-                own.copy_(mode.statistics(self.module))
-        gradients = self.array_of(out)
-        self._add_regularizer(gradients, x)
-        return gradients
+        row = tensor_of(x)[i]
+        at = tensor_of(self.sizes[:i].sum() + batch).to(row.device)
+        X = mode.augmented(self._X[at], words[1 : 1 + 3 * len(at)].reshape(-1, 3))
+        y = self._y[at]
+        if mode.norms and len(at) == 1:  # BatchNorm refuses a single sample.
+            X = X[[0, 0]]
+            y = y[[0, 0]]
+        own = None if statistics is None else tensor_of(statistics)[i]
+        mode.prepare(self.module, own, train=True)
+        if row.data_ptr() % ALIGNMENT or not row.is_contiguous():  # Rounding may depend on the alignment.
+            row = row.clone()
+        with seeded(int(words[0]), row.device):
+            yield row, X, y
+        if own is not None:
+            own.copy_(mode.statistics(self.module))
+
+    def trains_in_parts(self, batch: int) -> bool:
+        """Whether `train_in_parts` can be used, and pays. A subclass may define other gradients."""
+        from decentral.networks.array_model import WIDE
+
+        is_one_large_model = self.n == 1 and self.d >= WIDE
+        return type(self) is TorchModule and self.device is None and is_one_large_model and batch <= len(self.y)
+
+    def train_in_parts(self, x: Agents, key: Key, batch: int, statistics: Agents | None) -> Iterator[tuple[Any, Array]]:
+        """Yield the gradient on a random minibatch for each tensor: an index into x, and autograd's own array."""
+        if self.training_mode:
+            batches, key = minibatches(key, self.sizes, batch)
+            with self._training(0, x, batches[0], _random_words(key, batches)[0], statistics) as (row, X, y):
+                tensors = self.model.gradient_parts(row, X, y)
+        else:
+            at = tensor_of(sample_batches(key, self.sizes, batch))[0]
+            tensors = self.model.gradient_parts(tensor_of(x)[0], self._X[at], self._y[at])
+        for part, gradient in parts_of_row(0, tensors):
+            self._add_regularizer(gradient, x[part])
+            yield part, gradient
 
     def mean_model(self, final: Mapping[str, Array]) -> Array:
         """Return the mean parameters of the arrays of final.npz, followed by the pooled statistics if there are any."""
@@ -528,6 +556,11 @@ class TorchModule(Problem):
 
     def _try_vmap(self) -> None:
         self.model.try_vmap(self._X[:3], self._y[:3], agents=1 if self.n == 1 and self.d >= LARGE else 2)
+
+
+def _random_words(key: Key, batches: list[Array]) -> Array:
+    """Return for each agent a seed, and then three words per image."""
+    return key.words(1 + 3 * max(map(len, batches)))
 
 
 def _empty_like(rows: Tensor) -> Tensor:

@@ -16,7 +16,7 @@ from decentral import kernels
 from decentral.errors import ConfigError, ProblemError
 from decentral.networks.task import Task
 from decentral.networks.task_shares import TEST, Request, Share
-from decentral.networks.tensors import layers_of, tensor_of, torch_device
+from decentral.networks.tensors import layers_of, parts_of_row, tensor_of, torch_device
 from decentral.problems.base import Problem
 from decentral.random import Key, Purpose, minibatches
 from decentral.state import Agents, Array
@@ -138,23 +138,16 @@ class TaskProblem(Problem):
                 self.model.add_gradient(batch, seed, tensor_of(gradients)[i])
         return gradients
 
-    @property
-    def trains_in_parts(self) -> bool:
+    def trains_in_parts(self, batch: int) -> bool:
         """Whether `train_in_parts` can be used. Clipping needs a whole row, and on a GPU each part would be a launch."""
         return self.device is None and not self.keys.clip_norm
 
-    def train_in_parts(
-        self, x: Agents, batches: list[Array], key: Key, statistics: Agents | None
-    ) -> Iterator[tuple[Any, Array]]:
-        """Yield the result of `train` on the CPU for each agent and tensor: an index into x, and autograd's own array."""
-        for i in self._fetch_step(batches, key):
-            with self._training(i, x, statistics) as (batch, seed):
-                vectors = self.model.gradients(batch, seed)
-            end = self.d
-            while vectors:
-                first = end - len(vectors[-1])
-                yield np.s_[i : i + 1, first:end], vectors.pop().numpy()[None]
-                end = first
+    def train_in_parts(self, x: Agents, key: Key, batch: int, statistics: Agents | None) -> Iterator[tuple[Any, Array]]:
+        """Yield the gradients on random minibatches for each agent and tensor: an index into x, and autograd's own array."""
+        for i in self._fetch_step(*minibatches(key, self.sizes, batch)):
+            with self._training(i, x, statistics) as (samples, seed):
+                vectors = self.model.gradients(samples, seed)
+            yield from parts_of_row(i, vectors)
 
     def _fetch_step(self, batches: list[Array], key: Key) -> list[int]:
         """Read the minibatches of a step, and return the rows of the agents that have one."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -87,3 +88,12 @@ def layers_of(shapes: dict[str, torch.Size]) -> list[list[tuple[slice, tuple[int
         begin, end = end, end + shape.numel()
         layers.setdefault(name.rpartition(".")[0], []).append((slice(begin, end), tuple(shape)))
     return list(layers.values())
+
+
+def parts_of_row(i: int, tensors: list[Tensor]) -> Iterator[tuple[Any, Array]]:
+    """Take the tensors that make up row i out of their list. Yield the index of each, and its entries as a row."""
+    end = sum(tensor.numel() for tensor in tensors)
+    while tensors:
+        first = end - tensors[-1].numel()
+        yield (slice(i, i + 1), slice(first, end)), tensors.pop().reshape(1, -1).numpy()
+        end = first

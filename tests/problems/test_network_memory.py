@@ -6,6 +6,8 @@ from itertools import accumulate
 import numpy as np
 import pytest
 
+from decentral.estimators.oracle import Oracle, in_parts
+from decentral.estimators.sgd import SGD
 from decentral.networks.array_problem import TorchModule, cross_entropy
 from decentral.random import Key, Purpose
 
@@ -51,3 +53,28 @@ def test_copies_of_the_model(normalized):
     assert copies(problem.judge, x, X, y) < 0.1
     assert problem.loss_sums(x) == problem.evaluate(x)[0]
     assert copies(problem._check) < 1.3
+
+
+@pytest.mark.parametrize("kind", ["vmap", "loop", "training mode"])
+def test_a_gradient_in_parts_has_the_bits_of_a_flat_one(kind):
+    nn = torch.nn
+    middle = {
+        "vmap": [nn.Tanh()],
+        "loop": [nn.Unflatten(1, (4, 100)), nn.Conv1d(4, 4, 1), nn.Flatten()],
+        "training mode": [nn.BatchNorm1d(400), nn.Dropout()],
+    }
+    module = nn.Sequential(nn.Linear(400, 400), *middle[kind], nn.Linear(400, 3))
+    module.unused = nn.Parameter(torch.ones(5))
+    X = np.random.default_rng(0).standard_normal((9, 400), np.float32)
+    problem = TorchModule(X, np.arange(9) % 3, np.array([0, 9]), module, cross_entropy, 0.1, classes=3)
+    flat, parted = (Oracle(problem, SGD(4), np.array([5]), seed=3) for _ in range(2))
+    x = 1.5 * problem.start[None]
+    flat_memory, memory = flat.init(x), parted.init(x)
+    expected = x - flat(flat_memory, x, 2, 1)
+    for part, gradient in in_parts(parted, memory, x, 2, 1):
+        assert gradient.size < x.size
+        x[part] -= gradient
+    np.testing.assert_array_equal(x, expected)
+    assert parted.evaluations == flat.evaluations
+    if memory:
+        np.testing.assert_array_equal(memory.statistics, flat_memory.statistics)

@@ -59,7 +59,7 @@ def test_a_step_tensor_by_tensor_has_the_bits_of_a_flat_one(job, monkeypatch):
     with monkeypatch.context() as patched:
         patched.delattr(TaskProblem, "train")
         in_parts = jobs.run(task, out="parts", **keys)
-    monkeypatch.setattr(TaskProblem, "trains_in_parts", False)
+    monkeypatch.setattr(TaskProblem, "trains_in_parts", lambda *_: False)
     flat = jobs.run(task, out="flat", **keys)
     np.testing.assert_array_equal(in_parts.x, flat.x)
     assert in_parts.row | {"seconds": 0} == flat.row | {"seconds": 0}
