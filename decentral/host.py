@@ -129,6 +129,7 @@ def map_large_arrays(model_bytes: int) -> None:
 
     In the heap, the temporaries of a large model would leave holes that add up to several copies of it.
     """
+    release_freed_memory()  # of the set-up
     if model_bytes < LARGE_MODEL:
         return
     with suppress(AttributeError, OSError, TypeError):  # another C library
@@ -136,7 +137,6 @@ def map_large_arrays(model_bytes: int) -> None:
         libc.mallopt(M_MMAP_MAX, 1 << 16)
         libc.mallopt(M_MMAP_THRESHOLD, min(model_bytes, LARGEST_THRESHOLD))
         libc.mallopt(M_TRIM_THRESHOLD, 2 * LARGEST_THRESHOLD)
-    release_freed_memory()
 
 
 @contextmanager

@@ -82,7 +82,8 @@ class Eden(Compressor):
     def advance_in_pieces(self, blocks: Blocks, u: Array, step: float) -> Iterator[tuple[slice, Array]]:
         """`advance` on the CPU, for one range of columns after the other. Yield each range with its part of û."""
         d = u.shape[1]
-        width = PIECE * kernels.threads
+        # The temporaries have about ten times the width, which should be a fraction of the model.
+        width = (PIECE if d >= 32 * PIECE else max(PIECE // 4, rotated.BLOCK)) * kernels.threads
         for first, end in pairwise([0, *range(width, d - rotated.BLOCK, width), d]):
             columns = slice(first, end)
             estimate = np.empty((len(u), end - first), u.dtype)

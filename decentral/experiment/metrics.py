@@ -452,6 +452,7 @@ def _squared_distances(x: Agents, point: Array) -> float:
     for at in range(0, len(point), width):
         apart = np.subtract(x[:, at : at + width], point[at : at + width], dtype=np.float64)
         total += float(np.vdot(apart, apart))
+        del apart  # The next piece reuses its memory.
     return total
 
 
