@@ -122,10 +122,15 @@ class Key(Struct, eq=False):
         """(rows, count) float64 in [0, 1): words times 2^-32."""
         return self.words(count) * 2.0**-32
 
-    def normal(self, count: int) -> Array:
+    def normal(self, count: int, out: Array | None = None) -> Array:
         """(rows, count) float64, standard normal, by Box and Muller's transform."""
-        u = self.uniform(2 * count)
-        normal: Array = np.sqrt(-2.0 * np.log1p(-u[:, 0::2])) * np.cos(2.0 * np.pi * u[:, 1::2])
+        words = self.words(2 * count)
+        normal: Array = kernels.namespace(words).empty((len(words), count)) if out is None else out
+        width = 1 << 16  # The temporaries take five times the memory of their result.
+        for first in range(0, count, width):
+            u = words[:, 2 * first : 2 * (first + width)] * 2.0**-32
+            radius = np.sqrt(-2.0 * np.log1p(-u[:, 0::2]))
+            normal[:, first : first + width] = radius * np.cos(2.0 * np.pi * u[:, 1::2])
         return normal
 
     def _blocks(self, count: int) -> Array:

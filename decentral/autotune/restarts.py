@@ -129,7 +129,7 @@ class Searches:
         exact, ids = replace(e, dtype="float64"), setup.graph.ids[agents]
         if setup.data is None:
             return without_data(exact, ids, setup.graph.n_agents + len(e.gone))
-        return setup.data.problem(exact, ids, every)
+        return setup.data.problem(exact, ids, every, in_file=len(agents) > setup.hood.n)
 
 
 def candidates(searches: Searches, first: Candidate) -> Iterator[Candidate]:

@@ -291,8 +291,10 @@ def _sketched(losses: Losses, kind: Any, facts: Facts) -> Problem:
     if columns > width:
         draws = (2 * width * Key(0, Purpose.TEST, 4, np.arange(1)).uniform(columns)[0]).astype(np.int32)
         hashing = (1.0 - 2 * (draws % 2), draws // 2 % width, np.arange(columns + 1, dtype=np.int32))
-        wide = replace(wide, X=wide.X @ csr_array(hashing, shape=(columns, width)))
+        sketch = csr_array(hashing, shape=(columns, width))
+        wide = replace(wide, X=sparse.applied(wide.X, lambda rows: rows @ sketch))
         L = wide.constants()[0].max()
+        wide.X.sort_indices()
         wide.X.data *= math.sqrt(max(facts.L - wide.l2, 0.0) / max(L - wide.l2, 1e-300))
     narrow: Problem = replace(wide)
     return narrow

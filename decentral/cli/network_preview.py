@@ -7,7 +7,9 @@ which shows its state and its messages.
 from __future__ import annotations
 
 import resource
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any, ClassVar
 
 import numpy as np
@@ -19,7 +21,7 @@ from decentral.data.sites import is_per_agent
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
 from decentral.estimators.sgd import SGD
-from decentral.experiment import Experiment, tasks
+from decentral.experiment import Experiment, memory, tasks
 from decentral.experiment.assembly import Data, build_graph
 from decentral.graph import Graph, mixing
 from decentral.loop import Setup
@@ -46,8 +48,18 @@ def first_agent(e: Experiment) -> Any:
         losses.try_first_batch()
         tasks.columns(e, losses)
         return losses
-    problem = Data.load(e, agents, graph=graph).problem(e, graph.ids[:1])
+    data = Data.load(e, agents, graph=graph)
+    problem = data.problem(e, graph.ids[:1])
+    if memory.is_in_file(data.dataset):
+        del data
+        _forget_peak()  # It includes the mapped samples of all agents.
     return problem if problem.d * agents > SMALL and e.method()[1].name != "saga" else None
+
+
+def _forget_peak() -> None:
+    """Lower the recorded peak of this process's resident size to the present size."""
+    with suppress(OSError):  # not Linux
+        Path("/proc/self/clear_refs").write_text("5")
 
 
 def plain_memory(problem: Any, estimator: Any) -> float:

@@ -15,12 +15,13 @@ from decentral.algorithms.cohorts import vector_price
 from decentral.cli import network_preview
 from decentral.cli.printing import parameters, title
 from decentral.cli.rank_costs import Footprint, RankCosts, state_bytes
-from decentral.data.sparse import is_sparse
+from decentral.data import lazy
+from decentral.data.sparse import is_sparse, nbytes
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, TransportTable, marks, parse
 from decentral.experiment.assembly import build_graph, build_mixing, describe
 from decentral.experiment.graphs import topologies
-from decentral.experiment.memory import available_memory, takes
+from decentral.experiment.memory import available_memory, is_in_file, private_data, takes
 from decentral.graph.summary import MIXINGS, card, compared
 from decentral.graph.weights import MixingMatrix
 from decentral.logs import byte_text
@@ -36,7 +37,9 @@ MOST = 1000
 """A method that sends nothing in this many rounds is assumed never to send."""
 LIBRARIES = 60e6
 PYTORCH = 230e6
-"""The resident bytes of a rank with NumPy and MPI, and what the CPU build of PyTorch adds."""
+SCIPY = 15e6
+ARROW = 100e6
+"""The resident bytes of a rank with NumPy and MPI, and what PyTorch's CPU build, SciPy and reading Parquet add."""
 STANDARD = {"name": "quadratic", "d": 20, "L": 1.0, "mu": 0.1}
 """The problem on which graphs are compared."""
 
@@ -147,7 +150,7 @@ def _cost_lines(experiment: Experiment, prepared: Setup, cost: RoundCost) -> lis
     ]
 
 
-def _memory_line(experiment: Experiment, prepared: Setup, costs: RankCosts) -> str:
+def _memory_line(experiment: Experiment, prepared: Setup, costs: RankCosts, placement: Array) -> str:
     graph = prepared.graph
     dataset = prepared.data.dataset if prepared.data is not None else None
     sparse = dataset is not None and is_sparse(dataset.X)
@@ -157,7 +160,19 @@ def _memory_line(experiment: Experiment, prepared: Setup, costs: RankCosts) -> s
     other_models = costs.agents + 2  # the starting points, the mean model and its gradient
     parts["temporaries"] = (costs.temporaries() + other_models * costs.footprint.model).max()
     parts["libraries"] = LIBRARIES + (PYTORCH if experiment.problem["name"] == "torch" else 0)
-    return _memory_text(parts)
+    if dataset is None:
+        return _memory_text(parts)
+    rows_by_rank = np.bincount(placement, prepared.problem.sizes)
+    parts["data"] = private_data(experiment, dataset, rows_by_rank.max() / len(dataset.y))
+    if sparse:
+        parts["libraries"] += SCIPY
+    if str(experiment.data.get("path")).endswith((".parquet", ".pq")):
+        parts["libraries"] += ARROW
+    size = nbytes(dataset.X) or dataset.X.size * dataset.X.dtype.itemsize
+    if not is_in_file(dataset) or size <= lazy.SMALL:
+        return _memory_text(parts)
+    shared = f"not counting about {byte_text(size)} of samples in files, which the ranks of a host share"
+    return f"{_memory_text(parts)}\n           {shared}"
 
 
 def _memory_text(parts: Mapping[str, float]) -> str:
@@ -275,7 +290,7 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
     summary = [
         *_plan(experiment, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
         *_cost_lines(experiment, prepared, cost),
-        _memory_line(experiment, prepared, costs),
+        _memory_line(experiment, prepared, costs, placement),
         *costs.lines(experiment, averages_start=True),
         *(f"warning    {text}" for text in warnings),
     ]

@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import lazy
+from decentral.data import lazy, sparse
 from decentral.data.columns import MOST_VALUES, TRUTH, gist
 from decentral.data.nodes import listed
 from decentral.data.table import folded
@@ -201,8 +201,8 @@ def labels(sites: Sequence[Summary], notes: list[str]) -> list[Any]:
 def moments(X: Any, scale: str) -> Summary:
     """Return the statistics that `scaling` needs of a site's training rows. X may be sparse unless `scale` is "standard"."""
     if scale == "maxabs":
-        largest = np.abs(lazy.column_range(X)).max(axis=0) if isinstance(X, lazy.Rows) else abs(X).max(axis=0)
-        return {"largest": largest if isinstance(largest, np.ndarray) else largest.toarray().ravel()}
+        is_sparse = sparse.is_sparse(X)
+        return {"largest": sparse.largest_by_column(X) if is_sparse else np.abs(lazy.column_range(X)).max(axis=0)}
     if scale != "standard":
         return {}
     low, high = lazy.column_range(X)

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from array import array
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
 import numpy as np
 
-from decentral.data import doubts, limits
+from decentral.data import doubts, lazy, limits, scratch
 from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes, listed
+from decentral.data.spool import Lists, Shelf
 from decentral.data.table import Table, as_float, is_number
 from decentral.errors import DataError
 from decentral.state import Array
@@ -23,6 +23,8 @@ MOST_VALUES = 1000
 """A text column with more distinct values than this is encoded only if data.categorical lists it."""
 CHUNK = 1 << 12
 """Cells that are held as strings at a time: few enough for the processor's cache."""
+CELL_BYTES = 64
+"""The typical memory of a cell as a string."""
 MISSING = {"", "na", "n/a", "nan", "null", "?", "<na>", "#n/a", "#nv", "#div/0!", "#value!", "#ref!", "#num!", "#name?"}
 TRUTH = {"false": 0.0, "true": 1.0}
 NUMERIC = re.compile(r"(?!\d+ ?[-–] ?\d+$|\d+(st|nd|rd|th)\b)([-+−–(<>=~'$€£¥\s]*[.,]?\d|[-+]?inf(inity)?$)", re.I)
@@ -72,6 +74,12 @@ class Text:
         place = {value: i for i, value in enumerate(self.values)}
         self.codes = np.array([place.get(cell, -1) for cell in cells], np.int64)[codes]
 
+    @classmethod
+    def of_chunks(cls, chunks: Iterable[tuple[str, ...]]) -> Text:
+        seen: dict[str, int] = {}
+        codes = np.fromiter((seen.setdefault(cell, len(seen)) for chunk in chunks for cell in chunk), np.int64)
+        return cls(list(seen), codes)
+
     def rows(self, marked: list[bool]) -> Array:
         """Return the indices of the rows whose value is marked. `marked` has one flag for each of `values`."""
         return np.flatnonzero(np.array(marked, bool)[self.codes])
@@ -83,7 +91,8 @@ class Text:
 class Columns:
     """The selected columns of a table, with the rows of its test table appended.
 
-    Each column is in `numbers` or `texts`, under its index in the first table.
+    Each column is in `numbers` or `texts`, under its index in the first table. Of a large table, only the column in
+    use is in memory.
 
     Args:
         parts: Each table, with the indices that the selected columns have in it.
@@ -92,9 +101,9 @@ class Columns:
 
     def __init__(self, parts: list[tuple[Table, list[int]]], verbatim: set[int]):
         self.parts, (self.table, chosen) = parts, parts[0]
-        numbers: dict[int, list[Array]] = {column: [] for column in chosen if column not in verbatim}
-        seen: dict[int, dict[str, int]] = {column: {} for column in chosen}
-        codes = {column: array("q") for column in chosen}
+        numeric = [column for column in chosen if column not in verbatim]
+        numbers: Lists[bytes] = Lists()
+        texts: Lists[tuple[str, ...]] = Lists()
         points: dict[int, tuple[int, str]] = {}
         self.padded: dict[int, str] = {}
         """An example cell for each numeric column that has leading zeros."""
@@ -104,18 +113,17 @@ class Columns:
 
         def collect(cells: dict[int, tuple[str, ...]], columns: set[int]) -> None:
             for column in columns:
-                known = seen[column]
-                codes[column].extend([known.setdefault(cell, len(known)) for cell in cells[column]])
+                texts.append(column, cells[column], CELL_BYTES * len(cells[column]))
 
         for part, at, cells in self._chunks():
             lines.append(np.array(at))
             origin.append(np.full(len(at), part, np.int8))
             collect(cells, verbatim)
-            for column in list(numbers):
+            for column in list(numeric):
                 if (found := _floats(cells[column])) is None:
-                    del numbers[column]
+                    numeric.remove(column)
                     continue
-                numbers[column].append(found)
+                numbers.append(column, found.tobytes(), found.nbytes)
                 joined = "\n".join(("", *cells[column], ""))
                 if column not in self.padded and (padded := PADDED.search(joined)):
                     self.padded[column] = padded[1]
@@ -124,14 +132,19 @@ class Columns:
                     points[column] = next((p for p in pointed if not THOUSANDS["."].fullmatch(p[1])), pointed[0])
             count += len(at)
         self.lines, self.origin = np.concatenate(lines), np.concatenate(origin)
-        self.numbers = {column: np.concatenate(numbers.pop(column)) for column in list(numbers)}
+        self.numbers: Shelf[int, Array] = Shelf()
+        for column in numeric:
+            self.numbers[column] = np.frombuffer(b"".join(numbers.read(column)))
         self.points = {c: (self.where(row, c), cell) for c, (row, cell) in points.items() if c in self.numbers}
         """For numeric columns, the location and text of a cell with a point, preferably an unambiguous decimal point."""
-        others = {*chosen} - verbatim - self.numbers.keys()
+        others = {*chosen} - verbatim - {*numeric}
         if others:  # a second pass, so that numbers are never kept as strings
             for _, _, cells in self._chunks():
                 collect(cells, others)
-        self.texts = {c: Text(list(seen[c]), np.array(codes[c])) for c in chosen if c not in self.numbers}
+        self.texts: Shelf[int, Text] = Shelf()
+        for column in chosen:
+            if column not in self.numbers:
+                self.texts[column] = Text.of_chunks(texts.read(column))
 
     def _chunks(self) -> Iterator[tuple[int, tuple[int, ...], dict[int, tuple[str, ...]]]]:
         """Yield chunks of rows as the index of their table, their line numbers, and the cells of each column."""
@@ -145,8 +158,10 @@ class Columns:
     def keep(self, rows: Array) -> None:
         """Keep only these rows."""
         self.lines, self.origin = self.lines[rows], self.origin[rows]
-        self.numbers = {column: values[rows] for column, values in self.numbers.items()}
-        self.texts = {column: Text(text.values, text.codes[rows]) for column, text in self.texts.items()}
+        for column, values in self.numbers.items():
+            self.numbers[column] = values[rows]
+        for column, text in self.texts.items():
+            self.texts[column] = Text(text.values, text.codes[rows])
 
     def where(self, row: int, column: int) -> str:
         other = f" of {self.parts[1][0].path}" if self.origin[row] else ""
@@ -211,7 +226,7 @@ def samples(
 
 def _blank(columns: Columns) -> set[int]:
     """Return the columns that have neither a name nor a value."""
-    return {c for c, text in columns.texts.items() if text.values == [""] and not columns.table.first[c]}
+    return {c for c in columns.texts if not columns.table.first[c] and columns.texts[c].values == [""]}
 
 
 def _parse_numbers(columns: Columns, numeric: list[int], label: int) -> None:
@@ -281,7 +296,9 @@ def _fill(columns: Columns, features: list[int], categorical: set[int]) -> None:
                 f"{table.path}: column {table.name(c)} has no value to fill its cells with: list it in data.drop"
             )
         if c in columns.numbers:
-            columns.numbers[c][rows] = columns.means[c] = float(columns.numbers[c][known].mean())
+            values = columns.numbers[c].copy()
+            values[rows] = columns.means[c] = float(values[known].mean())
+            columns.numbers[c] = values
             filled.append(f"{len(rows)} in column {table.name(c)} with the mean {columns.means[c]:g}")
         else:
             codes = text.codes.copy()
@@ -467,7 +484,9 @@ def _features(
     ]
     advice = "Text columns take one feature per value: leave out large ones with data.drop"
     limits.require(8.0 * count * len(names), f"{table.path}: a dense {count} x {len(names)} array", advice)
-    X, at, encoded = np.zeros((count, len(names))), 0, []
+    X = scratch.zeros((len(names), count), np.float64).T  # Each column is written to one place of a file.
+    at = 0
+    encoded = []
     training = count - int(columns.origin.sum(dtype=np.int64))
     for c, one in zip(features, inputs, strict=True):
         if "values" in one:
@@ -490,4 +509,5 @@ def _features(
         at += len(one["values"]) if "values" in one else 1
     if encoded and not table.is_site:  # the sites report their common encoding together
         table.note(f"text columns are one-hot encoded: {', '.join(encoded)}")
+    X = scratch.loaded(lazy.Rows(count, X.__getitem__))
     return X, tuple(names), tuple(inputs) if any(len(one) > 1 for one in inputs) else ()

@@ -11,7 +11,7 @@ import numpy as np
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from decentral.data import lazy, limits, sparse
+from decentral.data import lazy, limits, scratch, sparse
 from decentral.errors import DataError, unknown
 from decentral.logs import byte_text
 from decentral.random import permutation
@@ -159,7 +159,9 @@ def stored(raw: Raw, wanted: bool | None, needs_dense: str, name: str) -> Raw:
     if wanted and (needs_dense or raw.alphabet):
         raise DataError(f"data.sparse = true, but {needs_dense or 'text'} needs dense samples: leave one of them out")
     if not sparse.is_sparse(raw.X):
-        return replace(raw, X=sparse.canonical(raw.X) / raw.unit, unit=1.0) if wanted else raw
+        if wanted:
+            return replace(raw, X=sparse.joined(rows / raw.unit for rows in sparse.blocks(raw.X)), unit=1.0)
+        return raw
     if wanted is False:
         return replace(raw, X=sparse.dense(raw.X, f"{name} with data.sparse = false"))
     if not needs_dense:
@@ -211,19 +213,26 @@ def prepare(
     count = len(keep)
     last = count + len(shared)
     keep = np.concatenate((keep, shared, held))
-    if len(keep) < len(y) or len(shared) or len(held) > raw.held:
-        raw = replace(raw, X=lazy.taken(raw.X, keep))
+    selects = len(keep) < len(y) or len(shared) > 0 or len(held) > raw.held
+    is_array = isinstance(raw.X, np.ndarray)
+    if selects or scale != "none" or intercept:
+        raw = replace(raw, X=lazy.in_blocks(raw.X))
+    if selects:
+        raw = replace(raw, X=sparse.taken(raw.X, keep))
         y = y[keep]
     owner, group = (a if a is None else a[keep[:count]] for a in (raw.owner, raw.group))
     if len(names) == 2 and not raw.alphabet:
         y = 2.0 * y - 1.0
     features = _features(raw, scale, intercept, count)
     X = features.X
-    for array in (y, owner, group):
-        if array is not None:
+    if is_array and isinstance(X, lazy.Rows):
+        limits.require(X.dtype.itemsize * X.size, "a scaled copy of the samples", "Keep a part of them with data.rows")
+        X = scratch.loaded(X)
+    for array in (X, y, owner, group):
+        if isinstance(array, np.ndarray):
             array.setflags(write=False)
     found = {
-        "X": X if sparse.is_sparse(X) and count == len(y) else lazy.taken(X, slice(count)),  # a sparse slice is a copy
+        "X": X if sparse.is_sparse(X) and count == len(y) else sparse.taken(X, slice(count)),
         "y": y[:count],
         "classes": names,
         "owner": owner,
@@ -234,7 +243,7 @@ def prepare(
     }
     parts = {"public": slice(count, last), "test": slice(last, None)}
     for name, part in parts.items():
-        found[name] = (lazy.for_reuse(lazy.taken(X, part)), y[part]) if len(y[part]) else None
+        found[name] = (lazy.for_reuse(sparse.taken(X, part)), y[part]) if len(y[part]) else None
     return found
 
 
@@ -278,8 +287,6 @@ def _features(raw: Raw, scale: str, intercept: bool, count: int) -> _Features:
     X, shift, size = _scaled(X, scale, count)
     if intercept:
         X = with_ones(X)
-    if isinstance(X, np.ndarray):
-        X.setflags(write=False)
     return _Features(X, unit, shift, size)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import re
 import zipfile
 from collections.abc import Iterator
@@ -375,7 +374,7 @@ def _table(path: Path, frame: frames.Frame | None, names: list[str], header: boo
         limits.require_text(path, 8)
 
     def lines() -> Iterator[str]:
-        return decoding.lines(path, notes) if frame is None else io.StringIO(frame.text, newline=None)
+        return decoding.lines(path, notes) if frame is None else frame.lines()
 
     return Table(path, lines, names, header, notes, frame)
 

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import io
 import zipfile
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
-from decentral.data import limits
+from decentral.data import lazy, limits
 from decentral.data.decoding import opened
+from decentral.data.spool import Shelf, Spool
 from decentral.errors import DataError, install_command, unknown
 
 ENGINES = {"Parquet": "pyarrow", "xlsx": "openpyxl", "xls": "xlrd", "ods": "odfpy"}
 """The package that pandas needs for each format."""
 WORKBOOKS = ("xlsx", "xls", "ods")
+GROUPS = 64
+"""A large Parquet file is read in at most this many groups of columns."""
+CHUNK = 100_000
+"""The cells that pandas converts to text at once. It chooses the format of times anew for each such chunk."""
 
 
 @dataclass(frozen=True)
@@ -24,21 +30,25 @@ class Frame:
     """A table as CSV text, with the metadata of its file. Columns are given by index.
 
     Attributes:
-        text: The cells.
+        pieces: The text, cut between rows.
         index: The columns that hold the index of a pandas frame.
         categories: The columns of a categorical type.
         strings: The columns of a text type.
         choice: A message that names the sheets, if the first of several was read by default.
     """
 
-    text: str = ""
+    pieces: Iterable[str] = ()
     index: frozenset[int] = frozenset()
     categories: frozenset[int] = frozenset()
     strings: frozenset[int] = frozenset()
     choice: str = ""
 
+    def lines(self) -> Iterator[str]:
+        for piece in self.pieces:
+            yield from io.StringIO(piece, newline=None)
 
-def _memory(content: io.BytesIO, kind: str) -> float:
+
+def _memory(content: IO[bytes], kind: str) -> float:
     """Return a lower bound on the bytes needed to read the file, from its metadata."""
     if kind == "Parquet":
         with suppress(ImportError):  # pandas can use fastparquet too
@@ -52,24 +62,27 @@ def _memory(content: io.BytesIO, kind: str) -> float:
 def read(path: Path, kind: str, sheet: str | None) -> Frame:
     """Read a table of a format in ENGINES. The default `sheet` of a workbook is the first that has cells. Raises DataError."""
     with opened(path) as file:
-        content = io.BytesIO(file.read())
+        is_plain = isinstance(file, io.BufferedReader)  # A decompressor seeks slowly.
+        return _read(file if is_plain else io.BytesIO(file.read()), path, kind, sheet)
+
+
+def _read(content: IO[bytes], path: Path, kind: str, sheet: str | None) -> Frame:
     try:
         import pandas
 
         limits.require(_memory(content, kind), f"reading {path}", "Use a file with fewer rows")
         if kind == "Parquet":
-            frame = pandas.read_parquet(content)
-        else:
-            sheets = pandas.read_excel(content, sheet_name=None, header=None, dtype=object, keep_default_na=False)
+            return _parquet(content)
+        sheets = pandas.read_excel(content, sheet_name=None, header=None, dtype=object, keep_default_na=False)
     except ImportError:
         raise DataError(
             f"{path}: the format {kind} is read with pandas and {ENGINES[kind]}, and one of them is missing or too old: "
             f"{install_command('-U', 'pandas', ENGINES[kind])}, or save the table as CSV"
         ) from None
-    return _typed(frame, _categorical(content)) if kind == "Parquet" else _sheet(path, sheets, sheet)
+    return _sheet(path, sheets, sheet)
 
 
-def _categorical(content: io.BytesIO) -> set[str]:
+def _categorical(content: IO[bytes]) -> set[str]:
     """Return the names of the columns that pandas saved as categorical. It does not restore that type for numeric ones."""
     try:
         described = import_module("pyarrow.parquet").read_schema(content).pandas_metadata or {}
@@ -78,16 +91,57 @@ def _categorical(content: io.BytesIO) -> set[str]:
     return {str(column["name"]) for column in described.get("columns", ()) if column["pandas_type"] == "categorical"}
 
 
-def _typed(frame: Any, categorical: set[str]) -> Frame:
-    """Convert a pandas frame, dropping an unnamed index. The columns in `categorical` count as such whatever their dtype."""
+def _column_groups(content: IO[bytes]) -> Iterator[Any]:
+    """Yield frames with consecutive columns, each with the index. pandas needs a whole column to choose its type."""
+    import pandas
+
+    if _memory(content, "Parquet") <= lazy.SMALL:
+        yield pandas.read_parquet(content)
+        return
+    schema = import_module("pyarrow.parquet").read_schema(content)
+    index = (schema.pandas_metadata or {}).get("index_columns", [])
+    names = [name for name in schema.names if name not in index]
+    width = len(names) // GROUPS + 1
+    for first in range(0, max(1, len(names)), width):
+        yield pandas.read_parquet(content, columns=names[first : first + width], use_threads=False)
+
+
+def _csv_pieces(groups: Iterable[Any], columns: int) -> Iterable[str]:
+    """Convert frames that stand side by side, with so many columns in all, to CSV text."""
+    import pandas
+
+    height = 5 * max(1, CHUNK // max(1, columns))
+    tiles: Shelf[tuple[int, int], Any] = Shelf()
+    count = 0
+    for frame in groups:
+        starts = range(0, max(1, len(frame)), height)
+        for first in starts:
+            tiles[count, first] = frame.iloc[first : first + height]
+        count += 1
+    pieces: Spool[str] = Spool()
+    for first in starts:
+        rows = pandas.concat([tiles[group, first] for group in range(count)], axis=1)
+        pieces.append(rows.to_csv(index=False, header=first == 0, lineterminator="\n"))
+    return pieces
+
+
+def _parquet(content: IO[bytes]) -> Frame:
+    """Read a Parquet file, dropping an unnamed index."""
     from pandas.api.types import infer_dtype
 
-    levels = frame.index.nlevels if any(frame.index.names) else 0
-    frame = frame.reset_index() if levels else frame
-    kinds = ["categorical" if str(name) in categorical else infer_dtype(column) for name, column in frame.items()]
-    exact = {name: "float64" for name, dtype in frame.dtypes.items() if dtype.kind == "f"}
+    categorical = _categorical(content)
+    groups: Spool[Any] = Spool()
+    kinds: list[str] = []
+    for number, frame in enumerate(_column_groups(content)):
+        levels = frame.index.nlevels if any(frame.index.names) else 0
+        frame = frame.reset_index(drop=number > 0 or not levels)
+        kinds += ["categorical" if str(name) in categorical else infer_dtype(column) for name, column in frame.items()]
+        types = {name: "float64" for name, dtype in frame.dtypes.items() if dtype.kind == "f"}
+        # Each piece of a categorical column would carry all its categories.
+        types |= {name: "object" for name, dtype in frame.dtypes.items() if dtype.name == "category"}
+        groups.append(frame.astype(types))
     return Frame(
-        frame.astype(exact).to_csv(index=False, lineterminator="\n"),
+        _csv_pieces(groups, len(kinds)),
         index=frozenset(range(levels)),
         categories=frozenset(c for c, kind in enumerate(kinds) if kind == "categorical"),
         strings=frozenset(c for c, kind in enumerate(kinds) if kind == "string"),
@@ -107,4 +161,4 @@ def _sheet(path: Path, sheets: dict[str, Any], chosen: str | None) -> Frame:
         names = ", ".join(f'"{name}"' for name in filled)
         choice = f'Only the first of the sheets {names} is read; to choose another, set data.sheet = "{filled[1]}"'
     text = sheets[chosen or filled[0]].to_csv(index=False, header=False, lineterminator="\n")
-    return Frame(text, choice=choice)
+    return Frame([text], choice=choice)

@@ -67,7 +67,9 @@ class Rows(np.lib.mixins.NDArrayOperatorsMixin):
         return getattr(ufunc, method)(*map(loaded, inputs), **options)
 
     def __array__(self, dtype: Any = None, copy: bool | None = None) -> Array:
-        out = np.empty(self.shape, dtype or self.dtype)
+        return self.read_into(np.empty(self.shape, dtype or self.dtype))
+
+    def read_into(self, out: Array) -> Array:
         first = 0
         for block in blocks(self):
             out[first : first + len(block)] = block
@@ -81,6 +83,14 @@ def of_mapped(X: Array, origin: Origin = Origin.MAPPED) -> Any:
     if X.nbytes <= SMALL or X.ndim != 2 or X.shape[1] == 1 or X.dtype.kind not in "iufb":
         return np.array(X)
     return Rows(len(X), np.asarray(X).__getitem__, origin)
+
+
+def in_blocks(X: Any) -> Any:
+    """Return a large matrix in C order as `Rows`, so that working on it takes no copy of it. Return anything else as it is."""
+    is_matrix = isinstance(X, np.ndarray) and X.ndim == 2 and X.shape[1] > 1
+    if is_matrix and X.flags.c_contiguous and 8 * X.size > SMALL:
+        return Rows(len(X), X.__getitem__, Origin.TEMPORARY)
+    return X
 
 
 def blocks(X: Any) -> Iterator[Array]:
@@ -139,7 +149,7 @@ def for_reuse(X: Any) -> Any:
 def first_not_finite(X: Any) -> tuple[int, int] | None:
     """Return the row and the column of the first NaN or infinity."""
     first = 0
-    for block in blocks(X):
+    for block in blocks(in_blocks(X)):
         if not np.isfinite(block).all():
             row, column = np.argwhere(~np.isfinite(block))[0]
             return first + int(row), int(column)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from decentral.data import limits, sparse
+from decentral.data import limits, sparse, spool
 from decentral.errors import DataError
 from decentral.state import Array
 
@@ -47,9 +47,7 @@ class Entries(NamedTuple):
         rows = len(self.labels)
         what = f"{name}: a dense {rows:,} x {self.features:,} array"
         limits.require(8.0 * rows * self.features, what, "Set data.sparse = true")
-        X = np.zeros((rows, self.features))
-        X[np.repeat(np.arange(rows), np.diff(self.ptr)), self.columns] = self.values
-        return X
+        return sparse.dense_of_arrays(self.values, self.columns, self.ptr, self.features)
 
 
 def read(
@@ -65,7 +63,9 @@ def read(
         features: The minimum number of features.
         from_zero: Whether indices start at 0. Otherwise they start at 1, unless some text has the index 0.
     """
-    values, columns, lengths, labels, rows = array("d"), array("i"), array("q"), array("d"), []
+    values = spool.Vector()
+    columns = spool.Vector()
+    lengths, labels, rows = array("q"), array("d"), []
     width, checked = 0, 1 << 20
     for name, text in texts:
         first, warned = len(labels), False
@@ -88,21 +88,22 @@ def read(
                         f"{name}, line {numbers[row[at]]} repeats index {index[at]:.0f}: the last value counts"
                     )
                 row, index, value = row[last], index[last], value[last]
-            for kept, new in ((values, value), (columns, index), (labels, label)):
-                kept.frombytes(new.astype(kept.typecode).tobytes())
+            values.append(value)
+            columns.append(index.astype(np.int32))
+            labels.frombytes(label.tobytes())
             lengths.frombytes(np.bincount(row, minlength=len(lines)).astype(np.int64).tobytes())
-            if (held := sparse.ENTRY * len(values) + 16 * len(labels)) > checked:
+            if (held := sparse.ENTRY * values.length + 16 * len(labels)) > checked:
                 limits.require(held, f"{name}, up to line {numbers[-1]:,},", "Use a file with fewer rows")
                 checked = held + held // 8
         if len(labels) == first:
             raise DataError(f"{name} is empty")
         rows.append(len(labels) - first)
-    column = np.frombuffer(columns, np.int32)
+    column = columns.array(np.int32)
     first_index = int(not from_zero and column.min(initial=1) > 0)
     column -= first_index
     width = max(int(column.max(initial=0)) + 1, features)
     return Entries(
-        np.frombuffer(values), column, np.append(0, np.cumsum(lengths)), width, np.array(labels), rows, first_index
+        values.array(np.float64), column, np.append(0, np.cumsum(lengths)), width, np.array(labels), rows, first_index
     )
 
 

@@ -40,7 +40,7 @@ def read(path: Path, on_demand: bool = False) -> Raw:
             names.remove("X")
         limits.require(sum(_bytes(arrays.zip, name, path) for name in names), f"the content of {path}")
         if X is None:
-            X = _matrix(path) if is_sparse else arrays["X"]
+            X = _matrix(path, arrays) if is_sparse else arrays["X"]
         owner, group = (arrays[name] if name in arrays else None for name in ("agent", "group"))
         return Raw(X, arrays["y"], owner=owner, group=group, columns=_columns(arrays, X.shape))
 
@@ -91,7 +91,7 @@ def large_member(archive: zipfile.ZipFile, name: str, path: Path) -> Any:
 
 
 def _unpacked(file: IO[bytes], count: int, dtype: np.dtype[Any]) -> Array:
-    entries = scratch.empty((count,), dtype)
+    entries = scratch.zeros((count,), dtype)
     for first in range(0, count, lazy.BLOCK):
         block = entries[first : first + lazy.BLOCK]
         block[:] = np.frombuffer(file.read(block.nbytes), dtype, len(block))
@@ -125,10 +125,22 @@ def _bytes(archive: zipfile.ZipFile, name: str, path: Path) -> float:
     return float(math.prod(shape)) * itemsize
 
 
-def _matrix(path: Path) -> Any:
-    from scipy.sparse import load_npz
+def _vector(archive: zipfile.ZipFile, name: str) -> Array:
+    with archive.open(f"{name}.npy") as file:
+        shape, _, dtype = _header(file)
+        if dtype.kind not in "iufbc":
+            raise ValueError(f"{name} has the type {dtype}, and must hold numbers")
+        return _unpacked(file, math.prod(shape), dtype).reshape(shape)
 
-    X = load_npz(path)
+
+def _matrix(path: Path, arrays: Any) -> Any:
+    from scipy.sparse import csr_array, load_npz
+
+    if arrays["format"].tolist() in (b"csr", "csr") and _bytes(arrays.zip, "data", path) > lazy.SMALL:
+        parts = tuple(_vector(arrays.zip, name) for name in ("data", "indices", "indptr"))
+        X: Any = csr_array(parts, shape=tuple(arrays["shape"]))
+    else:
+        X = load_npz(path)
     limits.require(8.0 * X.shape[0], f"{path}, with {X.shape[0]:,} rows,")
     if hasattr(X, "check_format"):  # SciPy's products trust the indices
         X.check_format(full_check=True)

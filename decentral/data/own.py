@@ -129,7 +129,7 @@ def arrays(data: Any, on_demand: bool = False) -> tuple[Array, Array]:
             raise DataError(
                 f"it returned {type(data).__name__}: return a Dataset with __len__ and __getitem__, or arrays (X, y)"
             )
-        X, y = _read(data, scratch.empty if on_demand else np.empty)
+        X, y = _read(data, scratch.zeros if on_demand else np.empty)
     X = X.reshape(len(X), -1)
     if len(X) != len(y) or X.dtype.kind not in "iufb":
         raise DataError(

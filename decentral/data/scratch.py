@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
+import mmap
 import os
 import shutil
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import IO, Any
 
 import numpy as np
@@ -18,14 +19,19 @@ from decentral.state import Array
 log = logs.Logger(__name__)
 
 
+def require_space(size: int) -> None:
+    """Raise OSError if `size` bytes are more than half of the free space for temporary files."""
+    if 2 * size > shutil.disk_usage(tempfile.gettempdir()).free:
+        raise OSError("too little free space")
+
+
 def new_file(size: int, cleanup: ExitStack) -> IO[bytes]:
     """Return a file of `size` bytes, which `cleanup` removes. Its maps outlive that.
 
     Raises:
         OSError: If it cannot be written, or would take more than half of the free space.
     """
-    if 2 * size > shutil.disk_usage(tempfile.gettempdir()).free:
-        raise OSError("too little free space")
+    require_space(size)
     file = cleanup.enter_context(tempfile.NamedTemporaryFile(prefix="decentral-"))  # noqa: SIM115
     if hasattr(os, "posix_fallocate"):  # Writing through a map to a full disk would kill the process.
         os.posix_fallocate(file.fileno(), 0, size)
@@ -33,8 +39,8 @@ def new_file(size: int, cleanup: ExitStack) -> IO[bytes]:
     return file
 
 
-def empty(shape: tuple[int, ...], dtype: Any) -> Array:
-    """Like `numpy.empty`, but a large array is in a file if there is space for it."""
+def zeros(shape: tuple[int, ...], dtype: Any) -> Array:
+    """Like `numpy.zeros`, but a large array is in a file if there is space for it."""
     size = math.prod(shape) * np.dtype(dtype).itemsize
     if size > lazy.SMALL:
         try:
@@ -42,7 +48,29 @@ def empty(shape: tuple[int, ...], dtype: Any) -> Array:
                 return np.asarray(np.memmap(new_file(size, cleanup), dtype, "r+", shape=shape))
         except OSError as error:
             log.warning(
-                f"{logs.byte_text(size)} of data stay in each rank's memory, because no temporary file can hold them "
+                f"{logs.byte_text(size)} of data stay in memory, because no temporary file can hold them "
                 f"({error}): set TMPDIR to a folder with twice that space"
             )
-    return np.empty(shape, dtype)
+    return np.zeros(shape, dtype)
+
+
+def loaded(X: Any) -> Any:
+    """Like `lazy.loaded`, but into an array of `zeros`."""
+    return X.read_into(zeros(X.shape, X.dtype)) if isinstance(X, lazy.Rows) else X
+
+
+def map_of(array: Any) -> np.memmap[Any, Any] | None:
+    """Return the mapped file of which an array is a view, if there is one."""
+    while isinstance(array, np.ndarray):
+        if isinstance(array, np.memmap) and isinstance(array.base, mmap.mmap):
+            return array
+        array = array.base
+    return None
+
+
+def release_pages(array: Any) -> None:
+    """Take a mapped array out of this process's resident size, which schedulers may limit. It stays readable."""
+    mapped: Any = map_of(array)
+    if mapped is not None and mapped.mode != "c":  # That mode keeps changes in the pages alone.
+        with suppress(OSError):  # They may be locked.
+            mapped.base.madvise(mmap.MADV_DONTNEED)

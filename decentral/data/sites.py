@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 from msgspec.structs import replace
 
-from decentral.data import agreement, doubts, lazy, limits, sparse
+from decentral.data import agreement, doubts, lazy, limits, scratch, sparse
 from decentral.data.agreement import Summary, spelled
 from decentral.data.columns import TRUTH
 from decentral.data.dataset import SCALES, Dataset, Raw, _encode, _held_out, _scaled, divided, stored, with_ones
@@ -146,6 +146,8 @@ def load(
     def stack(held: bool) -> _Rows:
         Xs, ys = zip(*(site.rows(held, as_stored) for site in sites.values()), strict=True)
         X = _finished(sparse.stacked(Xs), scale, shift, size, bool(table.get("intercept")))
+        if isinstance(X, lazy.Rows) and X.origin == lazy.Origin.TEMPORARY:
+            X = scratch.loaded(X)
         return _Rows(X, np.concatenate(ys), np.repeat(own, [*map(len, ys)]))
 
     train = stack(held=False)
@@ -240,7 +242,7 @@ def _is_sparse(files: list[Summary], width: int, wanted: bool | None, needs_dens
 def _finished(X: Any, scale: str, shift: Array | None, size: Array | None, intercept: bool) -> Any:
     """Apply the common scaling, and append a column of ones if `intercept`."""
     if sparse.is_sparse(X):
-        X = sparse.scaled(X, scale, 0)[0] if size is None else sparse.divided(X, size[X.indices])
+        X = sparse.scaled(X, scale, 0)[0] if size is None else sparse.divided_by_column(X, size)
         return sparse.with_ones(X) if intercept else X
     X = _scaled(X, scale, 0)[0] if size is None else lazy.applied(X, lambda rows: (rows - shift) / size)
     return with_ones(X) if intercept else X
@@ -350,7 +352,7 @@ class Site:
                 at += len(place)
             if not np.array_equal(target, np.arange(at)):
                 limits.require(8.0 * len(X) * at, f"{self.path}: {len(X):,} rows with the {at:,} features of all sites")
-                X = np.zeros((len(X), at), X.dtype)
+                X = scratch.zeros((len(X), at), X.dtype)
                 X[:, target] = self.raw.X
         self.raw = stored(replace(self.raw, X=X), is_sparse, needs_dense, self.path)
 
@@ -384,5 +386,5 @@ class Site:
     def rows(self, held: bool = False, as_stored: bool = False) -> tuple[Any, Array]:
         """X and y of the training or test rows. Pixels are divided by their unit, unless `as_stored`."""
         rows = self.held if held else self.train
-        X = lazy.taken(self.raw.X, rows)
+        X = sparse.taken(lazy.in_blocks(self.raw.X), rows)
         return X if as_stored or self.raw.unit == 1 else divided(X, self.raw.unit), self.y[rows]

@@ -1,19 +1,19 @@
 """Samples as a sparse matrix.
 
 Sparse samples are a `scipy.sparse.csr_array` of float64 with sorted indices and no duplicates; see `canonical`. SciPy is imported
-only for sparse data.
+only for sparse data. Large matrices are processed in blocks of rows, and the results are in temporary files.
 """
 
 from __future__ import annotations
 
-import mmap
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import Any
 
 import numpy as np
 
-from decentral.data import lazy, limits
+from decentral.data import lazy, limits, scratch, spool
 from decentral.errors import DataError
 from decentral.state import Array
 
@@ -82,8 +82,11 @@ def canonical(X: Any) -> Sparse:
 def checked(X: Any, name: object) -> Sparse:
     """Return `canonical(X)`. Raise DataError, starting with `name`, if X is too wide or has a non-finite entry."""
     require_width(X.shape[1], name)
+    has_right_types = X.format == "csr" and X.dtype == np.float64 and X.indices.dtype == np.int32
+    if X.format == "csr" and not (has_right_types and X.has_canonical_format):
+        X = applied(X, canonical)
     X = canonical(X)
-    if not np.isfinite(X.data).all():
+    if not np.isfinite([X.data.min(initial=0), X.data.max(initial=0)]).all():
         entry = int(np.argmin(np.isfinite(X.data)))
         row = np.searchsorted(X.indptr, entry, "right") - 1
         raise DataError(
@@ -102,9 +105,74 @@ def dense(X: Sparse, what: str, advice: str = "") -> Array:
     """X as a NumPy array. Raises DataError, which begins with `what`, if that does not fit."""
     rows, features = X.shape
     limits.require(float(rows) * features * X.dtype.itemsize, f"{what}: a dense {rows:,} x {features:,} array", advice)
-    found = np.zeros(X.shape, X.dtype)
-    found[np.repeat(np.arange(rows), np.diff(X.indptr)), X.indices] = X.data  # `toarray` loses the sign of -0.0
+    return dense_of_arrays(X.data, X.indices, X.indptr, features)
+
+
+def dense_of_arrays(values: Array, columns: Array, ptr: Array, features: int) -> Array:
+    """Return the dense matrix of the arrays of CSR. SciPy's `toarray` would lose the sign of -0.0."""
+    found = scratch.zeros((len(ptr) - 1, features), values.dtype)
+    lengths = np.diff(ptr)
+    for rows in _row_ranges(ptr):
+        entries = slice(ptr[rows.start], ptr[rows.stop])
+        found[np.repeat(np.arange(rows.start, rows.stop), lengths[rows]), columns[entries]] = values[entries]
     return found
+
+
+def _row_ranges(ptr: Array) -> list[slice]:
+    """Cut the rows with these offsets into ranges of about `lazy.BLOCK` entries. There is at least one."""
+    count = len(ptr) - 1
+    cuts = np.unique(np.searchsorted(ptr, np.arange(lazy.BLOCK, ptr[-1], lazy.BLOCK)))
+    return [slice(first, end) for first, end in pairwise([0, *cuts[cuts < count].tolist(), count])]
+
+
+def blocks(X: Any) -> Iterator[Sparse]:
+    """Yield consecutive blocks of the rows of a dense or a CSR matrix, as sparse matrices."""
+    if not is_sparse(X):
+        return map(canonical, lazy.blocks(lazy.in_blocks(X)))
+    return (X[rows] for rows in _row_ranges(X.indptr))
+
+
+def joined(parts: Iterable[Sparse]) -> Sparse:
+    """Stack one or more blocks of rows, of which only one is in memory at a time."""
+    from scipy.sparse import csr_array
+
+    values = spool.Vector()
+    columns = spool.Vector()
+    lengths = [np.zeros(1, np.int64)]
+    for part in parts:
+        values.append(part.data)
+        columns.append(part.indices)
+        lengths.append(np.diff(part.indptr))
+    ptr = np.cumsum(np.concatenate(lengths))
+    shape = (len(ptr) - 1, part.shape[1])
+    kind = np.int32 if max(values.length, *shape) < 2**31 else np.int64
+    return csr_array((values.array(part.dtype), columns.array(kind), ptr.astype(kind)), shape=shape)
+
+
+def applied(X: Sparse, function: Callable[[Sparse], Sparse]) -> Sparse:
+    """Return function(X). The function must treat each row by itself."""
+    return function(X) if nbytes(X) <= lazy.SMALL else joined(map(function, blocks(X)))
+
+
+def taken(X: Any, key: Array | slice) -> Any:
+    """Like `lazy.taken`, for dense or sparse samples."""
+    if not is_sparse(X) or nbytes(X) <= lazy.SMALL:
+        return lazy.taken(X, key)
+    index = np.arange(X.shape[0])[key]
+    if len(index) and (np.diff(index) == 1).all():
+        return view(X, index[0], index[-1] + 1)
+    ptr = np.append(0, np.cumsum(np.diff(X.indptr)[index]))
+    return joined(X[index[rows]] for rows in _row_ranges(ptr))
+
+
+def view(X: Sparse, first: int, end: int) -> Sparse:
+    """Return X[first:end] in the memory of X. SciPy's constructor would copy a small view of a large array."""
+    rows = type(X)((end - first, X.shape[1]))
+    entries = slice(X.indptr[first], X.indptr[end])
+    rows.data = X.data[entries]
+    rows.indices = X.indices[entries]
+    rows.indptr = X.indptr[first : end + 1] - X.indptr[first]
+    return rows
 
 
 def nbytes(X: Any) -> int:
@@ -112,12 +180,15 @@ def nbytes(X: Any) -> int:
     return int(X.data.nbytes + X.indices.nbytes + X.indptr.nbytes if is_sparse(X) else X.nbytes)
 
 
+def arrays(X: Any) -> list[Any]:
+    """Return the arrays that hold a dense or sparse matrix, its values first."""
+    return [X.data, X.indices, X.indptr] if is_sparse(X) else [X]
+
+
 def is_mapped(X: Any) -> bool:
-    """Return whether the entries of a dense or sparse matrix are in a mapped file."""
-    memory = X.data if is_sparse(X) else X
-    while isinstance(memory, np.ndarray):
-        memory = memory.base
-    return isinstance(memory, mmap.mmap)
+    """Return whether the entries of a dense or sparse matrix are in a file that is mapped read-only."""
+    mapped = scratch.map_of(arrays(X)[0])
+    return mapped is not None and mapped.mode == "r"
 
 
 def equal(a: Any, b: Any) -> bool:
@@ -135,16 +206,16 @@ def stacked(parts: Sequence[Any]) -> Any:
     """The rows of all parts; sparse if any of them is."""
     if not any(map(is_sparse, parts)):
         return lazy.stacked(parts)
-    from scipy.sparse import vstack
-
-    return canonical(vstack([canonical(part) for part in parts], format="csr"))
+    if len(parts) == 1:
+        return parts[0]
+    return joined(canonical(block) for part in parts for block in blocks(part))
 
 
 def with_ones(X: Sparse) -> Sparse:
     """X with a last column of ones."""
     from scipy.sparse import hstack
 
-    return canonical(hstack([X, canonical(np.ones((X.shape[0], 1)))], format="csr"))
+    return applied(X, lambda rows: canonical(hstack([rows, canonical(np.ones((rows.shape[0], 1)))], format="csr")))
 
 
 def divided(X: Sparse, divisors: Array) -> Sparse:
@@ -152,21 +223,36 @@ def divided(X: Sparse, divisors: Array) -> Sparse:
     return type(X)((X.data / divisors, X.indices, X.indptr), shape=X.shape)
 
 
+def divided_by_column(X: Sparse, divisors: Array) -> Sparse:
+    return applied(X, lambda rows: divided(rows, divisors[rows.indices]))
+
+
+def largest_by_column(X: Sparse) -> Array:
+    """Return the largest magnitude in each column."""
+    largest = np.zeros(X.shape[1])
+    for rows in blocks(X):
+        np.maximum.at(largest, rows.indices, np.abs(rows.data))
+    return largest
+
+
+def _normalized(X: Sparse) -> Sparse:
+    norms = np.sqrt(type(X)((X.data**2, X.indices, X.indptr), shape=X.shape).sum(axis=1))
+    return divided(X, np.repeat(np.where(norms > 0, norms, 1.0), np.diff(X.indptr)))
+
+
 def scaled(X: Sparse, scale: str, count: int) -> tuple[Sparse, Array | None, Array | None]:
     """Scale X with the statistics of its first `count` rows. Return it with `Dataset.shift` and `Dataset.size`."""
     if scale == "none":
         return X, None, None
     if scale == "unit":
-        norms = np.sqrt(type(X)((X.data**2, X.indices, X.indptr), shape=X.shape).sum(axis=1))
-        return divided(X, np.repeat(np.where(norms > 0, norms, 1.0), np.diff(X.indptr))), None, None
+        return applied(X, _normalized), None, None
     if scale != "maxabs":
         raise DataError(
             f'data.scale = "{scale}" centers the columns, so they cannot stay sparse: give "maxabs" or "unit"'
         )
-    size, end = np.zeros(X.shape[1]), X.indptr[count]
-    np.maximum.at(size, X.indices[:end], np.abs(X.data[:end]))
+    size = largest_by_column(view(X, 0, count))
     size[size == 0] = 1.0
-    return divided(X, size[X.indices]), np.zeros(1), size
+    return divided_by_column(X, size), np.zeros(1), size
 
 
 def flattened(parts: dict[str, Any]) -> dict[str, Any]:

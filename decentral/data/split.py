@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.data import lazy
+from decentral.data import lazy, scratch, sparse
 from decentral.data.nodes import Nodes, by_agent
 from decentral.errors import DataError, unknown
 from decentral.random import long_words, permutation
@@ -200,12 +200,18 @@ def summary(dataset: Dataset, owner: Array) -> list[dict[str, Any]]:
 
 
 def partition(
-    dataset: Dataset, owner: Array, own_agents: Sequence[int] | Array, every: int = 1, dtype: str = "float64"
+    dataset: Dataset,
+    owner: Array,
+    own_agents: Sequence[int] | Array,
+    every: int = 1,
+    dtype: str = "float64",
+    in_file: bool = False,
 ) -> tuple[Array, Array, Array]:
     """Copy the rows of `own_agents`, grouped by agent in the given order. Each agent's rows keep their order.
 
     Args:
         every: The stride with which each agent's rows are taken.
+        in_file: Whether a large copy goes into a temporary file.
 
     Returns:
         X, y and the offsets `ptr`. The i-th of `own_agents` has the rows ``ptr[i]:ptr[i + 1]``.
@@ -218,10 +224,11 @@ def partition(
     order, sizes = local_rows[np.argsort(at, kind="stable")], np.bincount(at, minlength=len(own))
     parts = [order[end - size : end : every] for end, size in zip(np.cumsum(sizes), sizes, strict=True)]
     rows = np.concatenate([*parts, np.empty(0, np.int64)])
-    X: Any = dataset.X
-    if isinstance(X, np.ndarray) and X.nbytes > lazy.SMALL:  # Converting in blocks saves a copy of the share.
-        X = lazy.Rows(len(X), X.__getitem__)
-    return numbers(lazy.taken(X, rows), dataset.unit, dtype), dataset.y[rows], np.cumsum([0, *map(len, parts)])
+    X = lazy.in_blocks(dataset.X)  # Converting in blocks saves a copy of the share.
+    X = sparse.taken(X, rows) if in_file else lazy.taken(X, rows)
+    X = lazy.applied(X, lambda block: numbers(block, dataset.unit, dtype))
+    X = scratch.loaded(X) if in_file else lazy.loaded(X)
+    return X, dataset.y[rows], np.cumsum([0, *map(len, parts)])
 
 
 def numbers(X: Array, unit: float, dtype: str) -> Array:

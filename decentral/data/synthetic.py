@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+from decentral.data import scratch
 from decentral.data.dataset import Raw
 from decentral.errors import DataError
 from decentral.random import Key, Purpose
@@ -26,13 +27,14 @@ def synthetic(agents: int, seed: int, features: int = 5, samples: int = 100, shi
     if isinstance(shift, bool) or not isinstance(shift, (int, float)) or not 0 <= shift < np.inf:
         raise DataError(f"data.shift = {shift!r}: give a number of at least 0")
     ids = np.arange(agents, dtype=np.int64)
-    means = shift * Key(seed, Purpose.SYNTHETIC, 0, ids, 0).normal(features)
     w = Key(seed, Purpose.SYNTHETIC, 0, ids[:1], 2).normal(features)[0]
-    X = np.empty((agents, samples, features))
+    X = scratch.zeros((agents, samples, features), np.float64)
     chunk = max(1, AT_ONCE // (samples * features))
     for a in range(0, agents, chunk):
-        noise = Key(seed, Purpose.SYNTHETIC, 0, ids[a : a + chunk], 1).normal(samples * features)
-        np.add(noise.reshape(-1, samples, features), means[a : a + chunk, None, :], out=X[a : a + chunk])
+        means = shift * Key(seed, Purpose.SYNTHETIC, 0, ids[a : a + chunk], 0).normal(features)
+        rows = X[a : a + chunk]
+        Key(seed, Purpose.SYNTHETIC, 0, ids[a : a + chunk], 1).normal(samples * features, rows.reshape(len(rows), -1))
+        rows += means[:, None, :]
     chance = Key(seed, Purpose.SYNTHETIC, 0, ids, 3).uniform(samples).ravel()
     margin = np.einsum("rf,f->r", X.reshape(-1, features), w)
     return Raw(

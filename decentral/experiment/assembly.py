@@ -10,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from decentral import data, logs, problems
-from decentral.data import lazy, sparse
+from decentral.data import lazy, scratch, sparse
 from decentral.data.nodes import BY_NAME, Nodes, listed
 from decentral.data.sites import Shares
 from decentral.errors import ConfigError, DataError
@@ -190,10 +190,12 @@ class Data(Struct, eq=False):
         own |= {name: tuple(own[name]) for name in ("classes", "notes", "columns", "inputs")}
         return cls(data.Dataset(**own), parts["owner"], parts["split"])
 
-    def problem(self, experiment: Experiment, own: Array, every: int = 1) -> Problem:
-        """Build the local losses of the agents `own`, on one in `every` of their samples."""
+    def problem(self, experiment: Experiment, own: Array, every: int = 1, in_file: bool = False) -> Problem:
+        """Build the local losses of the agents `own`, on one in `every` of their samples. See `data.partition`."""
         dataset = replace(self.dataset, y=_targets(self.dataset, experiment))
-        samples = data.partition(dataset, self.owner, own, every, experiment.dtype)
+        samples = data.partition(dataset, self.owner, own, every, experiment.dtype, in_file)
+        for array in sparse.arrays(dataset.X):
+            scratch.release_pages(array)
         found = problems.OwnData(own, experiment.seed, experiment.dtype, *samples, len(dataset.classes))
         problem = problems.build(experiment.problem, found)
         problem.public = self.public(experiment)

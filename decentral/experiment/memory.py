@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from decentral import data, problems
-from decentral.data import sparse
+from decentral.data import lazy, scratch, sparse
 from decentral.data.limits import available_memory
 from decentral.errors import ConfigError
 from decentral.experiment.schema import Experiment
@@ -81,6 +81,20 @@ def _all_rows(e: Experiment, agents: int, dataset: data.Dataset | None) -> float
 
 def _bytes(dataset: data.Dataset) -> float:
     return float(sum(sparse.nbytes(part[0]) for part in ((dataset.X,), dataset.test, dataset.public) if part))
+
+
+def is_in_file(dataset: data.Dataset) -> bool:
+    """Whether the samples are read from a file as needed, and so are no private memory of a rank."""
+    return isinstance(dataset.X, lazy.Rows) or scratch.map_of(sparse.arrays(dataset.X)[0]) is not None
+
+
+def private_data(e: Experiment, dataset: data.Dataset, fraction: float) -> float:
+    """Return the bytes of samples in the private memory of a rank that trains on this fraction of them."""
+    itemsize = 4 if e.dtype == "float32" else 8
+    share = fraction * dataset.X.size * (itemsize + 4 if sparse.is_sparse(dataset.X) else itemsize)
+    if is_in_file(dataset):
+        return share + min(share, 2 * lazy.SMALL)  # with the buffers of the reader
+    return share + _bytes(dataset) * (fraction if isinstance(e.data, SiteTable) else 1)
 
 
 def check(e: Experiment, agents: int, arcs: float, ranks: int, here: int, dataset: data.Dataset | None = None) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.data import sparse
 from decentral.data.sparse import Sparse
 from decentral.problems.base import eigenvalues, samples_of
 from decentral.random import Key, Purpose
@@ -61,7 +62,8 @@ class SparseRows:
 
     def largest_squares(self) -> Array:
         """Return the largest squared norm of each agent's samples, shape (n,)."""
-        return np.array([block.power(2).sum(axis=1).max() for _, block, _ in self.blocks], np.float64)
+        largest = [max(rows.power(2).sum(axis=1).max() for rows in sparse.blocks(own)) for _, own, _ in self.blocks]
+        return np.array(largest, np.float64)
 
     def largest_eigenvalues(self) -> Array:
         """Return the largest eigenvalue of Σ_h a_h a_hᵀ / m_i over each agent's m_i samples a_h, shape (n,)."""

@@ -24,6 +24,9 @@ from decentral.neighborhood import collectives
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 
+SHARED = 1 << 20
+"""The ranks of a host share received arrays of more bytes than this."""
+
 
 def load(e: Experiment, ranks: Ranks, graph: Graph, first_reader: bool) -> Data:
     """Return the data of a run, once rank 0 has checked that its machine has the memory for it. COLLECTIVE."""
@@ -46,6 +49,8 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, first_reader: bool) -> Data:
         for name in list(parts):
             if _is_large(parts[name]):
                 large[name] = parts.pop(name)
+            elif isinstance(parts[name], np.ndarray):
+                parts[name] = parts[name].copy()  # A view, such as a small test set, would keep all samples in memory.
         return parts | {"large": {name: [array.shape, array.dtype.str] for name, array in large.items()}}
 
     parts = ranks.share(read_first)
@@ -73,7 +78,7 @@ def _see_same_files(e: Experiment, ranks: Ranks) -> bool:
 
 
 def _is_large(value: Any) -> bool:
-    return isinstance(value, lazy.Rows) or (isinstance(value, np.ndarray) and value.nbytes > lazy.SMALL)
+    return isinstance(value, lazy.Rows) or (isinstance(value, np.ndarray) and value.nbytes > SHARED)
 
 
 def _on_each_host(source: Any, shape: tuple[int, ...], dtype: str, ranks: Ranks) -> Array:
@@ -117,5 +122,5 @@ def _shared_empty(shape: tuple[int, ...], dtype: str, ranks: Ranks) -> tuple[Arr
                 array = np.memmap(path, dtype, "r", shape=shape)
         ranks.comm.Barrier()
     if array is None:
-        return scratch.empty(shape, dtype), True
+        return scratch.zeros(shape, dtype), True
     return np.asarray(array), is_first

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.data import Dataset, lazy, sparse
+from decentral.data import Dataset, lazy, scratch, sparse
 from decentral.experiment import Experiment, tasks
 from decentral.experiment.assembly import Data, build_graph
 from decentral.loop import Setup
@@ -105,7 +105,8 @@ def _data_digest(dataset: Dataset) -> str:
     for array in arrays:
         if array is not None:
             digest.update(f"{array.shape} {array.dtype}".encode())
-            for part in (array.data, array.indices, array.indptr) if sparse.is_sparse(array) else (array,):
+            for part in sparse.arrays(array):
                 for block in lazy.blocks(part):
                     digest.update(np.ascontiguousarray(block).data)
+                scratch.release_pages(part)
     return digest.hexdigest()

@@ -10,7 +10,7 @@ import pytest
 
 import decentral
 from decentral import data
-from decentral.data import lazy, sparse
+from decentral.data import lazy, scratch, sparse
 from decentral.errors import DecentralError
 from decentral.experiment.assembly import Data
 from decentral.neighborhood.ranks import Ranks
@@ -227,6 +227,7 @@ def test_other_sources_are_in_one_temporary_file_per_host(table, disk, tmp_path,
     has_disk = disk != "none on rank 0" or ranks.rank > 0
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path if has_disk else tmp_path / "absent"))
     monkeypatch.setattr("decentral.experiment.npz.PIECE", 99)
+    monkeypatch.setattr("decentral.runner.common_data.SHARED", 0)
     if disk == "two hosts":
         monkeypatch.setattr(Ranks, "hosts", lambda self: [str(rank % 2) for rank in range(self.size)])
     said = []
@@ -234,9 +235,23 @@ def test_other_sources_are_in_one_temporary_file_per_host(table, disk, tmp_path,
     setup.close()
     found = setup.data.dataset
     assert all(map(sparse.equal, (found.X, found.y, *found.test), (expected.X, expected.y, *expected.test)))
-    assert sparse.is_mapped(found.X) == sparse.is_mapped(found.test[0]) == has_disk
+    for X in (found.X, found.test[0]):
+        assert (scratch.map_of(sparse.arrays(X)[0]) is not None) == has_disk
     assert ("set TMPDIR" in str(said)) != has_disk
     assert not list(tmp_path.glob("decentral-*"))
     if has_disk and Path("/proc/self/maps").exists():
         is_owner = {"shared": ranks.rank == 0, "two hosts": ranks.rank < 2, "none on rank 0": True}[disk]
         assert (f"{tmp_path}/decentral-" in Path("/proc/self/maps").read_text()) == is_owner
+
+
+@pytest.mark.mpi
+def test_a_small_test_set_does_not_keep_all_samples_on_rank_zero(monkeypatch):
+    monkeypatch.setattr(lazy, "SMALL", 1 << 30)
+    table = {"name": "synthetic", "samples": 2000, "features": 100, "test": 3}
+    decentral.setup(experiment(table | {"samples": 9})).close()  # imports what a set-up needs
+    tracemalloc.start()
+    setup = decentral.setup(experiment(table))
+    held = tracemalloc.get_traced_memory()[0]
+    tracemalloc.stop()
+    setup.close()
+    assert held < setup.data.dataset.X.nbytes

@@ -156,10 +156,11 @@ def test_parquet_and_xlsx_go_through_pandas(tmp_path: Path, monkeypatch: pytest.
         for name in ("xl/workbook.xml", "[Content_Types].xml"):
             book.writestr(name, "")
     contents = {"pyarrow": b"PAR1\0\0\0\0PAR1", "openpyxl": (tmp_path / "book").read_bytes()}
-    for engine in ("pyarrow", "pyarrow.parquet", "fastparquet", "openpyxl"):
-        monkeypatch.setitem(sys.modules, engine, None)
+    monkeypatch.setitem(sys.modules, "pyarrow.parquet", None)
     for engine, content in contents.items():
-        with pytest.raises(DataError, match=f"install .*-U pandas {engine}"):
+        with monkeypatch.context() as missing, pytest.raises(DataError, match=f"install .*-U pandas {engine}"):
+            for package in ("pyarrow", "fastparquet", "openpyxl"):
+                missing.setitem(sys.modules, package, None)
             read(tmp_path, content)
     frame = pandas.DataFrame({"a": [1.5, 2.0], "b": [True, False], "label": ["x;1", "y;2"]})
     sheet = pandas.DataFrame([["Survey", "", ""], [*frame.columns], *frame.to_numpy()])
