@@ -16,9 +16,12 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pandas as pd
 from PIL import Image
+from scipy.sparse import csr_array
 
 import decentral
+from decentral.data import npz, sparse
 from decentral.host import keep_freed_memory
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner import Silent
@@ -35,6 +38,13 @@ SOURCES: dict[str, dict[str, Any]] = {
     "a Dataset": {"name": f"{THIS}:Items"},
     "images": {"path": "images", "size": SIDE},
     "a table": {"path": "table.csv"},
+    "a table with empty cells": {"path": "gaps.csv", "missing": "fill", "scale": "standard"},
+    "a table per agent": {"path": "site{agent}.csv", "scale": "standard"},
+    "Parquet": {"path": "table.parquet"},
+    "sparse LibSVM text": {"path": "sparse.svm", "sparse": True, "scale": "maxabs"},
+    "sparse .npz": {"path": "sparse.npz"},
+    "synthetic": {"name": "synthetic", "features": FEATURES},
+    "fashion-mnist": {"name": "fashion-mnist", "scale": "standard"},
 }
 
 
@@ -59,11 +69,35 @@ def write_sources(rows: int) -> None:
     np.savez_compressed("compressed.npz", X=X, y=y)
     for agent in range(4):
         np.savez(f"site{agent}.npz", X=X[agent::4], y=y[agent::4])
-    header = ",".join([*(f"x{i}" for i in range(FEATURES)), "label"])
-    np.savetxt("table.csv", np.column_stack((pixels, y)), "%d", ",", header=header, comments="")
+    write_tables(pixels, y)
+    write_sparse(csr_array(X), y)
     for i, picture in enumerate(pixels.reshape(-1, SIDE, SIDE, 3)):
         Path(f"images/{y[i]}").mkdir(parents=True, exist_ok=True)
         Image.fromarray(picture).save(f"images/{y[i]}/{i}.bmp")
+
+
+def write_tables(pixels: Any, y: Any) -> None:
+    frame = pd.DataFrame(pixels).add_prefix("x").assign(label=y)
+    frame.to_parquet("table.parquet")
+    header, *lines = frame.to_csv(index=False).splitlines()
+    tables = {f"site{agent}": lines[agent::4] for agent in range(4)}
+    tables["table"] = lines
+    tables["gaps"] = ["," * FEATURES + "0", *lines[1:]]
+    for name, rows in tables.items():
+        Path(f"{name}.csv").write_text("\n".join([header, *rows]))
+
+
+def write_sparse(X: Any, y: Any) -> None:
+    np.savez("sparse.npz", y=y, **npz.arrays_of(X))  # type: ignore[arg-type]
+    with Path("sparse.svm").open("w") as file:
+        for label, columns in zip(y, np.split(X.indices, X.indptr[1:-1]), strict=True):
+            print(label, " ".join(f"{column}:1" for column in columns.tolist()), file=file)
+
+
+def data_table(source: str) -> dict[str, Any]:
+    rows = len(np.load("y.npy"))
+    sizes = {"synthetic": {"samples": rows // 4}, "fashion-mnist": {"rows": 3 * rows // 4}}
+    return SOURCES[source] | sizes.get(source, {})
 
 
 def private_bytes() -> int:
@@ -71,7 +105,7 @@ def private_bytes() -> int:
 
 
 def on_rank(source: str) -> None:
-    """Train softmax regression with the default search for step sizes, and write the peaks and the final memory."""
+    """Train softmax regression with the default search for step sizes, and write a row of data.csv."""
     peak = 0
 
     def watch() -> None:
@@ -84,11 +118,19 @@ def on_rank(source: str) -> None:
     keep_freed_memory()  # as `decentral run` does
     keys = {"graph": "ring:4", "problem": "softmax", "algorithm": "lt-admm-cc", "rounds": 2}
     other = {"record": {"metrics": ["grad_norm_sq"]}, "transport": {"timeout": 600}}
-    decentral.run(decentral.parse({**keys, **other, "data": SOURCES[source]}), watch=Silent())
+    e = decentral.parse({**keys, **other, "data": data_table(source)})
+    decentral.run(e, watch=Silent())
     ranks = Ranks.start()
     peaks = ranks.all_gather(peak)
     if ranks.rank == 0:
-        Path("result.txt").write_text(f"{max(peaks[1:])} {peaks[0]} {private_bytes()}")
+        Path("result.txt").write_text(f"{share_bytes(source)} {max(peaks[1:])} {peaks[0]} {private_bytes()}")
+
+
+def share_bytes(source: str) -> int:
+    if source == "fashion-mnist":
+        return int(8 * 28**2 * data_table(source)["rows"] // 4)
+    X = np.load("X.npy", mmap_mode="r")
+    return int(sparse.ENTRY * np.count_nonzero(X) if source.startswith("sparse") else X.nbytes) // 4
 
 
 def main() -> None:
@@ -98,7 +140,7 @@ def main() -> None:
             write_sources(rows)
             for source in SOURCES:
                 subprocess.run([sys.executable, "-m", "decentral", "launch", "-n", "4", THIS, source], check=True)
-                table.append([source, 8 * FEATURES * rows // 4, *Path("result.txt").read_text().split()])
+                table.append([source, *Path("result.txt").read_text().split()])
                 print(*table[-1], sep=", ", flush=True)
     with THIS.with_name("data.csv").open("w") as file:
         csv.writer(file, lineterminator="\n").writerows(table)
