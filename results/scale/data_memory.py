@@ -1,6 +1,6 @@
 """Measure the private memory of four ranks for each kind of data at two sizes, and write data.csv. It needs Linux."""
 
-# It takes 6 minutes on two cores.
+# It takes 15 minutes on two cores.
 from __future__ import annotations
 
 import csv
