@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
@@ -75,7 +75,7 @@ class Text:
         self.codes = np.array([place.get(cell, -1) for cell in cells], np.int64)[codes]
 
     @classmethod
-    def of_chunks(cls, chunks: Iterable[tuple[str, ...]]) -> Text:
+    def of_chunks(cls, chunks: Iterable[Sequence[str]]) -> Text:
         seen: dict[str, int] = {}
         codes = np.fromiter((seen.setdefault(cell, len(seen)) for chunk in chunks for cell in chunk), np.int64)
         return cls(list(seen), codes)
@@ -86,6 +86,18 @@ class Text:
 
     def cell(self, row: int) -> str:
         return self.values[self.codes[row]]
+
+
+class Texts(Shelf[int, Any]):
+    """A shelf of text columns."""
+
+    def __setitem__(self, column: int, text: Text) -> None:
+        super().__setitem__(column, [text.values, text.codes])
+
+    def __getitem__(self, column: int) -> Text:
+        text = Text.__new__(Text)  # The values are normalized and sorted already.
+        text.values, text.codes = super().__getitem__(column)
+        return text
 
 
 class Columns:
@@ -103,7 +115,7 @@ class Columns:
         self.parts, (self.table, chosen) = parts, parts[0]
         numeric = [column for column in chosen if column not in verbatim]
         numbers: Lists[bytes] = Lists()
-        texts: Lists[tuple[str, ...]] = Lists()
+        texts: Lists[Sequence[str]] = Lists()
         points: dict[int, tuple[int, str]] = {}
         self.padded: dict[int, str] = {}
         """An example cell for each numeric column that has leading zeros."""
@@ -141,7 +153,7 @@ class Columns:
         if others:  # a second pass, so that numbers are never kept as strings
             for _, _, cells in self._chunks():
                 collect(cells, others)
-        self.texts: Shelf[int, Text] = Shelf()
+        self.texts = Texts()
         for column in chosen:
             if column not in self.numbers:
                 self.texts[column] = Text.of_chunks(texts.read(column))
@@ -296,7 +308,7 @@ def _fill(columns: Columns, features: list[int], categorical: set[int]) -> None:
                 f"{table.path}: column {table.name(c)} has no value to fill its cells with: list it in data.drop"
             )
         if c in columns.numbers:
-            values = columns.numbers[c].copy()
+            values = columns.numbers[c]
             values[rows] = columns.means[c] = float(values[known].mean())
             columns.numbers[c] = values
             filled.append(f"{len(rows)} in column {table.name(c)} with the mean {columns.means[c]:g}")

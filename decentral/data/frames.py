@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import sys
 import zipfile
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -13,7 +14,7 @@ from typing import IO, Any
 
 from decentral.data import lazy, limits
 from decentral.data.decoding import opened
-from decentral.data.spool import Shelf, Spool
+from decentral.data.spool import Lists, Spool
 from decentral.errors import DataError, install_command, unknown
 
 ENGINES = {"Parquet": "pyarrow", "xlsx": "openpyxl", "xls": "xlrd", "ods": "odfpy"}
@@ -91,38 +92,44 @@ def _categorical(content: IO[bytes]) -> set[str]:
     return {str(column["name"]) for column in described.get("columns", ()) if column["pandas_type"] == "categorical"}
 
 
-def _column_groups(content: IO[bytes]) -> Iterator[Any]:
-    """Yield frames with consecutive columns, each with the index. pandas needs a whole column to choose its type."""
+def _column_groups(content: IO[bytes]) -> Iterator[tuple[Any, int]]:
+    """Yield frames with consecutive columns, each with the index, and the number of all columns.
+
+    pandas needs a whole column to choose its type.
+    """
     import pandas
 
     if _memory(content, "Parquet") <= lazy.SMALL:
-        yield pandas.read_parquet(content)
+        frame = pandas.read_parquet(content)
+        yield frame, frame.shape[1]
         return
     schema = import_module("pyarrow.parquet").read_schema(content)
     index = (schema.pandas_metadata or {}).get("index_columns", [])
     names = [name for name in schema.names if name not in index]
     width = len(names) // GROUPS + 1
     for first in range(0, max(1, len(names)), width):
-        yield pandas.read_parquet(content, columns=names[first : first + width], use_threads=False)
+        yield pandas.read_parquet(content, columns=names[first : first + width], use_threads=False), len(names)
 
 
-def _csv_pieces(groups: Iterable[Any], columns: int) -> Iterable[str]:
-    """Convert frames that stand side by side, with so many columns in all, to CSV text."""
-    import pandas
+class _Records(io.StringIO):
+    """Collects the records that a CSV writer writes one by one, without their line ends."""
 
-    height = 5 * max(1, CHUNK // max(1, columns))
-    tiles: Shelf[tuple[int, int], Any] = Shelf()
-    count = 0
-    for frame in groups:
-        starts = range(0, max(1, len(frame)), height)
-        for first in starts:
-            tiles[count, first] = frame.iloc[first : first + height]
-        count += 1
-    pieces: Spool[str] = Spool()
-    for first in starts:
-        rows = pandas.concat([tiles[group, first] for group in range(count)], axis=1)
-        pieces.append(rows.to_csv(index=False, header=first == 0, lineterminator="\n"))
-    return pieces
+    def __init__(self) -> None:
+        super().__init__()
+        self.rows: list[str] = []
+
+    def write(self, record: str, /) -> int:
+        is_empty_cell = record == '""\n'
+        self.rows.append("" if is_empty_cell else record.removesuffix("\n"))
+        return len(record)
+
+
+def _csv_tiles(frame: Any, height: int) -> list[list[str]]:
+    """Return the records of a frame as CSV text, in lists of this length."""
+    exact = {name: "float64" for name, dtype in frame.dtypes.items() if dtype.kind == "f"}
+    records = _Records()
+    frame.astype(exact).to_csv(records, index=False, lineterminator="\n", chunksize=height)
+    return [records.rows[first : first + height] for first in range(0, len(records.rows), height)]
 
 
 def _parquet(content: IO[bytes]) -> Frame:
@@ -130,18 +137,21 @@ def _parquet(content: IO[bytes]) -> Frame:
     from pandas.api.types import infer_dtype
 
     categorical = _categorical(content)
-    groups: Spool[Any] = Spool()
+    bands: Lists[list[str]] = Lists()  # for each range of rows, the tile of each group of columns
     kinds: list[str] = []
-    for number, frame in enumerate(_column_groups(content)):
+    for number, (frame, columns) in enumerate(_column_groups(content)):
         levels = frame.index.nlevels if any(frame.index.names) else 0
         frame = frame.reset_index(drop=number > 0 or not levels)
         kinds += ["categorical" if str(name) in categorical else infer_dtype(column) for name, column in frame.items()]
-        types = {name: "float64" for name, dtype in frame.dtypes.items() if dtype.kind == "f"}
-        # Each piece of a categorical column would carry all its categories.
-        types |= {name: "object" for name, dtype in frame.dtypes.items() if dtype.name == "category"}
-        groups.append(frame.astype(types))
+        tiles = _csv_tiles(frame, max(1, CHUNK // max(1, levels + columns)))
+        for band, tile in enumerate(tiles):
+            bands.append(band, tile, sum(map(sys.getsizeof, tile)))
+    pieces: Spool[str] = Spool()
+    for band in range(len(tiles)):
+        rows = zip(*bands.read(band), strict=True)
+        pieces.append("".join(",".join(row) + "\n" for row in rows))
     return Frame(
-        _csv_pieces(groups, len(kinds)),
+        pieces,
         index=frozenset(range(levels)),
         categories=frozenset(c for c, kind in enumerate(kinds) if kind == "categorical"),
         strings=frozenset(c for c, kind in enumerate(kinds) if kind == "string"),

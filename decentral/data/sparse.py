@@ -121,7 +121,8 @@ def dense_of_arrays(values: Array, columns: Array, ptr: Array, features: int) ->
 def _row_ranges(ptr: Array) -> list[slice]:
     """Cut the rows with these offsets into ranges of about `lazy.BLOCK` entries. There is at least one."""
     count = len(ptr) - 1
-    cuts = np.unique(np.searchsorted(ptr, np.arange(lazy.BLOCK, ptr[-1], lazy.BLOCK)))
+    step = max(1, lazy.BLOCK)
+    cuts = np.unique(np.searchsorted(ptr, np.arange(step, ptr[-1], step)))
     return [slice(first, end) for first, end in pairwise([0, *cuts[cuts < count].tolist(), count])]
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
-import pickle
 import weakref
 from array import array
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, MutableMapping
 from tempfile import TemporaryFile
 from typing import IO, Any, Generic, TypeVar
+
+import numpy as np
+from msgspec import msgpack
 
 from decentral.data import lazy, scratch
 from decentral.state import Array
@@ -18,8 +20,17 @@ K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
 
+def _packed(vector: Array) -> msgpack.Ext:
+    return msgpack.Ext(0, msgpack.encode((vector.dtype.str, vector.tobytes())))
+
+
+def _unpacked(_code: int, content: memoryview) -> Array:
+    dtype, entries = msgpack.decode(content)
+    return np.frombuffer(entries, dtype).copy()
+
+
 class Spool(Generic[V]):
-    """A list of pickled values. Those that the file cannot take stay in memory. The file ends with the spool."""
+    """A list of plain data and vectors. Values that the file cannot take stay in memory. The file ends with the spool."""
 
     def __init__(self) -> None:
         self._offsets = array("q", [0])
@@ -29,7 +40,7 @@ class Spool(Generic[V]):
     def append(self, value: V) -> int:
         """Store a value, and return its index."""
         index = len(self._offsets) - 1
-        content = pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
+        content = msgpack.encode(value, enc_hook=_packed)
         first = self._offsets[index]
         end = first + len(content)
         if end <= lazy.SMALL or not self._try_writing(content, first):
@@ -53,7 +64,7 @@ class Spool(Generic[V]):
             assert self._file is not None
             first, end = self._offsets[index : index + 2]
             content = os.pread(self._file.fileno(), end - first, first)
-        value: V = pickle.loads(content)
+        value: V = msgpack.decode(content, ext_hook=_unpacked)
         return value
 
     def __iter__(self) -> Iterator[V]:
@@ -65,14 +76,15 @@ class Shelf(MutableMapping[K, V]):
     """A dictionary whose lookups return copies, so a changed value must be stored again."""
 
     def __init__(self) -> None:
-        self._spool: Spool[V] = Spool()
+        self._spool: Spool[Any] = Spool()
         self._indices: dict[K, int] = {}
 
     def __setitem__(self, key: K, value: V) -> None:
         self._indices[key] = self._spool.append(value)
 
     def __getitem__(self, key: K) -> V:
-        return self._spool[self._indices[key]]
+        value: V = self._spool[self._indices[key]]
+        return value
 
     def __delitem__(self, key: K) -> None:
         del self._indices[key]
