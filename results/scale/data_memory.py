@@ -1,6 +1,7 @@
 """Measure the private memory of four ranks for each kind of data at two sizes, and write data.csv. It needs Linux."""
 
 # It takes 15 minutes on two cores.
+# It needs an idle machine, or the sampling may miss a short peak.
 from __future__ import annotations
 
 import csv
