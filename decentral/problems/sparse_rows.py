@@ -31,16 +31,13 @@ class SparseRows:
     @cached_property
     def blocks(self) -> list[tuple[slice, Sparse, Any]]:
         """For each agent, the slice of its rows, their matrix, and its transpose. All share the memory of X."""
-        from scipy.sparse import csc_array, csr_array
+        from scipy.sparse import csc_array
 
-        X, blocks = self.X, []
+        blocks = []
         for a, b in pairwise(self.ptr.tolist()):
-            # The constructors would copy a small view of a large array.
-            block, transpose = csr_array((b - a, X.shape[1])), csr_array((b - a, X.shape[1])).T
-            assert isinstance(transpose, csc_array)
-            entries, indptr = slice(X.indptr[a], X.indptr[b]), X.indptr[a : b + 1] - X.indptr[a]
-            for matrix in (block, transpose):
-                matrix.data, matrix.indices, matrix.indptr = X.data[entries], X.indices[entries], indptr
+            block = sparse.view(self.X, a, b)
+            transpose = csc_array(block.shape[::-1])  # `block.T` would copy a small view of a large array.
+            transpose.data, transpose.indices, transpose.indptr = sparse.arrays(block)
             blocks.append((slice(a, b), block, transpose))
         return blocks
 
