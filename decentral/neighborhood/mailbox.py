@@ -154,13 +154,16 @@ class Mailbox:
             return bool(self._sends.get(name))
 
     def move_in_background(self, wanted: bool) -> None:
-        """Choose whether the background thread calls `advance`."""
+        """Choose whether the background thread calls `advance` even when no fragment waits to be posted."""
         self._background = wanted
         if wanted:
             progress.serve(self)
 
     def advance(self) -> bool:
-        """Let MPI make progress, deliver complete messages, and return the value last given to `move_in_background`."""
+        """Let MPI make progress, deliver complete messages, and return whether the background thread must call this again.
+
+        It must while fragments wait to be posted, even if none has completed, and after `move_in_background(True)`.
+        """
         with self._lock:
             if SURVIVES:
                 self._note_deaths()
@@ -170,7 +173,8 @@ class Mailbox:
                     self._complete(name)
                 except MPI.Exception as error:
                     self._fail(name, error)
-        return self._background
+            has_unposted = bool(self._to_send or self._to_receive)
+        return has_unposted or self._background
 
     def _probe(self) -> None:
         """Start non-blocking receives for incoming headers.

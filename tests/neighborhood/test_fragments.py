@@ -111,6 +111,55 @@ def test_a_mailbox_follows_the_sender_and_passes_a_rank_that_does_not_receive(co
         assert comm.receives == PARTS + 1
 
 
+class Polls:
+    """This stand-in for the background thread polls only when the test says so, and drops a mailbox by the same rule."""
+
+    def __init__(self):
+        self.served = set()
+
+    def serve(self, box):
+        self.served.add(box)
+
+    def poll(self):
+        for box in list(self.served):
+            self.served.remove(box)
+            if box.advance():
+                self.serve(box)
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("late", [0, 1], ids=["late-sender", "late-receiver"])
+def test_a_mailbox_stays_in_the_background_until_all_fragments_are_posted(late, comm, monkeypatch):
+    """Rank 0 sends to rank 1. One of them is late, so that the polls of the other complete no fragment."""
+    from decentral.neighborhood import channel, mailbox
+
+    polls = Polls()
+    monkeypatch.setattr(mailbox, "progress", polls)
+    monkeypatch.setattr(channel, "FRAGMENT", 100_000)  # too long for MPI to complete a send without the receiver
+    use_tcp(monkeypatch, True)
+    payload = np.random.default_rng(0).integers(0, 256, 3 * POSTED * channel.FRAGMENT, np.uint8)
+    box = mailbox.Mailbox(comm, list(range(comm.size)))
+    if comm.rank == 0:
+        box.send(1, ("long",), payload)
+    while comm.rank == 1 and late == 0 and not polls.served:
+        box.advance()  # until the header is here
+    is_served = True
+    if comm.rank == 1 - late:
+        for _ in range(3 * POSTED):
+            polls.poll()
+        is_served = box in polls.served
+    all_are_served = all(comm.allgather(is_served))
+
+    while box.is_sending(1) or (comm.rank == 1 and box.peek(0, ("long",)) is None):
+        box.advance()
+    comm.Barrier()
+    polls.poll()
+    assert all_are_served
+    assert not polls.served
+    if comm.rank == 1:
+        assert np.array_equal(box.take(0, ("long",)), payload)
+
+
 @pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun")
 @pytest.mark.parametrize("transports", ["self", "self,tcp"])
 def test_tcp_is_recognized(transports):
