@@ -538,12 +538,14 @@ COMPANIONS = (
     {"problem.model": "mlp"},
     {"problem.name": "consensus"},
     {"problem.name": "torch", "problem.model": "mlp"},
+    {"problem.task": "own.py:task"},
 )
 DATA = {
     "classes": [-1, 1], "rows": 50, "scale": "none", "intercept": True, "test": 0.25, "public": 10, "fallback": "iris",
     "features": 3, "samples": 50, "shift": 0.5, "block": 8, "params": {},
     "path": "x.csv", "label": "y", "group": "g", "drop": ["x"], "missing": "drop", "regression": True, "size": 8,
     "categorical": ["x"], "header": True, "sparse": False, "sheet": "x", "reader": "0.2.0",
+    "labels": "y.npy", "test_labels": "y.npy",
 }  # fmt: skip
 
 
@@ -594,6 +596,13 @@ def field_items(context, table, cls):
             yield from key_items(context, key, hint, default)
 
 
+def task_metric_items():
+    task = {"problem.task": "own.py:task"}
+    for metric in ("test", "test_agents", "test_worst", "test_loss", "test_perplexity", "test_error_worst"):
+        yield line({**task, "record.metrics": [metric]})
+    yield line({**task, "target.test_loss": 0.5})
+
+
 def config_items():
     import topologies
     from decentral import algorithms, compressors, data, estimators, problems
@@ -616,6 +625,7 @@ def config_items():
     )
     for metric in METRICS:
         yield from (line({"record.metrics": [metric]}), line({f"target.{metric}": 0.5}))
+    yield from task_metric_items()
 
     lead = {"algorithm.name": "lead"}
     yield from (line({**lead, "algorithm.compressor": "quantize:4"}), line({**lead, "algorithm.estimator": "saga"}))

@@ -29,7 +29,7 @@ ROOT = HERE.parents[1]
 # Each list has what its commit adds to the earlier ones.
 LISTS = {
     commit: (HERE / f"interface-{commit}.txt").read_text(encoding="utf-8").splitlines()
-    for commit in ("ff8da3e", "793cd3e", "054a11c", "8c025a1")
+    for commit in ("ff8da3e", "793cd3e", "054a11c", "8c025a1", "0359691")
 }
 FRAMEWORKS = {"accelerate": "accelerate", "lightning": "pytorch_lightning", "transformers": "transformers"}
 UNAVAILABLE = tuple(f"decentral.integrations.{name}" for name, package in FRAMEWORKS.items() if not find_spec(package))
@@ -70,6 +70,11 @@ MUTATIONS = [
     ("command launch --dry-run --ranks 1 check", "--ranks 1 ", ""),
     ('config data.name="file"; data.header=true', "header", "heading"),
     ("config network.loss=0.0", "loss", "leak"),
+    ("module decentral.runner.final", "final", "last"),
+    ("name decentral.experiment:tasks", "tasks", "chores"),
+    ("call decentral:export (run, path=, *, agent=)", "agent", "node"),
+    ("attribute decentral.torch:Task.collate_fn", "collate_fn", "collate"),
+    ("command export FOLDER --agent AGENT", "--agent", "--node"),
 ]
 
 
@@ -94,7 +99,8 @@ def test_every_released_item_works(broken):
 
 def test_every_released_module_can_be_imported(broken):
     modules = [item for item in RELEASED if item.startswith("module ")]
-    assert {"module decentral.torch.rows", "module decentral.torch.states"} <= set(modules)
+    for module in ("torch.rows", "torch.states", "experiment.checkpoint", "runner.final"):
+        assert f"module decentral.{module}" in modules
     assert [item for item in modules if item in broken] == []
 
 
