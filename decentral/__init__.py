@@ -33,7 +33,7 @@ _MODULES = {
     "runner": ("Outcome", "run"),
     "runner.model_export": ("export",),
     "runner.prediction": ("predict",),
-    "runner.prepare": ("setup",),
+    "preparation.prepare": ("setup",),
     "study.tuning": ("tune",),
     "testing": ("check_algorithm", "check_compressor", "check_problem", "check_properties"),
 }
@@ -46,11 +46,11 @@ if TYPE_CHECKING:
     from decentral.experiment.notebook import configure
     from decentral.graph import Graph, mixing
     from decentral.loop import Setup, rounds
+    from decentral.preparation.prepare import setup
     from decentral.report.tidy import results
     from decentral.runner import Outcome, run
     from decentral.runner.model_export import export
     from decentral.runner.prediction import predict
-    from decentral.runner.prepare import setup
     from decentral.study.tuning import tune
     from decentral.testing import check_algorithm, check_compressor, check_problem, check_properties
 else:

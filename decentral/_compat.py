@@ -13,7 +13,7 @@ from typing import Any
 MOVED = {
     "allocation": "host",
     "arguments": "cli.arguments",
-    "assembly": "experiment.assembly experiment.metrics",
+    "assembly": "experiment.assembly metrics.rows metrics.names metrics.held_out storage.records",
     "bench": "cli.bench",
     "bench.auto": "cli.bench.auto",
     "bench.ddp": "cli.bench.ddp",
@@ -25,7 +25,7 @@ MOVED = {
     "bench.trainers": "cli.bench.trainers",
     "bench.workload": "cli.bench.workload",
     "changing": "graph.time_varying",
-    "checkpoint": "experiment.checkpoint",
+    "checkpoint": "storage.checkpoint runner.checkpoint_choice",
     "cli": "cli.parser cli.commands",
     "compression": "autotune.compression",
     "contracts": "testing.components",
@@ -34,12 +34,25 @@ MOVED = {
     "device": "kernels.devices",
     "effective": "graph.effective",
     "experiment": "experiment.schema experiment.parsing",
-    "folder": "experiment.folder",
+    "experiment.checkpoint": "storage.checkpoint runner.checkpoint_choice",
+    "experiment.folder": "storage.folder",
+    "experiment.metrics": "metrics.rows metrics.names metrics.held_out storage.records",
+    "experiment.npz": "storage.npz",
+    "experiment.own_metrics": "metrics.own_metrics",
+    "experiment.recorder": "storage.recorder",
+    "experiment.records": "storage.records",
+    "experiment.relabel": "runner.relabel",
+    "experiment.running_statistics": "metrics.running_statistics",
+    "experiment.site_metrics": "metrics.held_out",
+    "experiment.task_metrics": "networks.task_evaluator",
+    "experiment.tasks": "networks.task_loading",
+    "experiment.wrong_start": "storage.wrong_start",
+    "folder": "storage.folder",
     "graph": "graph.graph graph.weights",
     "installation": "cli.installation",
     "memory": "experiment.memory",
     "message": "neighborhood.message",
-    "metrics": "experiment.metrics",
+    "metrics": "metrics.rows metrics.names metrics.held_out storage.records",
     "mixing": "graph.weights graph.summary",
     "neighborhood.watch": "neighborhood.watchdog",
     "notebook": "experiment.notebook",
@@ -47,7 +60,7 @@ MOVED = {
     "parameters": "registry",
     "patience": "neighborhood.stragglers",
     "prediction": "runner.prediction",
-    "prepare": "runner.prepare host logs",
+    "prepare": "preparation.prepare host logs",
     "preview": "cli.preview",
     "printing": "cli.printing cli.tables",
     "problems.networks": "networks.models",
@@ -58,16 +71,28 @@ MOVED = {
     "provenance": "runner.provenance",
     "pruning": "torch.pruning",
     "ranks": "neighborhood.ranks",
-    "recorder": "experiment.recorder experiment.records",
+    "recorder": "storage.recorder storage.records",
     "report.clock": "report.modelled_time",
     "report.holdings": "report.setting_plots",
     "report.live": "report.page_data",
     "report.properties": "report.cost_plots",
     "runner": "runner.driver runner.outcome runner.progress runner.signals runner.resume "
-    "runner.attempt runner.output runner.health runner.prepare",
+    "runner.attempt runner.output runner.health preparation.prepare",
     "runner.gpu_fallback": "self_check.gpu_fallback",
     "runner.gpu_kernels": "self_check.gpu_kernels",
     "runner.gpu_samples": "self_check.gpu_samples",
+    "runner.cache": "preparation.cache",
+    "runner.checks": "preparation.checks",
+    "runner.common_data": "preparation.common_data",
+    "runner.final": "storage.final",
+    "runner.inputs": "preparation.inputs",
+    "runner.network": "preparation.network",
+    "runner.prepare": "preparation.prepare",
+    "runner.sites": "preparation.sites",
+    "runner.starting_points": "preparation.starting_points",
+    "runner.stored_graph": "preparation.stored_graph",
+    "runner.task_setup": "networks.task_kind",
+    "runner.verification": "storage.verification",
     "spectrum": "graph.spectrum",
     "steps": "autotune.step_sizes",
     "steps.bias": "autotune.error_floor",
@@ -93,7 +118,7 @@ MOVED = {
     "workers": "study.workers",
 }
 """For each former module of `decentral`, the modules that define its names, in the order in which they are searched."""
-PACKAGES = ("cli", "experiment", "graph", "runner", "study", "testing", "torch")
+PACKAGES = ("cli", "experiment", "graph", "metrics", "runner", "study", "testing", "torch")
 """Former modules whose name is now that of a package, which uses `former_name`."""
 RENAMED: dict[str, str] = {
     "cli:_parser": "cli.parser:build_parser",
@@ -110,10 +135,10 @@ RENAMED: dict[str, str] = {
     "torch.rows:Unseen": "torch.engines.flat:ParameterShapes",
     "tuning:tell": "cli.tables:print_tuned",
     "prepare:AGAIN": "autotune.restarts:MAX_RESTARTS",
-    "prepare:KEPT": "runner.cache:MAX_DATA",
-    "prepare:LARGEST": "runner.prepare:MAX_CURVATURE",
+    "prepare:KEPT": "preparation.cache:MAX_DATA",
+    "prepare:LARGEST": "preparation.prepare:MAX_CURVATURE",
     "prepare:LONG": "autotune.resolve:MANY_ROUNDS",
-    "prepare:MANY": "runner.prepare:OVERDETERMINED",
+    "prepare:MANY": "preparation.prepare:OVERDETERMINED",
     "runner:AGAIN": "autotune.restarts:MAX_RESTARTS",
     "runner:BEAT": "runner.attempt:HEARTBEAT",
     "runner:FIRST": "runner.attempt:CHECKPOINT_INTERVAL",
@@ -122,7 +147,7 @@ RENAMED: dict[str, str] = {
     "runner:SETTLED": "runner.health:WARM_UP",
     "runner:SHARE": "runner.attempt:CHECKPOINT_SHARE",
     "survivors:sentence": "runner.recovery:describe",
-    "folder:PATIENCE": "experiment.folder:LOCK_TIMEOUT",
+    "folder:PATIENCE": "storage.folder:LOCK_TIMEOUT",
     "neighborhood.watch:PATIENCE": "neighborhood.watchdog:GRACE_FACTOR",
     "neighborhood.watch:Watch": "neighborhood.watchdog:Watchdog",
     "compression:Plain": "autotune.surrogate:ExactOracle",
@@ -170,6 +195,8 @@ def _warn(old: str, new: str) -> None:
 
 def former_name(package: str, name: str) -> Any:
     """The value of a name that a package had when it was a module, and does not export. Raises AttributeError."""
+    if f"{package}.{name}".removeprefix("decentral.") in MOVED:
+        return import_module(f"{package}.{name}")
     # a submodule, not imported yet
     if name.startswith("__") or PathFinder.find_spec(name, sys.modules[package].__path__):
         raise AttributeError(f"module {package!r} has no attribute {name!r}")

@@ -22,7 +22,7 @@ from decentral.algorithms.base import compressor_of, open_choices, with_defaults
 from decentral.algorithms.checks import is_asynchronous
 from decentral.errors import ConfigError
 from decentral.neighborhood import Neighborhood
-from decentral.networks.task_problem import TaskProblem
+from decentral.problems.network import Network
 from decentral.state import Agents, Array, aligned_copy, rows, rows_of
 
 if TYPE_CHECKING:
@@ -31,10 +31,10 @@ if TYPE_CHECKING:
     from decentral.algorithms.schedule import Schedule
     from decentral.estimators import Oracle
     from decentral.experiment.assembly import Data
-    from decentral.experiment.checkpoint import Checkpoint
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
     from decentral.problems import Problem
+    from decentral.storage.checkpoint import Checkpoint
 
 
 @dataclass(eq=False)
@@ -98,7 +98,7 @@ class Setup:
     def close(self) -> None:
         """Release the communication resources, and a task's workers. Collective: all ranks must call it."""
         self.hood.close()
-        if isinstance(self.problem, TaskProblem):
+        if isinstance(self.problem, Network):
             self.problem.close()
 
     @property

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 
 @dataclass(eq=False, repr=False)  # generating these methods would slow the start of every rank
@@ -46,6 +46,13 @@ class Facts:
     estimator: str = "full"
     batch: int = 1
     published: bool = False
+
+    def with_smoothness(self, L: float) -> Facts:
+        """Return the facts with which the formulas take steps of about 1/L on a loss of unknown curvature.
+
+        Some formulas also need a condition number, for which 100 is assumed.
+        """
+        return replace(self, L=L, L_max=L, mu=L / 100)
 
     @property
     def stochastic(self) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from dataclasses import replace
 from functools import cache
 from typing import Any
 
@@ -23,8 +22,8 @@ from decentral.autotune.constants import (
 )
 from decentral.autotune.failures import FAILURES, TrialOracle, deferring_errors, has_failed
 from decentral.autotune.surrogate import Losses
-from decentral.experiment.metrics import Metrics
 from decentral.loop import Setup, rounds
+from decentral.metrics.rows import Metrics
 from decentral.neighborhood import InProcess
 from decentral.problems import Problem
 
@@ -55,14 +54,14 @@ def search(setup: Setup, facts: Facts, problem: Problem) -> float:
         if not 0 <= index < len(LEARNING_RATES):
             return math.inf
         L = 1 / LEARNING_RATES[index]
-        method: Any = setup.method.tuned(replace(facts, L=L, L_max=L, mu=L / 100))
+        method: Any = setup.method.tuned(facts.with_smoothness(L))
         oracle = TrialOracle(on_device, setup.oracle.estimator, hood.agents, seed=1)
         value = _late_loss(Setup(method, hood, oracle, setup.start, problem=problem), count)
         result = f"loss {value:.4g}" if value < math.inf else "fails"
         log.info(f"trial of step_size = {method.step_size:.3g} for {count} rounds: {result}")
         return value
 
-    local_steps = local_steps_of(setup.method.tuned(replace(facts, L=1.0, L_max=1.0, mu=0.01)))  # they may be "auto"
+    local_steps = local_steps_of(setup.method.tuned(facts.with_smoothness(1.0)))  # they may be "auto"
     short, long = (max(gradients // local_steps, RATE_ROUNDS) for gradients in RATE_GRADIENTS)
     log.info("searching for the step size; a number for algorithm.step_size skips these trials")
     best = LEARNING_RATES.index(FIRST_RATE)
@@ -101,7 +100,7 @@ def _late_loss(trial: Setup, count: int) -> float:
 
 def _loss_of_mean(trial: Setup, state: Any) -> float:
     """Return the sum of the local agents' losses at the mean model. COLLECTIVE."""
-    mean = Metrics(trial.problem, trial.hood, (), None).mean_model(state)
+    mean = Metrics(trial.problem, trial.hood, ()).mean_model(state)
     try:
         return float(trial.problem.loss_sums(mean)[0])
     except FAILURES:

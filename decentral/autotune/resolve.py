@@ -18,11 +18,11 @@ from decentral.autotune import compression, learning_rate, step_sizes
 from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe
 from decentral.errors import DivergedError, ProblemError
 from decentral.estimators import LOCAL
-from decentral.experiment.checkpoint import Checkpoint
-from decentral.experiment.metrics import WORST
 from decentral.experiment.published import capped, ceilings
 from decentral.loop import Setup
+from decentral.metrics.names import WORST
 from decentral.neighborhood.ranks import Ranks
+from decentral.storage.checkpoint import Checkpoint
 
 log = logs.Logger(__name__)
 MANY_ROUNDS = 10_000
@@ -165,7 +165,7 @@ def _with_learning_rate(searches: Searches) -> Facts:
     with searches.ranks.aborting(ProblemError, DivergedError):
         L = learning_rate.search(setup, searches.facts, problem)
     log.info(f"step sizes chosen in {time.perf_counter() - began:.1f} s: they reduce the loss most in the first rounds")
-    return replace(searches.facts, L=L, L_max=L, mu=L / 100)
+    return searches.facts.with_smoothness(L)
 
 
 def _cheapest(searches: Searches, names: list[str]) -> Searches:

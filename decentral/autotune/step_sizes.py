@@ -30,8 +30,8 @@ from decentral.autotune.served import Served, ServedOracle
 from decentral.autotune.surrogate import Losses, grad_norm_sq
 from decentral.autotune.trial import Budget, CountingOracle, Trials, gradient_price
 from decentral.estimators import LOCAL
-from decentral.experiment.metrics import WORST
 from decentral.loop import Setup
+from decentral.metrics.names import WORST
 from decentral.neighborhood import InProcess
 from decentral.problems import Problem
 from decentral.problems.quadratic import Quadratic

@@ -8,9 +8,9 @@ from decentral import algorithms
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, load
 from decentral.experiment.parsing import read
-from decentral.experiment.recorder import bibtex, references
-from decentral.experiment.records import read_record
 from decentral.report.runs import find_runs
+from decentral.storage.recorder import bibtex, references
+from decentral.storage.records import read_record
 from decentral.study import grid
 
 

@@ -89,7 +89,7 @@ def study(options: Namespace) -> int:
     from decentral import host
     from decentral.cli import status, tables
     from decentral.cli.printing import Printer
-    from decentral.experiment.recorder import unwritable
+    from decentral.storage.recorder import unwritable
     from decentral.study import grid, workers
 
     rank, size = launched_rank(), max(1, launched())

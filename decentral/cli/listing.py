@@ -10,8 +10,8 @@ from typing import Any
 from decentral import algorithms, compressors, data, estimators, problems
 from decentral.experiment.graphs import topologies
 from decentral.experiment.marks import ORIGINS, default_variant, origin_of
-from decentral.experiment.metrics import METRICS
 from decentral.graph.weights import RULES
+from decentral.metrics.names import METRICS
 
 
 def _summary(thing: Any) -> str:

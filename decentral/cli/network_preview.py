@@ -21,13 +21,14 @@ from decentral.data.sites import is_per_agent
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
 from decentral.estimators.sgd import SGD
-from decentral.experiment import Experiment, memory, tasks
-from decentral.experiment.assembly import Data, build_graph
+from decentral.experiment import Experiment, memory
+from decentral.experiment.assembly import build_graph
 from decentral.graph import Graph, mixing
 from decentral.loop import Setup
 from decentral.neighborhood import InProcess
+from decentral.neighborhood.ranks import Ranks
+from decentral.preparation import losses, network
 from decentral.problems import Problem
-from decentral.runner import network
 from decentral.state import Agents, Array
 
 SHORT = 1 << 16
@@ -38,22 +39,24 @@ SMALL = 1 << 21
 
 def first_agent(e: Experiment) -> Any:
     """Return the loss of one agent of a task or of a large network, and otherwise None."""
-    if not e.is_task and (e.problem["name"] != "torch" or is_per_agent(e.data) or e.method()[0].public):
+    if not e.kind.has_module or is_per_agent(e.data):
+        return None
+    method, estimator = e.method()
+    if e.names_data and method.public:
         return None
     graph = build_graph(e)
-    agents = graph.n_agents + len(e.gone)
-    if e.is_task:
-        task = tasks.load(e)
-        losses = tasks.local_losses(tasks.with_dtype(e, task), task, graph.ids[:1], agents)
-        losses.try_first_batch()
-        tasks.columns(e, losses)
-        return losses
-    data = Data.load(e, agents, graph=graph)
-    problem = data.problem(e, graph.ids[:1])
-    if memory.is_in_file(data.dataset):
-        del data
+    first = losses.of_first_agent(e)
+    problem: Any = first.problem
+    if first.data is None:
+        e.kind.prepare(problem, e, Ranks(), device=None)
+        e.kind.columns(e, problem, None)
+        return problem
+    if memory.is_in_file(first.data.dataset):
+        del first
         _forget_peak()  # It includes the mapped samples of all agents.
-    return problem if problem.d * agents > SMALL and e.method()[1].name != "saga" else None
+    if problem.d * (graph.n_agents + len(e.gone)) > SMALL and estimator.name != "saga":
+        return problem
+    return None
 
 
 def _forget_peak() -> None:

@@ -28,8 +28,8 @@ from decentral.logs import byte_text
 from decentral.loop import Setup, rounds
 from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner import checks
-from decentral.runner.prepare import setup
+from decentral.preparation import checks
+from decentral.preparation.prepare import setup
 from decentral.runner.provenance import constants, provenance
 from decentral.state import Array
 
@@ -159,7 +159,7 @@ def _memory_line(experiment: Experiment, prepared: Setup, costs: RankCosts, plac
     parts["state"] = costs.state().max()
     other_models = costs.agents + 2  # the starting points, the mean model and its gradient
     parts["temporaries"] = (costs.temporaries() + other_models * costs.footprint.model).max()
-    parts["libraries"] = LIBRARIES + (PYTORCH if experiment.problem["name"] == "torch" else 0)
+    parts["libraries"] = LIBRARIES + (PYTORCH if experiment.kind.has_module else 0)
     if dataset is None:
         return _memory_text(parts)
     rows_by_rank = np.bincount(placement, prepared.problem.sizes)
@@ -254,8 +254,7 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
         f"method     {', '.join(parameters(e.algorithm))}",
         f"folder     {e.folder}",
     ]
-    if e.is_task:
-        problem.close()
+    problem.close()
     return "\n".join(lines)
 
 

@@ -10,9 +10,9 @@ import numpy as np
 
 from decentral.algorithms.base import compressor_of
 from decentral.experiment import Experiment
-from decentral.experiment.metrics import OF_MEAN
 from decentral.graph import Graph, MixingMatrix
 from decentral.logs import byte_text
+from decentral.metrics.names import OF_MEAN
 from decentral.neighborhood.collectives import SMALL_MEAN
 from decentral.state import Array, rows
 

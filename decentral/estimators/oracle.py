@@ -13,6 +13,7 @@ from decentral.estimators.sgd import SGD
 from decentral.estimators.svrg import SVRG
 from decentral.estimators.training import Training, check_estimator, mode_of
 from decentral.problems.base import Problem
+from decentral.problems.network import Network
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -130,7 +131,9 @@ class Oracle:
                 x.copy() if self.part is None else self._on_participants(memory, lambda part, own: part(own, x, k, t))
             )  # type: ignore[no-any-return]
         key = Key(self.seed, Purpose.BATCH, k, self.agents, t)
-        problem: Any = Training(self.problem, memory.statistics if memory else None) if self.mode else self.problem
+        problem: Any = self.problem
+        if self.mode:
+            problem = Training(problem, memory.statistics if memory else None)
         g, evaluations = self.estimator.estimate(problem, memory, x, t, key)
         self.evaluations += evaluations
         return g
@@ -169,7 +172,7 @@ class Oracle:
 def _has_parts(oracle: Oracle) -> bool:
     if type(oracle) is not Oracle or type(oracle.estimator) is not SGD or oracle.who is not None:
         return False
-    return hasattr(oracle.problem, "trains_in_parts") and oracle.problem.trains_in_parts(oracle.estimator.batch)
+    return isinstance(oracle.problem, Network) and oracle.problem.trains_in_parts(oracle.estimator.batch)
 
 
 def in_parts(oracle: Oracle, memory: Memory | None, x: Agents, k: int, t: int) -> Iterable[tuple[Any, Array]]:

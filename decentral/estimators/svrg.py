@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 
 import numpy as np
 
@@ -11,6 +11,7 @@ from decentral.errors import ConfigError
 from decentral.estimators.base import Evaluations, Memory, check_batch, sampled
 from decentral.estimators.training import Training, mode_of
 from decentral.problems.base import Problem
+from decentral.problems.network import Network
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -74,7 +75,8 @@ class SVRG:
         assert memory.point is not None and memory.mean is not None
         key = Key(key.seed, Purpose.SNAPSHOT, key.round, key.ids)
         if mode_of(problem):
-            mean, samples = Training(problem, memory.statistics).mean_gradient(x, key, self.batch, samples)
+            network = cast(Network, problem)
+            mean, samples = Training(network, memory.statistics).mean_gradient(x, key, self.batch, samples)
         else:
             mean, _ = sampled(problem, x, key, self.snapshot_samples)
         selected = problem.give(who[:, None])

@@ -8,24 +8,22 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from decentral.errors import ConfigError
+from decentral.problems.network import Mode, Network
 from decentral.random import Key, minibatches, shuffled_sample
 from decentral.state import Agents, Array
 
-if TYPE_CHECKING:
-    from decentral.networks.training_mode import TrainingMode
 
-
-def mode_of(problem: Any) -> TrainingMode | None:
+def mode_of(problem: Any) -> Mode | None:
     """Return what the problem does only in training, or None if it has one fixed loss per sample."""
     return getattr(problem, "training_mode", None)
 
 
-def check_estimator(mode: TrainingMode, estimator: Any) -> None:
+def check_estimator(mode: Mode, estimator: Any) -> None:
     """Raise ConfigError unless the estimator can train a network in this mode."""
     if estimator.name not in ("sgd", "svrg", "l-svrg", "momentum", "adamw"):
         raise ConfigError(
@@ -40,12 +38,17 @@ def check_estimator(mode: TrainingMode, estimator: Any) -> None:
 class Training:
     """A network with the statistics (n, s) that its steps update. Estimators get it in place of the problem."""
 
-    problem: Any
+    problem: Network
     statistics: Agents | None
+
+    @property
+    def mode(self) -> Mode:
+        assert self.problem.training_mode is not None
+        return self.problem.training_mode
 
     def sampled(self, x: Agents, key: Key, batch: int) -> tuple[Agents, Array]:
         """Return the gradients on random minibatches, and their sizes. An agent with too few samples uses them all."""
-        if self.statistics is None and len(self.problem.training_mode.start):
+        if self.statistics is None and len(self.mode.start):
             raise ConfigError(
                 "BatchNorm needs a method that keeps the result of oracle.init, and gives it to the oracle"
             )
@@ -72,12 +75,11 @@ class Training:
         orders = []
         for i, size in enumerate(self.problem.sizes):
             count = samples[i]
-            if self.problem.training_mode.norms:
+            if self.mode.norms:
                 count += -count % min(batch, size)
             orders.append(np.resize(shuffled_sample(key, i, size, min(count, size)), count))
         counts = np.array([len(order) for order in orders])
-        if hasattr(self.problem, "read_ahead"):
-            self.problem.read_ahead(_steps(orders, batch, key))
+        self.problem.read_ahead(_steps(orders, batch, key))
         mean = np.zeros_like(x)
         for batches, noise in _steps(orders, batch, key):
             weights = np.array([len(one) for one in batches]) / np.maximum(counts, 1)
@@ -90,8 +92,7 @@ class Training:
         return None if self.statistics is None else self.statistics.copy()
 
     def _clipped(self, g: Agents) -> Agents:
-        if hasattr(self.problem, "clip"):
-            self.problem.clip(g)
+        self.problem.clip(g)
         return g
 
 

@@ -1,4 +1,4 @@
-"""A configuration, the components that are built from it, and its run folder."""
+"""A configuration, and the components that its tables describe."""
 
 from decentral._compat import keep_former_names
 from decentral.experiment.parsing import load, parse

@@ -15,12 +15,13 @@ from decentral.data.nodes import BY_NAME, Nodes, listed
 from decentral.data.sites import Shares
 from decentral.errors import ConfigError, DataError
 from decentral.experiment.graphs import mixing, topologies
-from decentral.experiment.metrics import HeldOut
 from decentral.experiment.schema import Experiment
 from decentral.graph import Graph
 from decentral.graph.weights import MixingMatrix
-from decentral.networks.targets import for_loss
+from decentral.metrics.held_out import CommonRows, HeldOut, SiteRows
+from decentral.neighborhood import Neighborhood
 from decentral.problems import Problem
+from decentral.problems.kind import Evaluator
 from decentral.registry import named
 from decentral.state import Array
 
@@ -131,8 +132,8 @@ class Data(Struct, eq=False):
                 on_demand=on_demand,
                 **table,
             )
-        if ":" in name and experiment.problem["name"] == "torch":
-            dataset = for_loss(dataset, experiment.problem["loss"])
+        if ":" in name:
+            dataset = experiment.kind.fitted(dataset, experiment)
         if parts:
             return cls(dataset, parts["owner"], parts["split"])
         if nodes and dataset.owner is not None and len(empty := np.setdiff1d(np.arange(agents), dataset.owner)):
@@ -222,6 +223,15 @@ class Data(Struct, eq=False):
             X, y = X[staying], y[staying]
         return HeldOut(X, _targets(replace(self.dataset, y=y), experiment), self.dataset.unit, experiment.dtype)
 
+    def evaluator(self, experiment: Experiment, problem: Problem, hood: Neighborhood) -> Evaluator | None:
+        """Return the test set for `Metrics`, or None."""
+        rows = self.held_out(experiment)
+        if rows is None:
+            return None
+        if self.shares:
+            return SiteRows(rows, problem, hood)
+        return CommonRows(rows, problem, hood)
+
     def facts(self) -> dict[str, Any]:
         test = len(self.dataset.test[1]) if self.dataset.test else 0
         return {
@@ -234,16 +244,6 @@ class Data(Struct, eq=False):
             "source": self.dataset.source, "split": self.split, "classes": [*self.dataset.classes],
             "agents": self.shares.agents if self.shares else data.summary(self.dataset, self.owner),
         }  # fmt: skip
-
-
-def added_metrics(experiment: Experiment, loaded: Data | None, problem: Problem) -> tuple[str, ...]:
-    """Return the metrics that join a network's default ones if its data function turns out to give a test set."""
-    if experiment.problem["name"] != "torch" or experiment.record.metrics != ["loss", "consensus"]:
-        return ()
-    if loaded is None or loaded.dataset.test is None or data.has_test(experiment.data)[0]:
-        return ()
-    names = ("test_loss", "test_error") if getattr(problem, "readout", None) else ("test_loss",)
-    return tuple(name for name in names if name not in experiment.metrics)
 
 
 def needs_dense(experiment: Experiment) -> str:
@@ -287,24 +287,22 @@ def _targets(dataset: data.Dataset, experiment: Experiment) -> Array:
     return take[wanted]() if wanted in take else dataset.y
 
 
-def without_data(experiment: Experiment, own: Array, everybody: int) -> Problem:
-    """Build the local losses of the agents `own` for a problem that generates its data. `everybody` counts all agents."""
-    none = np.empty((0, 0)), np.empty(0), np.zeros(len(own) + 1, np.int64)
-    return problems.build(
-        experiment.problem, problems.OwnData(own, experiment.seed, experiment.dtype, *none, everybody=everybody)
+def without_data(experiment: Experiment, own: Array, everybody: int, source: Any = None) -> Problem:
+    """Build the local losses of the agents `own`, for a problem that brings its data. `everybody` counts all agents."""
+    no_samples = problems.OwnData(
+        agents=own,
+        seed=experiment.seed,
+        dtype=experiment.dtype,
+        X=np.empty((0, 0)),
+        y=np.empty(0),
+        ptr=np.zeros(len(own) + 1, np.int64),
+        everybody=everybody,
+        split=experiment.data.get("split"),
+        source=source,
     )
+    return problems.build(experiment.problem, no_samples)
 
 
 def describe(experiment: Experiment) -> str:
     """The problem in a line."""
-    table = experiment.problem
-    if experiment.is_task:
-        return f"task {table['task']}" + "".join(f", {key} = {value}" for key, value in table["params"].items())
-    keys = {
-        key: f"{value:g}" if isinstance(value, float) else value
-        for key, value in table.items()
-        if key != "name" and value != {}
-    }
-    return ", ".join(
-        [problems.load(table["name"]).label or table["name"], *(f"{key} = {value}" for key, value in keys.items())]
-    )
+    return experiment.kind.describe(experiment.problem)

@@ -29,7 +29,6 @@ from decentral.data.dataset import Raw
 from decentral.data.files import checked
 from decentral.data.sites import is_per_agent
 from decentral.errors import ConfigError, DataError, unknown
-from decentral.experiment.folder import save_arrays, write_text
 from decentral.experiment.graphs import topologies
 from decentral.experiment.parsing import as_plain_data, homes, parse
 from decentral.experiment.schema import Experiment, Top
@@ -38,6 +37,7 @@ from decentral.graph.attributes import of_agents, of_arcs
 from decentral.networks.task import Task
 from decentral.problems import resolved
 from decentral.state import Array
+from decentral.storage.folder import save_arrays, write_text
 
 log = logs.Logger(__name__, stderr=True)
 

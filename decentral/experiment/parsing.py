@@ -21,19 +21,16 @@ from msgspec.structs import replace
 from decentral import algorithms, compressors, data, logs, problems
 from decentral.data import decoding
 from decentral.errors import ConfigError, DataError, nearest, unknown
-from decentral.experiment import tasks
 from decentral.experiment.graphs import topologies
 from decentral.experiment.published import paper_values
-from decentral.experiment.schema import TABLES, Experiment, Fault, RecordTable, Top, TopKeys, toml_values
+from decentral.experiment.schema import TABLES, Experiment, Fault, TopKeys, toml_values
 from decentral.first_keys import drop_new_defaults
 from decentral.kernels import devices
+from decentral.networks import task_loading
 from decentral.networks.task import Task
-from decentral.registry import construct, named
+from decentral.registry import construct
 
 log = logs.Logger(__name__)
-
-TASK_INTERVAL = 16
-"""The least default of record.every for a task. Averaging the models costs as many bytes as 16 rounds at 2 bits."""
 
 Override = str | tuple[str, Any]
 """Either "a.b=value", where the value is TOML or a bare string and an empty one removes the key, or (path, value)."""
@@ -146,10 +143,12 @@ def parse(
     built: dict[str, Any] = {key: construct(kind, content.get(key, {}), key) for key, kind in TABLES.items()}
     built["faults"] = [construct(Fault, fault, "faults") for fault in faults]
     top["problem"] = problems.resolved(top.get("problem", {}))
-    kind = problems.load(top["problem"]["name"])
-    _apply_problem_defaults(top, kind)
+    kind = problems.kind_of(problems.load(top["problem"]["name"]))
+    kind.apply_defaults(top)
     outer = construct(TopKeys, top, "")
-    built["record"] = _with_record_defaults(built["record"], content.get("record", {}), outer, kind)
+    defaults = kind.record_defaults(outer, built["record"].metrics)
+    missing = {key: value for key, value in defaults.items() if key not in content.get("record", {})}
+    built["record"] = replace(built["record"], **missing)
     experiment = _with_defaults(Experiment(**{key: getattr(outer, key) for key in TopKeys.__struct_fields__}, **built))
     with logs.listening(logs.to_callback(say)):
         for message in messages:
@@ -167,7 +166,7 @@ def _as_json(value: Any) -> Any:
     if isinstance(value, np.ndarray):
         return value.tolist()
     if isinstance(value, Task):
-        return tasks.register(value)
+        return task_loading.register(value)
     if not inspect.isfunction(value):
         return str(value)
     if value.__module__ == "__main__" or not value.__qualname__.isidentifier():
@@ -194,38 +193,6 @@ def _check_top_level(content: dict[str, Any]) -> None:
             raise ConfigError(f"{section} = {content[section]!r}: give {allowed}, [{section}]")
 
 
-def _with_record_defaults(record: RecordTable, given: dict[str, Any], top: Top, problem: Any) -> RecordTable:
-    """Fill in the defaults of [record] that depend on the problem and the data. The `given` keys are kept."""
-    if top.problem["name"] == "task" or (problem.x0 == "model" and top.x0 != "zero"):
-        return replace(record, **_network_record_defaults(top, given))
-    if "metrics" in given:
-        return record
-    if problem.x0 == "random" and top.x0 != "zero":
-        return replace(record, metrics=["consensus"])
-    if top.data.get("test"):
-        error = "test_error" if problem.targets in ("signs", "classes") else "test_loss"
-        return replace(record, metrics=[*record.metrics, error])
-    return record
-
-
-def _network_record_defaults(top: Top, given: dict[str, Any]) -> dict[str, Any]:
-    """Defaults of [record] for a neural network, whose evaluation costs as much as many rounds.
-
-    It is evaluated 32 to 64 times, on the test set if there is one. The interval is a power of two, so that a run that is
-    resumed with more rounds already has the rows that it needs.
-    """
-    test, classes = data.has_test(top.data)
-    metrics = ["test_loss" if test else "loss"]
-    if test and classes:
-        metrics.append("test_error")
-    every = 1 << max(0, (top.rounds // 32).bit_length() - 1)
-    if top.problem["name"] == "task":
-        metrics = ["test"]
-        every = max(every, TASK_INTERVAL)
-    defaults = {"metrics": [*metrics, "consensus"], "every": every}
-    return {key: value for key, value in defaults.items() if key not in given}
-
-
 def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
     """Map each key to the tables that accept it. The keys of [algorithm] and [problem] depend on their `name`."""
     keys: dict[str, Iterable[str]] = {table: kind.__struct_fields__ for table, kind in TABLES.items()}
@@ -244,37 +211,6 @@ def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
         unclaimed = [key for key in added if not any(key in others for others in keys.values())]
         keys[table] = [*keys.get(table, ()), *unclaimed]
     return {key: [table for table in keys if key in keys[table]] for known in keys.values() for key in known}
-
-
-def _apply_problem_defaults(top: dict[str, Any], problem: Any) -> None:
-    """Fill in the defaults that depend on the problem, and reject keys that it does not support."""
-    name = top["problem"]["name"]
-    if top.setdefault("x0", problem.x0) == "model" and problem.x0 != "model":
-        raise ConfigError(f'x0 = "model" requires a PyTorch model; problem "{name}" starts at "{problem.x0}"')
-    if problem.method:
-        top["algorithm"] = {"name": problem.method} | top.get("algorithm", {})
-    for gap, other in (("gap", "grad_norm_sq"), ("gap_worst", "grad_norm_sq_worst")):
-        if gap in top.get("target", {}) and not problem.convex:
-            raise ConfigError(f"target.{gap} = {top['target'][gap]}: the optimum of {name} is unknown; use {other}")
-    data = top.setdefault("data", {})
-    if name == "task":
-        _apply_task_defaults(top)
-    elif not problem.makes_data:
-        data.setdefault("name", "file" if "path" in data else "synthetic")
-    elif data:
-        raise ConfigError(f'problem "{name}" generates its own data: remove [data]')
-
-
-def _apply_task_defaults(top: dict[str, Any]) -> None:
-    for key in top["data"]:
-        if key != "split":
-            raise ConfigError(f"data.{key} is given, but a task brings its own data: [data] takes only the key split")
-    top.setdefault("dtype", "model")
-    algorithm = top.setdefault("algorithm", {})
-    estimator = named(algorithm.get("estimator", {}), "algorithm.estimator")
-    if estimator.setdefault("name", "sgd") in ("sgd", "svrg", "l-svrg"):
-        estimator.setdefault("batch", 32)
-    algorithm["estimator"] = estimator
 
 
 def _graph(table: dict[str, Any]) -> dict[str, Any]:

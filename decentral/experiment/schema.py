@@ -12,20 +12,23 @@ from typing import Any, Literal
 
 import tomli_w
 from msgspec import Struct, field, to_builtins
+from msgspec.structs import replace
 
-from decentral import algorithms, estimators
+from decentral import algorithms, estimators, problems
 from decentral.algorithms.schedule import Schedule
 from decentral.data import site_paths, sites
 from decentral.errors import ConfigError, unknown
-from decentral.experiment import own_metrics, starts
+from decentral.experiment import starts
 from decentral.experiment.graphs import topologies
-from decentral.experiment.metrics import METRICS, TEST_GROUPS
 from decentral.experiment.network_tables import NetworkTable as NetworkTable
 from decentral.experiment.network_tables import TimeTable as TimeTable
-from decentral.experiment.records import COLUMNS
 from decentral.experiment.site_files import SiteTable, combined, site_digest
 from decentral.first_keys import drop_new_defaults
+from decentral.metrics import own_metrics
+from decentral.metrics.names import METRICS, TEST_GROUPS
+from decentral.problems.kind import ProblemKind
 from decentral.registry import from_here, named
+from decentral.storage.records import COLUMNS
 
 
 class GraphTable(Struct, frozen=True):
@@ -175,8 +178,11 @@ class Experiment(Top, frozen=True, dict=True):
             raise ConfigError(f"transport.timeout = {self.transport.timeout}: give a finite number, at least 0")
         if not ((patience := self.transport.patience) == 0 or 1 < patience < float("inf")):
             raise ConfigError(f"transport.patience = {patience}: give a number above 1, or 0 to wait for all ranks")
-        _check_metrics(self.record, self.target, self.test_metrics if self.is_task else [])
-        if self.dtype == "model" and not self.is_task:
+        of_problem = []
+        if self.test_metrics and self.kind.has_own_test_metrics:
+            of_problem = self.test_metrics
+        _check_metrics(self.record, self.target, of_problem)
+        if self.dtype == "model" and not self.kind.has_own_dtype:
             raise ConfigError('dtype = "model" needs problem.task: give "float64" or "float32"')
         if not self.name or not self.name.isprintable() or "/" in self.name or self.name[0] in ".-":
             raise ConfigError(
@@ -197,6 +203,16 @@ class Experiment(Top, frozen=True, dict=True):
         own = own_metrics.by_column(self.record.metrics)
         names = dict.fromkeys([*self.record.metrics, *self.target])
         return [name for name in names if name.split("_")[0] == "test" and ":" not in name and name not in own]
+
+    @cached_property
+    def kind(self) -> ProblemKind:
+        """How the problem behaves in a run."""
+        return problems.kind_of(problems.load(self.problem.get("name", "logistic")))
+
+    @property
+    def names_data(self) -> bool:
+        """Whether [data] names a data set. Otherwise the problem brings its own samples, or has none."""
+        return "name" in self.data
 
     @property
     def is_task(self) -> bool:
@@ -263,7 +279,9 @@ class Experiment(Top, frozen=True, dict=True):
         This is `table` without name, out, transport, record.checkpoint and `label`. A file that the configuration names
         (data, graph, algorithm or PyTorch model) is represented by the digest of its content.
         """
-        table = self._without_workers()
+        table = self.table()
+        for key in self.kind.keys_outside_digest:
+            table["problem"].pop(key, None)
         if self.transport.patience:  # results depend on which ranks were slow
             table["patience"] = self.transport.patience
         for key in ("name", "out", "transport"):
@@ -297,12 +315,6 @@ class Experiment(Top, frozen=True, dict=True):
             if section in table:
                 table[section] = _by_content(table[section])
         return json.dumps(table, sort_keys=True, separators=(",", ":"))
-
-    def _without_workers(self) -> dict[str, Any]:
-        table = self.table()
-        if self.is_task:
-            del table["problem"]["workers"]
-        return table
 
     def _sites_digest(self) -> str:
         """The digest of one file per agent. Unless the ranks of a run have hashed their own, this process reads all."""
@@ -346,6 +358,15 @@ def copy_digest(source: Experiment, target: Experiment) -> None:
     """
     for name in ("essence", "digest", "setting"):  # the cached properties that depend on the content of files
         target.__dict__[name] = getattr(source, name)
+
+
+def with_dtype(e: Experiment, dtype: Any) -> Experiment:
+    """Return the experiment with the type that dtype = "model" stands for, and with the same digest."""
+    if dtype == e.dtype:
+        return e
+    typed = replace(e, dtype=dtype)
+    copy_digest(e, typed)
+    return typed
 
 
 def adopt_essence(e: Experiment, essence: str) -> None:

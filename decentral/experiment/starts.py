@@ -1,4 +1,4 @@
-"""The values of the key `x0`, and the reader of its files. `runner.starting_points` gives each agent its row."""
+"""The values of the key `x0`, and the reader of its files. `preparation.starting_points` gives each agent its row."""
 
 from __future__ import annotations
 

@@ -43,7 +43,8 @@ from decentral.kernels import gpu
 from decentral.networks.keys import MODELS, TorchLoss, function_of
 from decentral.networks.losses import cross_entropy, mse, soft_cross_entropy
 from decentral.networks.tensors import import_torch, layers_of, parts_of_row, tensor_of, torch_device
-from decentral.problems.base import OwnData, Problem, samples_of, sizes_of
+from decentral.problems.base import OwnData, samples_of, sizes_of
+from decentral.problems.network import Network
 from decentral.random import Key, minibatches, sample_batches
 from decentral.registry.seeding import call_seeded
 from decentral.state import ALIGNMENT, Agents, Array, Samples
@@ -71,7 +72,7 @@ TABLE = 2 << 30
 
 
 @dataclass(eq=False)
-class TorchModule(Problem):
+class TorchModule(Network):
     """A user-defined PyTorch module and loss.
 
     The n local agents have S samples of p features in total, and the module has d trainable parameters. `coefficients`,
@@ -103,12 +104,10 @@ class TorchModule(Problem):
     flip: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = "torch"
     label: ClassVar[str] = "torch module"
-    x0: ClassVar[str] = "model"
     table: ClassVar[type | None] = TorchLoss
     text: ClassVar[bool] = True
     convex: ClassVar[bool] = False
     arrays: ClassVar[tuple[str, ...]] = ("X", "y")
-    small_coefficients: ClassVar[bool] = False
     n: int = field(init=False)
     d: int = field(init=False)
     sizes: Array = field(init=False)
@@ -270,13 +269,6 @@ class TorchModule(Problem):
         return out
 
     def train(self, x: Agents, batches: list[Array], key: Key, statistics: Agents | None) -> Agents:
-        """Return the minibatch gradients in training mode, shape (n, d).
-
-        Args:
-            batches: For each local agent, indices into its own samples.
-            key: It determines the crops, the flips and the draws of random layers.
-            statistics: The running statistics, shape (n, s), which are updated in place. None if the module has none.
-        """
         out = _empty_like(tensor_of(x))
         words = _random_words(key, batches)
         for i, batch in enumerate(batches):
@@ -315,14 +307,13 @@ class TorchModule(Problem):
             own.copy_(mode.statistics(self.module))
 
     def trains_in_parts(self, batch: int) -> bool:
-        """Whether `train_in_parts` can be used, and pays. A subclass may define other gradients."""
+        """A subclass may define other gradients."""
         from decentral.networks.array_model import WIDE
 
         is_one_large_model = self.n == 1 and self.d >= WIDE
         return type(self) is TorchModule and self.device is None and is_one_large_model and batch <= len(self.y)
 
     def train_in_parts(self, x: Agents, key: Key, batch: int, statistics: Agents | None) -> Iterator[tuple[Any, Array]]:
-        """Yield the gradient on a random minibatch for each tensor: an index into x, and autograd's own array."""
         if self.training_mode:
             batches, key = minibatches(key, self.sizes, batch)
             with self._training(0, x, batches[0], _random_words(key, batches)[0], statistics) as (row, X, y):
@@ -527,11 +518,6 @@ class TorchModule(Problem):
         H: Array = torch.autograd.functional.hessian(loss, at).numpy()
         return H + self.n * self.l2 * np.eye(self.d, dtype=H.dtype)
 
-    def constants(self) -> tuple[Array, Array, Array]:
-        """Return NaN for all curvature constants, because a network has no bound that gives a useful step size."""
-        unknown = np.full(self.n, np.nan)
-        return unknown, unknown, unknown
-
     def _check(self) -> None:
         """Check the module and the loss on a few samples, and find out how to call them."""
         from decentral.networks import checks
@@ -539,7 +525,9 @@ class TorchModule(Problem):
         from decentral.networks.training_mode import TrainingMode
 
         mode = TrainingMode(self.module, self.X, self.crop, self.flip)
-        self.training_mode = mode if checks.needs_training_mode(mode, self.model, self._X, self._y) else None
+        self.training_mode: TrainingMode | None = (
+            mode if checks.needs_training_mode(mode, self.model, self._X, self._y) else None
+        )
         self.model.training_mode = self.training_mode
         if self.training_mode:
             import_torch().set_num_threads(1)  # Rounding depends on the number of threads, and that on the ranks.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from dataclasses import dataclass, field
 from itertools import chain, count
@@ -15,17 +15,18 @@ import numpy as np
 from decentral import kernels
 from decentral.errors import ConfigError, ProblemError
 from decentral.networks.task import Task
-from decentral.networks.task_shares import TEST, Request, Share
+from decentral.networks.task_loading import is_object
+from decentral.networks.task_shares import TEST, Request, Share, shares_of
 from decentral.networks.tensors import layers_of, parts_of_row, tensor_of, torch_device
-from decentral.problems.base import Problem
+from decentral.problems.base import OwnData
+from decentral.problems.network import Network, Step
 from decentral.random import Key, Purpose, minibatches
+from decentral.registry import named
 from decentral.state import Agents, Array
 
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
-
-Step = tuple[list[Array], Key]
-"""The positions of each agent's minibatch in its share, and the key of their augmentation and random layers."""
+    from decentral.networks.task_buffers import Buffers
 
 
 @dataclass(frozen=True)
@@ -55,7 +56,7 @@ class TaskKeys:
 
 
 @dataclass(eq=False)
-class TaskProblem(Problem):
+class TaskProblem(Network):
     """Your own PyTorch module, Dataset and loss, given as a `decentral.torch.Task`.
 
     Attributes:
@@ -71,9 +72,7 @@ class TaskProblem(Problem):
     seed: int
     name: ClassVar[str] = "task"
     label: ClassVar[str] = "PyTorch task"
-    x0: ClassVar[str] = "model"
     table: ClassVar[type | None] = TaskKeys
-    small_coefficients: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
         from decentral.networks.task_model import TaskModel
@@ -86,11 +85,20 @@ class TaskProblem(Problem):
         self.start: Array = self.model.start.numpy()
         self.d = len(self.start)
         self.layers = layers_of({name: parameter.shape for name, parameter in self.model.parameters.items()})
-        self.training_mode = self.model.buffers
+        self.training_mode: Buffers = self.model.buffers
         self.test_names: tuple[str, ...] = ()
         self.data_facts: dict[str, Any] = {}
         self._last_batches: dict[int, tuple[Request, Any]] = {}  # SVRG uses each one twice.
         self._steps_per_round = 1
+
+    @classmethod
+    def build(cls, own: OwnData, table: TaskKeys) -> TaskProblem:
+        task = own.source
+        shares = shares_of(task, own.agents.tolist(), own.everybody, own.seed, named(own.split or {}, "data.split"))
+        problem = cls(task, table, shares, own.dtype, own.seed)
+        if not is_object(table.task):  # This frees a copy. A module that the user still holds keeps its memory.
+            problem.model.point_at(problem.model.start)
+        return problem
 
     def _select(self, shares: list[Share]) -> None:
         self.shares = shares
@@ -112,17 +120,13 @@ class TaskProblem(Problem):
         self.task.model.to(torch_device(device))
         return moved
 
-    def constants(self) -> tuple[Array, Array, Array]:
-        unknown = np.full(self.n, np.nan)
-        return unknown, unknown, unknown
-
     def estimate(self, x: Agents, *_: Any, **__: Any) -> Agents:
         raise ProblemError("a task has only minibatch gradients: use an Oracle")
 
     def close(self) -> None:
         self.reader.close()
 
-    def holding(self, point: Array) -> Any:
+    def holding(self, point: Array) -> AbstractContextManager[Any]:
         """Return a context in which the module is this model: d parameters, optionally followed by the buffers."""
         point = np.require(point, self.dtype, "W")
         buffers = point[self.d :] if len(point) > self.d else self.training_mode.start
@@ -131,7 +135,6 @@ class TaskProblem(Problem):
     # --- training ---
 
     def train(self, x: Agents, batches: list[Array], key: Key, statistics: Agents | None) -> Agents:
-        """Return the gradients (n, d) on the minibatches, or zero for an empty one. `statistics` is updated in place."""
         gradients = kernels.namespace(x).zeros(x.shape, x.dtype)
         for i in self._fetch_step(batches, key):
             with self._training(i, x, statistics) as (batch, seed):
@@ -139,11 +142,10 @@ class TaskProblem(Problem):
         return gradients
 
     def trains_in_parts(self, batch: int) -> bool:
-        """Whether `train_in_parts` can be used. Clipping needs a whole row, and on a GPU each part would be a launch."""
+        """Clipping needs a whole row, and on a GPU each part would be a launch."""
         return self.device is None and not self.keys.clip_norm
 
     def train_in_parts(self, x: Agents, key: Key, batch: int, statistics: Agents | None) -> Iterator[tuple[Any, Array]]:
-        """Yield the gradients on random minibatches for each agent and tensor: an index into x, and autograd's own array."""
         for i in self._fetch_step(*minibatches(key, self.sizes, batch)):
             with self._training(i, x, statistics) as (samples, seed):
                 vectors = self.model.gradients(samples, seed)
@@ -171,7 +173,6 @@ class TaskProblem(Problem):
                 row *= (self.keys.clip_norm / (self.model.norm(row) + 1e-6)).clamp(max=1.0)
 
     def read_ahead(self, steps: Iterable[Step]) -> None:
-        """Tell the workers the arguments of the next calls of `train`."""
         self.reader.plan(self._all_requests(steps))
 
     def _requests(self, batches: list[Array], key: Key) -> dict[int, Request]:

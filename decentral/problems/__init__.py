@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+from pkgutil import resolve_name
 from typing import Any, get_type_hints
 
 from decentral.data.sparse import is_sparse
@@ -11,6 +12,8 @@ from decentral.errors import ConfigError, unknown
 from decentral.first_keys import drop_new_defaults
 from decentral.problems import nonsmooth
 from decentral.problems.base import FILLED, OwnData, Problem, gradient
+from decentral.problems.kind import ProblemKind
+from decentral.problems.network import Network, NetworkKind
 from decentral.registry import Registry, construct, named
 
 _REGISTRY = Registry("problem", "problem.name", {
@@ -24,6 +27,7 @@ _REGISTRY = Registry("problem", "problem.name", {
     "task": "decentral.networks.task_problem:TaskProblem",
 }, Problem)  # fmt: skip
 NAMES = tuple(_REGISTRY.known)
+_KINDS = {"torch": "decentral.networks.array_kind:ArrayKind", "task": "decentral.networks.task_kind:TaskKind"}
 __all__ = ["NAMES", "OwnData", "Problem", "build", "gradient", "keys_of", "load", "resolved", "takes_sparse"]
 __getattr__ = _REGISTRY.attribute  # from decentral.problems import Logistic
 
@@ -31,6 +35,18 @@ __getattr__ = _REGISTRY.attribute  # from decentral.problems import Logistic
 def load(name: str) -> Any:
     """Return the class for a registered name, "package.module:Class" or "path/to/file.py:Class", or raise ConfigError."""
     return _REGISTRY.load(name)
+
+
+def kind_of(problem: Any) -> ProblemKind:
+    """Return how a problem, or a class of problems, behaves in a configured run."""
+    problem_class = problem
+    if not isinstance(problem, type):
+        problem_class = type(problem)
+    if issubclass(problem_class, Network) and problem_class.name in _KINDS:
+        return resolve_name(_KINDS[problem_class.name])(problem_class)  # type: ignore[no-any-return]
+    if getattr(problem, "x0", None) == "model":
+        return NetworkKind(problem_class)
+    return ProblemKind(problem_class)
 
 
 def resolved(table: dict[str, Any]) -> dict[str, Any]:

@@ -34,6 +34,8 @@ class OwnData(Struct, frozen=True, eq=False):
         ptr: Offsets, shape (n + 1,). The samples of local agent i are `ptr[i]:ptr[i + 1]`.
         classes: The number of classes in the whole data set, or 0 for regression.
         everybody: The number of agents on all ranks.
+        split: The value of `data.split`, for a problem that brings its own samples.
+        source: What such a problem has loaded; see `ProblemKind.load`.
     """
 
     agents: Array
@@ -44,6 +46,8 @@ class OwnData(Struct, frozen=True, eq=False):
     ptr: Array
     classes: int = 0
     everybody: int = 0
+    split: str | dict[str, Any] | None = None
+    source: Any = None
 
 
 FILLED = ("X", "y", "ptr", "classes")

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from decentral.errors import ConfigError, unknown
-from decentral.experiment.folder import replaced
 from decentral.report import figures, html, plots
 from decentral.report.compare import Row, show, summary, table
 from decentral.report.extras import need
@@ -16,6 +15,7 @@ from decentral.report.groups import Group, groups
 from decentral.report.own_axes import draw
 from decentral.report.runs import COSTS, Run, Source, as_runs, read_runs
 from decentral.report.targets import common_target, parse_target, shared_target
+from decentral.storage.folder import replaced
 
 __all__ = [
     "Group", "Row", "Run", "common_target", "default_folder", "draw", "groups", "parse_target", "read_runs", "report", "show", "summary",

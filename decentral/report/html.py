@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from decentral.experiment import marks, shell
-from decentral.experiment.records import without_old_advice
 from decentral.report import compare, notes, page_data
 from decentral.report.extras import need
 from decentral.report.figures import COLORS, MARK, looks_of
@@ -18,6 +17,7 @@ from decentral.report.groups import Group, groups, listed, method_titles, proble
 from decentral.report.runs import COSTS, Run, find_runs, flat
 from decentral.report.targets import common_target, shared_target, target_text
 from decentral.report.uneven import uneven
+from decentral.storage.records import without_old_advice
 
 TITLE = 60  # characters that fit one line
 SHOWN = 40  # most entries in the lists of parameters, remarks and commands to resume

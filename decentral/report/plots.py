@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from decentral.errors import ConfigError, unknown
-from decentral.experiment.metrics import WORST
+from decentral.metrics.names import WORST
 from decentral.report import cost_plots, notes, setting_plots, size_plots
 from decentral.report.extras import need
 from decentral.report.figures import (

@@ -20,10 +20,12 @@ from numpy.typing import NDArray
 
 from decentral import estimators, formats
 from decentral.errors import BEGAN_AGAIN, ConfigError, nearest, unknown
-from decentral.experiment import marks, own_metrics, shell, wrong_start
-from decentral.experiment.metrics import METRICS
-from decentral.experiment.records import DONE, load_record, read_trace
+from decentral.experiment import marks, shell
 from decentral.experiment.samples import freedoms_of
+from decentral.metrics import own_metrics
+from decentral.metrics.names import METRICS
+from decentral.storage import wrong_start
+from decentral.storage.records import DONE, load_record, read_trace
 
 FloatArray = NDArray[np.float64]
 

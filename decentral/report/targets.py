@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from decentral.errors import ConfigError, unknown
-from decentral.experiment.metrics import METRICS, WORST
-from decentral.experiment.records import without_old_advice
+from decentral.metrics.names import METRICS, WORST
 from decentral.report.runs import FloatArray, Run
+from decentral.storage.records import without_old_advice
 
 DEFAULT_TARGET = {"grad_norm_sq": 1e-10}
 OTHER_METRICS = ("gap", "distance_sq", "test_error", "test_loss", "loss", "error_rate", *WORST.values(), "consensus")

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import numpy as np
 
-from decentral.experiment.metrics import WORST
+from decentral.metrics.names import WORST
 from decentral.report.groups import SETTING, TUNED, Group, listed
 from decentral.report.runs import Run
 from decentral.report.targets import first_row

@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from decentral.experiment.records import DONE
 from decentral.report.groups import TUNED, listed, method_titles
 from decentral.report.rows import MORE, Row, cost_ratio, paired_costs, paired_ratios
 from decentral.report.targets import finite, target_text
+from decentral.storage.records import DONE
 
 NOUNS = {"bytes": "bytes_per_agent", "rounds": "rounds", "gradients": "gradients"}
 """The costs that the summary compares, by the word that it uses for them."""

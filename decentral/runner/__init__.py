@@ -1,4 +1,4 @@
-"""One run, from its configuration to its outcome. Start reading at `driver`."""
+"""The rounds of one run, as a loop over attempts. Start reading at `driver`."""
 
 from decentral._compat import keep_former_names
 from decentral.runner.driver import run

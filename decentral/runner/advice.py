@@ -24,10 +24,10 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, parse
-from decentral.experiment.metrics import Row
 from decentral.runner.outcome import Outcome
 from decentral.runner.progress import Silent, Watch
-from decentral.runner.remedies import NETWORKS, Change, against_drift, remedies
+from decentral.runner.remedies import Change, against_drift, remedies
+from decentral.storage.records import Row
 
 log = logs.Logger(__name__)
 SECONDS = "DECENTRAL_ADVICE_SECONDS"
@@ -87,11 +87,10 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
 
 def _metric(e: Experiment, outcome: Outcome) -> str:
     """The recorded metric that shows progress best, or "". The gradient of a network may grow while it learns."""
-    names = (
-        LOSSES
-        if e.x0 == "model" or e.problem["name"] in NETWORKS
-        else (*(name for name in ERRORS if name in e.target), *ERRORS, *LOSSES)
-    )
+    names: tuple[str, ...] = LOSSES
+    if e.kind.seeks_exact_optimum:
+        targeted = [name for name in ERRORS if name in e.target]
+        names = (*targeted, *ERRORS, *LOSSES)
     return next((name for name in names if name in outcome.trace and outcome.trace[name][0] > 1e-12), "")
 
 

@@ -5,30 +5,31 @@ from __future__ import annotations
 import math
 import signal
 import time
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from decentral import logs
 from decentral.algorithms.cohorts import cohort_rounds_of
 from decentral.errors import DivergedError
-from decentral.experiment import own_metrics
-from decentral.experiment.metrics import WORST, Metrics, Row, Thinning, largest
-from decentral.experiment.running_statistics import statistics_of
 from decentral.experiment.schema import Experiment
-from decentral.experiment.site_metrics import SiteMetrics
-from decentral.experiment.task_metrics import TaskMetrics
 from decentral.loop import Setup, rounds
+from decentral.metrics import own_metrics
+from decentral.metrics.names import WORST
+from decentral.metrics.rows import Metrics, Prices, Thinning, largest
+from decentral.metrics.running_statistics import statistics_of
 from decentral.neighborhood.stragglers import Patience
+from decentral.preparation import checks
 from decentral.runner.clock import Clock
 from decentral.runner.health import Health, finite
-from decentral.runner.heartbeat import Heartbeat
+from decentral.runner.heartbeat import Heartbeat, News
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.output import Output
 from decentral.runner.progress import Watch
-from decentral.runner.recovery import Left
+from decentral.runner.recovery import Left, OwnTraffic, Progress
 from decentral.runner.signals import Interrupts
 from decentral.state import Array, rows
+from decentral.storage.records import Row
 
 log = logs.Logger(__name__)
 HEARTBEAT = 0.1
@@ -43,22 +44,50 @@ FEW_AGENTS = 128
 """For a target on the worst agent, F is evaluated at about this many models per row, on average."""
 
 
-def _kind_of_metrics(e: Experiment, setup: Setup) -> type[Metrics]:
-    if e.is_task:
-        return TaskMetrics
-    return SiteMetrics if setup.data and setup.data.shares else Metrics
-
-
-def _configure_metrics(metrics: Metrics, e: Experiment, setup: Setup) -> None:
-    metrics.x_star = setup.x_star
-    if setup.problem.x0 == "model" and not setup.method.common:
-        metrics.last_round = setup.first + e.rounds
-    metrics.own = own_metrics.load(e.record.metrics)
+def metrics_of(e: Experiment, setup: Setup) -> Metrics:
+    """Return the metrics of an attempt."""
+    last_round = setup.first + e.rounds
+    if setup.data:
+        evaluator = setup.data.evaluator(e, setup.problem, setup.hood)
+    else:
+        evaluator = e.kind.evaluator(setup.problem, setup.hood)
+    mapping_step = 1.0
     if setup.facts is not None and setup.facts.L > 0:
-        metrics.mapping_step = 1 / setup.facts.L
-    rows = math.ceil(setup.graph.n_agents / FEW_AGENTS)
-    if rows > 1 and set(WORST.values()).isdisjoint(e.record.metrics):
-        metrics.thinning = Thinning(e.target, rows * e.record.every, setup.first + e.rounds)
+        mapping_step = 1 / setup.facts.L
+    thinning = None
+    rows_per_evaluation = math.ceil(setup.graph.n_agents / FEW_AGENTS)
+    if rows_per_evaluation > 1 and set(WORST.values()).isdisjoint(e.record.metrics):
+        thinning = Thinning(e.target, rows_per_evaluation * e.record.every, last_round)
+    comparison_round = None
+    if not e.kind.seeks_exact_optimum and not setup.method.common:  # The agents may end apart.
+        comparison_round = last_round
+    return Metrics(
+        setup.problem,
+        setup.hood,
+        checks.columns(e, setup.problem, setup.data),
+        setup.f_star,
+        evaluator=evaluator,
+        prices=Prices(e.time.t_g, e.time.t_c, e.time.t_server, cohort_rounds_of(setup.method)),
+        x_star=setup.x_star,
+        own=own_metrics.load(e.record.metrics),
+        mapping_step=mapping_step,
+        thinning=thinning,
+        comparison_round=comparison_round,
+    )
+
+
+class Sent(NamedTuple):
+    """What the method has sent."""
+
+    wire_bytes: float = 0.0
+    ideal_bits: float = 0.0
+
+
+class Moment(NamedTuple):
+    """A round, and the seconds that the rounds up to it have taken."""
+
+    round: int
+    seconds: float
 
 
 class Attempt:
@@ -72,30 +101,46 @@ class Attempt:
     """
 
     def __init__(self, experiment: Experiment, output: Output, watch: Watch, interrupts: Interrupts):
-        e, setup, start = experiment, output.setup, output.start
-        self.experiment, self.output, self.watch, self.interrupts = e, output, watch, interrupts
-        self.setup, self.hood, self.ranks = setup, setup.hood, output.ranks
-        self.end = setup.first + e.rounds
-        self.until = min([self.end, *(fault.round for fault in e.faults if fault.round)])
-        self.k, self.seconds = (start.round, start.seconds) if start else (0, 0.0)
+        self.experiment = experiment
+        self.output = output
+        self.watch = watch
+        self.interrupts = interrupts
+        self.setup = setup = output.setup
+        self.hood = setup.hood
+        self.ranks = output.ranks
+        self.metrics = output.metrics
+        start = output.start
+
+        self.end = setup.first + experiment.rounds
+        self.until = min([self.end, *(fault.round for fault in experiment.faults if fault.round)])
+        self.k = 0
+        self.seconds = 0.0
+        if start:
+            self.k = start.round
+            self.seconds = start.seconds
         self.state: Any = None
         self.x: Array | None = None
         self.first_row: Row = {}
         self.last_row: Row = {}
-        held_out = setup.data.held_out(e) if setup.data else None
-        self.metrics = _kind_of_metrics(e, setup)(
-            setup.problem, self.hood, output.columns, setup.f_star, e.time.t_g, e.time.t_c, held_out,
-            e.time.t_server, cohort_rounds_of(setup.method),
-        )  # fmt: skip
-        _configure_metrics(self.metrics, e, setup)
-        self.clock = None if self.hood.meter is None else Clock(e, setup, self.ranks)
-        if self.clock and start:
-            self.clock.restore(start.times, start.evaluations, start.vectors)
+        self.health = Health(experiment, setup, self.metrics, start)
+
+        self.clock: Clock | None = None
+        if self.hood.meter is not None:
+            self.clock = Clock(experiment, setup, self.ranks)
+            if start:
+                self.clock.restore(start.times, start.evaluations, start.vectors)
         self._times: dict[float, float] = {}  # the time of the clock in each pending row, by round
-        self.health = Health(e, setup, self.metrics, start)
+
         self._beats = Heartbeat(self.ranks)
+        self._last_beat = Moment(self.k, self.seconds)
+        self._next_beat = self.k + 1
+        self._stragglers = Patience(experiment.transport.patience, self.ranks.rank, self.ranks.size, self.k)
+        self._first_peak = 0.0  # the largest entry of the starting points
+        self._flushed_at = 0.0  # by `perf_counter`, like the next
+        self._save_at = np.inf
         self._counting = output.overhead.counting
-        self._sent = np.zeros(4)  # wire bytes and ideal bits at the last evaluated row: of all ranks, then of this one
+        self._sent_by_all = Sent()  # at the last evaluated row, like the next
+        self._sent_by_this = Sent()
 
     def run(self) -> Ending:
         """Run the remaining rounds, and return how the attempt ended. COLLECTIVE."""
@@ -118,46 +163,53 @@ class Attempt:
 
     def _rounds(self) -> Ending | None:
         """The loop over rounds. Between heartbeats and recorded rounds it does nothing but call the method."""
-        hood, output, last = self.hood, self.output, self.until
         every = self.experiment.record.checkpoint
-        states = rounds(self.setup, last, output.start)
+        states = rounds(self.setup, self.until, self.output.start)
         self.k, self.state = next(states)
-        x = self._take_first_state()
+        self._first_peak = largest(self._take_first_state())
         if self.metrics.full and (ending := self._flush()):
             return ending
-        self._stragglers = Patience(self.experiment.transport.patience, self.ranks.rank, self.ranks.size, self.k)
-        self._next_beat, self._last_beat, self._peak = self.k + 1, (self.k, self.seconds), largest(x)
-        flushed = since = time.perf_counter()
-        save_at = np.inf if every else since + CHECKPOINT_INTERVAL
+        since = self._flushed_at = time.perf_counter()
+        if not every:
+            self._save_at = since + CHECKPOINT_INTERVAL
+
         for k, state in states:
             self.k, self.state = k, state
             if self.clock:
                 with self._counting("metrics"):
                     self.clock.advance()
-            recorded, save = output.records(k), bool(every) and k % every == 0 and k < last
-            if not (recorded or save or k >= self._next_beat):
+            is_recorded = self.output.records(k)
+            must_save = every > 0 and k % every == 0 and k < self.until
+            if not (is_recorded or must_save or k >= self._next_beat):
                 continue
-            x = hood.take(state.x) if recorded else x  # waits for a device, which belongs to the time of the rounds
+            if is_recorded:
+                x = self.hood.take(state.x)  # waits for a device, which belongs to the time of the rounds
             self.seconds += time.perf_counter() - since
-            if recorded:
+            if is_recorded:
                 self._take_row(x)
-            number, flush = 0, False
-            meeting = self.metrics.full or save or k == last
-            if meeting or k >= self._next_beat:
-                has_rows = self.metrics.pending or bool(output.recorder and output.recorder.trouble)
-                flush = has_rows and time.perf_counter() - flushed > FLUSH
-                with self._counting("control"):
-                    number, flush, save_now = self._heartbeat(flush, time.perf_counter() > save_at, meeting)
-                save = save or (save_now and k < last)
-            if meeting or flush or save or number:
-                if ending := self._flush():
-                    return ending
-                flushed = time.perf_counter()
-            if number or save:
-                save_at = self._save_periodically()
-            if number:
-                return self._interrupted(number)
+            if ending := self._between_rounds(must_save):
+                return ending
             since = time.perf_counter()
+        return None
+
+    def _between_rounds(self, must_save: bool) -> Ending | None:
+        """Hear from the other ranks if that is due, and then write the trace or a checkpoint if needed. COLLECTIVE."""
+        is_last = self.k == self.until
+        is_meeting = self.metrics.full or must_save or is_last
+        if not is_meeting and self.k < self._next_beat:
+            return None
+        with self._counting("control"):
+            news = self._heartbeat(is_meeting)
+        if news.signal or (news.save and not is_last):
+            must_save = True
+        if is_meeting or news.flush or must_save:
+            if ending := self._flush():
+                return ending
+            self._flushed_at = time.perf_counter()
+        if must_save:
+            self._save_periodically()
+        if news.signal:
+            return self._interrupted(news.signal)
         return None
 
     def _take_first_state(self) -> Array:
@@ -168,7 +220,8 @@ class Attempt:
             self.clock.advance()
         if start is not None:
             start.arrays = {}  # closes its file
-            self._sent[:] = start.wire_bytes, start.ideal_bits, hood.wire_bytes, hood.ideal_bits
+            self._sent_by_all = Sent(start.wire_bytes, start.ideal_bits)
+            self._sent_by_this = Sent(hood.wire_bytes, hood.ideal_bits)
         x = hood.take(self.state.x)
         if start is None and getattr(self.setup.method, "warm_start", False):
             x = self.setup.start  # The curves of all methods begin at x0.
@@ -181,77 +234,94 @@ class Attempt:
         if self.clock:
             self._times[self.k] = self.clock.now
 
-    def _save_periodically(self) -> float:
-        """Write a checkpoint, and return the time of `perf_counter` at which the next is due. COLLECTIVE."""
+    def _save_periodically(self) -> None:
+        """Write a checkpoint, and decide when the next is due unless they go by rounds. COLLECTIVE."""
         began = time.perf_counter()
         self._save(keep=2)
-        if self.experiment.record.checkpoint:  # they are due by rounds
-            return np.inf
         ended = time.perf_counter()
-        return ended + max(CHECKPOINT_INTERVAL, (ended - began) / CHECKPOINT_SHARE)
+        if not self.experiment.record.checkpoint:
+            self._save_at = ended + max(CHECKPOINT_INTERVAL, (ended - began) / CHECKPOINT_SHARE)
 
-    def _heartbeat(self, flush: bool, save: bool, meeting: bool) -> tuple[int, bool, bool]:
-        """Agree with the other ranks on signals, stragglers and the round of the next heartbeat. COLLECTIVE.
+    def _own_news(self) -> News:
+        now = time.perf_counter()
+        recorder = self.output.recorder
+        has_rows = self.metrics.pending or bool(recorder and recorder.trouble)
+        rows_are_due = has_rows and now - self._flushed_at > FLUSH
+        peak = 0.0
+        if self.k == self.setup.first + 1:
+            peak = max(self._first_peak, largest(self.hood.take(self.state.x)))
+        return News(
+            signal=self.interrupts.signal,
+            flush=rows_are_due or self.hood.deferred_error is not None,
+            save=now > self._save_at,
+            pace=(self.seconds - self._last_beat.seconds) / max(self.k - self._last_beat.round, 1),
+            peak=peak,
+        )
 
-        Unless the ranks are `meeting` after this round anyway, a request takes effect at the next heartbeat.
+    def _heartbeat(self, is_meeting: bool) -> News:
+        """Agree with the other ranks on their news, on stragglers and on the round of the next heartbeat. COLLECTIVE.
 
-        Returns:
-            The number of a signal that any rank has received, or 0, and whether any rank asks to flush and to save.
+        Unless the ranks meet after this round anyway, a request takes effect at the next heartbeat.
         """
         k, hood, stragglers = self.k, self.hood, self._stragglers
-        flush = flush or hood.deferred_error is not None
-        pace = (self.seconds - self._last_beat[1]) / max(k - self._last_beat[0], 1)
-        first = k == self.setup.first + 1
-        peak = max(self._peak, largest(hood.take(self.state.x))) if first else 0.0
-        worked, began = self.seconds - hood.waited, time.perf_counter()
-        news = [self.interrupts.signal, flush, save]
-        if self._beats.must_meet(any(news), pace, meeting or bool(stragglers.limit)):
-            own = [*news, pace, peak, *stragglers.measured(k, worked)]
-            number, flush, save, self._beats.pace, peak, *paces = hood.max(np.array(own))
-        else:
-            number = flush = save = False
-            paces = []
+        own = self._own_news()
+        worked = self.seconds - hood.waited
+        began = time.perf_counter()
+        news = News()
+        paces = np.zeros(0)
+        if self._beats.must_meet(own, anyway=is_meeting or bool(stragglers.limit)):
+            news, paces = self._beats.meet(own, stragglers.measured(k, worked), hood)
         waited = time.perf_counter() - began  # for slower ranks to finish these rounds
-        self.seconds, hood.waited = self.seconds + waited, hood.waited + waited
-        if stragglers.decide(k, worked, np.array(paces)):
-            assert self.setup.placement is not None
-            hood.rest(stragglers.every[self.setup.placement])
+        self.seconds += waited
+        hood.waited += waited
+
+        if stragglers.decide(k, worked, paces):
+            hood.rest(stragglers.every[hood.placement])
             log.info(f"from round {k} on {stragglers}")
             if recorder := self.output.recorder:
                 recorder.record.setdefault("rests", []).append({"round": k, "every": stragglers.every.tolist()})
-        if first:
-            self.health.set_scale(peak)
-        self._next_beat = k + int(np.clip(HEARTBEAT / max(self._beats.pace or 0.0, 1e-9), stragglers.rounds, 10_000))
-        self._last_beat = k, self.seconds
+        if k == self.setup.first + 1:
+            self.health.set_scale(news.peak)
+        rounds_per_beat = HEARTBEAT / max(self._beats.pace or 0.0, 1e-9)
+        self._next_beat = k + int(np.clip(rounds_per_beat, stragglers.rounds, 10_000))
+        self._last_beat = Moment(k, self.seconds)
         if self.ranks.rank == 0:
             self.watch.progress(k, self.last_row)
-        return int(number), flush > 0, save > 0
+        return news
 
     def _flush(self) -> Ending | None:
         """Evaluate and check the pending rows, and write those up to the ending, if there is one. COLLECTIVE."""
         with self._counting("control"):
             failure = self._non_finite_message()
         with self._counting("metrics"):
-            pending = self.metrics.flush()
+            pending = self.metrics.flush(self.health.limit)
         if self.clock:
             for row in pending:
                 row["modelled_seconds"] = self._times.pop(row["round"])
-        if pending:
-            self._sent[:] = pending[-1]["wire_bytes"], pending[-1]["ideal_bits"], *self.metrics.sent
+        if pending and (latest := self.metrics.latest):
+            self._sent_by_all = Sent(pending[-1]["wire_bytes"], pending[-1]["ideal_bits"])
+            self._sent_by_this = Sent(latest.sums["wire_bytes"], latest.sums["ideal_bits"])
         valid = [row for row in pending if failure is None or row["round"] <= failure.round]
         for index, row in enumerate(valid):
-            if ending := self.health.check(index, row):
-                self._write(valid[: index + 1] if finite(row) else valid[:index])
-                if ending.reason is Reason.TARGET_REACHED:
-                    self.x = self.metrics.snapshot(index).astype(self.hood.dtype, copy=False)
-                    later = valid[index + 1 :]
-                    if failure is None and not any(self.metrics.beyond) and all(map(finite, later)):
-                        self._save(keep=1, later=later)  # a run with a lower target can continue from it
-                    self.output.statistics = self.metrics.statistics.snapshot(index)
-                    self._note_worst_agent(index)
-                return ending
+            ending = self.health.check(index, row)
+            if ending is None:
+                continue
+            self._write(valid[:index])
+            if finite(row):
+                self._write([row])
+            if ending.reason is Reason.TARGET_REACHED:
+                self._end_at_target(index, valid[index + 1 :], can_continue=failure is None)
+            return ending
         self._write(valid)
         return failure
+
+    def _end_at_target(self, index: int, later: list[Row], can_continue: bool) -> None:
+        """Take the models behind row `index` as the final ones. The state is that of the last `later` row. COLLECTIVE."""
+        self.x = self.metrics.snapshot(index).astype(self.hood.dtype, copy=False)
+        if can_continue and not any(self.metrics.beyond) and all(map(finite, later)):
+            self._save(keep=1, later=later)  # a run with a lower target can continue from it
+        self.output.statistics = self.metrics.statistics.snapshot(index)
+        self._note_worst_agent(index)
 
     def _note_worst_agent(self, index: int) -> None:
         """If the target concerns the average model, record how far the worst agent is at that row. COLLECTIVE."""
@@ -315,15 +385,37 @@ class Attempt:
     def remains(self) -> Left:
         """The models and costs of this rank's agents, from which the next attempt starts when agents are lost."""
         setup, hood, start = self.setup, self.hood, self.output.start
-        assert setup.placement is not None
-        wire, ideal, own_wire, own_ideal = self._sent.tolist()
-        common = [self.k, self.seconds, hood.vectors, wire, ideal, self.clock.now if self.clock else 0.0]
-        own = [hood.wire_bytes - own_wire, hood.ideal_bits - own_ideal, hood.sent, hood.saturated, hood.down_bytes]
-        own += self.output.overhead.sent.values()
-        models = setup.start if self.state is None else hood.take(self.state.x)
-        agents = (setup.graph.ids, setup.placement, models, setup.oracle.evaluations)
-        lost = start.lost if start else []
-        statistics = setup.oracle.statistics if self.state is None else statistics_of(self.state, hood)
+        models = setup.start
+        statistics = setup.oracle.statistics
+        if self.state is not None:
+            models = hood.take(self.state.x)
+            statistics = statistics_of(self.state, hood)
+        progress = Progress(
+            round=self.k,
+            seconds=self.seconds,
+            vectors=hood.vectors,
+            wire_bytes=self._sent_by_all.wire_bytes,
+            ideal_bits=self._sent_by_all.ideal_bits,
+            modelled_seconds=self.clock.now if self.clock else 0.0,
+        )
+        traffic = OwnTraffic(
+            wire_bytes=hood.wire_bytes - self._sent_by_this.wire_bytes,
+            ideal_bits=hood.ideal_bits - self._sent_by_this.ideal_bits,
+            transport_bytes=hood.sent,
+            saturated=hood.saturated,
+            down_bytes=hood.down_bytes,
+        )
         return Left(
-            self.experiment, *agents, setup.graph.n_arcs // 2, common + own, self.health.scale, lost, statistics
+            experiment=self.experiment,
+            ids=setup.graph.ids,
+            placement=hood.placement,
+            start=models,
+            evaluations=setup.oracle.evaluations,
+            edges=setup.graph.n_arcs // 2,
+            progress=progress,
+            traffic=traffic,
+            overhead_bytes=dict(self.output.overhead.sent),
+            scale=self.health.scale,
+            lost=start.lost if start else [],
+            statistics=statistics,
         )

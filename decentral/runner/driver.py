@@ -24,21 +24,23 @@ from decentral import host, kernels, logs
 from decentral.autotune import restarts
 from decentral.data.sites import is_per_agent
 from decentral.errors import ConfigError, DecentralError, DivergedError
-from decentral.experiment import Experiment, load, wrong_start
-from decentral.experiment.checkpoint import Checkpoint
-from decentral.experiment.folder import Lock
-from decentral.experiment.recorder import write_record
+from decentral.experiment import Experiment, load
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner import advice, recovery, site_tables, sites
-from decentral.runner.attempt import Attempt
+from decentral.preparation import sites
+from decentral.preparation.prepare import build
+from decentral.runner import advice, recovery, site_tables
+from decentral.runner.attempt import Attempt, metrics_of
 from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.output import Output, data_name, note_failure
-from decentral.runner.prepare import build
 from decentral.runner.progress import Silent, Watch
 from decentral.runner.recovery import Left, several
 from decentral.runner.resume import RERUN, starting_point, take
 from decentral.runner.signals import Interrupts
+from decentral.storage import wrong_start
+from decentral.storage.checkpoint import Checkpoint
+from decentral.storage.folder import Lock
+from decentral.storage.recorder import write_record
 
 log = logs.Logger(__name__)
 
@@ -104,6 +106,7 @@ class Driver:
         trial_seconds: The processor time for testing remedies if the run fails.
         restart: How often the step sizes have failed.
         history: The entries of run.json for the attempts that have ended.
+        has_continued: Whether an attempt has continued from a checkpoint. Later attempts keep the graph that it had.
         first_reader: Whether the resumed checkpoint read its data file as version 0.1.0 did. Later attempts do the
             same.
         older_data: The table [data] with the `reader` of that checkpoint, if the configuration has another.
@@ -122,6 +125,7 @@ class Driver:
         self.interrupts = Interrupts()
         self.restart = 0
         self.history: list[dict[str, Any]] = []
+        self.has_continued = False
         self.first_reader = False
         self.older_data: dict[str, Any] | None = None
         self.left: Left | None = None
@@ -143,8 +147,7 @@ class Driver:
                 result = ranks.surviving(self._guarded_attempt, self.survives, lambda: self.attempt is not None)
                 if isinstance(result, Outcome):
                     self.output = self.attempt = None  # trials need the memory
-                    if self.experiment.problem["name"] in ("task", "torch"):
-                        host.release_freed_memory()  # So does an export, or the script's next run.
+                    host.release_freed_memory()  # So does an export, or the script's next run.
                     if ranks.rank == 0:
                         self._advise(result)
                     return result
@@ -225,7 +228,8 @@ class Driver:
             log.info(loss)
         setup = self._setup(remaining, start)
         entry = {"restart": self.restart, "reason": None, "round": None, "detail": None, "parameters": setup.parameters}
-        self.output = output = Output(e, setup, ranks, self.lock, start, [*self.history, entry])
+        metrics = metrics_of(remaining, setup)
+        self.output = output = Output(e, setup, metrics, ranks, self.lock, start, [*self.history, entry])
         self.attempt = attempt = Attempt(remaining, output, self.watch, self.interrupts)
         with self.interrupts:  # during the set-up, a signal ends the process at once
             ending = attempt.run()
@@ -243,8 +247,10 @@ class Driver:
             restart=self.restart,
             searches=self._searches,
             first_reader=self.first_reader,
+            keep_graph=self.has_continued,
         )
         if start is not None:
+            self.has_continued = True
             setup.first = start.first
             if self.left is not None:
                 setup.start = self.left.common(setup)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import numpy as np
 
-from decentral.experiment.checkpoint import Checkpoint
-from decentral.experiment.metrics import WORST, Metrics, Row, largest, reached
 from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
+from decentral.metrics.names import WORST
+from decentral.metrics.rows import Metrics, largest
 from decentral.runner.outcome import Ending, Reason
+from decentral.storage.checkpoint import Checkpoint
+from decentral.storage.records import Row, reached
 
 GROWTH = 1e10
 """A run has blown up when an entry is this many times larger than both 1 and the largest entry after the first round.
@@ -31,6 +33,7 @@ class Health:
 
     Attributes:
         scale: The largest entry of a model after the first round, and at least 1.
+        limit: The largest allowed magnitude of an entry.
         watched: The metric whose progress decides on a restart. It is that of the worst agent if the target is, and
             otherwise that of the average model.
         spans: For each b, the smallest and largest value of that metric in the rounds k with `k.bit_length() == b`.
@@ -45,7 +48,7 @@ class Health:
 
     def set_scale(self, largest_entry: float) -> None:
         self.scale = float(np.clip(np.nan_to_num(largest_entry), 1.0, LARGEST_SCALE))
-        self.metrics.limit = GROWTH * self.scale
+        self.limit = GROWTH * self.scale
 
     def check(self, index: int, row: Row) -> Ending | None:
         """Whether row `index` of the last evaluation of the metrics ends the attempt. COLLECTIVE."""
@@ -74,7 +77,7 @@ class Health:
 
     def _blow_up(self, index: int, k: int) -> Ending:
         """Name the first agent whose model is beyond the limit. COLLECTIVE."""
-        hood, limit = self.setup.hood, self.metrics.limit
+        hood, limit = self.setup.hood, self.limit
         own = zip(hood.graph.ids[hood.agents], self.metrics.snapshot(index), strict=True)
         first = min((float(agent) for agent, x in own if not largest(x) <= limit), default=np.inf)
         agent = -hood.max(np.array([-first]))[0]

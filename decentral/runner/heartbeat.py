@@ -3,11 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 import numpy as np
 
+from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
+
+
+class News(NamedTuple):
+    """What a rank tells the others. The ranks agree on the largest value of each field.
+
+    Attributes:
+        signal: The number of a signal that was received, or 0.
+        flush: Whether the pending rows of the trace are due.
+        save: Whether a checkpoint is due.
+        pace: The seconds per round.
+        peak: The largest entry of a model after the first round.
+    """
+
+    signal: int = 0
+    flush: bool = False
+    save: bool = False
+    pace: float = 0.0
+    peak: float = 0.0
+
+    @property
+    def is_urgent(self) -> bool:
+        return bool(self.signal or self.flush or self.save)
 
 
 class Heartbeat:
@@ -22,7 +46,7 @@ class Heartbeat:
         self.pace: float | None = None
         self._pending: Callable[[], Array] | None = None
 
-    def must_meet(self, has_news: bool, pace: float, anyway: bool) -> bool:
+    def must_meet(self, own: News, anyway: bool) -> bool:
         """Return whether the ranks must now agree in a blocking call, and set `pace` from it. COLLECTIVE.
 
         They must if any had news at the previous beat, or if all pass `anyway`. No request is then left pending.
@@ -34,5 +58,11 @@ class Heartbeat:
         # `survive` holds for one process, and under fault tolerance, where a pending request could abort the survivors.
         if had_news or anyway or self.pace is None or self.ranks.survive:
             return True
-        self._pending = self.ranks.comm.start_max(np.array([has_news, pace], np.float64))
+        self._pending = self.ranks.comm.start_max(np.array([own.is_urgent, own.pace], np.float64))
         return False
+
+    def meet(self, own: News, paces: Array, hood: Neighborhood) -> tuple[News, Array]:
+        """Return the news and the `paces` of all ranks, from one blocking all-reduce. COLLECTIVE."""
+        signal, flush, save, pace, peak, *all_paces = hood.max(np.array([*own, *paces], np.float64))
+        self.pace = pace
+        return News(int(signal), bool(flush), bool(save), pace, peak), np.array(all_paces)

@@ -10,14 +10,13 @@ import numpy as np
 
 from decentral import logs
 from decentral.errors import ConfigError, install_command, nearest
-from decentral.experiment import Experiment, load, parse, tasks
-from decentral.experiment.folder import replaced
-from decentral.experiment.records import final_rows, read_record, read_with_mean
-from decentral.experiment.running_statistics import final_statistics
-from decentral.neighborhood.ranks import Ranks
+from decentral.experiment import Experiment, load
+from decentral.metrics.running_statistics import final_statistics
 from decentral.networks import task_digest
-from decentral.runner.prepare import setup
+from decentral.preparation import losses
 from decentral.state import Array
+from decentral.storage.folder import replaced
+from decentral.storage.records import final_rows, read_record, read_with_mean
 
 
 def export(run: str | os.PathLike[str], path: str | Path | None = None, *, agent: int | str | None = None) -> Path:
@@ -41,7 +40,7 @@ def export(run: str | os.PathLike[str], path: str | Path | None = None, *, agent
     if record is None or not (folder / "final.npz").exists():
         raise ConfigError(f"{folder} has no final model: give the folder of a finished run")
     e = load(folder / "config.toml")
-    if e.problem["name"] not in ("task", "torch"):
+    if not e.kind.has_module:
         raise ConfigError(f'{folder} is a run of "{e.problem["name"]}", not of a network: its models are in final.npz')
     ids = _remaining_agents(record)
     row = None if agent is None else ids.index(_agent_id(record, agent))
@@ -49,11 +48,8 @@ def export(run: str | os.PathLike[str], path: str | Path | None = None, *, agent
         path = folder / ("model.safetensors" if row is None else f"agent-{ids[row]}.safetensors")
     problem = _rebuilt(e, record, folder)
     point = _point(folder / "final.npz", problem, row)
-    if e.is_task:
-        with problem.holding(point) as module:
-            _save(module, Path(path))
-    else:
-        _save(problem.mean_module({"x": point[None, : problem.d], "statistics": point[None, problem.d :]}), Path(path))
+    with e.kind.module_at(problem, point) as module:
+        _save(module, Path(path))
     return Path(path)
 
 
@@ -77,15 +73,8 @@ def _agent_id(record: dict[str, Any], agent: int | str) -> int:
 
 def _rebuilt(e: Experiment, record: dict[str, Any], folder: Path) -> Any:
     """Build the problem of a run again, for its module."""
-    problem: Any
-    if e.is_task:
-        task = tasks.load(e)
-        problem = tasks.local_losses(tasks.with_dtype(e, task), task, np.zeros(0, np.int64), 1)
-    else:
-        table = {key: e.table()[key] for key in ("problem", "data", "graph", "seed", "dtype")}
-        table["algorithm"] = {"name": "d-psgd", "step_size": 0.1, "estimator": {"name": "sgd", "batch": 2}}  # no search
-        with logs.listening(mute=True):
-            problem = setup(parse(table | {"record": {"metrics": []}}), ranks=Ranks()).problem
+    with logs.listening(mute=True):
+        problem: Any = losses.for_model(e)
     fixed = task_digest.of_fixed_parts(problem.module)
     if problem.d != record["problem"]["d"] or fixed != record["problem"].get("fixed_parts", fixed):
         raise ConfigError(f"the model's layers or frozen weights changed since {folder} ran: undo that to export it")

@@ -10,10 +10,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from decentral.experiment.metrics import Row
-from decentral.experiment.records import read_trace
-from decentral.runner.final import ReadOnFirstUse
 from decentral.state import Array
+from decentral.storage.final import ReadOnFirstUse
+from decentral.storage.records import Row, read_trace
 
 
 class Reason(StrEnum):

@@ -11,23 +11,23 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import formats, logs
-from decentral.experiment import npz, tasks
-from decentral.experiment.assembly import added_metrics
-from decentral.experiment.checkpoint import Checkpoint, Verify, checkpoints, origin, save_part, set_aside
-from decentral.experiment.folder import Lock, now
-from decentral.experiment.metrics import Row
-from decentral.experiment.recorder import Recorder, unwritable, write_record
-from decentral.experiment.records import read_record, read_rows
 from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
+from decentral.metrics.rows import Metrics
 from decentral.neighborhood.overhead import PURPOSES, Overhead
 from decentral.neighborhood.ranks import Ranks, version
-from decentral.runner import final, site_tables
+from decentral.runner import site_tables
+from decentral.runner.checkpoint_choice import origin, set_aside
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.provenance import provenance
 from decentral.runner.recovery import several
-from decentral.runner.verification import share_verifying
 from decentral.state import Array, nbytes, rows
+from decentral.storage import final, npz
+from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints, save_part
+from decentral.storage.folder import Lock, now
+from decentral.storage.recorder import Recorder, unwritable, write_record
+from decentral.storage.records import Row, read_record, read_rows
+from decentral.storage.verification import share_verifying
 
 log = logs.Logger(__name__)
 LARGE = 1 << 26
@@ -61,6 +61,7 @@ class Output:
         self,
         experiment: Experiment,
         setup: Setup,
+        metrics: Metrics,
         ranks: Ranks,
         lock: Lock,
         start: Checkpoint | None,
@@ -72,7 +73,7 @@ class Output:
         self.statistics: Array | None = None
         self.x: Any = None
         self.overhead = Overhead(start.overhead_bytes if start and ranks.rank == 0 else {})
-        self.columns = tasks.columns(experiment, setup.problem) + added_metrics(experiment, setup.data, setup.problem)
+        self.metrics = metrics
         hosts = ranks.hosts()
         share_verifying(ranks, lambda verify: self._open(lock, hosts, verify))
 
@@ -101,7 +102,7 @@ class Output:
             set_aside(e, path, verify)
         except OSError as error:
             raise unwritable(e.folder, error) from None
-        self.recorder = Recorder(lock, e.table(), record, self.columns, earlier, path)
+        self.recorder = Recorder(lock, e.table(), record, self.metrics.names, earlier, path)
         return {}
 
     def records(self, k: int) -> bool:
@@ -240,9 +241,9 @@ class Output:
         if overhead <= max(traffic.transport_bytes, NOTABLE * self.ranks.size):
             return
         e = self.experiment
-        scalar = "test_agents" if e.is_task else "loss_agents"
-        has_sites = self.setup.data and self.setup.data.shares  # Models travel to the test rows of each site.
-        if not e.is_task and not has_sites and any(name.startswith("test_") for name in self.columns):
+        evaluator = self.metrics.evaluator
+        scalar = "loss_agents"
+        if evaluator and not evaluator.moves_models and any(name.startswith("test_") for name in self.metrics.names):
             scalar = "test_loss_agents"
         yield (
             f"the ranks sent {overhead / 1e6:,.1f} MB for metrics and control, and {traffic.transport_bytes / 1e6:,.1f} MB "

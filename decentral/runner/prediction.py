@@ -15,11 +15,9 @@ from decentral.data import sparse
 from decentral.data.new_rows import encode
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, load
-from decentral.experiment.records import read_record, read_with_mean
-from decentral.experiment.running_statistics import final_statistics
-from decentral.networks.keys import UNREADABLE
-from decentral.networks.tensors import tensor_of
+from decentral.metrics.running_statistics import final_statistics
 from decentral.state import Array
+from decentral.storage.records import read_record, read_with_mean
 
 if TYPE_CHECKING:
     from decentral.runner.driver import Outcome
@@ -49,8 +47,7 @@ def predict(run: Outcome | str | Path, rows: Any) -> Array:
     if record is None or "x" not in final:
         raise ConfigError(f"{folder} has no final model: give the folder of a finished run")
     e, described = load(folder / "config.toml"), record["data"]
-    if e.is_task:
-        raise ConfigError(f"{folder} is a run of a task: load the weights of decentral.export, and call your module")
+    e.kind.check_prediction(folder)
     if not e.data or described.get("text"):
         raise ConfigError(f"{folder} was not trained on features and targets, so it cannot predict")
     if "features" not in described:
@@ -115,17 +112,8 @@ def _predictions(
     mean = np.concatenate((parameters, final_statistics(final, problem)), axis=1, dtype=e.dtype)
     found = problem.outputs(mean, X)[0].reshape(count, -1)
     if not classes:
-        return found if e.problem["name"] == "torch" and found.shape[1] > 1 else found[:, 0]
-    if e.problem["name"] == "torch":
-        if problem.readout is None:
-            raise ConfigError(f"cannot predict: {UNREADABLE}")
-        chosen = problem.readout.classes(tensor_of(found)).numpy()
-        if chosen.max() >= len(classes):
-            raise ConfigError(
-                f"row {chosen.argmax()} is given to output {chosen.max()}, but there are {len(classes)} classes"
-            )
-        return np.array(classes)[chosen]  # type: ignore[no-any-return]
-    return np.array(classes)[found.argmax(axis=1) if found.shape[1] > 1 else (found[:, 0] > 0).astype(int)]
+        return e.kind.predicted_numbers(found)
+    return np.array(classes)[e.kind.predicted_classes(problem, found, len(classes))]
 
 
 def _prepared(X: Any, described: dict[str, Any], final: dict[str, Array]) -> Any:

@@ -6,7 +6,7 @@ import logging
 from typing import Any, Protocol
 
 from decentral import logs
-from decentral.experiment.metrics import Row
+from decentral.storage.records import Row
 
 
 class Watch(Protocol):

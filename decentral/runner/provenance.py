@@ -15,15 +15,14 @@ from decentral.algorithms.cohorts import cohort_rounds_of
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment, marks
 from decentral.experiment.assembly import describe
-from decentral.experiment.folder import now
-from decentral.experiment.recorder import bibtex, references
 from decentral.experiment.samples import freedoms_of, open_freedoms, samples_per_round
 from decentral.graph import summary
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks, version
-from decentral.networks import task_digest
-from decentral.networks.task_problem import TaskProblem
-from decentral.runner import inputs
+from decentral.preparation import inputs
+from decentral.problems import kind_of
+from decentral.storage.folder import now
+from decentral.storage.recorder import bibtex, references
 
 
 def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[str]) -> dict[str, Any]:
@@ -36,14 +35,17 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
     if floor is None and estimator.name in ("sgd", *LOCAL):
         floor = "minibatch gradients without variance reduction leave a noise floor at constant steps"
     owners = len(data.shares.agents) if data and data.shares else graph.n_agents + len(experiment.gone)
-    mean = data.rows / owners if data else float(each)
-    described = data.facts() if data else None
-    if isinstance(setup.problem, TaskProblem):
-        described = setup.problem.data_facts
+    kind = kind_of(setup.problem)
+    described = kind.data_entry(setup.problem)
+    if data:
+        described = data.facts()
+        mean = data.rows / owners
+    elif described:
         mean = described["rows"] / graph.n_agents
+    else:
+        mean = float(each)
     if floor is None and (setup.oracle.mode or getattr(estimator, "snapshot_samples", None)):
         floor = "random snapshots leave a noise floor at constant steps"
-    module = getattr(setup.problem, "module", None) if e.problem["name"] in ("task", "torch") else None
     known = references()
     gradients = estimator.cost(mean, local_steps_of(method), setup.problem.small_coefficients)
     if setup.problem.public is not None and method.public:
@@ -76,7 +78,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         "command": command(), "graph": summary.facts(graph, setup.weights),
         "problem": {
             "name": e.problem["name"], "d": setup.problem.d, "L": _known(facts.L), "mu": _known(facts.mu), "f_star": setup.f_star,
-            **({} if module is None else {"fixed_parts": task_digest.of_fixed_parts(module)}),
+            **kind.problem_entries(setup.problem),
             "description": describe(e),
             **({"target_shape": data.dataset.y.shape[1:]} if data and data.dataset.y.ndim > 1 else {}),
         },

@@ -8,7 +8,7 @@ any start reaches the optimum of the remaining agents. No common round is needed
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 from msgspec import Struct
@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from decentral.compressors import Identity
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, Fault
-from decentral.experiment.checkpoint import Checkpoint, checkpoints
 from decentral.neighborhood.overhead import PURPOSES
 from decentral.state import Array
+from decentral.storage.checkpoint import Checkpoint, checkpoints
 
 if TYPE_CHECKING:
     from decentral.loop import Setup
@@ -50,6 +50,30 @@ def remaining(e: Experiment, checkpoint: Checkpoint | None, ranks: Ranks) -> Exp
     return without(e, gone)
 
 
+class Progress(NamedTuple):
+    """How far a run has come. Survivors may be a round apart, and continue from the largest value of each field.
+
+    `wire_bytes` and `ideal_bits` are the totals of all ranks at the last evaluated row.
+    """
+
+    round: float
+    seconds: float
+    vectors: float
+    wire_bytes: float
+    ideal_bits: float
+    modelled_seconds: float
+
+
+class OwnTraffic(NamedTuple):
+    """The counters of one rank, which add up over the ranks. The first two count since the last evaluated row."""
+
+    wire_bytes: float
+    ideal_bits: float
+    transport_bytes: float
+    saturated: float
+    down_bytes: float
+
+
 class Left(Struct, frozen=True, eq=False):
     """The agents that remain of a run, as this rank sees them.
 
@@ -60,7 +84,7 @@ class Left(Struct, frozen=True, eq=False):
         start: The models of this rank's agents, shape (n, d).
         evaluations: The sample gradients that each of them has evaluated, shape (n,).
         edges: The number of edges of the graph.
-        costs: The counters of this rank, in the order of `Attempt.remains`.
+        overhead_bytes: The value of `Overhead.sent`.
         scale: The value of `Health.scale`.
         lost: The earlier losses, as in `Checkpoint.lost`.
         statistics: The running statistics of this rank's agents, shape (n, s), if their network has any.
@@ -72,7 +96,9 @@ class Left(Struct, frozen=True, eq=False):
     start: Array
     evaluations: Array
     edges: int
-    costs: list[float]
+    progress: Progress
+    traffic: OwnTraffic
+    overhead_bytes: dict[str, float]
     scale: float
     lost: list[dict[str, Any]]
     statistics: Array | None = None
@@ -107,18 +133,32 @@ class Left(Struct, frozen=True, eq=False):
 
     def checkpoint(self, ranks: Ranks, folder: Path) -> Checkpoint:
         """Return the checkpoint from which the remaining agents continue. It holds the costs so far, but no state. COLLECTIVE."""
-        costs = np.array([self.costs] if ranks.comm is None else ranks.comm.allgather(self.costs))
-        k, seconds, vectors, wire, ideal, modelled = costs[:, :6].max(axis=0)
-        new_wire, new_ideal, sent, clipped, down, *overhead = costs[:, 6:].sum(axis=0)
+        progress = Progress(*np.max(ranks.all_gather(list(map(float, self.progress))), axis=0).tolist())
+        traffic = OwnTraffic(*ranks.sum(np.array(self.traffic, np.float64)).tolist())
+        overhead = ranks.sum(np.array([self.overhead_bytes[purpose] for purpose in PURPOSES], np.float64))
+        k = int(progress.round)
         evaluations = np.zeros(len(self.ids), np.int64)
         evaluations[self.placement == ranks.rank] = self.evaluations
         return Checkpoint(
-            int(k), float(seconds), int(wire + new_wire), float(ideal + new_ideal), int(sent), {}, {}, {}, evaluations,
-            np.zeros(len(self.ids), np.int64), int(clipped), int(vectors), self.scale, down_bytes=int(down), first=int(k),
-            lost=[loss | {"round": int(k) if loss["round"] is None else loss["round"]} for loss in self.lost],
-            path=next(iter(checkpoints(folder)), folder / "checkpoint" / "none"), times=[float(modelled)],
+            round=k,
+            first=k,
+            seconds=progress.seconds,
+            times=[progress.modelled_seconds],
+            vectors=int(progress.vectors),
+            wire_bytes=int(progress.wire_bytes + traffic.wire_bytes),
+            ideal_bits=progress.ideal_bits + traffic.ideal_bits,
+            transport_bytes=int(traffic.transport_bytes),
+            saturated=int(traffic.saturated),
+            down_bytes=int(traffic.down_bytes),
             overhead_bytes=dict(zip(PURPOSES, map(round, overhead), strict=True)),
-        )  # fmt: skip
+            parameters={},
+            kinds={},
+            evaluations=evaluations,
+            sizes=np.zeros(len(self.ids), np.int64),
+            scale=self.scale,
+            lost=[loss | {"round": k if loss["round"] is None else loss["round"]} for loss in self.lost],
+            path=next(iter(checkpoints(folder)), folder / "checkpoint" / "none"),
+        )
 
 
 def describe(loss: dict[str, Any], left: int) -> str:

@@ -15,8 +15,6 @@ from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.published import paper_values
 
-NETWORKS = ("torch", "task")
-"""The names of the problems that train a neural network."""
 SHORTER_STEPS = 3
 """The divisor of the step size for agents that drift apart without local steps."""
 HARMLESS_VARIANCE = 0.05
@@ -145,7 +143,7 @@ def _if_warned(change: Change, record: Mapping[str, Any]) -> list[Change]:
 def _easier_setting(e: Experiment) -> Iterator[Change]:
     if not e.network.delivers_all(e.method()[0]):
         yield Change("network", {}, "the lost messages or sleeping agents of [network]")
-    if e.dtype != "float64" and e.problem["name"] not in NETWORKS:
+    if e.dtype != "float64" and e.kind.seeks_exact_optimum:
         yield Change("dtype", "float64", f"the rounding errors of {e.dtype}")
 
 

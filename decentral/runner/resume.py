@@ -11,19 +11,20 @@ import numpy as np
 
 from decentral import formats, logs
 from decentral.errors import ConfigError
-from decentral.experiment import tasks
-from decentral.experiment.checkpoint import Checkpoint, Verify, checkpoints, latest
-from decentral.experiment.folder import LOCK_TIMEOUT, Lock
 from decentral.experiment.parsing import read
-from decentral.experiment.recorder import unwritable
-from decentral.experiment.records import DONE, read_last, read_record, without_old_advice
-from decentral.experiment.relabel import relabel
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner import final, inputs
+from decentral.preparation import inputs
+from decentral.runner.checkpoint_choice import latest
 from decentral.runner.outcome import Outcome
 from decentral.runner.recovery import several
-from decentral.runner.verification import share_verifying
+from decentral.runner.relabel import relabel
+from decentral.storage import final
+from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints
+from decentral.storage.folder import LOCK_TIMEOUT, Lock
+from decentral.storage.recorder import unwritable
+from decentral.storage.records import DONE, read_last, read_record, without_old_advice
+from decentral.storage.verification import share_verifying
 
 log = logs.Logger(__name__)
 OUTDATED = ".outdated"
@@ -83,7 +84,10 @@ def set_aside_if_changed(e: Experiment) -> None:
     record = done(e)
     if not record:
         return
-    what = "a Task object may have" if tasks.is_object(e) else inputs.changed(e, record)
+    if unverifiable := e.kind.unverifiable(e):
+        what = f"{unverifiable} may have"
+    else:
+        what = inputs.changed(e, record)
     if not what:
         return
     lock = Lock(e.folder)
@@ -128,8 +132,8 @@ def _warn_if_outdated(e: Experiment, record: dict[str, Any]) -> None:
             log.warning(
                 "that version did not match data.group to the names of nodes, so a node may have been trained on the rows of another"
             )
-    if e.is_task:
-        log.warning(f"only a few samples of the task were compared with this stored run. If others changed, {RERUN}")
+    if e.kind.reuse_warning:
+        log.warning(f"{e.kind.reuse_warning}. If others changed, {RERUN}")
     if "inputs" not in record:
         for name in inputs.references(e).values():
             log.warning(f"what {name} reads may have changed since this run: {RERUN}")

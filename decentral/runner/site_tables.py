@@ -13,10 +13,10 @@ from pathlib import Path
 
 import numpy as np
 
-from decentral.experiment.checkpoint import Checkpoint, opened
-from decentral.experiment.folder import save_arrays
 from decentral.loop import Setup
 from decentral.state import Array
+from decentral.storage.checkpoint import Checkpoint, opened
+from decentral.storage.folder import save_arrays
 
 
 def new_token() -> str:

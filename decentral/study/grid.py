@@ -34,20 +34,20 @@ from decentral.algorithms.base import open_choices
 from decentral.autotune import step_sizes
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest
 from decentral.experiment import Experiment, parse, shell
-from decentral.experiment.folder import write_text
 from decentral.experiment.graphs import topologies
 from decentral.experiment.parsing import SHORT, Override, override, read
-from decentral.experiment.records import read_record
-from decentral.experiment.relabel import relabel
 from decentral.experiment.samples import with_samples
 from decentral.loop import rounds
 from decentral.neighborhood.ranks import Ranks
+from decentral.preparation.prepare import setup
 from decentral.registry import construct
 from decentral.report.groups import groups
 from decentral.report.notes import advice
 from decentral.report.runs import LISTED, STUDY, check_study, read_runs
 from decentral.report.tidy import tidy, to_csv
-from decentral.runner.prepare import setup
+from decentral.runner.relabel import relabel
+from decentral.storage.folder import write_text
+from decentral.storage.records import read_record
 
 MOST_RUNS = 100_000
 

@@ -26,19 +26,20 @@ from msgspec.structs import replace
 from decentral import formats
 from decentral.autotune.step_sizes import SINGLE
 from decentral.errors import ConfigError, DecentralError
-from decentral.experiment import Experiment, parse, wrong_start
-from decentral.experiment.folder import Lock, busy
+from decentral.experiment import Experiment, parse
 from decentral.experiment.parsing import value_of
 from decentral.experiment.published import ceilings, has_paper
-from decentral.experiment.recorder import unwritable
 from decentral.experiment.samples import local_steps_key, with_samples
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
+from decentral.preparation import inputs
+from decentral.preparation.prepare import setup
 from decentral.report.extras import need
 from decentral.report.runs import Run, flat
 from decentral.report.targets import DEFAULT_TARGET, first_row, stays
-from decentral.runner import inputs
-from decentral.runner.prepare import setup
+from decentral.storage import wrong_start
+from decentral.storage.folder import Lock, busy
+from decentral.storage.recorder import unwritable
 from decentral.study.workers import continued
 
 COSTS = ("rounds", "gradients", "bytes", "modelled", "seconds")

@@ -19,13 +19,13 @@ import tomli_w
 from decentral import logs
 from decentral.errors import ConfigError, unknown
 from decentral.experiment import Experiment
-from decentral.experiment.folder import write_text
-from decentral.experiment.metrics import METRICS, TEST_GROUPS
 from decentral.launcher import launched
 from decentral.logs import byte_text
+from decentral.metrics.names import METRICS, TEST_GROUPS
 from decentral.neighborhood.ranks import Ranks, kernel_threads
 from decentral.report.compare import number
 from decentral.report.groups import TUNED
+from decentral.storage.folder import write_text
 from decentral.study.grid import MOST_RUNS
 from decentral.study.trials import COSTS, Trial, Tuning
 from decentral.study.workers import take_turn, worker
@@ -81,7 +81,7 @@ def tune(
     if trials > MOST_RUNS:
         raise ConfigError(f"--trials {trials}: give at most {MOST_RUNS:,}")
     # A task's own metrics are known only once it is built, so the first trial checks their names.
-    is_of_task = experiment.is_task and goal.startswith("test_") and goal not in TEST_GROUPS
+    is_of_task = experiment.kind.has_own_test_metrics and goal.startswith("test_") and goal not in TEST_GROUPS
     if goal not in (*COSTS, *METRICS) and not is_of_task:
         raise ConfigError(unknown("goal", goal, (*COSTS, *METRICS)))
     for name, given, least in (

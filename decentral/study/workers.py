@@ -26,16 +26,16 @@ from msgspec.structs import replace
 from decentral import runner
 from decentral.errors import ConfigError, DecentralError, import_failure
 from decentral.experiment import Experiment
-from decentral.experiment.checkpoint import checkpoints
-from decentral.experiment.folder import Lock, busy, now, write_text
-from decentral.experiment.recorder import write_record
-from decentral.experiment.records import DONE, read_record
 from decentral.formats import FORMATS
 from decentral.kernels import devices
 from decentral.launcher import RANK, SIZE, local_rank
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner import inputs
+from decentral.preparation import inputs
 from decentral.runner.resume import done, set_aside_if_changed
+from decentral.storage.checkpoint import checkpoints
+from decentral.storage.folder import Lock, busy, now, write_text
+from decentral.storage.recorder import write_record
+from decentral.storage.records import DONE, read_record
 
 LOOK = 0.25
 """Seconds between two checks for finished runs."""

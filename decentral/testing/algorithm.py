@@ -19,7 +19,6 @@ from decentral.algorithms.facts import Facts
 from decentral.compressors.base import Blocks
 from decentral.errors import DivergedError
 from decentral.estimators import Full, Oracle
-from decentral.experiment.checkpoint import Checkpoint
 from decentral.graph import Graph
 from decentral.graph.weights import MixingMatrix, mixing
 from decentral.loop import Setup, rounds
@@ -29,6 +28,7 @@ from decentral.problems import Logistic, Problem
 from decentral.problems.quadratic import QuadraticLoss, random_quadratic
 from decentral.random import Key, Purpose
 from decentral.state import Array, rows
+from decentral.storage.checkpoint import Checkpoint
 from decentral.testing.components import ContractError, broken, check_compressor, check_problem
 
 __all__ = ["Case", "ContractError", "check_algorithm", "check_compressor", "check_problem", "on_blocks"]

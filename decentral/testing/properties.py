@@ -17,7 +17,7 @@ from decentral.estimators import Full, Memory, Oracle
 from decentral.experiment.notebook import configure
 from decentral.loop import Setup, rounds
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.prepare import build
+from decentral.preparation.prepare import build
 from decentral.state import Agents, Array
 from decentral.testing.algorithm import Case, method_from
 from decentral.testing.components import ContractError, broken

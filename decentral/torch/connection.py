@@ -17,7 +17,7 @@ from decentral.experiment import Experiment, memory
 from decentral.graph import Graph
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, kernel_threads
-from decentral.runner import checks, network
+from decentral.preparation import checks, network
 
 log = logs.Logger(__name__)
 

@@ -37,16 +37,16 @@ from msgspec.structs import replace
 from decentral.errors import ConfigError, unknown
 from decentral.estimators import Memory
 from decentral.experiment import Experiment, load
-from decentral.experiment.folder import save_arrays
-from decentral.experiment.metrics import Metrics
-from decentral.experiment.records import read_with_mean
-from decentral.experiment.running_statistics import final_statistics
+from decentral.metrics.rows import Metrics
+from decentral.metrics.running_statistics import final_statistics
 from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.networks.array_problem import TorchModule
 from decentral.networks.tensors import import_torch, tensor_of
+from decentral.preparation.prepare import setup
 from decentral.report.runs import Run
-from decentral.runner.prepare import setup
 from decentral.state import Array
+from decentral.storage.folder import save_arrays
+from decentral.storage.records import read_with_mean
 
 if TYPE_CHECKING:
     import torch
@@ -422,14 +422,14 @@ def prune_run(
     run = setup(e, ranks=ranks, say=say, optimum=False, formulas=True)
     problem, hood = cast(TorchModule, run.problem), run.hood
     text = run.data is not None and run.data.dataset.text
-    held_out = run.data.held_out(e) if run.data else None
+    held_out = run.data.evaluator(e, problem, hood) if run.data else None
     loss, error = ("test_loss", "test_error") if held_out else ("loss", "error_rate")
     names = [loss]
     if problem.classes > 0:
         names.append(error)
     if text and held_out is not None:
         names.append("test_perplexity")
-    metrics = Metrics(problem, hood, names, None, held_out=held_out)
+    metrics = Metrics(problem, hood, names, evaluator=held_out)
     every = max(1, int(hood.sum(problem.sizes.sum(keepdims=True))[0]) // SAMPLES)
     batches = [part for own in problem.slices() for part in tensor_of(problem.X[own][::every]).split(BATCH)]
     batches = [problem.inputs(batch) for batch in batches]

@@ -25,8 +25,8 @@ import torch
 
 from decentral import formats, logs
 from decentral.errors import ConfigError, RunWarning
-from decentral.experiment.folder import replaced
 from decentral.neighborhood.ranks import Ranks
+from decentral.storage.folder import replaced
 
 log = logs.Logger(__name__, stderr=True)
 

@@ -20,9 +20,9 @@ from typing import Any
 import numpy as np
 
 import decentral
-from decentral.experiment import tasks
 from decentral.host import keep_freed_memory
 from decentral.neighborhood.ranks import Ranks
+from decentral.networks.task_loading import load_task
 from decentral.runner import Silent
 
 HERE = Path(__file__).resolve().parent
@@ -71,7 +71,7 @@ def own_loop(model: str, way: str, out: str, ranks: Ranks) -> float:
     import torch
 
     e = configured(model, way, out)
-    task = tasks.load(e)
+    task = load_task(e.problem, e.seed)
     module = task.model.train()
     if way == "DDP":
         torch.distributed.init_process_group("gloo", f"file://{out}/store", rank=ranks.rank, world_size=ranks.size)

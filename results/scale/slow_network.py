@@ -24,9 +24,9 @@ from torch.utils.data import DataLoader
 
 import decentral
 from decentral.cli.bench.trainers import process_group
-from decentral.experiment import tasks
 from decentral.host import keep_freed_memory
 from decentral.neighborhood.collectives import all_reduce
+from decentral.networks.task_loading import load_task
 
 THIS = Path(__file__).resolve()
 EXAMPLE = "launch/examples/transformer.toml"
@@ -49,7 +49,7 @@ def error_on_test_set(task: Any, comm: Any) -> float:
 def own_loop(way: str, comm: Any) -> float:
     """Train on as many samples as the example, with its evaluations. Return the last test error."""
     e = decentral.load(EXAMPLE)
-    task = tasks.load(e)
+    task = load_task(e.problem, e.seed)
     accumulated = BATCHES_PER_STEP[way]
     module: Any = task.model
     if way != ALONE:

@@ -13,7 +13,7 @@ from unittest import mock
 
 from decentral.autotune import checks, error_floor, step_sizes
 from decentral.autotune.search import Search
-from decentral.runner import cache
+from decentral.preparation import cache
 from tests.autotune.cases import CASES, quantile, rounds_to_target
 
 # The owner and the name of each phase, and what stands in for it.

@@ -23,9 +23,9 @@ from decentral.graph import Graph, mixing
 from decentral.loop import Setup
 from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.ranks import Ranks
+from decentral.preparation.prepare import setup
 from decentral.problems import Quadratic
 from decentral.runner import driver as runner
-from decentral.runner.prepare import setup
 from tests.cases import facts_of, hood_of, p100
 
 

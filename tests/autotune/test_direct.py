@@ -13,7 +13,7 @@ CASE = {"graph": "star:5", "data": "breast-cancer", "l2": 0.01, "algorithm": "lt
 @pytest.fixture(autouse=True)
 def every_problem_is_large(monkeypatch):
     monkeypatch.setattr(constants, "MAX_MODEL_ENTRIES", 0)
-    monkeypatch.setattr("decentral.runner.prepare.cache_for", lambda *_: decentral.runner.cache.Cache())
+    monkeypatch.setattr("decentral.preparation.prepare.cache_for", lambda *_: decentral.preparation.cache.Cache())
     monkeypatch.delattr(Searches, "on_rank_zero")
 
 

@@ -18,7 +18,7 @@ from decentral.cli.cluster.report import Report
 from decentral.compressors.auto import Auto
 from decentral.launcher import launched
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.prepare import setup
+from decentral.preparation.prepare import setup
 from tests.commands import Command
 from tests.runner.test_ranks import MPIRUN, mpirun
 

@@ -9,7 +9,8 @@ import pytest
 
 import decentral
 from decentral import _compat
-from decentral.runner import attempt, prepare
+from decentral.preparation import prepare
+from decentral.runner import attempt
 
 
 def test_every_entry_of_the_tables_exists():
@@ -27,7 +28,9 @@ def test_every_entry_of_the_tables_exists():
 
 def test_a_former_module_warns_at_the_import_and_has_the_same_objects(monkeypatch):
     monkeypatch.delitem(sys.modules, "decentral.prepare", raising=False)
-    with pytest.warns(DeprecationWarning, match="decentral.prepare has moved to decentral.runner.prepare") as caught:
+    with pytest.warns(
+        DeprecationWarning, match="decentral.prepare has moved to decentral.preparation.prepare"
+    ) as caught:
         from decentral.prepare import setup
     assert setup is prepare.setup is decentral.setup and caught[0].filename == __file__
 

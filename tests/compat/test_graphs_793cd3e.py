@@ -11,7 +11,7 @@ import decentral
 from decentral.cli import main
 from decentral.errors import ConfigError, GraphError
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.prepare import build
+from decentral.preparation.prepare import build
 from tests.runner.test_folders import Watch
 from tests.runner.test_ranks import MPIRUN, mpirun
 
@@ -69,7 +69,7 @@ def test_a_graph_that_cannot_be_rebuilt_is_refused():
 
 
 def test_a_restart_after_a_loss_has_the_whole_graph():
-    setup = build(decentral.load("links-faults.toml"), Ranks(), restart=1, searches={})
+    setup = build(decentral.load("links-faults.toml"), Ranks(), restart=1, keep_graph=True)
     assert setup.graph.edges.tolist() == [[0, 1], [0, 3], [1, 2], [2, 3]]
 
 

@@ -16,7 +16,7 @@ from decentral import algorithms, compressors, estimators, experiment, first_key
 from decentral.algorithms import lead
 from decentral.cli import main
 from decentral.errors import ConfigError, FormatError, RunWarning
-from decentral.experiment import checkpoint
+from decentral.storage import checkpoint
 from decentral.study import grid as study
 from tests.runner.test_folders import Watch
 

@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.experiment import checkpoint
 from decentral.runner import attempt
+from decentral.storage import checkpoint
 from tests.compat.stored_examples import StopAfter, Stopped
 from tests.runner.test_folders import Watch
 from tests.runner.test_ranks import MPIRUN, mpirun

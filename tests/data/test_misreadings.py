@@ -14,8 +14,8 @@ import pytest
 import decentral
 from decentral.data import load, new_rows
 from decentral.errors import DataError
-from decentral.experiment import checkpoint
 from decentral.runner import attempt
+from decentral.storage import checkpoint
 from tests.compat.stored_examples import StopAfter, Stopped
 
 RUN = {"rounds": 40, "graph": "ring:3", "algorithm": {"name": "nids", "step_size": 0.2}}

@@ -86,7 +86,7 @@ def test_the_bits_are_those_of_arrays_in_memory(source, scale, monkeypatch):
         for i, pixels in enumerate(np.random.default_rng(0).integers(0, 256, (30, 5, 5, 3), np.uint8)):
             Path(f"images/{i % 3}").mkdir(parents=True, exist_ok=True)
             image.fromarray(pixels).save(f"images/{i % 3}/{i}.png")
-    monkeypatch.setattr("decentral.runner.prepare.MAX_DATA", -1)  # no reuse
+    monkeypatch.setattr("decentral.preparation.prepare.MAX_DATA", -1)  # no reuse
     table = SOURCES[source] | {"scale": scale, "intercept": scale == "maxabs"}
     found = decentral.setup(experiment(table))
     monkeypatch.setattr(lazy, "SMALL", 1 << 30)
@@ -226,8 +226,8 @@ def test_other_sources_are_in_one_temporary_file_per_host(table, disk, tmp_path,
     expected = Data.load(experiment(table), 3, on_demand=False).dataset
     has_disk = disk != "none on rank 0" or ranks.rank > 0
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path if has_disk else tmp_path / "absent"))
-    monkeypatch.setattr("decentral.experiment.npz.PIECE", 99)
-    monkeypatch.setattr("decentral.runner.common_data.SHARED", 0)
+    monkeypatch.setattr("decentral.storage.npz.PIECE", 99)
+    monkeypatch.setattr("decentral.preparation.common_data.SHARED", 0)
     if disk == "two hosts":
         monkeypatch.setattr(Ranks, "hosts", lambda self: [str(rank % 2) for rank in range(self.size)])
     said = []

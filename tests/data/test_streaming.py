@@ -43,7 +43,7 @@ def small_limits(tmp_path, monkeypatch):
     monkeypatch.setattr(lazy, "BLOCK", 500)
     monkeypatch.setattr(libsvm, "CHUNK", 4000)
     monkeypatch.setattr("decentral.data.limits.SAMPLE", 4000)
-    monkeypatch.setattr("decentral.runner.prepare.MAX_DATA", -1)  # no reuse
+    monkeypatch.setattr("decentral.preparation.prepare.MAX_DATA", -1)  # no reuse
 
 
 def write(rows, features):

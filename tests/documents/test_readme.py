@@ -13,9 +13,9 @@ import pytest
 
 import topologies
 from decentral import algorithms, compressors, data, estimators, problems
-from decentral.experiment.metrics import METRICS
-from decentral.experiment.recorder import references
 from decentral.graph.weights import RULES
+from decentral.metrics.names import METRICS
+from decentral.storage.recorder import references
 
 ROOT = Path(__file__).parents[2]
 MANUAL = sorted(ROOT.glob("docs/**/*.md"))

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from decentral.cli import main
-from decentral.experiment.records import read_trace
+from decentral.storage.records import read_trace
 from tests.documents.examples import ROOT, blocks
 
 BLOCKS = blocks(ROOT / "docs/recipes.md")

@@ -16,13 +16,14 @@ import decentral
 from decentral import algorithms
 from decentral.errors import ConfigError
 from decentral.estimators import SAGA, Oracle
-from decentral.experiment import npz
-from decentral.experiment.checkpoint import Checkpoint, latest, save_part
 from decentral.loop import Setup, rounds
 from decentral.neighborhood import InProcess, Neighborhood
 from decentral.problems import Logistic, Problem
 from decentral.random import Key, Purpose
+from decentral.runner.checkpoint_choice import latest
 from decentral.state import Agents, rows
+from decentral.storage import npz
+from decentral.storage.checkpoint import Checkpoint, save_part
 from decentral.testing import Case, on_blocks
 
 CASE = Case()

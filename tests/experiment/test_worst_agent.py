@@ -7,7 +7,7 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError
-from decentral.experiment import metrics
+from decentral.metrics import rows as metrics
 from decentral.neighborhood.ranks import Ranks
 from decentral.report import Run, table
 

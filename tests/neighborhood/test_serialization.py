@@ -48,7 +48,7 @@ def test_code_is_neither_sent_nor_run(tmp_path):
     forged = [
         [Kind.ARRAY, (tmp_path / "objects.npy").read_bytes()],
         [Kind.RECORD, "os", "mkdir", str(path)],
-        [Kind.RECORD, "decentral.experiment.folder", "Lock", str(path)],
+        [Kind.RECORD, "decentral.storage.folder", "Lock", str(path)],
         [Kind.RECORD, "this", "s"],
         [],
     ]

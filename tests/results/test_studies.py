@@ -15,7 +15,7 @@ from decentral import data, load, study
 from decentral.experiment import Experiment
 from decentral.loop import rounds
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.prepare import setup
+from decentral.preparation.prepare import setup
 from tests.results.folders import FOLDERS, ROOT, read
 
 FILES = [file for folder in FOLDERS for file in sorted(folder.glob("*.toml"))]

@@ -17,11 +17,12 @@ import numpy as np
 import decentral
 from decentral.autotune import constants
 from decentral.data import lazy
-from decentral.experiment import checkpoint, metrics, npz
+from decentral.metrics import rows as metrics
 from decentral.neighborhood import mpi
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner import attempt, final, output
+from decentral.runner import attempt, output
 from decentral.runner.progress import Silent
+from decentral.storage import checkpoint, final, npz
 
 D = 50_000
 ranks = Ranks.start()

@@ -12,8 +12,9 @@ import pytest
 import decentral
 from decentral import formats
 from decentral.errors import RunWarning
-from decentral.experiment import load, wrong_start
+from decentral.experiment import load
 from decentral.runner import advice
+from decentral.storage import wrong_start
 
 CONFIG = """
 rounds = 600

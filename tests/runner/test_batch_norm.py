@@ -7,7 +7,7 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError
-from decentral.experiment.records import read_arrays
+from decentral.storage.records import read_arrays
 from tests.runner import test_ranks
 
 torch = pytest.importorskip("torch")

@@ -20,10 +20,11 @@ from decentral import experiment, runner
 from decentral.cli import main
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
-from decentral.experiment.checkpoint import Checkpoint, origin
-from decentral.experiment.folder import Lock
-from decentral.experiment.recorder import Recorder
-from decentral.experiment.records import read_trace
+from decentral.runner.checkpoint_choice import origin
+from decentral.storage.checkpoint import Checkpoint
+from decentral.storage.folder import Lock
+from decentral.storage.recorder import Recorder
+from decentral.storage.records import read_trace
 from tests.commands import TEXT
 from tests.runner.test_ranks import MPIRUN, RUN, mpirun
 
@@ -211,7 +212,7 @@ def test_a_stored_result_without_models_says_so() -> None:
 
 SLOW = """if True:
     import sys, time
-    from decentral.experiment import checkpoint
+    from decentral.storage import checkpoint
     from decentral import cli
     save, seconds = checkpoint.save_arrays, [2.5]
     checkpoint.save_arrays = lambda *these: (time.sleep(seconds.pop() if seconds else 0), save(*these))
@@ -227,7 +228,7 @@ def test_ranks_wait_for_a_slow_disk() -> None:
 
 FULL = """if True:
     import sys
-    from decentral.experiment import checkpoint
+    from decentral.storage import checkpoint
     from decentral import cli
     from decentral import launcher
     from decentral import runner

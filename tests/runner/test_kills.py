@@ -20,7 +20,7 @@ import numpy as np
 import pytest
 
 from decentral import experiment, runner
-from decentral.experiment.records import read_final, read_record, read_trace
+from decentral.storage.records import read_final, read_record, read_trace
 from tests.commands import TEXT
 from tests.runner import test_lab
 from tests.runner.test_lab import three_hosts  # noqa: F401

@@ -24,10 +24,10 @@ import decentral
 from decentral import algorithms, experiment, runner
 from decentral.autotune import step_sizes
 from decentral.experiment.parsing import Override
-from decentral.experiment.recorder import write_record
-from decentral.experiment.records import read_final, read_record
 from decentral.problems.reference import optimum
 from decentral.state import Array
+from decentral.storage.recorder import write_record
+from decentral.storage.records import read_final, read_record
 from tests.cases import ANYWHERE
 from tests.commands import TEXT
 from tests.runner import test_lab

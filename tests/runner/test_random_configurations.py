@@ -134,7 +134,7 @@ class Maker:
     def configuration(self) -> dict[str, Any]:
         from decentral import algorithms, compressors, estimators, problems
         from decentral.experiment import GraphTable, RecordTable, TimeTable, TransportTable
-        from decentral.experiment.metrics import METRICS
+        from decentral.metrics.names import METRICS
 
         def struct(kind: Any, most: float) -> dict[str, Any]:
             hints = get_type_hints(kind)

@@ -193,7 +193,7 @@ STOPS = """if True:
     if sys.argv[1] == "start":
         stop()
     from decentral import cli
-    from decentral.runner import network
+    from decentral.preparation import network
     if sys.argv[1] == "set-up":
         network.checks.check_faults = stop
     status = cli.main(["run", "small.toml", "--set", "transport.timeout=2"])
@@ -228,7 +228,7 @@ BUSY = """if True:
     import hashlib, signal, sys
     signal.signal(signal.SIGINT, signal.default_int_handler)  # what a script starts with & is deaf to it
     from decentral import cli
-    from decentral.runner import prepare
+    from decentral.preparation import prepare
     def work(*_):
         print("ready", flush=True)
         hashlib.pbkdf2_hmac("sha256", b"", b"", 2_000_000_000)  # no Python for many minutes
@@ -258,7 +258,7 @@ def test_others_may_work_as_long_as_they_like_in_a_set_up() -> None:
     code = """if True:
         import sys, time
         from decentral import cli
-        from decentral.runner import prepare
+        from decentral.preparation import prepare
         made = prepare.build_graph
         prepare.build_graph = lambda e: time.sleep(2.5) or print("slept") or made(e)
         sys.exit(cli.main(["run", "small.toml", "--set", "transport.timeout=1"]))"""

@@ -12,10 +12,11 @@ import decentral
 from decentral import experiment, runner
 from decentral.autotune import restarts
 from decentral.autotune import step_sizes as steps
-from decentral.experiment import metrics
+from decentral.metrics import rows as metrics
+from decentral.preparation import cache
 from decentral.report import compare
 from decentral.report.runs import read_runs
-from decentral.runner import Reason, cache, health
+from decentral.runner import Reason, health
 from decentral.runner.outcome import Ending
 
 LOGISTIC = {

@@ -21,11 +21,12 @@ from decentral.autotune import step_sizes
 from decentral.cli import printing
 from decentral.data import partition
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment, metrics
+from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data
-from decentral.experiment.folder import replaced, write_text
-from decentral.experiment.recorder import bibtex, references
-from decentral.experiment.records import COLUMNS
+from decentral.metrics import rows as metrics
+from decentral.storage.folder import replaced, write_text
+from decentral.storage.recorder import bibtex, references
+from decentral.storage.records import COLUMNS
 from tests.commands import Command
 
 

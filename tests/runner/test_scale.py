@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.experiment import metrics
+from decentral.metrics import rows as metrics
 from decentral.neighborhood import launched
 from decentral.neighborhood.watchdog import Watchdog
-from decentral.runner import final
+from decentral.storage import final
 from tests.runner.test_ranks import MPIRUN, mpirun
 
 MODEL = 8 * 50_000
@@ -92,7 +92,7 @@ def test_large_models_give_the_same_metrics_and_are_read_on_first_use(tmp_path, 
 BATCHES = """
 import decentral, numpy as np
 from decentral.neighborhood import mpi
-from decentral.runner import final
+from decentral.storage import final
 
 for compressor in ("quantize:4", "top-k:3", {"name": "hard-threshold", "threshold": 0.02}):
     experiment = decentral.configure(

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from decentral.cli.starter import write_starter
-from decentral.experiment.records import read_final
+from decentral.storage.records import read_final
 from tests.slurm.cluster import Cluster, Job, obstacle, pmix_folder, wait_for
 
 pytestmark = pytest.mark.slurm

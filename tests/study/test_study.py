@@ -18,10 +18,10 @@ import pytest
 from decentral import runner, study
 from decentral.errors import DecentralError
 from decentral.experiment import parse
-from decentral.experiment.records import read_trace
 from decentral.neighborhood.ranks import Ranks
+from decentral.preparation.prepare import setup
 from decentral.report import groups, read_runs
-from decentral.runner.prepare import setup
+from decentral.storage.records import read_trace
 from decentral.study.grid import part
 from tests.commands import Command
 

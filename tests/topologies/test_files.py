@@ -17,11 +17,11 @@ import scipy.sparse
 
 import decentral
 from decentral.errors import GraphError
-from decentral.experiment.checkpoint import checkpoints
 from decentral.graph import Graph
 from decentral.graph.summary import card
 from decentral.report import setting_plots
 from decentral.report.runs import Run
+from decentral.storage.checkpoint import checkpoints
 from topologies import build
 
 RING = "0-1 1-2 2-3 3-4 4-5 5-0"
@@ -207,7 +207,7 @@ def checkpoint_of_older_version(folder: Path, monkeypatch: pytest.MonkeyPatch, i
     """Leave a checkpoint of a version that read star.csv as another graph, and recorded no names."""
     with monkeypatch.context() as patch:
         patch.setattr("topologies.from_file.read", lambda path: Graph(instead.n_agents, instead.tail, instead.head))
-        patch.setattr("decentral.runner.prepare.cache_for", lambda e, ranks: decentral.runner.cache.Cache())
+        patch.setattr("decentral.preparation.prepare.cache_for", lambda e, ranks: decentral.preparation.cache.Cache())
         assert checkpoints(decentral.run(configured(folder, record={"checkpoint": 3})).folder)
 
 

@@ -29,7 +29,7 @@ from decentral.autotune.search import biased_gossip
 from decentral.autotune.surrogate import grad_norm_sq
 from decentral.errors import DecentralError
 from decentral.loop import Setup
-from decentral.runner.prepare import setup
+from decentral.preparation.prepare import setup
 
 EXACT = """
 lt-admm-cc lt-admm lead cedas cold dpdc dpdc2 beer extra exact-diffusion nids d2 diging atc-tracking proxskip

@@ -18,9 +18,9 @@ from decentral.algorithms import load
 from decentral.cli.bench.workload import TOLERANCE, ring, workload
 from decentral.compressors import Quantize
 from decentral.estimators import SAGA, Estimator, Full, Oracle
-from decentral.experiment.metrics import Metrics
 from decentral.graph.weights import mixing
 from decentral.loop import Setup, rounds
+from decentral.metrics.rows import Metrics
 from decentral.neighborhood import InProcess
 
 MOST = 2000

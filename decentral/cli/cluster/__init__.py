@@ -24,7 +24,7 @@ from decentral.loop import rounds
 from decentral.neighborhood import place
 from decentral.neighborhood.ranks import Ranks, fail_together, kernel_threads
 from decentral.neighborhood.watchdog import GRACE_FACTOR, watch
-from decentral.runner.prepare import setup
+from decentral.preparation.prepare import setup
 from decentral.state import Array
 
 SELF_TEST_ROUNDS = 30

@@ -15,7 +15,7 @@ from decentral.compressors.auto import Auto
 from decentral.errors import DecentralError
 from decentral.experiment import Experiment, parse
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.prepare import setup
+from decentral.preparation.prepare import setup
 
 SIZES = (1_000, 100_000, 10_000_000)
 REFERENCE = {

@@ -18,10 +18,10 @@ import numpy as np
 from greenlet import getcurrent, greenlet
 
 from decentral.errors import ConfigError, TransportError
-from decentral.experiment.checkpoint import Checkpoint
 from decentral.loop import Setup, rounds
 from decentral.state import Agents, Array
 from decentral.state import rows as arrays_of
+from decentral.storage.checkpoint import Checkpoint
 
 
 class Rounds:

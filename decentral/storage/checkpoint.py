@@ -1,4 +1,4 @@
-"""Write and read checkpoints, in one file or in one per rank, and select the checkpoint from which a run continues."""
+"""Write and read checkpoints, in one file or in one per rank."""
 
 from __future__ import annotations
 
@@ -6,29 +6,20 @@ import io
 import json
 import os
 from collections.abc import Callable
-from contextlib import nullcontext, suppress
-from glob import escape
-from itertools import chain, count
+from contextlib import nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 from msgspec import Struct, field
 
-from decentral import formats, logs
-from decentral.errors import ConfigError, FormatError
-from decentral.estimators import LOCAL
-from decentral.experiment import npz
-from decentral.experiment.folder import save_arrays
-from decentral.experiment.metrics import Row, reached
-from decentral.experiment.records import read_record, read_rows
-from decentral.experiment.shell import command
+from decentral import formats
+from decentral.errors import ConfigError
 from decentral.state import Array, aligned_empty
+from decentral.storage import npz
+from decentral.storage.folder import save_arrays
+from decentral.storage.records import Row, read_record
 
-if TYPE_CHECKING:
-    from decentral.experiment.schema import Experiment
-
-log = logs.Logger(__name__)
 Verify = Callable[[list[Path], list[str]], bool]
 """A function that does the work of `intact`."""
 
@@ -248,13 +239,6 @@ def intact(files: list[Path], names: list[str]) -> bool:
     return True
 
 
-def _verified(path: Path, origin: str, verify: Verify) -> Checkpoint:
-    found = Checkpoint.load(path, origin, check=False)
-    if not verify([path, *map(path.with_name, found.parts)], list(found.kinds)):
-        raise ConfigError(f"{path} is damaged")
-    return found
-
-
 def save_part(folder: Path, k: int, arrays: dict[str, Array]) -> tuple[str, str]:
     """Write the rows of a rank other than 0 after round k. Return (unique file name, ""), or ("", error) on failure."""
     path = folder / "checkpoint" / f"round-{k}.{os.urandom(4).hex()}"
@@ -266,101 +250,17 @@ def save_part(folder: Path, k: int, arrays: dict[str, Array]) -> tuple[str, str]
     return path.name, ""
 
 
-def origin(e: Experiment) -> str:
-    """Return a digest of the settings that a state and its trace depend on.
-
-    It omits rounds, device and record.every. It covers the target only if a step-size search may use it, because
-    another target would then lead to other step sizes.
-    """
-    table, (_, estimator) = json.loads(e.essence), e.method()
-    searched = (
-        "auto" in table["algorithm"].values()
-        and e.problem["name"] not in ("torch", "task")
-        and estimator.name not in ("sgd", *LOCAL)
-    )
-    table["record"].pop("every", None)
-    for key in ("rounds", "target", "device"):
-        if key != "target" or not searched:
-            table.pop(key, None)
-    from hashlib import sha256  # 4 ms, before the first round
-
-    return sha256(json.dumps(table, sort_keys=True).encode()).hexdigest()[:16]
-
-
 def checkpoints(folder: Path, runs: str = "") -> list[Path]:
     """The checkpoints of a run folder, or with runs="*/" of those in this folder; the latest first."""
-    return sorted(folder.glob(f"{runs}checkpoint/*.npz"), key=_round, reverse=True)
+    return sorted(folder.glob(f"{runs}checkpoint/*.npz"), key=round_of, reverse=True)
 
 
-def _round(path: Path) -> int:
+def round_of(path: Path) -> int:
     """The round in the name of a checkpoint; -1 where there is none."""
     number = path.stem.rpartition("-")[2]
     return int(number) if number.isdecimal() else -1
 
 
-def latest(e: Experiment, verify: Verify = intact) -> Checkpoint | None:
-    """Return the latest checkpoint of this run, or else of another run in `out` with the same name and origin, or None.
-
-    The other run must not have lost ranks, unless this run tolerates that too. A checkpoint is skipped if this run
-    would have reached its target earlier, or if the trace lacks a metric that is needed to tell.
-
-    Raises:
-        ConfigError: If the run has checkpoints and none can be used.
-    """
-    wanted, refused = origin(e), []
-    name = escape(e.folder.name.rpartition("-")[0])
-    for path in chain(checkpoints(e.folder), checkpoints(Path(e.out), f"{name}-*/")):
-        beside = path.parents[1] != e.folder
-        if _round(path) > e.rounds and beside and not e.faults:  # after a fault, the rounds are counted anew
-            continue
-        try:
-            found = _verified(path, wanted, verify)
-            if beside and not found.origin:  # only the name of its folder says what it is a checkpoint of
-                if (other := path.parents[1]).name.rpartition("-")[0] == e.name:
-                    log.warning(
-                        f"{path} is from a development version and has another digest, so it is kept but not used. "
-                        f"If only a default has changed, this continues it: {command('run', other / 'config.toml', '--resume')}"
-                    )
-                continue
-            died = any(loss["ranks"] for loss in found.lost)  # [[faults]] are the same in both runs
-            if found.round - found.first > e.rounds or (died and beside and e.transport.on_loss == "stop"):
-                continue
-        except ConfigError as error:
-            if not beside and isinstance(error, FormatError):
-                raise
-            if not beside and str(error) not in refused:
-                refused.append(str(error))
-            continue
-        before = read_rows(path.parents[1] / "trace.csv", found.round) if e.target else ()
-        if not any(reached(row, e.target) or not e.target.keys() <= row.keys() for row in chain(before, found.rows)):
-            for message in refused:
-                log.warning(message)
-            return found
-    if refused:
-        raise ConfigError(f"{refused[0]}, so there is nothing to resume from. {kept(e.folder / 'checkpoint')}")
-    return None
-
-
 def kept(checkpoint: Path) -> str:
     """The end of the error message for a checkpoint that cannot be used."""
     return f"It is kept: to start at round 0, move {checkpoint} away, or give --force to decentral run"
-
-
-def set_aside(e: Experiment, begun: Path | None, verify: Verify = intact) -> None:
-    """Move the checkpoints that this run does not supersede to FOLDER/unused/, where no run deletes them. Raises OSError.
-
-    These are the files that cannot be loaded, and at a start from round 0 also those of other versions. `begun` is the
-    checkpoint that the run continues from.
-    """
-    for path in checkpoints(e.folder):
-        with suppress(ConfigError):
-            if path == begun:
-                continue
-            version = _verified(path, origin(e), verify).version
-            if begun is not None or not formats.other_version({"version": version}):
-                continue
-        place = next(place for n in count(1) if not (place := e.folder / "unused" / str(n)).exists())
-        place.mkdir(parents=True)
-        for file in path.parent.glob(f"{escape(path.stem)}.*"):  # with the files of other ranks
-            file.rename(place / file.name)
-        log.warning(f"{path} is not used by this run; it was moved to {place}")

@@ -9,11 +9,11 @@ from typing import Any
 
 import numpy as np
 
-from decentral.experiment import npz
-from decentral.experiment.records import read_arrays, read_final
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.tags import Tag
 from decentral.state import Agents, Array
+from decentral.storage import npz
+from decentral.storage.records import read_arrays, read_final
 
 SMALL = 1 << 23
 """Up to this many bytes, rank 0 holds the rows of all agents."""

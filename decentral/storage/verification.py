@@ -8,8 +8,8 @@ from typing import Any
 
 import numpy as np
 
-from decentral.experiment.checkpoint import Verify, intact
 from decentral.neighborhood.ranks import Ranks
+from decentral.storage.checkpoint import Verify, intact
 
 
 def share_verifying(ranks: Ranks, make: Callable[[Verify], dict[str, Any]]) -> dict[str, Any]:

@@ -15,8 +15,8 @@ from typing import IO, Any
 from weakref import WeakSet
 
 from decentral.errors import ConfigError
-from decentral.experiment import npz
 from decentral.state import Array
+from decentral.storage import npz
 
 LOCK = ".lock"
 LOCK_TIMEOUT = 3.0

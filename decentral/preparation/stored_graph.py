@@ -18,11 +18,11 @@ from decentral import logs
 from decentral.errors import ConfigError, GraphError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import build_graph
-from decentral.experiment.checkpoint import Checkpoint, kept
 from decentral.experiment.graphs import topologies
-from decentral.experiment.records import read_record
 from decentral.graph import Graph
 from decentral.neighborhood.ranks import Ranks
+from decentral.storage.checkpoint import Checkpoint, kept
+from decentral.storage.records import read_record
 
 log = logs.Logger(__name__)
 FORMATS = {"edge list": "edges", "neighbor lists": "neighbors", "adjacency matrix": "matrix"}

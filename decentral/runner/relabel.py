@@ -10,10 +10,10 @@ import tomli_w
 
 from decentral import logs
 from decentral.errors import ConfigError
-from decentral.experiment.folder import Lock, write_text
-from decentral.experiment.recorder import write_record
-from decentral.experiment.records import read_record
 from decentral.experiment.schema import Experiment
+from decentral.storage.folder import Lock, write_text
+from decentral.storage.recorder import write_record
+from decentral.storage.records import read_record
 
 log = logs.Logger(__name__)
 

@@ -10,9 +10,9 @@ import numpy as np
 
 from decentral.estimators.base import Memory
 from decentral.estimators.training import mode_of
-from decentral.experiment.records import final_rows
 from decentral.problems.base import Problem
 from decentral.state import Agents, Array, aligned_empty
+from decentral.storage.records import final_rows
 
 if TYPE_CHECKING:
     from decentral.neighborhood import Neighborhood

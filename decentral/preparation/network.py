@@ -18,8 +18,8 @@ from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.meter import Meter
 from decentral.neighborhood.ranks import Ranks
 from decentral.neighborhood.unreliable import Unreliable
-from decentral.runner import checks
-from decentral.runner.clock import Rates
+from decentral.preparation import checks
+from decentral.preparation.rates import Rates
 
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device

@@ -15,13 +15,13 @@ from decentral.algorithms.base import Algorithm, compressor_of
 from decentral.algorithms.checks import tolerates_failures
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
-from decentral.experiment import Experiment, own_metrics, tasks
+from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, describe
-from decentral.experiment.metrics import GAPS
 from decentral.graph import Graph
+from decentral.metrics import own_metrics
+from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
-from decentral.networks.keys import UNREADABLE
-from decentral.problems import Problem
+from decentral.problems import Problem, kind_of
 from decentral.state import Array, kinds
 
 log = logs.Logger(__name__)
@@ -174,28 +174,15 @@ def _check_metrics(e: Experiment, problem: Problem, data: Data | None) -> None:
             f'metric "distance_sq" needs the minimizer x*, which is unknown or not unique for {describe(e)}: use '
             '"grad_norm_sq" or "consensus"'
         )
-    if e.is_task:
-        if "error_rate" in e.metrics:
-            raise ConfigError('metric "error_rate" is not defined for a task: compute the error in Task(metrics=...)')
-        tasks.columns(e, problem)
-        return
-    if "error_rate" in e.metrics and not problem.classes:
-        raise ConfigError(
-            f'metric "error_rate" needs a problem with classes, such as softmax, but the problem is {describe(e)}'
-        )
-    for metric in (name for name in e.metrics if name.startswith("test")):
-        if type(problem).judge is Problem.judge:
-            raise ConfigError(
-                f'metric "{metric}" needs a problem that can judge a test set, but {describe(e)} does not implement the method `judge`'
-            )
-        if data is None or data.dataset.test is None:
-            raise ConfigError(
-                f'metric "{metric}" needs a test set, and the data have none: data.test = 0.1 holds out a tenth of the rows'
-            )
-        if "error" in metric and not data.dataset.classes:
-            raise ConfigError(f'metric "{metric}" needs classes, and the data have regression targets: use "test_loss"')
-        if "error" in metric and not getattr(problem, "readout", True):
-            raise ConfigError(f'remove "{metric}" from record.metrics and target: {UNREADABLE}')
+    columns(e, problem, data)
+
+
+def columns(e: Experiment, problem: Problem, data: Data | None) -> tuple[str, ...]:
+    """Return the metrics of the trace. Raise ConfigError for one that the problem or the data do not have."""
+    dataset = None
+    if data is not None:
+        dataset = data.dataset
+    return kind_of(problem).columns(e, problem, dataset)
 
 
 def _check_distillation(e: Experiment, method: Algorithm, problem: Problem) -> None:

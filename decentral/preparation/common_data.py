@@ -17,12 +17,13 @@ import numpy as np
 from decentral import host
 from decentral.data import lazy, scratch
 from decentral.data.site_paths import FILE_KEYS
-from decentral.experiment import Experiment, memory, npz
+from decentral.experiment import Experiment, memory
 from decentral.experiment.assembly import Data
 from decentral.graph import Graph
 from decentral.neighborhood import collectives
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
+from decentral.storage import npz
 
 SHARED = 1 << 20
 """The ranks of a host share received arrays of more bytes than this."""

@@ -14,8 +14,8 @@ import numpy as np
 
 from decentral import formats
 from decentral.errors import ConfigError
-from decentral.experiment.folder import abandoned
 from decentral.state import Array
+from decentral.storage.folder import abandoned
 
 COLUMNS = (
     "round", "gradients", "wire_bytes", "ideal_bits", "vectors", "modelled_seconds", "seconds",
@@ -25,6 +25,13 @@ COUNTS = ("round", "wire_bytes", "vectors")
 """Columns of integers."""
 DONE = ("finished", "target", "diverged")
 """Final statuses: running the same configuration again would give the same result."""
+Row = dict[str, float]
+"""A row of the trace, by column name."""
+
+
+def reached(row: Row, target: dict[str, float]) -> bool:
+    """Whether a row meets every level of the target; an empty target is never met."""
+    return bool(target) and all(row.get(name, np.inf) <= level for name, level in target.items())
 
 
 def load_record(folder: Path) -> dict[str, Any]:

@@ -14,23 +14,22 @@ import numpy as np
 
 from decentral import logs
 from decentral.data import Dataset, lazy, scratch, sparse
-from decentral.experiment import Experiment, tasks
+from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, build_graph
 from decentral.loop import Setup
-from decentral.networks import task_digest
-from decentral.networks.task import Task
+from decentral.problems import Problem
 from decentral.registry.sources import code_digest, is_reference
 
 
 def fingerprint(
-    e: Experiment, model_sizes: list[int] | None, data: Data | None = None, task: Task | None = None
+    e: Experiment, model_sizes: list[int] | None, data: Data | None = None, problem: Problem | None = None
 ) -> Iterator[tuple[str, str]]:
     """Yield a description and the digest of each input, the cheapest first. It is not collective.
 
     Args:
         model_sizes: The features and outputs with which a user's `problem.model` is called, if there is one.
         data: The data of the run, if they are loaded already.
-        task: Its task, likewise.
+        problem: Its losses, likewise.
     """
     named = references(e)
     for key, name in named.items():
@@ -41,18 +40,10 @@ def fingerprint(
         content = [graph.edges, graph.names, graph.edge_attributes, graph.node_attributes]
         text = json.dumps(content, default=lambda value: np.asarray(value, str).tolist())
         yield "the graph", sha256(text.encode()).hexdigest()
-    if e.is_task:
-        task = task or tasks.load(e)
-        yield "the data", task_digest.of_data(task)
-        yield "the initial model", task_digest.of_model(task)
     if "data.name" in named:
         data = data or Data.load(e, build_graph(e).n_agents + len(e.gone))
         yield "the data", _data_digest(data.dataset)
-    if "problem.model" in named and model_sizes:
-        from decentral.networks.modules import build_module, module_digest
-
-        module = build_module(e.problem["model"], model_sizes, e.problem["params"], e.seed)
-        yield "the initial model", module_digest(module)
+    yield from e.kind.digests(e, model_sizes, problem)
 
 
 def references(e: Experiment) -> dict[str, str]:
@@ -74,7 +65,7 @@ def references(e: Experiment) -> dict[str, str]:
 def described(e: Experiment, setup: Setup) -> dict[str, Any]:
     """Return the entry "inputs" of a record, or no entry if the run has no code of the user."""
     sizes = getattr(setup.problem, "model_sizes", None)
-    digests = dict(fingerprint(e, sizes, setup.data, getattr(setup.problem, "task", None)))
+    digests = dict(fingerprint(e, sizes, setup.data, setup.problem))
     return {"inputs": {"digests": digests, "model_sizes": sizes}} if digests else {}
 
 

@@ -20,13 +20,13 @@ import numpy as np
 
 from decentral import logs
 from decentral.errors import ConfigError, unknown
-from decentral.experiment.folder import Lock, now, remove_parts, save_arrays, write_text
-from decentral.experiment.npz import Stream
-from decentral.experiment.records import COLUMNS
 from decentral.state import Array
+from decentral.storage.folder import Lock, now, remove_parts, save_arrays, write_text
+from decentral.storage.npz import Stream
+from decentral.storage.records import COLUMNS
 
 if TYPE_CHECKING:
-    from decentral.experiment.checkpoint import Checkpoint
+    from decentral.storage.checkpoint import Checkpoint
 
 log = logs.Logger(__name__)
 

@@ -18,30 +18,30 @@ from decentral.autotune.restarts import Searches
 from decentral.data import sparse
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
-from decentral.experiment import Experiment, memory, starts, tasks
-from decentral.experiment.assembly import Data, build_graph, without_data
-from decentral.experiment.checkpoint import Checkpoint
-from decentral.experiment.metrics import GAPS
-from decentral.experiment.records import read_record
+from decentral.experiment import Experiment, memory, starts
+from decentral.experiment.assembly import Data, build_graph
+from decentral.experiment.schema import with_dtype
 from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph, MixingMatrix
 from decentral.loop import Setup
+from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, kernel_threads
+from decentral.preparation import checks, network, sites
+from decentral.preparation.cache import MAX_DATA, Cache, cache_for
+from decentral.preparation.losses import Losses, of_rank
+from decentral.preparation.starting_points import starting_points
+from decentral.preparation.stored_graph import StoredGraph
 from decentral.problems import Problem
 from decentral.problems.reference import is_unique, optimum
-from decentral.runner import checks, common_data, network, sites, task_setup
-from decentral.runner.cache import MAX_DATA, Cache, cache_for
-from decentral.runner.starting_points import starting_points
-from decentral.runner.stored_graph import StoredGraph
 from decentral.state import Array
+from decentral.storage.checkpoint import Checkpoint
+from decentral.storage.records import read_record
 
 log = logs.Logger(__name__)
 OVERDETERMINED = 50
 """With at least this many samples per parameter, the optimum of a subsample is a good start for finding F*."""
 MAX_CURVATURE = 1e100
-STORED_GRAPH = "stored graph"
-"""The key in `searches` by which the later attempts of a resumed run keep its graph."""
 
 
 def setup(
@@ -97,6 +97,7 @@ def build(
     losses: Problem | None = None,
     searches: dict[str, Any] | None = None,
     first_reader: bool = False,
+    keep_graph: bool = False,
 ) -> Setup:
     """Build what a run needs: its method, its connections to the neighbors and its gradient oracle. All ranks must call it.
 
@@ -110,71 +111,109 @@ def build(
         searches: A dictionary that keeps the results of step-size searches between the restarts.
         first_reader: Whether to parse a data file as decentral 0.1.0 did, to continue a run that it began.
             This is implied if `checkpoint` belongs to such a run.
+        keep_graph: Whether to take the graph that the run folder has recorded. This is implied by `checkpoint`.
     """
-    e = e if isinstance(e.data, SiteTable) else sites.hashed(e, ranks)
-    stored = _stored_graph(e, ranks, checkpoint, restart, searches)
+    if not isinstance(e.data, SiteTable):
+        e = sites.hashed(e, ranks)
+    stored = _stored_graph(e, ranks, checkpoint, keep_graph)
     if stored is not None:
         e = stored.with_order(e)
     first_reader = _uses_first_reader(e, checkpoint, first_reader)
+    if checkpoint is not None:
+        restart = restart or checkpoint.restart
     # A run that another version began may have other rows or another graph than new runs of the same setting.
-    cache = cache_for(e, ranks) if losses is None and not first_reader and stored is None else Cache()
+    cache = Cache()
+    if losses is None and not first_reader and stored is None:
+        cache = cache_for(e, ranks)
     kernels.use_threads(kernel_threads(e.transport.threads, ranks))
+
     with host.single_threaded():
+        # The graph, and the method on it.
         graph, weights = cache.once("network", lambda: _network(e, ranks, cache, stored))
         network.log_graph_file(e, graph)
-        method, estimator = e.method()
-        method = checks.with_needed_form(e, method, graph)
-        method = checks.with_first_step(e, method)
-        checks.check_graph(e, method, graph)
-        checks.check_network(e, method)
-        task = task_setup.load(e, ranks) if e.is_task and losses is None else None
-        if task is not None:
-            e = tasks.with_dtype(e, task)
-        hood = network.neighborhood(e, ranks, graph, weights, cublas=losses is None)
-        placement = hood.placement
-        if losses is None and (trouble := ranks.trouble()):
-            log.warning(trouble)
-        if losses:
-            data, problem = None, losses
-        elif task is not None:
-            data = None
-            problem = task_setup.losses(e, task, ranks, hood, checkpoint)
+        method, estimator = _checked_method(e, graph)
+
+        # The connections to the neighbors, and the local losses.
+        if losses is None:
+            source = e.kind.load(e, ranks)
+            e = with_dtype(e, e.kind.dtype(e, source))
+            hood = network.neighborhood(e, ranks, graph, weights, cublas=True)
+            if trouble := ranks.trouble():
+                log.warning(trouble)
+            local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, first_reader))
         else:
-            data, problem = cache.once("losses", lambda: _losses(e, ranks, hood, placement, first_reader))
-        if checkpoint is not None and checkpoint.kinds and data is not None and data.dataset.name == "file":
-            ranks.share(lambda: _check_same_rows(checkpoint, data))
-        if problem.x0 == "model":
-            host.map_large_arrays(problem.d * hood.dtype.itemsize)
-        checks.check_problem(e, method, problem, data, hood)
+            hood = network.neighborhood(e, ranks, graph, weights, cublas=False)
+            local = Losses(None, losses)
+        problem = local.problem
+        if checkpoint is not None and checkpoint.kinds:
+            _check_same_samples(checkpoint, local, hood, ranks)
+        checks.check_problem(e, method, problem, local.data, hood)
+
+        # What is known about the optimum.
         cache.inherit()
         constants = cache.once("constants", lambda: _constants(problem, hood, ranks))
         f_star = None
-        has_value = problem.nonsmooth_term is None or problem.nonsmooth_term.has_value
-        if with_optimum and set(GAPS) & set(e.metrics) and problem.convex and has_value:
-            f_star = cache.once("f_star", lambda: _f_star(e, data, problem, hood, constants["mu"]))
-        _drop_unfit_data(cache, e, data)
-        device = hood.device
-        on_device = problem if device is None else ranks.together(lambda: problem.to_device(device))
-        oracle = ranks.together(lambda: Oracle(on_device, estimator, hood.agents, e.draws))
-        if data is not None or task is not None:
-            _note_small_agents(getattr(estimator, "batch", 0), problem, hood)
+        if with_optimum and _needs_f_star(e, problem):
+            f_star = cache.once("f_star", lambda: _f_star(e, local.data, problem, hood, constants["mu"]))
+        _drop_unfit_data(cache, e, local.data)
+
+        # The oracle and the starting points.
+        oracle = _oracle(e, problem, estimator, hood, ranks)
         unresolved = Setup(
-            method, hood, oracle, rounds=e.rounds, problem=problem, data=data, placement=placement, f_star=f_star
+            method, hood, oracle, rounds=e.rounds, problem=problem, data=local.data, placement=hood.placement
         )
+        unresolved.f_star = f_star
         if starts.is_file(e.x0) and checkpoint is None and not restart:  # A run that has begun keeps its start.
             ranks.share(lambda: starts.check_text(e.x0))
         unresolved.start = starting_points(e, unresolved, ranks)
-        unresolved.schedule = None if e.schedule.is_constant else e.schedule
+        if not e.schedule.is_constant:
+            unresolved.schedule = e.schedule
+
+        # Values in place of "auto".
         facts = Facts(**ranks.share(lambda: constants | _facts(unresolved)))
-        results = cache.setdefault("searches", {} if searches is None else searches)
-        if not e.network.delivers_all(method):  # the cache is shared by runs on other networks
-            results = results.setdefault(repr(e.network), {})
-        restart = restart or (checkpoint.restart if checkpoint else 0)
+        results = _search_results(e, method, cache, searches)
         resolved = resolve(Searches(e, unresolved, facts, ranks, results), checkpoint, formulas, restart)
         if with_optimum and "distance_sq" in e.metrics:
             _add_minimizer(resolved, cache, facts)
     _check_device_and_warn(resolved, ranks)
     return resolved
+
+
+def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:
+    """Return the method and its estimator. Raise ConfigError unless they can run on this graph and network."""
+    method, estimator = e.method()
+    method = checks.with_needed_form(e, method, graph)
+    method = checks.with_first_step(e, method)
+    checks.check_graph(e, method, graph)
+    checks.check_network(e, method)
+    return method, estimator
+
+
+def _needs_f_star(e: Experiment, problem: Problem) -> bool:
+    has_value = problem.nonsmooth_term is None or problem.nonsmooth_term.has_value
+    return problem.convex and has_value and any(gap in e.metrics for gap in GAPS)
+
+
+def _oracle(e: Experiment, problem: Problem, estimator: Any, hood: Neighborhood, ranks: Ranks) -> Oracle:
+    """Return the source of this rank's gradients, on its device. COLLECTIVE."""
+    device = hood.device
+    on_device = problem
+    if device is not None:
+        on_device = ranks.together(lambda: problem.to_device(device))
+    oracle = ranks.together(lambda: Oracle(on_device, estimator, hood.agents, e.draws))
+    if not problem.makes_data:
+        _note_small_agents(getattr(estimator, "batch", 0), problem, hood)
+    return oracle
+
+
+def _search_results(e: Experiment, method: Any, cache: Cache, searches: dict[str, Any] | None) -> dict[str, Any]:
+    """Return the dictionary that keeps the results of this run's step-size searches."""
+    if searches is None:
+        searches = {}
+    results: dict[str, Any] = cache.setdefault("searches", searches)
+    if not e.network.delivers_all(method):  # The cache is shared by runs on other networks.
+        results = results.setdefault(repr(e.network), {})
+    return results
 
 
 def _uses_first_reader(e: Experiment, checkpoint: Checkpoint | None, requested: bool) -> bool:
@@ -206,18 +245,29 @@ def _check_device_and_warn(resolved: Setup, ranks: Ranks) -> None:
         log.warning(warning)
 
 
-def _stored_graph(
-    e: Experiment, ranks: Ranks, checkpoint: Checkpoint | None, restart: int, searches: dict[str, Any] | None
-) -> StoredGraph | None:
+def _stored_graph(e: Experiment, ranks: Ranks, checkpoint: Checkpoint | None, keep: bool) -> StoredGraph | None:
     """Return what the run has recorded about its graph file, or None if it has no such file or is new. COLLECTIVE."""
     if not e.graph.topology.startswith("file:"):
         return None
-    remembered: dict[str, StoredGraph] = {} if searches is None else searches
     if checkpoint is not None and checkpoint.path.name:
-        remembered[STORED_GRAPH] = StoredGraph.read(e, ranks, checkpoint)
-    elif restart > 0 and searches == {}:  # a loss of agents clears `searches`
-        remembered[STORED_GRAPH] = StoredGraph.read(e, ranks, None)
-    return remembered.get(STORED_GRAPH)
+        return StoredGraph.read(e, ranks, checkpoint)
+    if keep:
+        return StoredGraph.read(e, ranks, None)
+    return None
+
+
+def _check_same_samples(checkpoint: Checkpoint, local: Losses, hood: Neighborhood, ranks: Ranks) -> None:
+    """Refuse a checkpoint whose agents had other samples. COLLECTIVE."""
+    data = local.data
+
+    def check_lengths() -> None:
+        if not np.array_equal(checkpoint.sizes[hood.agents], local.problem.sizes):
+            raise checkpoint.unusable("was computed on Datasets of other lengths")
+
+    if data is None:
+        ranks.together(check_lengths)
+    elif data.dataset.name == "file":
+        ranks.share(lambda: _check_same_rows(checkpoint, data))
 
 
 def _check_same_rows(checkpoint: Checkpoint, data: Data) -> dict[str, Any]:
@@ -246,23 +296,6 @@ def _network(e: Experiment, ranks: Ranks, cache: Cache, stored: StoredGraph | No
     same = (old.names, old.reading, old.note) == (graph.names, graph.reading, graph.note)
     same &= repr((old.edge_attributes, old.node_attributes)) == repr((graph.edge_attributes, graph.node_attributes))
     return (old, old_weights) if same else (graph, weights)
-
-
-def _losses(
-    e: Experiment, ranks: Ranks, hood: Neighborhood, placement: Array, first_reader: bool
-) -> tuple[Data | None, Problem]:
-    """The data set and the losses on it. COLLECTIVE."""
-    agents, own = hood.graph.n_agents + len(e.gone), hood.graph.ids[hood.agents]
-    if not e.data:
-        return None, ranks.together(lambda: without_data(e, own, agents))
-    if isinstance(e.data, SiteTable):
-        hosts = ranks.hosts()
-        mine = sites.load(e, ranks, hood.graph, placement)
-        size = hood.graph.n_agents, hood.graph.n_arcs, ranks.size, hosts.count(hosts[ranks.rank])
-        ranks.together(lambda: memory.check(e, *size, mine.dataset))
-        return mine, ranks.together(lambda: mine.problem(e, own))
-    data = common_data.load(e, ranks, hood.graph, first_reader)
-    return data, ranks.together(lambda: data.problem(e, own))
 
 
 def _note_small_agents(batch: int, problem: Problem, hood: Neighborhood) -> None:

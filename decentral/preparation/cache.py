@@ -47,7 +47,9 @@ class Cache(dict[str, Any]):
     def inherit(self) -> None:
         """Take over the results of the previous setting if every agent has the same data, as with many seeds."""
         previous, self.previous = self.previous or Cache(), None
-        new, old = (cache.get("losses", [None])[0] for cache in (self, previous))
+        if "losses" not in self or "losses" not in previous:
+            return
+        new, old = self["losses"].data, previous["losses"].data
         if new is None or old is None or self.problem != previous.problem or bool(new.shares) != bool(old.shares):
             return
         if all(map(sparse.equal, *((data.owner, data.dataset.y, data.dataset.X) for data in (new, old)))):
@@ -68,11 +70,11 @@ def cache_for(e: Experiment, ranks: Ranks) -> Cache:
     global _last
     if ranks.comm is not None:
         return Cache()
-    if "prox" in e.problem or e.is_task:
+    if "prox" in e.problem or not e.kind.is_reusable:
         return Cache()
     topology, problem = e.graph.topology, e.problem["name"]
     built_in_graph = topology in topologies.FAMILIES | topologies.CHANGING or topology.startswith("file:")
-    if not built_in_graph or problem not in problems.NAMES or problem == "torch" or ":" in str(e.data.get("name")):
+    if not built_in_graph or problem not in problems.NAMES or ":" in str(e.data.get("name")):
         return Cache()
     if _last.setting != e.setting:
         _last.previous = None

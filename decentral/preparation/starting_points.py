@@ -10,11 +10,12 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import logs
-from decentral.errors import ConfigError
-from decentral.experiment import Experiment, starts, tasks
+from decentral.experiment import Experiment, starts
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.neighborhood.tags import Tag
+from decentral.preparation import losses
+from decentral.problems import kind_of
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -84,12 +85,8 @@ def _mean(row_of: Callable[[int], Array], setup: Setup) -> Array:
 def _draw(e: Experiment, setup: Setup, scale: float, agent: int) -> Array:
     """Return standard normal entries, or for a neural network its own initialization with another seed, times `scale`."""
     key = Key(e.seed, PURPOSE, 0, np.array([agent]))
-    if setup.problem.x0 != "model" or (setup.data is None and not e.is_task):
+    if not kind_of(setup.problem).initializes_by_seed(e):
         return scale * key.normal(setup.problem.d).ravel()
     reseeded = replace(e, seed=int(key.uniform(1)[0, 0] * 2**32))
-    any_agent = setup.graph.ids[setup.hood.agents[:1]]
-    if setup.data is None:
-        if tasks.is_object(e):
-            raise ConfigError('a random x0 builds the task with other seeds: give problem.task as "file.py:function"')
-        return scale * tasks.local_losses(reseeded, tasks.load(reseeded), any_agent[:0], 1).start
-    return scale * np.asarray(setup.data.problem(reseeded, any_agent).start)
+    local_agent = setup.graph.ids[setup.hood.agents[0]]
+    return scale * np.asarray(losses.for_model(reseeded, setup.data, local_agent).start)

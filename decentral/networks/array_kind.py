@@ -1,0 +1,78 @@
+"""The problem "torch" in a configured run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+from decentral import data
+from decentral.errors import ConfigError
+from decentral.networks import task_digest
+from decentral.networks.array_problem import TorchModule
+from decentral.networks.keys import UNREADABLE
+from decentral.networks.targets import for_loss
+from decentral.networks.tensors import tensor_of
+from decentral.problems.kind import Configuration
+from decentral.problems.network import Network, NetworkKind
+from decentral.registry.sources import is_reference
+from decentral.state import Array
+
+
+class ModuleKind(NetworkKind):
+    """A network that is a PyTorch module."""
+
+    has_module = True
+
+    def problem_entries(self, problem: Network) -> dict[str, Any]:
+        return {"fixed_parts": task_digest.of_fixed_parts(problem.module)}
+
+
+class ArrayKind(ModuleKind):
+    """The module of `problem.model`, on the samples of [data]."""
+
+    def fitted(self, dataset: data.Dataset, e: Configuration) -> data.Dataset:
+        if "loss" not in e.problem:  # a subclass with other keys
+            return dataset
+        return for_loss(dataset, e.problem["loss"])
+
+    def digests(
+        self, e: Configuration, model_sizes: list[int] | None, problem: Any = None
+    ) -> Iterator[tuple[str, str]]:
+        if model_sizes and is_reference(e.problem.get("model", "")):
+            from decentral.networks.modules import build_module, module_digest  # imports PyTorch
+
+            module = build_module(e.problem["model"], model_sizes, e.problem["params"], e.seed)
+            yield "the initial model", module_digest(module)
+
+    def columns(self, e: Configuration, problem: TorchModule, dataset: data.Dataset | None) -> tuple[str, ...]:
+        """Test metrics join the default ones if a data function turns out to give a test set."""
+        columns = super().columns(e, problem, dataset)
+        has_unforeseen_test = dataset is not None and dataset.test is not None and not data.has_test(e.data)[0]
+        if has_unforeseen_test and e.record.metrics == ["loss", "consensus"]:
+            columns += ("test_loss",)
+            if problem.readout:
+                columns += ("test_error",)
+        return tuple(dict.fromkeys(columns))
+
+    def _check_test_metric(self, metric: str, e: Configuration, problem: Any, dataset: data.Dataset | None) -> None:
+        super()._check_test_metric(metric, e, problem, dataset)
+        if "error" in metric and not problem.readout:
+            raise ConfigError(f'remove "{metric}" from record.metrics and target: {UNREADABLE}')
+
+    def module_at(self, problem: TorchModule, model: Array) -> AbstractContextManager[Any]:
+        final = {"x": model[None, : problem.d], "statistics": model[None, problem.d :]}
+        return nullcontext(problem.mean_module(final))
+
+    def predicted_numbers(self, outputs: Array) -> Array:
+        if outputs.shape[1] > 1:
+            return outputs
+        return outputs[:, 0]
+
+    def predicted_classes(self, problem: TorchModule, outputs: Array, count: int) -> Array:
+        if problem.readout is None:
+            raise ConfigError(f"cannot predict: {UNREADABLE}")
+        chosen: Array = problem.readout.classes(tensor_of(outputs)).numpy()
+        if chosen.max() >= count:
+            raise ConfigError(f"row {chosen.argmax()} is given to output {chosen.max()}, but there are {count} classes")
+        return chosen

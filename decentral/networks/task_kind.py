@@ -1,0 +1,190 @@
+"""The problem "task" in a configured run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from decentral.data import Dataset
+from decentral.errors import ConfigError, unknown
+from decentral.metrics.names import TEST_GROUPS
+from decentral.networks import task_digest
+from decentral.networks.array_kind import ModuleKind
+from decentral.networks.task import Task
+from decentral.networks.task_evaluator import TaskEvaluator
+from decentral.networks.task_loading import is_object, load_task
+from decentral.networks.task_problem import TaskProblem
+from decentral.networks.task_shares import labels_of
+from decentral.networks.tensors import import_torch
+from decentral.problems.kind import Configuration, Evaluator
+from decentral.problems.network import sparse_interval
+from decentral.registry import named
+from decentral.state import Array
+
+if TYPE_CHECKING:
+    from decentral.kernels.devices import Device
+    from decentral.neighborhood import Neighborhood
+    from decentral.neighborhood.ranks import Ranks
+
+LEAST_INTERVAL = 16
+"""The least default of record.every. Averaging the models costs as many bytes as 16 rounds at 2 bits."""
+
+
+class TaskKind(ModuleKind):
+    """A user's `Task`, which brings its module, its data and its metrics."""
+
+    has_own_dtype = True
+    has_own_test_metrics = True
+    keys_outside_digest = ("workers",)
+    reuse_warning = "only a few samples of the task were compared with this stored run"
+
+    # --- configuration ---
+
+    def apply_defaults(self, top: dict[str, Any]) -> None:
+        super().apply_defaults(top)
+        top.setdefault("dtype", "model")
+        algorithm = top.setdefault("algorithm", {})
+        estimator = named(algorithm.get("estimator", {}), "algorithm.estimator")
+        if estimator.setdefault("name", "sgd") in ("sgd", "svrg", "l-svrg"):
+            estimator.setdefault("batch", 32)
+        algorithm["estimator"] = estimator
+
+    def _apply_data_defaults(self, name: str, data: dict[str, Any]) -> None:
+        for key in data:
+            if key != "split":
+                raise ConfigError(
+                    f"data.{key} is given, but a task brings its own data: [data] takes only the key split"
+                )
+
+    def record_defaults(self, top: Configuration, metrics: list[str]) -> dict[str, Any]:
+        return {"metrics": ["test", "consensus"], "every": max(sparse_interval(top.rounds), LEAST_INTERVAL)}
+
+    def describe(self, table: Mapping[str, Any]) -> str:
+        arguments = [f"{key} = {value}" for key, value in table["params"].items()]
+        return ", ".join([f"task {table['task']}", *arguments])
+
+    # --- set-up ---
+
+    def load(self, e: Configuration, ranks: Ranks) -> Task:
+        """Return the task, after checking that all ranks have the same. COLLECTIVE."""
+        task = ranks.together(lambda: load_task(e.problem, e.seed))
+        if ranks.size == 1:
+            return task
+        digests = {"initial weights": task_digest.of_model(task), "data": task_digest.of_data(task, probes=0)}
+        for what, digest in digests.items():
+            if len(set(ranks.all_gather(digest))) > 1:
+                raise ConfigError(
+                    f"the task has different {what} on different ranks: give each random generator the same seed on "
+                    "all ranks. If each agent has its own data, let `train` be a function of the agent"
+                )
+        return task
+
+    def dtype(self, e: Configuration, source: Task) -> str:
+        """Half precision gets master weights in float32."""
+        if e.dtype != "model":
+            return str(e.dtype)
+        if any(parameter.requires_grad and parameter.element_size() == 8 for parameter in source.model.parameters()):
+            return "float64"
+        return "float32"
+
+    def prepare(self, problem: TaskProblem, e: Configuration, ranks: Ranks, device: Device | None) -> None:
+        """Evaluate one batch on the run's device, and collect the sizes of all agents' shares. COLLECTIVE."""
+        # Rounding depends on the number of threads, so by default that must not depend on the number of ranks.
+        import_torch().set_num_threads(e.transport.threads or 1)
+
+        def try_on_device() -> None:
+            if device is not None:
+                problem.to_device(device)
+            problem.try_first_batch()
+
+        ranks.together(try_on_device)
+        problem.data_facts = _data_facts(e, problem.task, ranks.gather(lambda: _holdings(problem)))
+        super().prepare(problem, e, ranks, device)
+
+    def initializes_by_seed(self, e: Configuration) -> bool:
+        if is_object(e.problem["task"]):
+            raise ConfigError('a random x0 builds the task with other seeds: give problem.task as "file.py:function"')
+        return True
+
+    # --- run.json ---
+
+    def data_entry(self, problem: TaskProblem) -> dict[str, Any]:
+        return problem.data_facts
+
+    def digests(
+        self, e: Configuration, model_sizes: list[int] | None, problem: Any = None
+    ) -> Iterator[tuple[str, str]]:
+        if problem is None:
+            task = load_task(e.problem, e.seed)
+        else:
+            task = problem.task
+        yield "the data", task_digest.of_data(task)
+        yield "the initial model", task_digest.of_model(task)
+
+    def unverifiable(self, e: Configuration) -> str:
+        if is_object(e.problem["task"]):
+            return "a Task object"
+        return ""
+
+    # --- metrics ---
+
+    def columns(self, e: Configuration, problem: TaskProblem, dataset: Dataset | None) -> tuple[str, ...]:
+        """The task's metrics take the place of the `TEST_GROUPS`."""
+        if "error_rate" in e.metrics:
+            raise ConfigError('metric "error_rate" is not defined for a task: compute the error in Task(metrics=...)')
+        names = [f"test_{name}" for name in problem.test_names] or ["loss"]
+        groups = {group: [name + group.removeprefix("test") for name in names] for group in TEST_GROUPS}
+        known = [*TEST_GROUPS, "test_perplexity", *(name for group in groups.values() for name in group)]
+        columns = []
+        for metric in e.metrics:
+            if metric in e.test_metrics and metric not in groups:
+                if not problem.test_names:
+                    raise ConfigError(f'metric "{metric}" needs a test set: give Task(test=...)')
+                if metric not in known:
+                    raise ConfigError(f"{unknown('metric of this task', metric, known)}. Task(metrics=...) adds others")
+            columns += groups.get(metric, [metric])
+        return tuple(dict.fromkeys(columns))
+
+    def evaluator(self, problem: TaskProblem, hood: Neighborhood) -> Evaluator | None:
+        if not problem.test_names:
+            return None
+        return TaskEvaluator(problem, hood)
+
+    # --- after the run ---
+
+    def module_at(self, problem: TaskProblem, model: Array) -> AbstractContextManager[Any]:
+        return problem.holding(model)
+
+    def check_prediction(self, folder: object) -> None:
+        raise ConfigError(f"{folder} is a run of a task: load the weights of decentral.export, and call your module")
+
+
+def _holdings(problem: TaskProblem) -> dict[int, dict[str, Any]]:
+    """Return the entries of the local agents in run.json."""
+    labeled = labels_of(problem.task)
+    entries = {}
+    for share in problem.shares:
+        classes = {}
+        if labeled is not None and labeled.classes:
+            codes, counts = np.unique(labeled.y[share.indices(np.arange(share.size))], return_counts=True)
+            classes = {str(labeled.classes[code]): int(count) for code, count in zip(codes, counts, strict=True)}
+        entries[share.agent] = {"agent": share.agent, "samples": share.size, "classes": classes}
+    return entries
+
+
+def _data_facts(e: Configuration, task: Task, agents: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the entry "data" of run.json, from the `_holdings` of all agents."""
+    table = named(e.data.get("split", "iid"), "data.split")
+    split = table.pop("name", "iid")
+    if table:
+        split += f"({', '.join(f'{key}={value}' for key, value in table.items())})"
+    return {
+        "name": "task",
+        "rows": sum(agent["samples"] for agent in agents),
+        "test": 0 if task.test is None else len(task.test),
+        "split": "as the task says" if task.has_sites else split,
+        "agents": agents,
+    }

@@ -1,0 +1,64 @@
+"""From the value of `problem.task` to the `Task`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from decentral.errors import ConfigError
+from decentral.networks import task_digest
+from decentral.networks.task import Task, users_code
+from decentral.networks.tensors import import_torch
+from decentral.registry import own_function
+from decentral.registry.seeding import seeded
+
+OBJECT = "object-"
+"""With a digest after it, this is the value of `problem.task` for a Task that was given from Python."""
+_objects: dict[str, Task] = {}
+
+
+def register(task: Task) -> str:
+    """Return the name under which a configuration of this process refers to a Task object."""
+    _initialize_lazy_layers(task, 0)
+    name = OBJECT + task_digest.of_object(task)
+    _objects[name] = task
+    return name
+
+
+def is_object(name: str) -> bool:
+    return name.startswith(OBJECT) and ":" not in name
+
+
+def load_task(table: Mapping[str, Any], seed: int) -> Task:
+    """Return the task of a table [problem]. The seed fixes what its function draws, such as initial weights."""
+    import_torch()
+    name = table["task"]
+    what = f'problem.task = "{name}"'
+    if is_object(name):
+        if name not in _objects:
+            raise ConfigError(
+                f"{what} is a Task object of another Python process: use it from a script that creates it"
+            )
+        if table["params"]:
+            raise ConfigError("problem.params are the arguments of a function, but problem.task is a Task object")
+        return _objects[name]
+    with seeded(seed):
+        make = own_function(name, what)
+    with seeded(seed), users_code(what):  # An import draws only the first time, so it must not shift these draws.
+        task = make(**table["params"])
+    if not isinstance(task, Task):
+        raise ConfigError(f"{what} returned a {type(task).__name__}: return a decentral.torch.Task")
+    _initialize_lazy_layers(task, seed)
+    return task
+
+
+def _initialize_lazy_layers(task: Task, seed: int) -> None:
+    torch = import_torch()
+    if not any(map(torch.nn.parameter.is_lazy, [*task.model.parameters(), *task.model.buffers()])):
+        return
+    if task.has_sites:
+        raise ConfigError("the module has lazy layers: call it once on a batch before you make the Task")
+    collate = task.collate_fn or torch.utils.data.default_collate
+    task.model.eval()
+    with seeded(seed), torch.no_grad(), users_code("initializing the lazy layers"):
+        task.loss_of(collate([task.train[0], task.train[0]]))

@@ -1,0 +1,1 @@
+"""The set-up of a run, from its configuration to a `Setup`. Start reading at `prepare`."""

@@ -1,0 +1,56 @@
+"""The speeds of links and agents that [time] describes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from decentral.errors import ConfigError
+from decentral.experiment.network_tables import BYTES_PER_SECOND, SECONDS
+from decentral.experiment.schema import Experiment
+from decentral.graph import Graph, attributes
+from decentral.neighborhood.ranks import Ranks
+from decentral.state import Array
+
+
+@dataclass(frozen=True)
+class Rates:
+    """The bandwidth in bytes per second and the latency in seconds of each arc, and the speed of each agent."""
+
+    bandwidth: Array
+    latency: Array
+    speed: Array
+
+    @classmethod
+    def read(cls, e: Experiment, graph: Graph, ranks: Ranks) -> Rates:
+        """Evaluate [time] on the graph of rank 0, which alone has the attributes. COLLECTIVE."""
+        time = e.time
+
+        def values() -> dict[str, Any]:
+            bandwidth = _of_arcs(graph, time.bandwidth or np.inf, "time.bandwidth")
+            latency = _of_arcs(graph, time.latency or 0.0, "time.latency")
+            return {
+                "bandwidth": bandwidth * BYTES_PER_SECOND[time.bandwidth_unit],
+                "latency": latency * SECONDS[time.latency_unit],
+                "speed": _speeds(e, graph),
+            }
+
+        return cls(**ranks.share(values))
+
+
+def _of_arcs(graph: Graph, given: float | str, key: str) -> Array:
+    return attributes.of_arcs(graph, given, key) if isinstance(given, str) else np.full(graph.n_arcs, given)
+
+
+def _speeds(e: Experiment, graph: Graph) -> Array:
+    given = e.time.speed
+    if given is None:
+        return np.ones(graph.n_agents)
+    if isinstance(given, str):
+        return attributes.of_agents(graph, given, "time.speed")
+    agents = graph.n_agents + len(e.gone)
+    if len(given) != agents:
+        raise ConfigError(f"time.speed has {len(given)} numbers, and the graph has {agents} agents: give one for each")
+    return np.array(given)[graph.ids]

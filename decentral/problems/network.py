@@ -1,0 +1,117 @@
+"""What training and a run ask of a neural network."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+
+import numpy as np
+
+from decentral import data, host
+from decentral.problems.base import Problem
+from decentral.problems.kind import Configuration, ProblemKind
+from decentral.random import Key
+from decentral.state import Agents, Array
+
+if TYPE_CHECKING:
+    from decentral.kernels.devices import Device
+    from decentral.neighborhood.ranks import Ranks
+
+Step = tuple[list[Array], Key]
+"""The positions of each agent's minibatch among its samples, and the key of their augmentation and random layers."""
+
+
+class Mode(Protocol):
+    """What a network does only in training.
+
+    Attributes:
+        start: The initial running statistics and other buffers of an agent, shape (s,).
+        norms: The names of the layers that compute statistics over a batch.
+        reason: Why training differs from evaluation, as a phrase for error messages.
+    """
+
+    start: Array
+    norms: list[str]
+    reason: str
+
+    def pool(self, mean: Array, variance: Array) -> Array:
+        """Return the statistics of the mean model, from the mean and the variance of the agents' rows."""
+
+
+class Network(Problem):
+    """The losses of a module whose parameters are the rows of x. The agents of a rank share the module.
+
+    Attributes:
+        module: The `torch.nn.Module`.
+        training_mode: If it is not None, estimators call `train` in place of `estimate`.
+    """
+
+    x0: ClassVar[str] = "model"
+    small_coefficients: ClassVar[bool] = False
+    module: Any
+    training_mode: Mode | None = None
+
+    def train(self, x: Agents, batches: list[Array], key: Key, statistics: Agents | None) -> Agents:
+        """Return the minibatch gradients in training mode, shape (n, d).
+
+        Args:
+            batches: For each local agent, indices into its own samples. An empty batch has a gradient of zero.
+            key: It determines the augmentation and the draws of random layers.
+            statistics: The running statistics, shape (n, s), which are updated in place. None if the module has none.
+        """
+        raise NotImplementedError
+
+    def trains_in_parts(self, batch: int) -> bool:
+        """Whether `train_in_parts` can be used, and pays."""
+        return False
+
+    def train_in_parts(self, x: Agents, key: Key, batch: int, statistics: Agents | None) -> Iterator[tuple[Any, Array]]:
+        """Yield the gradients on random minibatches for each agent and tensor: an index into x, and autograd's own array."""
+        raise NotImplementedError
+
+    def read_ahead(self, steps: Iterable[Step]) -> None:
+        """Announce the arguments of the next calls of `train`."""
+
+    def clip(self, gradients: Agents) -> None:
+        """Clip the gradient estimates of a step in place."""
+
+    def close(self) -> None:
+        """End any processes that read samples."""
+
+    def constants(self) -> tuple[Array, Array, Array]:
+        """Return NaN for all curvature constants, because a network has no bound that gives a useful step size."""
+        unknown = np.full(self.n, np.nan)
+        return unknown, unknown, unknown
+
+
+class NetworkKind(ProblemKind):
+    """A problem whose agents start at the initialization of a model, and whose evaluation costs as much as many rounds."""
+
+    seeks_exact_optimum = False
+    is_reusable = False
+
+    def record_defaults(self, top: Configuration, metrics: list[str]) -> dict[str, Any]:
+        if top.x0 == "zero":
+            return super().record_defaults(top, metrics)
+        has_test, has_classes = data.has_test(top.data)
+        if has_test and has_classes:
+            metrics = ["test_loss", "test_error"]
+        elif has_test:
+            metrics = ["test_loss"]
+        else:
+            metrics = ["loss"]
+        return {"metrics": [*metrics, "consensus"], "every": sparse_interval(top.rounds)}
+
+    def prepare(self, problem: Any, e: Configuration, ranks: Ranks, device: Device | None) -> None:
+        host.map_large_arrays(np.asarray(problem.start).nbytes)
+
+    def initializes_by_seed(self, e: Configuration) -> bool:
+        return bool(e.data)
+
+
+def sparse_interval(rounds: int) -> int:
+    """Return the rounds between rows for 32 to 64 evaluations.
+
+    It is a power of two, so that a run that is resumed with more rounds already has the rows that it needs.
+    """
+    return 1 << max(0, (rounds // 32).bit_length() - 1)
