@@ -41,4 +41,4 @@ echo $pins
 export PATH=$old/bin:$PATH PYTHONPATH=$PWD OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1 MPLBACKEND=Agg
 unset PYTHONDONTWRITEBYTECODE
 # Old packages use what their newer dependencies deprecate.
-exec python -m pytest -q -m "not mpi and not slow" -p no:cacheprovider -W ignore::DeprecationWarning "$@"
+exec python -m pytest -q -m "not mpi" -p no:cacheprovider -W ignore::DeprecationWarning "$@"

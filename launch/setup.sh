@@ -3,6 +3,7 @@
 #
 #   bash launch/setup.sh            # what runs and reports need
 #   bash launch/setup.sh torch      # PyTorch as well
+#   bash launch/setup.sh core       # also what the core tests need, which launch/test.sh runs by default
 #   bash launch/setup.sh test       # everything that the tests and the studies under results/ need
 #   DECENTRAL_MPI=system bash launch/setup.sh      # with the mpirun on the PATH
 #
@@ -18,8 +19,11 @@ say() { echo "setup: $*"; }
 die() { say "$*" >&2; exit 2; }
 
 case $extra in
-  "" | torch | test) ;;
-  *) die "$extra is not known: give torch, test or nothing" ;;
+  "") sufficient=("" torch core test) ;;
+  torch) sufficient=(torch core test) ;;
+  core) sufficient=(core test) ;;
+  test) sufficient=(test) ;;
+  *) die "$extra is not known: give torch, core, test or nothing" ;;
 esac
 case $mpi in
   wheel) library=wheel ;;
@@ -35,7 +39,9 @@ esac
 # One line that changes whenever the environment must: pins, metadata, kernels, MPI.
 stamp="$({ cat launch/requirements*.txt setup.py decentral/kernels/*.[ch] 2>/dev/null || true; } | cksum) $library $PWD"
 installed=$(cat "$venv/installed" 2>/dev/null || true)
-[[ $installed == "$stamp $extra" || $installed == "$stamp test" || $installed == "$stamp torch" && -z $extra ]] && exit 0
+for choice in "${sufficient[@]}"; do
+  [[ $installed == "$stamp $choice" ]] && exit 0
+done
 
 new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; }
 if [[ ! -x $venv/bin/python ]]; then
@@ -55,7 +61,9 @@ pip() { "$venv/bin/python" -m pip --quiet "$@"; }
 pin() { grep "^$1==" launch/requirements*.txt --no-filename; }
 rm -f "$venv/installed"
 bytecode=--compile
-[[ $extra == test && -n ${CI:-} ]] && bytecode=--no-compile # the tests import a small part of these packages
+if [[ $extra == core || $extra == test && -n ${CI:-} ]]; then
+  bytecode=--no-compile # the tests import a small part of these packages
+fi
 
 if [[ -n $extra && $(uname -s) == Linux ]] && ! "$venv/bin/python" -c 'import torch' 2>/dev/null; then
   # PyPI's PyTorch for Linux brings CUDA, which is gigabytes. PyTorch's own index has a build for CPUs.
@@ -70,6 +78,7 @@ fi
 say "installing the pinned packages of launch/requirements.txt"
 lists=(-r launch/requirements.txt)
 [[ $extra == torch ]] && lists+=("$(pin torch)" "$(pin greenlet)" "$(pin safetensors)")
+[[ $extra == core ]] && lists+=(-c launch/requirements-test.txt torch greenlet safetensors pandas optuna pytest pytest-mpi pytest-xdist ruff)
 [[ $extra == test ]] && lists+=(-r launch/requirements-test.txt)
 pip install $bytecode "${lists[@]}"
 

@@ -19,6 +19,8 @@ from decentral.testing import Case, check_algorithm
 from tests.algorithms import own_methods
 from tests.algorithms.own_methods import Duck
 
+pytestmark = pytest.mark.core
+
 DIGESTS = {"Duck": "42ec0ebb", "Child": "c2b04990", "Derived": "f8604437"}
 """As computed by the release in which no built-in method derived from `Algorithm`. They cover the file's content."""
 

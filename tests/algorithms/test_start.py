@@ -9,6 +9,8 @@ from decentral.experiment.notebook import configure
 from decentral.neighborhood.base import HEADER
 from decentral.testing import Case, on_blocks
 
+pytestmark = pytest.mark.core
+
 PLACEMENTS = [[0] * 6, [2, 0, 1, 1, 0, 2], [3, 1, 4, 0, 5, 2]]
 
 

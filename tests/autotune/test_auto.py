@@ -318,7 +318,6 @@ def test_compressors_are_compared_for_a_step_size_above_the_limit_of_l(
 
 @pytest.mark.mpi
 @pytest.mark.parametrize("least", [constants.MIN_MEASURED_ROUNDS, np.inf])  # inf: on the synthetic surrogate
-@pytest.mark.extended
 def test_all_ranks_predict_the_same(time_enough: None, monkeypatch: pytest.MonkeyPatch, least: float) -> None:
     from mpi4py import MPI
 

@@ -29,7 +29,6 @@ def deep_network(**algorithm):
 
 
 @pytest.mark.parametrize("algorithm", [{}, {"estimator": {"name": "sgd", "batch": 16}}], ids=["defaults", "sgd"])
-@pytest.mark.extended
 def test_lt_admm_cc_leaves_the_plateau(algorithm):
     setup = decentral.setup(deep_network(**algorithm))
     *_, (_, state) = decentral.rounds(setup)

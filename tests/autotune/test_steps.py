@@ -45,8 +45,6 @@ def rounds_to(prepared: Setup, digits: float = 8) -> float:
     return crossing(trace, 10**-digits)
 
 
-@pytest.mark.slow
-@pytest.mark.extended
 def test_quantiles_of_the_rounds_to_the_target() -> None:
     """Rounding may send the search another way in any one case, so only quantiles are bounded. A miss counts as inf."""
     ratios = {number: rounds_to_target(number) / rounds for number, rounds in REFERENCE.items()}
@@ -206,7 +204,6 @@ def test_other_step_sizes_are_searched_for_a_given_reference_step() -> None:
     assert prepared.expected is not None and rounds_to(prepared) < 3000
 
 
-@pytest.mark.extended
 def test_local_steps_suit_what_gradients_and_messages_cost(tmp_path) -> None:
     """Expensive gradients get few local steps, and expensive messages many. Both beat the default in modelled time."""
 

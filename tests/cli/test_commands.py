@@ -21,6 +21,8 @@ from decentral.experiment import memory
 from decentral.graph.weights import mixing
 from tests.commands import Command
 
+pytestmark = pytest.mark.core
+
 
 def test_show_graph(command: Command) -> None:
     result = command("show", "ring:16")

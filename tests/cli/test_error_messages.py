@@ -13,6 +13,8 @@ import pytest
 from decentral.cli import main
 from tests.commands import TEXT
 
+pytestmark = pytest.mark.core
+
 CASES = [
     (["roundz=3"], 'unknown top-level key "roundz"', '"rounds"'),
     (["agents=3"], '"agents" is not a top-level key', "graph.agents?"),

@@ -14,6 +14,8 @@ from decentral import errors
 from decentral.cli import demo, main, starter
 from decentral.errors import DataError
 
+pytestmark = pytest.mark.core
+
 LINES = starter.TEMPLATE.read_text(encoding="utf-8").splitlines()
 ALTERNATIVES = [line for line in LINES if re.match(r"# \w+ += ", line)]
 

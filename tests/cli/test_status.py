@@ -8,6 +8,8 @@ from decentral.cli import main
 from decentral.cli.status import MARKER, VARIABLE, Event, Reader, Status
 from tests.commands import TEXT
 
+pytestmark = pytest.mark.core
+
 ENDED = MARKER + b'{"event": "ended", "folder": "a b"}\n'
 
 

@@ -12,6 +12,8 @@ from decentral import _compat
 from decentral.preparation import prepare
 from decentral.runner import attempt
 
+pytestmark = pytest.mark.core
+
 
 def test_every_entry_of_the_tables_exists():
     pytest.importorskip("torch", reason="PyTorch is not installed")

@@ -15,6 +15,8 @@ from decentral.preparation.prepare import build
 from tests.runner.test_folders import Watch
 from tests.runner.test_ranks import MPIRUN, mpirun
 
+pytestmark = pytest.mark.core
+
 EXAMPLES = Path(__file__).parent / "793cd3e" / "graphs"
 EXPECTED = json.loads((EXAMPLES / "expected.json").read_text())
 

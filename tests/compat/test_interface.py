@@ -24,6 +24,8 @@ import topologies
 from decentral.errors import GraphError
 from tests.compat import interface
 
+pytestmark = pytest.mark.core
+
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 # Each list has what its commit adds to the earlier ones.

@@ -28,6 +28,7 @@ def examples(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.chdir(shutil.copytree(EXAMPLES[release], tmp_path / "work"))
 
 
+@pytest.mark.core
 def test_a_finished_run_is_returned_and_predicts_from_text_columns(release: str) -> None:
     outcome = decentral.run("finished.toml", watch=Watch())
     assert outcome.again
@@ -35,12 +36,14 @@ def test_a_finished_run_is_returned_and_predicts_from_text_columns(release: str)
     assert decentral.predict(outcome.folder, EXPECTED[release]["rows"]).tolist() == EXPECTED[release]["predicted"]
 
 
+@pytest.mark.core
 def test_a_finished_run_is_extended() -> None:
     watch = Watch()
     decentral.run(decentral.load("finished.toml", ["rounds=60"]), resume=True, watch=watch)
     assert watch.first == 40
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(("release", "name"), STOPPED)
 def test_a_checkpoint_resumes(release: str, name: str) -> None:
     if name.startswith("network-"):
@@ -56,6 +59,7 @@ def test_a_checkpoint_resumes(release: str, name: str) -> None:
     assert len(outcome.record["attempts"]) == (2 if name == "attempts" else 1)
 
 
+@pytest.mark.core
 def test_a_study_continues_and_is_compared(release: str, capsys: pytest.CaptureFixture[str]) -> None:
     stopped, finished = (run.experiment.folder for run in grid.load("study.toml").runs)
     before = contents(finished)
@@ -68,13 +72,13 @@ def test_a_study_continues_and_is_compared(release: str, capsys: pytest.CaptureF
     assert capsys.readouterr().out.count(",finished,") == 2
 
 
-@pytest.mark.extended
 def test_a_report_is_drawn() -> None:
     folder = decentral.load("finished.toml").folder
     assert main(["report", str(folder)]) == 0
     assert "NIDS" in (folder / "report.html").read_text()
 
 
+@pytest.mark.core
 def test_a_tuning_continues(release: str) -> None:
     (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=3, goal="grad_norm_sq", workers=1)
     costs = [trial["cost"] for trial in tuning.done().values()]

@@ -20,6 +20,7 @@ def release(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
     return request.param
 
 
+@pytest.mark.core
 def test_states_resume_on_one_rank(release: str) -> None:
     from tests.compat.released_training import main
 
@@ -28,19 +29,16 @@ def test_states_resume_on_one_rank(release: str) -> None:
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 @pytest.mark.parametrize("ranks", [2, 3])
-@pytest.mark.extended
 def test_states_resume_on_several_ranks(release: str, ranks: int) -> None:
     status, _, err = mpirun(ranks, str(HERE / "released_training.py"), "check", release, str(ranks), seconds=180)
     assert status == 0, err
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 @pytest.mark.skipif(not find_spec("pytorch_lightning"), reason="Lightning is not installed")
 @pytest.mark.skipif(
     not find_spec("transformers") or not find_spec("accelerate"), reason="Transformers is not installed"
 )
-@pytest.mark.extended
 def test_checkpoints_of_the_integrations_resume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(shutil.copytree(HERE / "054a11c" / "frameworks", tmp_path / "work"))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")

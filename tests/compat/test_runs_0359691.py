@@ -60,6 +60,7 @@ def assert_close(name, found, expected):
         np.testing.assert_allclose(found[key], array, **tolerances, err_msg=key, strict=True)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", RUNS)
 def test_a_run_keeps_its_folder(name):
     for out in ("results", "straight"):
@@ -68,6 +69,7 @@ def test_a_run_keeps_its_folder(name):
         assert decentral.load(folder / "config.toml").folder == folder
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", RUNS)
 def test_a_finished_run_is_returned_and_extended(name):
     stored = read_final(stored_folder("straight", name))
@@ -79,6 +81,7 @@ def test_a_finished_run_is_returned_and_extended(name):
     assert watch.first == 8
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", RUNS)
 def test_a_stopped_run_ends_with_the_models_and_metrics_of_the_release(name):
     finished = stored_folder("straight", name)
@@ -89,10 +92,12 @@ def test_a_stopped_run_ends_with_the_models_and_metrics_of_the_release(name):
     assert_close(name, read_trace(outcome.folder), read_trace(finished))
 
 
+@pytest.mark.core
 def test_one_checkpoint_has_a_file_for_each_rank():
     assert len(list(stored_folder("results", "task-parts").glob("checkpoint/round-4.*"))) == 2
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", NETWORKS)
 def test_a_finished_run_exports_the_weights_that_the_release_exported(name):
     safetensors = pytest.importorskip("safetensors.numpy", reason="safetensors is not installed")
@@ -104,6 +109,7 @@ def test_a_finished_run_exports_the_weights_that_the_release_exported(name):
         assert_close(name, exported, expected)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(("out", "status"), [("straight", "finished"), ("results", "failed")])
 def test_the_runs_are_compared(out, status, command):
     result = command("compare", out, "--csv")
@@ -111,7 +117,6 @@ def test_the_runs_are_compared(out, status, command):
     assert result.out.count(f",{status},") == len(NAMES)
 
 
-@pytest.mark.extended
 def test_a_report_shows_a_metric_of_the_task(command):
     folder = stored_folder("straight", "task-admm")
     result = command("report", folder)

@@ -20,6 +20,7 @@ def examples(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", ["default", "every", "admm", "gradients"])
 def test_a_state_of_one_rank_resumes(name, capfd):
     from tests.compat.training import train
@@ -29,7 +30,6 @@ def test_a_state_of_one_rank_resumes(name, capfd):
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
-@pytest.mark.extended
 def test_states_of_two_ranks_resume():
     status, _, err = mpirun(2, str(HERE / "training.py"), "check", seconds=180)
     assert status == 0, err
@@ -51,6 +51,7 @@ class Counter:
         self.state = saved["state"]
 
 
+@pytest.mark.core
 def test_a_state_cannot_run_code():
     with decentral.torch.join(torch.nn.Linear(2, 2)) as peers:
         with pytest.warns(RunWarning, match="mkdir, which could run code"):
@@ -60,6 +61,7 @@ def test_a_state_cannot_run_code():
     assert not Path("code-was-run").exists()
 
 
+@pytest.mark.core
 def test_a_class_that_the_user_allows_is_loaded():
     with decentral.torch.join(torch.nn.Linear(2, 2)) as peers, torch.serialization.safe_globals([Counter]):
         peers.save("own", Counter(Counter(5)))
@@ -67,6 +69,7 @@ def test_a_class_that_the_user_allows_is_loaded():
     assert counter.state.state == 5
 
 
+@pytest.mark.core
 def test_damaged_and_newer_states_are_refused_and_kept():
     with decentral.torch.join(torch.nn.Linear(2, 2)) as peers:
         peers.save("own")
@@ -80,6 +83,7 @@ def test_damaged_and_newer_states_are_refused_and_kept():
     assert path.exists()
 
 
+@pytest.mark.core
 def test_a_changed_bit_is_noticed():
     model = torch.nn.Linear(2, 2)
     with decentral.torch.join(model) as peers:
@@ -92,6 +96,7 @@ def test_a_changed_bit_is_noticed():
             peers.resume("own")
 
 
+@pytest.mark.core
 def test_the_old_state_is_there_until_the_new_one_is_synced(monkeypatch):
     seen, sync = [], os.fsync
     with decentral.torch.join(torch.nn.Linear(2, 2)) as peers:
@@ -104,6 +109,7 @@ def test_the_old_state_is_there_until_the_new_one_is_synced(monkeypatch):
     assert os.listdir("own") == ["0-2-0of1.pt"]
 
 
+@pytest.mark.core
 def test_the_newest_state_is_resumed_whatever_its_ranks():
     with decentral.torch.join(torch.nn.Linear(2, 2)) as peers:
         peers.save("own", done=1)

@@ -48,6 +48,7 @@ def edit_json(path, **entries):
 # --- format 1 opens ---
 
 
+@pytest.mark.core
 def test_a_finished_run_is_returned_with_its_version_and_predicts():
     with pytest.warns(RunWarning, match="this result was computed by decentral 0.1.0"):
         outcome = decentral.run("finished.toml")
@@ -59,11 +60,13 @@ def test_a_finished_run_is_returned_with_its_version_and_predicts():
     assert decentral.predict(outcome.folder, EXPECTED["rows"]).tolist() == EXPECTED["predicted"]
 
 
+@pytest.mark.core
 def test_a_result_of_this_version_has_no_such_warning():
     decentral.run("finished.toml", force=True, watch=Watch())
     assert decentral.run("finished.toml", watch=(watch := Watch())).again and not watch.said
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", ["stopped", "parts"])
 def test_a_checkpoint_resumes(name):
     outcome = decentral.run(f"{name}.toml", resume=True, watch=(watch := Watch()))
@@ -72,11 +75,13 @@ def test_a_checkpoint_resumes(name):
     assert outcome.trace["round"].tolist() == [0, 10, 20, 30, 40]
 
 
+@pytest.mark.core
 def test_a_finished_run_is_extended():
     decentral.run(decentral.load("finished.toml", ["rounds=60"]), resume=True, watch=(watch := Watch()))
     assert watch.first == 40
 
 
+@pytest.mark.core
 def test_a_study_continues_and_is_compared(capsys):
     first, *others = (run.experiment.folder for run in study.load("study.toml").runs)
     before = [contents(folder) for folder in others]
@@ -90,12 +95,12 @@ def test_a_study_continues_and_is_compared(capsys):
     assert f"4 of 4 runs were computed by {OLD}" in err
 
 
-@pytest.mark.extended
 def test_a_report_is_drawn():
     assert main(["report", "results/finished-05b7cdad"]) == 0
     assert "NIDS" in Path("results/finished-05b7cdad/report.html").read_text()
 
 
+@pytest.mark.core
 def test_a_tuning_continues():
     with pytest.warns(RunWarning, match="the trials of nids were begun by decentral 0.1.0"):
         (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=4, goal="grad_norm_sq", workers=1)
@@ -103,6 +108,7 @@ def test_a_tuning_continues():
     assert len(list(Path("results/tuned-tune").glob("*/run.json"))) == 4
 
 
+@pytest.mark.core
 def test_a_checkpoint_of_708c1b7_resumes_or_is_kept(tmp_path, monkeypatch):
     monkeypatch.chdir(shutil.copytree(HERE / "708c1b7", tmp_path / "older"))
     outcome = decentral.run("form-A.toml", resume=True, watch=(watch := Watch()))
@@ -117,11 +123,13 @@ def test_a_checkpoint_of_708c1b7_resumes_or_is_kept(tmp_path, monkeypatch):
 # --- new keys and fields ---
 
 
+@pytest.mark.core
 def test_digests_stay():
     for digest, table in json.loads(Path("digests.json").read_text()):
         assert decentral.parse(table).digest == digest, table
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("registry", [algorithms, compressors, estimators, problems])
 def test_every_component_has_its_first_keys_listed(registry):
     kind = registry.__name__.rpartition(".")[2].removesuffix("s")
@@ -130,6 +138,7 @@ def test_every_component_has_its_first_keys_listed(registry):
     )
 
 
+@pytest.mark.core
 def test_a_new_key_of_a_method_counts_only_if_it_is_used(monkeypatch):
     def digests():
         return [decentral.parse({"algorithm": name}).digest for name in ("lead", "mine.py:Mine")]
@@ -147,6 +156,7 @@ def test_a_new_key_of_a_method_counts_only_if_it_is_used(monkeypatch):
     assert same.digest == before[0] != other.digest and decentral.parse(other.table()).method()[0].extra == 0.6
 
 
+@pytest.mark.core
 def test_a_new_key_of_a_table_counts_only_if_it_is_used(monkeypatch):
     before = decentral.load("stopped.toml").digest
     newer = msgspec.defstruct("RecordTable", [("extra", int, 1)], bases=(experiment.RecordTable,))
@@ -154,6 +164,7 @@ def test_a_new_key_of_a_table_counts_only_if_it_is_used(monkeypatch):
     assert decentral.load("stopped.toml").digest == before != decentral.load("stopped.toml", ["record.extra=2"]).digest
 
 
+@pytest.mark.core
 def test_facts_of_a_checkpoint_may_be_missing_or_unknown():
     (path,) = checkpoint.checkpoints(decentral.load("stopped.toml").folder)
     edit_facts(
@@ -165,6 +176,7 @@ def test_facts_of_a_checkpoint_may_be_missing_or_unknown():
     np.testing.assert_allclose(decentral.run("stopped.toml", resume=True).x, EXPECTED["stopped"], rtol=1e-9, atol=1e-12)
 
 
+@pytest.mark.core
 def test_new_files_have_a_format_and_a_version():
     outcome = decentral.run(decentral.load("finished.toml", ["seed=3"]))
     record = json.loads((outcome.folder / "run.json").read_text())
@@ -190,6 +202,7 @@ DAMAGE = {
 }
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("why", DAMAGE)
 def test_a_checkpoint_that_cannot_be_used_is_never_deleted(why, capsys):
     e = study.load("study.toml").runs[0].experiment
@@ -205,6 +218,7 @@ def test_a_checkpoint_that_cannot_be_used_is_never_deleted(why, capsys):
     )
 
 
+@pytest.mark.core
 def test_a_damaged_checkpoint_outlives_a_resume_from_an_older_one():
     folder = decentral.load("stopped.toml").folder
     (folder / "checkpoint" / "round-30.npz").write_bytes(b"damaged")
@@ -212,12 +226,14 @@ def test_a_damaged_checkpoint_outlives_a_resume_from_an_older_one():
     assert (folder / "unused" / "1" / "round-30.npz").read_bytes() == b"damaged"
 
 
+@pytest.mark.core
 def test_a_study_says_that_it_has_passed_over_a_checkpoint(capsys):
     (study.load("study.toml").runs[0].experiment.folder / "checkpoint" / "round-30.npz").write_bytes(b"damaged")
     assert main(["study", "study.toml"]) == 0
     assert "1 x has unused checkpoints" in capsys.readouterr().out
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "command",
     ["run finished.toml", "run finished.toml --force", "compare results/finished-05b7cdad", "study study.toml"],
@@ -230,6 +246,7 @@ def test_a_run_folder_of_a_newer_format_is_left_alone(command, capsys):
     assert "is a run folder of format 99" in capsys.readouterr().err and contents("results") == before
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("command", ["study study.toml", "compare results/study"])
 def test_a_study_of_a_newer_format_is_left_alone(command, capsys):
     Path("results/study/study.json").write_text('{"format": 99, "version": "7.0"}')
@@ -240,6 +257,7 @@ def test_a_study_of_a_newer_format_is_left_alone(command, capsys):
     )
 
 
+@pytest.mark.core
 def test_a_journal_of_a_newer_format_is_refused():
     journal = Path("results/tuned-tune/journal.log")
     journal.write_text(journal.read_text().replace('"start":{', '"start":{"format":99,'))

@@ -14,6 +14,8 @@ from tests.compat.stored_examples import StopAfter, Stopped
 from tests.runner.test_folders import Watch
 from tests.runner.test_ranks import MPIRUN, mpirun
 
+pytestmark = pytest.mark.core
+
 EXAMPLES = Path(__file__).parent / "ff8da3e-tables"
 EXPECTED = json.loads((EXAMPLES / "expected.json").read_text())
 

@@ -6,6 +6,8 @@ import pytest
 from decentral.compressors import Absolute
 from decentral.errors import TransportError
 
+pytestmark = pytest.mark.core
+
 
 def round_trip(compressor, v, key):
     return compressor.decode(compressor.encode(v, key), v.shape[1], v.dtype)

@@ -6,6 +6,8 @@ import pytest
 from decentral.compressors import build
 from decentral.errors import ConfigError, NonFiniteError
 
+pytestmark = pytest.mark.core
+
 
 def test_definition(backend, key_of):
     v = np.random.default_rng(0).normal(size=(3, 40)) * np.repeat([1, 100, 1], [16, 16, 8])

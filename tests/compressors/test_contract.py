@@ -21,6 +21,7 @@ def test_contract(backend, compressor, monkeypatch):
     check_compressor(compressor)
 
 
+@pytest.mark.core
 def test_backends_agree_to_the_bit(compressor, vectors, key_of, monkeypatch, use_numpy):
     if kernels.c is None:
         pytest.skip(kernels.why)
@@ -34,6 +35,7 @@ def test_backends_agree_to_the_bit(compressor, vectors, key_of, monkeypatch, use
             assert compressor.decode(payload, d, v.dtype).tobytes() == decoded.tobytes()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("dtype", [">f8", ">f4", "f2", "i4"])
 @pytest.mark.parametrize("spec", ["identity", {"name": "top-k", "k": 2}, {"name": "rand-k", "k": 2}])
 def test_bytes_of_other_numbers_are_refused(backend, spec, dtype, key_of):
@@ -42,6 +44,7 @@ def test_bytes_of_other_numbers_are_refused(backend, spec, dtype, key_of):
         build(spec).encode(np.ones((2, 8), dtype), key_of(2))
 
 
+@pytest.mark.core
 def test_is_frozen_configuration(compressor):
     spec = {"name": compressor.name, **dataclasses.asdict(compressor)}
     again = build({k: v for k, v in spec.items() if v is not None})
@@ -49,6 +52,7 @@ def test_is_frozen_configuration(compressor):
     assert load(compressor.name) is type(compressor)
 
 
+@pytest.mark.core
 def test_message(compressor, vectors, key_of):
     v = vectors(100)
     message = Message("agents", compressor.encode(v, key_of(len(v))), compressor, 100, v.dtype, 7)
@@ -59,6 +63,7 @@ def test_message(compressor, vectors, key_of):
     assert message.ideal_bits == compressor.ideal_bits(100, v.dtype)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "spec, message",
     [
@@ -92,6 +97,7 @@ def test_wrong_configurations_are_refused(spec, message):
         build(spec)
 
 
+@pytest.mark.core
 def test_more_entries_than_there_are(key_of):
     for name in ("rand-k", "top-k", "top-k-quantize"):
         with pytest.raises(ConfigError, match="at most 4"):

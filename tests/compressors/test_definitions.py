@@ -7,6 +7,8 @@ from decentral.compressors import Identity, LowBit, NormSign, RandK, ScaledSign,
 from decentral.compressors.low_bit import KAPPA
 from decentral.errors import TransportError
 
+pytestmark = pytest.mark.core
+
 
 def round_trip(compressor, v, key):
     return compressor.decode(compressor.encode(v, key), v.shape[1], v.dtype)

@@ -13,6 +13,8 @@ from decentral.compressors.eden import OMEGA
 from decentral.errors import ConfigError, NonFiniteError, TransportError
 from decentral.testing.components import draws, key_of
 
+pytestmark = pytest.mark.core
+
 every_width = pytest.mark.parametrize("bits", [1, 2, 3, 4])
 compiled = pytest.mark.skipif(kernels.eden is None, reason=kernels.why)
 

@@ -10,6 +10,8 @@ from decentral import kernels
 from decentral.compressors.places import BITMAP, Places
 from decentral.errors import TransportError
 
+pytestmark = pytest.mark.core
+
 FAR = [2**31 - 1, 2**31 + 5, 2**32 - 1, 2**32 + 7, 2**40]
 
 

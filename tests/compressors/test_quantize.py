@@ -10,6 +10,8 @@ from decentral.compressors import QSGD, Quantize
 from decentral.compressors.base import LARGEST_SCALE, SMALLEST_SCALE, tree_sum
 from decentral.errors import NonFiniteError
 
+pytestmark = pytest.mark.core
+
 TAILS = [1, 5, 31, 32, 33, 100, 512, 1000, 1023, 1024, 1025, 3000]
 
 

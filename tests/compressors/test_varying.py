@@ -13,6 +13,8 @@ from decentral.neighborhood import HEADER
 from decentral.testing import check_algorithm
 from tests.cases import hood_of
 
+pytestmark = pytest.mark.core
+
 
 def round_trip(compressor, v, key):
     return compressor.decode(compressor.encode(v, key), v.shape[1], v.dtype)

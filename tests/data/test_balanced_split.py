@@ -11,6 +11,8 @@ from decentral import data
 from decentral.data import Dataset, split
 from decentral.errors import DataError
 
+pytestmark = pytest.mark.core
+
 NAME = "balanced-dirichlet"
 
 

@@ -141,7 +141,6 @@ def test_mushrooms() -> None:
 
 
 @pytest.mark.download
-@pytest.mark.slow
 def test_covtype_binary() -> None:
     get("covtype.binary")
     dataset = load("covtype.binary", scale="none")
@@ -151,7 +150,6 @@ def test_covtype_binary() -> None:
 
 
 @pytest.mark.download
-@pytest.mark.slow
 def test_mnist() -> None:
     get("mnist")
     ten, two = load("mnist"), load("mnist", classes=[4, 9])
@@ -175,7 +173,6 @@ IMAGES = {  # the published order: first 16 digits of the SHA-256 of X and y to 
 
 
 @pytest.mark.download
-@pytest.mark.slow
 @pytest.mark.parametrize("name", IMAGES)
 def test_images_are_those_that_were_published(name: str) -> None:
     get(name)

@@ -11,6 +11,8 @@ from decentral.data import load
 from decentral.data.files import parse_libsvm, read_file
 from decentral.errors import DataError
 
+pytestmark = pytest.mark.core
+
 
 def test_npz(tmp_path: Path) -> None:
     X = np.asfortranarray(np.arange(12, dtype=np.float32).reshape(6, 2))

@@ -15,7 +15,10 @@ from decentral.data import load
 from decentral.data.dataset import Raw, prepare
 from decentral.errors import DataError
 
-pytestmark = pytest.mark.skipif(find_spec("sklearn") is None, reason="the bundled sets come with scikit-learn")
+pytestmark = [
+    pytest.mark.core,
+    pytest.mark.skipif(find_spec("sklearn") is None, reason="the bundled sets come with scikit-learn"),
+]
 
 
 def rows_of(X: Any) -> set[bytes]:

@@ -15,6 +15,8 @@ from decentral.data import Dataset, available, fetch, load, registry, store
 from decentral.data.decoders import digest
 from decentral.errors import DataError
 
+pytestmark = pytest.mark.core
+
 BUNDLED = ["breast-cancer", "digits", "wine", "iris", "diabetes"]
 
 

@@ -18,6 +18,8 @@ from decentral.runner import attempt
 from decentral.storage import checkpoint
 from tests.compat.stored_examples import StopAfter, Stopped
 
+pytestmark = pytest.mark.core
+
 RUN = {"rounds": 40, "graph": "ring:3", "algorithm": {"name": "nids", "step_size": 0.2}}
 SHUFFLED = np.random.default_rng(0).permutation(30)
 NOISE = np.random.default_rng(1).normal(size=30).round(2)

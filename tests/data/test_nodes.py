@@ -15,6 +15,8 @@ import decentral
 from decentral.errors import ConfigError, DataError
 from decentral.experiment import parse
 
+pytestmark = pytest.mark.core
+
 STAR = "Paris,Lyon\nParis,Nice\nParis,Brest\n"
 SITES = ["Paris"] * 7 + ["Lyon"] * 4 + ["Nice"] * 3 + ["Brest"] * 2
 METHOD = {"name": "d-psgd", "step_size": 0.1}

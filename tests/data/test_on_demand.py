@@ -177,7 +177,6 @@ def test_only_rank_zero_hashes_and_needs_the_file(is_shared, monkeypatch):
 
 
 @pytest.mark.mpi
-@pytest.mark.extended
 def test_the_search_leaves_the_samples_on_their_ranks(tmp_path, monkeypatch):
     from decentral.autotune import restarts, surrogate
     from decentral.neighborhood.ranks import Ranks

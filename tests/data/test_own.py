@@ -13,6 +13,8 @@ from decentral import experiment
 from decentral.data import load, numbers
 from decentral.errors import ConfigError, DataError
 
+pytestmark = pytest.mark.core
+
 TEXT = """
 import numpy as np
 

@@ -12,6 +12,8 @@ import decentral
 from decentral import experiment
 from decentral.errors import ConfigError
 
+pytestmark = pytest.mark.core
+
 
 def trained(
     folder: Path, table: dict[str, Any], problem: dict[str, Any], metric: str, rounds: int = 40, **algorithm: Any

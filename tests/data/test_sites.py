@@ -15,6 +15,8 @@ from decentral.data import sites
 from decentral.errors import DecentralError
 from decentral.experiment import parse
 
+pytestmark = pytest.mark.core
+
 METHOD = {"name": "d-psgd", "step_size": 0.1}
 TESTS = ["test_loss", "test_error", "test_loss_agents", "test_error_worst"]
 

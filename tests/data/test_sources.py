@@ -30,6 +30,8 @@ from decentral.data.sources import VARIABLE
 from decentral.errors import DataError, UnreachableError
 from tests import offline as guard
 
+pytestmark = pytest.mark.core
+
 TEXT = b"+1 1:1 3:1 \n-1 2:1 \n+1 3:1 \n"
 BITS, SIGNS = np.array([[1, 0, 1], [0, 1, 0], [0, 0, 1]], np.uint8), np.array([1, -1, 1], np.int8)
 PIXELS, DIGITS = np.arange(16, dtype=np.uint8).reshape(4, 4), np.array([3, 1, 2, 1], np.uint8)

@@ -17,6 +17,8 @@ from decentral.data import decoding, libsvm, limits, own, sparse
 from decentral.data.files import read_file
 from decentral.errors import ConfigError, DataError
 
+pytestmark = pytest.mark.core
+
 X = np.random.default_rng(0).normal(size=(40, 30)) * (np.random.default_rng(1).random((40, 30)) < 0.2)
 X[3], X[:, 5], X[0, -1] = 0, 0, 1
 Y = np.arange(40) % 3

@@ -8,6 +8,8 @@ import pytest
 from decentral.data import Dataset, partition, split, summary
 from decentral.errors import DataError
 
+pytestmark = pytest.mark.core
+
 
 def made(rows: int = 1000, classes: int = 4, group: object = None, owner: object = None) -> Dataset:
     """Row r has the features (r, r²) and class r mod `classes`."""

@@ -80,7 +80,6 @@ def test_the_bits_are_those_of_arrays_in_memory(source, scale, monkeypatch):
     assert (found.notes, found.inputs) == (expected.notes, expected.inputs)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("source", SOURCES)
 def test_memory_grows_with_the_share(source):
     """One agent of four takes its share, and rank 0 takes all samples for a search."""

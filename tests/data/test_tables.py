@@ -20,6 +20,8 @@ from decentral.data import Dataset, load
 from decentral.errors import ConfigError, DataError
 from decentral.experiment.assembly import Data
 
+pytestmark = pytest.mark.core
+
 PLAIN = "a,b,label\n1.5,-2,0.5\n2.25,4,1.5\n3,8,-1\n"
 GERMAN = PLAIN.replace(",", ";").replace(".", ",")
 BARE = PLAIN.partition("\n")[2]

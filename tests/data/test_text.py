@@ -10,6 +10,8 @@ from decentral.data.dataset import prepare
 from decentral.data.text import contexts
 from decentral.errors import DataError
 
+pytestmark = pytest.mark.core
+
 SPEECHES = ["to be or not to be, that is the question", "ay", "words, words, words. " * 5]
 TEXT = np.frombuffer("".join(SPEECHES).encode(), np.uint8)
 ROLE = np.repeat([0, 1, 2], [len(speech) for speech in SPEECHES])

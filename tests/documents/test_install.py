@@ -12,8 +12,6 @@ import venv
 from importlib.util import find_spec
 from pathlib import Path
 
-import pytest
-
 from decentral.cli.launch import mpirun
 
 ROOT = Path(__file__).parents[2]
@@ -60,7 +58,6 @@ def install(folder: Path) -> Path:
     return prefix
 
 
-@pytest.mark.slow
 def test_a_wheel_is_enough(tmp_path: Path) -> None:
     prefix, work = install(tmp_path), tmp_path / "my work"
     work.mkdir()

@@ -80,7 +80,6 @@ def test_other_skips_pass(tmp_path: Path, text: str, options: list[str]) -> None
     assert status == 0 and " skipped" in out, out
 
 
-@pytest.mark.extended
 def test_missing_extensions_fail_only_if_there_is_a_compiler(tmp_path: Path) -> None:
     text = "import pytest\nfrom decentral import kernels\ndef test_kernel(): pytest.skip(kernels.why)"
     hidden = "import sys; sys.modules['decentral.kernels._dense'] = None"

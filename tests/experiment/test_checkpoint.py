@@ -26,6 +26,8 @@ from decentral.storage import npz
 from decentral.storage.checkpoint import Checkpoint, save_part
 from decentral.testing import Case, on_blocks
 
+pytestmark = pytest.mark.core
+
 CASE = Case()
 SIZES = np.array([5, 9, 4, 7, 6, 5])
 HALF = 6

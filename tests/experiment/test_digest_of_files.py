@@ -1,6 +1,10 @@
 """The name of a run folder depends on the content of the files that the run reads."""
 
+import pytest
+
 import decentral
+
+pytestmark = pytest.mark.core
 
 
 def test_an_edited_test_file_gives_another_run(tmp_path):

@@ -10,6 +10,8 @@ from decentral import experiment, host
 from decentral.errors import ConfigError
 from decentral.experiment import memory
 
+pytestmark = pytest.mark.core
+
 
 def chosen(**data: object) -> experiment.Experiment:
     return experiment.parse(

@@ -15,6 +15,8 @@ import decentral
 from decentral import experiment, runner
 from decentral.errors import DecentralError, RunWarning
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, Any]:

@@ -11,6 +11,8 @@ from decentral.metrics import rows as metrics
 from decentral.neighborhood.ranks import Ranks
 from decentral.report import Run, table
 
+pytestmark = pytest.mark.core
+
 BOTH = ["grad_norm_sq_worst", "gap_worst"]
 
 

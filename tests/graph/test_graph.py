@@ -15,6 +15,8 @@ from decentral.graph import Graph
 from decentral.graph.spectrum import extremes
 from decentral.graph.summary import card, facts
 
+pytestmark = pytest.mark.core
+
 GRAPHS = {
     "one": nx.empty_graph(1),
     "pair": nx.path_graph(2),

@@ -11,6 +11,8 @@ from decentral.graph import mixing
 from decentral.graph.pairing import DUAL_STEP, MIXING_STEP, Pairing, color_edges
 from decentral.state import Array
 
+pytestmark = pytest.mark.core
+
 
 def pairing_of(spec: str) -> Pairing:
     return Pairing(mixing(topologies.build(spec)))

@@ -8,6 +8,8 @@ import pytest
 from decentral import host
 from decentral.neighborhood import ranks
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):

@@ -15,7 +15,10 @@ from decentral.neighborhood.ranks import Ranks
 from tests.commands import Command
 from tests.runner.test_ranks import MPIRUN, environment, mpirun
 
-pytestmark = pytest.mark.skipif(MPIRUN is None or launcher.launched() > 1, reason="needs mpirun, outside of mpirun")
+pytestmark = [
+    pytest.mark.core,
+    pytest.mark.skipif(MPIRUN is None or launcher.launched() > 1, reason="needs mpirun, outside of mpirun"),
+]
 STEP = "SLURM_STEP_NUM_TASKS=2 SLURM_PROCID=1 SLURM_LOCALID=0"
 
 

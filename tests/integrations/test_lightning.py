@@ -20,7 +20,6 @@ torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 pytestmark = [
     pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun"),
     pytest.mark.skipif(not find_spec("pytorch_lightning"), reason="Lightning is not installed"),
-    pytest.mark.slow,
 ]
 SCENARIOS = ("-m", "tests.integrations.lightning_scenarios")
 

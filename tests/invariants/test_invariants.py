@@ -16,6 +16,8 @@ from decentral.problems import gradient
 from decentral.problems.reference import optimum
 from tests.cases import facts_of, hood_of, p100, run
 
+pytestmark = pytest.mark.core
+
 Q4 = compressor({"name": "quantize", "bits": 4})
 GRAPHS = {"ring": nx.cycle_graph(10), "random": nx.erdos_renyi_graph(10, 0.4, seed=1)}
 DUALS = {

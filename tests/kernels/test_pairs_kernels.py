@@ -9,6 +9,8 @@ from decentral.kernels.primal_dual import BLOCK
 from tests.kernels import pairs_cases as cases
 from tests.kernels.pairs_cases import PASSES, REALS, compared, partner, reference
 
+pytestmark = pytest.mark.core
+
 compiled = pytest.mark.skipif(kernels.exchange is None, reason=kernels.why)
 each_real = pytest.mark.parametrize("dtype", REALS)
 

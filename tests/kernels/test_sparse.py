@@ -98,7 +98,6 @@ def by_numpy(v, k):
     return np.concatenate((values.view(np.uint8), Places(v.shape[1], k).pack(at)), axis=1)
 
 
-@pytest.mark.extended
 def test_the_k_largest_of_2_to_the_31_entries():
     """Zeros but for the last ones, in memory that is not there: k of those, found in the end; or all, and the first zeros."""
     d, start = 2**31 + 1029, 2**31

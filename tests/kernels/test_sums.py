@@ -8,7 +8,7 @@ import pytest
 from decentral import kernels
 from decentral.problems import Logistic, Softmax
 
-pytestmark = pytest.mark.skipif(kernels.c is None, reason=kernels.why)
+pytestmark = [pytest.mark.core, pytest.mark.skipif(kernels.c is None, reason=kernels.why)]
 PTR = np.array([0, 3, 3, 4, 9])  # one agent has no arc
 HEAD = np.array([1, 2, 4, 0, 0, 1, 2, 4, 4])
 WIDTHS = [1, 3, 7, 8, 9, 100, 513, 1025]

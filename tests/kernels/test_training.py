@@ -10,6 +10,8 @@ from decentral.kernels.primal_dual import BLOCK
 from tests.kernels.gpu import primal_dual_cases as cases
 from tests.kernels.gpu.primal_dual_cases import OPTIONS, REALS, arguments, assert_close, reference, runner
 
+pytestmark = pytest.mark.core
+
 compiled = pytest.mark.skipif(kernels.training is None, reason=kernels.why)
 N = 4 * BLOCK + 7
 

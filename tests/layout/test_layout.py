@@ -61,6 +61,7 @@ def mpi_hood(graph: nx.Graph, how: str, seed: int = 7):
     return MPINeighborhood(g, mixing(g), place(len(graph), MPI.COMM_WORLD.size, how, seed=3), seed=seed)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("how", ["block", "cyclic", "random"])
 @pytest.mark.parametrize("graph", GRAPHS)
 def test_identities(graph: str, how: str) -> None:
@@ -91,6 +92,7 @@ def test_identities(graph: str, how: str) -> None:
     hood.close()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("how", PLACES)
 @pytest.mark.parametrize(("name", "c", "e"), CASES, ids=lambda v: v["name"] if isinstance(v, dict) else str(v))
 def test_same_bits_as_in_process(name: str, c: dict | None, e: dict, how: str) -> None:
@@ -282,6 +284,7 @@ def test_a_rank_may_sit_a_round_out(how: str) -> None:
     hood.close()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("how", ["block", "random"])
 @pytest.mark.parametrize(("c", "few"), [(Q3, 0), ({"name": "identity"}, 0), ({"name": "identity"}, 1 << 16)], ids=str)
 def test_a_mean_has_the_same_bits_as_in_process(c: dict, few: int, how: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -306,6 +309,7 @@ def test_a_mean_has_the_same_bits_as_in_process(c: dict, few: int, how: str, mon
     hood.close()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", ["fedavg", "scaffold", "scaffnew", "sa-pef"])
 def test_clients_have_the_same_bits_as_in_process(name: str) -> None:
     """Three of ten take part, so that some ranks have none, and the others not all of theirs."""
@@ -386,6 +390,7 @@ def test_who_catches_an_error_is_not_ended_for_waiting() -> None:
     hood.close()
 
 
+@pytest.mark.core
 def test_late_ranks_are_waited_for() -> None:
     hood = mpi_hood(GRAPHS["ring"], "block")
     x = np.arange(10.0)[:, None] + np.arange(4)
@@ -421,6 +426,7 @@ def test_same_bits_with_two_threads() -> None:
     hood.close()
 
 
+@pytest.mark.core
 def test_a_message_of_another_kind_is_refused() -> None:
     # as many bytes, another meaning
     for d, norm, k, sentence in (
@@ -451,6 +457,7 @@ def test_variables_and_rounds_that_changed_places_are_refused() -> None:
         hood.close()
 
 
+@pytest.mark.core
 def test_ranks_that_were_made_differently_are_refused() -> None:
     from mpi4py import MPI
 

@@ -10,6 +10,8 @@ import pytest
 from decentral.launcher import launched
 from tests.runner.test_ranks import MPIRUN, mpirun
 
+pytestmark = pytest.mark.core
+
 PARTS, POSTED = 300, 8
 
 

@@ -8,6 +8,8 @@ from decentral.graph.weights import mixing
 from decentral.neighborhood.meter import Meter
 from decentral.neighborhood.unreliable import Unreliable
 
+pytestmark = pytest.mark.core
+
 
 @pytest.mark.parametrize(("burst", "length"), [(0, 1 / 0.7), (1, 1), (5, 5)])
 def test_the_share_of_lost_attempts_and_the_length_of_bursts(burst, length):

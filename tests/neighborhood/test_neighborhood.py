@@ -18,6 +18,8 @@ from decentral.neighborhood import HEADER
 from decentral.state import blend
 from tests.cases import Lossy, hood_of
 
+pytestmark = pytest.mark.core
+
 GRAPHS = {
     "ring": nx.cycle_graph(9),
     "star": nx.star_graph(8),

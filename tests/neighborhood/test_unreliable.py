@@ -102,7 +102,6 @@ def test_a_sleeping_agent_keeps_its_state(name):
         ("atc-tracking", {"loss": 0.1, "sleep": 0.1}, "ring:6"),
     ],
 )
-@pytest.mark.extended
 def test_exact_with_auto_step_sizes(algorithm, network, graph, tmp_path):
     e = configured(algorithm, network, graph, rounds=5000, target={"grad_norm_sq_worst": 1e-16}, out=str(tmp_path))
     outcome = decentral.run(e)
@@ -143,7 +142,6 @@ def test_refusals(algorithm, keys, reason):
     ("network", "graph", "delay"),
     [(BAD, "ring:6", False), (BAD, "one-peer:8", False), ({"loss": 0.5}, "matchings:6", True)],
 )
-@pytest.mark.extended
 def test_pairs_reaches_the_optimum_and_keeps_the_sum_of_its_duals(network, graph, delay):
     setup = made({"name": "pairs", "optimizer": "sgd", "weight_decay": 0.0, "delay": delay}, network, graph)
     *_, (_, state) = decentral.rounds(setup, 1500)

@@ -146,7 +146,6 @@ INCREMENTAL = {
 
 
 @pytest.mark.parametrize("name", DIFFERENCES)
-@pytest.mark.extended
 def test_difference_forms_keep_their_floor(name: str) -> None:
     """The table has 4e-16 to 1e-14 from round 1000 on; the floor is a matter of the instance, its constancy not.
 
@@ -157,7 +156,6 @@ def test_difference_forms_keep_their_floor(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", INCREMENTAL)
-@pytest.mark.extended
 def test_incremental_forms_drift(name: str) -> None:
     """The table has growth by a factor of 100 and more from round 300 to 3000: LEAD 5e-10 to 2e-7, ED 4e-10 to 4e-8.
 

@@ -14,6 +14,8 @@ from decentral.errors import ConfigError
 from decentral.report.modelled_time import Network, timed
 from decentral.report.runs import Run
 
+pytestmark = pytest.mark.core
+
 PRICES = {"t_g": 0.0, "t_c": 0.25, "t_server": 2.0}
 
 

@@ -25,6 +25,8 @@ from decentral.loop import Setup
 from decentral.problems import NonconvexLogistic
 from tests.cases import facts_of, hood_of, p100, run
 
+pytestmark = pytest.mark.core
+
 Q = {b: compressor({"name": "quantize", "bits": b, "symbols": "paper"}) for b in (2, 4, 8)}
 NEAREST = compressor({"name": "quantize", "bits": 4, "rounding": "nearest"})
 INT8 = compressor({"name": "absolute", "bits": 8})

@@ -30,6 +30,8 @@ from decentral.random import Key, Purpose
 from decentral.testing import check_problem
 from tests.cases import hood_of, p100
 
+pytestmark = pytest.mark.core
+
 PTR = np.array([0, 7, 19, 40])  # unequal sample counts
 
 

@@ -44,7 +44,6 @@ NETWORKS = [
 
 
 @pytest.mark.parametrize(("model", "params", "step", "rounds"), NETWORKS, ids=[case[0] for case in NETWORKS])
-@pytest.mark.extended
 def test_images(tmp_path: Path, model: str, params: dict[str, Any], step: float, rounds: int) -> None:
     pytest.importorskip("sklearn", reason="the digits come with scikit-learn")
     record = {"every": rounds, "metrics": ["test_error_worst", "test_loss"]}

@@ -7,6 +7,8 @@ import pytest
 
 import decentral
 
+pytestmark = pytest.mark.core
+
 torch = pytest.importorskip("torch")
 X = np.random.default_rng(0).normal(size=(80, 4))
 Y = (X[:, 0] + np.sin(9 * X[:, 1]) > 0).astype(int)

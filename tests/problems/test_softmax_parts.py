@@ -1,8 +1,11 @@
 """Softmax reads a large share in parts."""
 
 import numpy as np
+import pytest
 
 from decentral.problems import softmax
+
+pytestmark = pytest.mark.core
 
 
 def test_parts_give_the_metrics_and_the_hessian_of_the_whole(monkeypatch):

@@ -445,7 +445,6 @@ def test_bad_values(
 
 
 @pytest.mark.parametrize("seconds", [60.0, 0.0])
-@pytest.mark.extended
 def test_auto_measures_a_module(
     config: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, seconds: float
 ) -> None:

@@ -10,6 +10,8 @@ from decentral.estimators.training import Training
 from decentral.networks.array_problem import TorchModule, cross_entropy
 from decentral.random import Key, Purpose, sample_batches
 
+pytestmark = pytest.mark.core
+
 torch = pytest.importorskip("torch")
 nn = torch.nn
 PTR = np.array([0, 9, 12, 30])

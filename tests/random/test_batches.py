@@ -7,6 +7,8 @@ from decentral import kernels
 from decentral.errors import ProblemError
 from decentral.random import Key, Purpose, sample_batches, some_of
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture(params=["c", "numpy"], autouse=True)
 def backend(request, monkeypatch):

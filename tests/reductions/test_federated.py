@@ -20,6 +20,8 @@ from decentral.problems.base import softmax
 from decentral.random import Key, Purpose
 from tests.cases import hood_of, p100, run
 
+pytestmark = pytest.mark.core
+
 TOP, RAND = compressor({"name": "top-k", "k": 2}), compressor({"name": "rand-k", "k": 2})
 
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import networkx as nx
 import numpy as np
+import pytest
 
 from decentral.algorithms.k_gt import KGT
 from decentral.algorithms.scaffold import Scaffold
 from decentral.problems import gradient
 from tests.cases import hood_of, p100, run
+
+pytestmark = pytest.mark.core
 
 
 def test_one_local_step_is_gradient_tracking():

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import numpy as np
+import pytest
 
 from decentral.algorithms.exact_diffusion import ExactDiffusion
 from decentral.algorithms.lead import LEAD
 from decentral.algorithms.led import LED
 from tests.cases import run
+
+pytestmark = pytest.mark.core
 
 
 def test_one_local_step_is_exact_diffusion():

@@ -14,6 +14,8 @@ from decentral.estimators.optimizers import scheduled
 from decentral.problems import gradient
 from tests.cases import facts_of, hood_of, p100, run
 
+pytestmark = pytest.mark.core
+
 GRAPH, TREE = nx.erdos_renyi_graph(10, 0.4, seed=1), nx.balanced_tree(2, 3).subgraph(range(10))
 TRAINING = {"step_size": 0.02, "weight_decay": 0.05, "warm_up": 5, "cosine": 25}
 ROUNDS, BETA = 30, 0.9

@@ -18,6 +18,8 @@ from decentral.neighborhood import InProcess
 from decentral.problems import gradient
 from tests.cases import hood_of, p100, run
 
+pytestmark = pytest.mark.core
+
 ALONE = nx.empty_graph(1)
 
 

@@ -18,6 +18,8 @@ from decentral.neighborhood import HEADER, InProcess
 from decentral.testing import on_blocks
 from tests.cases import facts_of, hood_of, local_gradients, p100
 
+pytestmark = pytest.mark.core
+
 N, D = 10, 5
 SGD = {"optimizer": "sgd", "beta1": 0.0, "weight_decay": 0.0}
 FOUR_BITS = {"name": "quantize", "bits": 4}

@@ -117,6 +117,7 @@ class ByTheEquations:
         self.dual += self.gain * self.d
 
 
+@pytest.mark.core
 @optimizers
 @delays
 @pytest.mark.parametrize(("spec", "local_steps"), [("one-peer:7", 1), ("one-peer:4", 3), ("ring:6,active=0.6", 1)])
@@ -136,6 +137,7 @@ def test_rounds_and_bytes_follow_the_equations(optimizer: str, delay: bool, spec
     assert hood.wire_bytes == expected.sent and hood.vectors == 12
 
 
+@pytest.mark.core
 def test_equal_partners_send_four_and_a_quarter_bits_per_entry() -> None:
     d, hood = 1024, hood_on("one-peer:5")
     flat = Logistic(np.zeros((5, d)), np.ones(5), np.arange(6), l2=0.1)
@@ -144,6 +146,7 @@ def test_equal_partners_send_four_and_a_quarter_bits_per_entry() -> None:
     assert hood.wire_bytes == hood.ideal_bits / 8 + 6 * 4 * 2 * HEADER
 
 
+@pytest.mark.core
 @delays
 @pytest.mark.parametrize("spec", GRAPHS)
 def test_duals_sum_to_zero(delay: bool, spec: str) -> None:
@@ -155,6 +158,7 @@ def test_duals_sum_to_zero(delay: bool, spec: str) -> None:
     run(Pairs(step_size=0.01, delay=delay, warm_up=5, cosine=30), 30, uneven(hood.n), hood, each=each)
 
 
+@pytest.mark.core
 @delays
 @pytest.mark.parametrize("spec", GRAPHS)
 def test_exchanges_keep_the_mean(delay: bool, spec: str) -> None:
@@ -168,6 +172,7 @@ def test_exchanges_keep_the_mean(delay: bool, spec: str) -> None:
     assert np.abs(x - start).mean() > 0.3
 
 
+@pytest.mark.core
 @delays
 @pytest.mark.parametrize(("optimizer", "beta1"), [("adamw", 0.9), ("sgd", 0.8), ("sgd", 0.0)])
 def test_one_agent_is_the_optimizer_of_pytorch(delay: bool, optimizer: Any, beta1: float) -> None:
@@ -195,6 +200,7 @@ def test_sgd_reaches_the_optimum(spec: str, delay: bool) -> None:
     assert run(method, 4000, hood=hood_on(spec), stop=1e-12).rounds_to(1e-12) is not None
 
 
+@pytest.mark.core
 def test_auto_depends_on_the_delay() -> None:
     facts = facts_of(hood_on("one-peer:10"), p100())
     methods = [Pairs(), Pairs(delay=True), Pairs(delay=True, dual_step=0.3, mixing_step=0.4)]
@@ -202,6 +208,7 @@ def test_auto_depends_on_the_delay() -> None:
     assert [(method.dual_step, method.mixing_step) for method in tuned] == [(0.5, 0.55), (0.125, 0.5), (0.3, 0.4)]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("keys", "message"),
     [
@@ -217,6 +224,7 @@ def test_what_cannot_work_is_refused(keys: dict[str, Any], message: str) -> None
         decentral.setup(decentral.configure(graph="ring:4", **keys))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("graph", "warns"), [("star:24", True), ("tree:100,arity=9", True), ("star:10", False), ("complete:24", False)]
 )
@@ -225,10 +233,12 @@ def test_a_graph_on_which_agents_wait_long_gets_a_warning(graph: str, warns: boo
     assert any('Use the graph "one-peer"' in warning for warning in decentral.setup(experiment).warnings) == warns
 
 
+@pytest.mark.core
 def test_the_configured_graph_is_kept() -> None:
     assert decentral.setup(decentral.configure(graph="star:4", algorithm="pairs")).graph.degree.max() == 3
 
 
+@pytest.mark.core
 @optimizers
 def test_delayed_exchanges_keep_the_contract(optimizer: str) -> None:
     """The pending exchange is part of the state, so a run resumes with the same bits on any layout."""

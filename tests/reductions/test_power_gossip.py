@@ -16,6 +16,8 @@ from decentral.neighborhood import HEADER, place
 from decentral.testing import on_blocks
 from tests.cases import hood_of, run
 
+pytestmark = pytest.mark.core
+
 GRAPH = nx.erdos_renyi_graph(10, 0.4, seed=1)
 LAYERS = [[(slice(0, 60), (3, 20)), (slice(60, 63), (3,))], [(slice(63, 79), (4, 2, 2))]]
 START = np.random.default_rng(0).normal(size=(10, 79))

@@ -92,6 +92,7 @@ def by_the_equations(o: Any, rounds: int, problem: Problem, graph: nx.Graph, x: 
     return x
 
 
+@pytest.mark.core
 @both
 @optimizers
 @delays
@@ -112,6 +113,7 @@ def test_rounds_follow_the_equations(name: str, optimizer: str, delay: bool, loc
     np.testing.assert_allclose(found, by_the_equations(method, 6, problem, GRAPHS["random"], x0), atol=1e-5)
 
 
+@pytest.mark.core
 @both
 def test_replicas_start_at_the_starting_points(name: str) -> None:
     """The median ignores entries that round to another level."""
@@ -124,6 +126,7 @@ def test_replicas_start_at_the_starting_points(name: str) -> None:
     assert np.median(np.abs(found - by_the_equations(method, 3, problem, GRAPHS["ring"], x0))) < 1e-6
 
 
+@pytest.mark.core
 @both
 @delays
 @pytest.mark.parametrize("graph", GRAPHS)
@@ -136,6 +139,7 @@ def test_duals_sum_to_zero(name: str, delay: bool, graph: str) -> None:
     run(make(name, step_size=0.01, delay=delay, warm_up=5, cosine=40), 40, uneven(), hood_of(GRAPHS[graph]), each=each)
 
 
+@pytest.mark.core
 @both
 @delays
 @pytest.mark.parametrize(("optimizer", "beta1"), [("adamw", 0.9), ("adamw", 0.0), ("sgd", 0.8), ("sgd", 0.0)])
@@ -165,7 +169,6 @@ def test_sgd_reaches_the_optimum(name: str, delay: bool, graph: str) -> None:
 
 @both
 @pytest.mark.parametrize("graph", GRAPHS)
-@pytest.mark.extended
 def test_adamw_needs_the_dual_variable_to_reach_the_optimum(name: str, graph: str) -> None:
     def error(method: str, **fields: Any) -> float:
         trace = run(
@@ -176,6 +179,7 @@ def test_adamw_needs_the_dual_variable_to_reach_the_optimum(name: str, graph: st
     assert error(name) < 1e-5 and error("primal-dual", dual_step=1e-12) > 5e-5
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("mixing_step", [0.0, "auto"])
 def test_the_inner_variant_mixes_where_the_gain_is_zero(mixing_step: Any) -> None:
     """Without gradients AdamW has no second moment, and the agents must still agree."""
@@ -188,6 +192,7 @@ def test_the_inner_variant_mixes_where_the_gain_is_zero(mixing_step: Any) -> Non
     np.testing.assert_allclose(found.x, np.tile(x0.mean(axis=0), (10, 1)), atol=1e-8)
 
 
+@pytest.mark.core
 @both
 def test_a_message_has_four_and_a_quarter_bits_per_entry(name: str) -> None:
     d, hood = 1024, hood_of(GRAPHS["ring"], dtype=np.float32)
@@ -196,6 +201,7 @@ def test_a_message_has_four_and_a_quarter_bits_per_entry(name: str) -> None:
     assert hood.vectors == 5
 
 
+@pytest.mark.core
 def test_mixing_momentum_follows_the_spectrum() -> None:
     def momentum(graph: nx.Graph, **fields: Any) -> float:
         return PrimalDual(**fields).tuned(facts_of(hood_of(graph), p100())).mixing_momentum
@@ -206,6 +212,7 @@ def test_mixing_momentum_follows_the_spectrum() -> None:
     assert momentum(GRAPHS["ring"], mixing_momentum=0.1) == 0.1
 
 
+@pytest.mark.core
 @both
 @pytest.mark.parametrize(("compressor", "works"), [
     ("identity", True), ("quantize", True), ({"name": "quantize", "bits": 4}, True),
@@ -219,6 +226,7 @@ def test_unsuitable_compressors_warn(name: str, compressor: Any, works: bool) ->
     assert len(warnings) == (not works) and all("may diverge" in warning for warning in warnings)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "fields", [{"optimizer": "lion"}, {"mixing_momentum": 1.0}, {"dual_step": 0.0}, {"beta1": 1.0}], ids=str
 )
@@ -227,6 +235,7 @@ def test_invalid_fields_are_named(fields: dict[str, Any]) -> None:
         make("primal-dual", **fields)
 
 
+@pytest.mark.core
 @both
 @optimizers
 def test_delayed_exchanges_keep_the_contract(name: str, optimizer: str) -> None:
@@ -234,6 +243,7 @@ def test_delayed_exchanges_keep_the_contract(name: str, optimizer: str) -> None:
     check_algorithm(name, delay=True, local_steps=2, optimizer=optimizer)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("bits", [1, 2, 3, 4])
 @pytest.mark.parametrize("graph", [nx.star_graph(9), nx.complete_bipartite_graph(5, 5)], ids=["star", "bipartite"])
 def test_the_inner_variant_is_stable_with_eden(bits: int, graph: nx.Graph) -> None:
@@ -249,6 +259,7 @@ def test_the_inner_variant_is_stable_with_eden(bits: int, graph: nx.Graph) -> No
     assert spread(method) < 2 * spread(replace(method, compressor=compressors.Identity()))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", ["primal-dual", "lt-admm-cc-inner", "gossip-adamw"])
 def test_column_ranges_change_no_bit(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def iterates() -> np.ndarray:
@@ -261,6 +272,7 @@ def test_column_ranges_change_no_bit(name: str, monkeypatch: pytest.MonkeyPatch)
     np.testing.assert_array_equal(iterates(), whole)
 
 
+@pytest.mark.core
 @pytest.mark.skipif(kernels.training is None, reason=kernels.why)
 @both
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
@@ -296,6 +308,7 @@ def test_the_default_mixing_does_not_amplify_the_compression_error(compressor, g
     np.testing.assert_allclose(x, np.tile(x0.mean(axis=0), (10, 1)), atol=1e-4)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("fields", "mixing_step", "penalty"),
     [

@@ -16,6 +16,8 @@ from decentral.neighborhood import InProcess
 from decentral.problems import gradient
 from tests.cases import facts_of, hood_of, p100, run
 
+pytestmark = pytest.mark.core
+
 Q8 = compressor({"name": "quantize", "bits": 8})
 GRAPHS = {"ring": nx.cycle_graph(10), "star": nx.star_graph(9), "random": nx.erdos_renyi_graph(10, 0.4, seed=1)}
 

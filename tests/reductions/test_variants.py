@@ -16,6 +16,8 @@ from decentral.neighborhood import InProcess
 from decentral.problems import gradient
 from tests.cases import p100, run
 
+pytestmark = pytest.mark.core
+
 VARIANTS = [{"local_steps": 3}, {"momentum": 0.6}, {"local_steps": 3, "momentum": 0.6}, {"dual_step": 3.0}]
 STEPS = {"step_size": 0.05, "mixing_step": 0.8, "reference_step": 0.5}
 

@@ -10,6 +10,8 @@ import pytest
 from decentral.errors import ConfigError
 from decentral.registry import construct
 
+pytestmark = pytest.mark.core
+
 
 @dataclass(frozen=True)
 class Inner:

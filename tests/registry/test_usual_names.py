@@ -5,6 +5,8 @@ import pytest
 from decentral import algorithms
 from decentral.errors import ConfigError
 
+pytestmark = pytest.mark.core
+
 
 @pytest.mark.parametrize(
     "asked, remark",

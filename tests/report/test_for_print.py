@@ -76,7 +76,6 @@ def test_methods_on_several_graphs_make_one_table(made, count):
     assert sorted(METHODS[:count], key=body.index) == list(METHODS[:count])
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("axis", ["modelled", "gradients"])
 def test_labels_of_small_panels_do_not_overlap_and_no_curve_is_cut(made, axis):
     runs = [made("LEAD", on(f"random-{graph}-graph", n)) for graph in GRAPHS for n in (16, 36)]
@@ -101,7 +100,6 @@ def test_each_graph_is_drawn_once_and_each_family_first(made):
     assert titles == [f"{graph}:{size}" for size in (3, 4) for graph in GRAPHS]
 
 
-@pytest.mark.extended
 def test_footnotes_forecasts_and_titles_can_be_left_out(made, command, monkeypatch):
     def texts(figure, format="png"):
         found = figure.findobj(lambda artist: hasattr(artist, "get_text"))

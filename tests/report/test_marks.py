@@ -19,6 +19,8 @@ from decentral.report.latex import latex
 from decentral.report.notes import footnotes
 from decentral.report.tidy import tidy
 
+pytestmark = pytest.mark.core
+
 LEAD = {"name": "lead", "step_size": 0.1, "mixing_step": 1.0, "reference_step": 1.0}
 ADMM = {"name": "lt-admm-cc", "step_size": 0.1, "dual_step": 0.05, "reference_step": 1.0, "relaxation": 0.5}
 TITLES = {

@@ -12,6 +12,8 @@ from decentral.report.latex import latex
 from decentral.report.modelled_time import timed
 from decentral.report.notes import sentences
 
+pytestmark = pytest.mark.core
+
 TO = {"grad_norm_sq": 1e-10}
 
 

@@ -255,7 +255,6 @@ def test_runs_that_failed_before_their_first_round_have_a_row_and_no_panel(study
     assert "hypercube" in page([*study, *failed], [], {"gap": 1e-3})
 
 
-@pytest.mark.extended
 def test_a_page_of_600_runs_is_small(study: list[Run]) -> None:
     runs = []
     for k in range(600):  # none is a repetition of another

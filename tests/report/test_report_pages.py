@@ -38,7 +38,6 @@ def few(write_run, folder, labels=("LT-ADMM-CC", "D-PSGD"), **more):
     return [Run.read(write_run(folder / label, label, **more)) for label in labels]
 
 
-@pytest.mark.extended
 def test_a_report_leaves_the_figures_and_one_page_beside_the_runs(reported):
     runs, path = reported
     assert path.parent.parent == runs[0].folder.parent and re.fullmatch("report-[0-9a-f]{8}", path.parent.name)
@@ -136,7 +135,6 @@ def test_files_of_others_are_not_overwritten(write_run, tmp_path):
         report(runs, tmp_path / "file" / "out")
 
 
-@pytest.mark.extended
 def test_diverged_empty_and_incomplete_runs_are_drawn(write_run, tmp_path, monkeypatch):
     runs = few(write_run, tmp_path, ["LEAD", "NIDS", "COLD", "DPDC", "CEDAS"], rounds=600)
     runs[0].trace["grad_norm_sq"][:] = np.geomspace(1, 1e300, runs[0].rows)  # diverges

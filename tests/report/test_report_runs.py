@@ -11,6 +11,8 @@ from decentral.report import Run, groups, plots, read_runs, report
 from decentral.report.modelled_time import Network, in_words, timed
 from decentral.report.targets import first_row
 
+pytestmark = pytest.mark.core
+
 
 def labels(runs):
     return [group.label for group in groups(runs)]

@@ -43,7 +43,6 @@ def test_configuration_loads(file: Path) -> None:
 
 
 @pytest.mark.parametrize("file", STUDIES, ids=named)
-@pytest.mark.extended
 def test_study_starts(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each method makes two rounds on the smallest of its graphs; of those that train networks, one does."""
     assert "\n# It takes " in read(file) or "\n# It needs " in read(file), "launch/reproduce.sh would leave it out"

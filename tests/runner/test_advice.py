@@ -51,7 +51,6 @@ def remedy_in(text):
         ("dtype=float32 target.grad_norm_sq_worst=1e-22", "stalled because of the rounding", ["dtype"]),
     ],
 )
-@pytest.mark.extended
 def test_the_remedy_changes_only_the_cause_and_reaches_the_target(command, settings, cause, keys):
     printed = command("run", "run.toml", *(f"--set={setting}" for setting in settings.split())).out
     remedy = remedy_in(printed)
@@ -128,7 +127,6 @@ def views(command, study):
     yield html.unescape(Path(command("report", folder).out.strip()).read_text())
 
 
-@pytest.mark.extended
 def test_study_compare_and_report_show_the_remedy(command):
     vary = '[study.vary]\nalgorithm.compressor = ["quantize:8", "rand-k:8"]\n'
     Path("grid.toml").write_text(f"published = true\n{CONFIG}{vary}")
@@ -145,7 +143,6 @@ def spoiled():
     return next(Path("results/old").glob("*/config.toml"))
 
 
-@pytest.mark.extended
 def test_a_result_of_the_wrong_start_says_so_until_it_is_run_again(command, spoiled):
     returned = command("run", spoiled)
     for text in (returned.out + returned.err, *views(command, "old")):
@@ -183,7 +180,6 @@ SORTED = (
 ).split()
 
 
-@pytest.mark.extended
 def test_agents_far_worse_than_their_mean_get_a_remedy_that_works():
     pytest.importorskip("torch", reason="PyTorch is not installed")
     with pytest.warns(RunWarning, match="far worse than their mean model.*A trial lowered"):

@@ -121,7 +121,6 @@ def test_a_target_stores_the_statistics_of_its_round():
     assert_same_bits(short, run(f"target.test_loss={short.row['test_loss'] + 1e-6}"))
 
 
-@pytest.mark.extended
 def test_trials_of_step_sizes_change_no_bit():
     sgd = 'algorithm.estimator={name="sgd",batch=16}'
     searched = run(sgd, "algorithm.step_size=auto")
@@ -146,7 +145,6 @@ def test_refusals(name):
         run(f'algorithm.estimator={{name="{name}"}}')
 
 
-@pytest.mark.extended
 @test_ranks.pytestmark
 def test_resnet20_resumed_on_three_ranks_has_the_bits_of_one():
     text = CONFIG.replace('"normed.py:net"', '"resnet20", params = { dropout = 0.1 }').replace("= 12", "= 3")

@@ -101,7 +101,6 @@ def test_an_edited_graph_gives_a_new_run(entries):
         assert run(graph=graph).again
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("command", ["study grid.toml", "tune job.toml --trials 2"])
 def test_studies_and_tuning_run_again(command):
     pytest.importorskip("optuna")

@@ -86,6 +86,7 @@ def same(one: runner.Outcome, other: runner.Outcome) -> None:
 # --- checkpoints --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("damage", [lambda path: path.write_bytes(b""), lambda path: path.unlink()])
 def test_a_checkpoint_outlives_run_json(damage: Callable[[Path], object]) -> None:
     e = chosen(**{"record.checkpoint": 20})
@@ -99,6 +100,7 @@ def test_a_checkpoint_outlives_run_json(damage: Callable[[Path], object]) -> Non
     same(resumed, runner.run(chosen(out="straight")))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("keep", [0, 100, -100])
 def test_a_damaged_checkpoint_falls_back_to_the_one_before(keep: int) -> None:
     e = chosen(**{"record.checkpoint": 20})
@@ -110,6 +112,7 @@ def test_a_damaged_checkpoint_falls_back_to_the_one_before(keep: int) -> None:
     same(resumed, runner.run(chosen(out="straight")))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("other", [{"seed": 6}, {"algorithm.step_size": 0.01}])
 def test_a_checkpoint_of_another_run_is_refused(other: dict[str, object]) -> None:
     e, foreign = chosen(**{"record.checkpoint": 20}), chosen(**{"record.checkpoint": 20}, **other)
@@ -121,6 +124,7 @@ def test_a_checkpoint_of_another_run_is_refused(other: dict[str, object]) -> Non
     assert all(path.exists() for path in ours)
 
 
+@pytest.mark.core
 def test_parts_of_files_go_at_the_next_start() -> None:
     e = chosen(**{"record.checkpoint": 20})
     *_, newest = broken(e)
@@ -131,6 +135,7 @@ def test_parts_of_files_go_at_the_next_start() -> None:
     assert not any(part.exists() for part in parts)
 
 
+@pytest.mark.core
 def test_checkpoints_are_written_by_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a word in the configuration. The next one waits until the last has cost a hundredth of the time."""
     monkeypatch.setattr(runner.attempt, "CHECKPOINT_INTERVAL", 0.0)
@@ -148,6 +153,7 @@ def test_checkpoints_are_written_by_time(monkeypatch: pytest.MonkeyPatch) -> Non
 # --- a run that goes on after its end -------------------------------------------------------------------------------------
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("more", [{}, {"record.checkpoint": 30}, {"record.every": 7}])
 def test_a_finished_run_is_extended(more: dict[str, object]) -> None:
     short = runner.run(chosen(rounds=50, **more))
@@ -158,6 +164,7 @@ def test_a_finished_run_is_extended(more: dict[str, object]) -> None:
     assert runner.run(chosen(rounds=50, **more)).again
 
 
+@pytest.mark.core
 def test_a_target_is_lowered() -> None:
     """The steps are given: those on "auto" suit the target, and a run with other steps starts anew."""
     sets: dict[str, object] = {"algorithm.name": "nids", "algorithm.step_size": 0.05, "rounds": 5000}
@@ -168,6 +175,7 @@ def test_a_target_is_lowered() -> None:
     same(second, runner.run(chosen(out="straight", **sets, **{"target.grad_norm_sq": 1e-9})))
 
 
+@pytest.mark.core
 def test_the_target_matters_where_steps_are_chosen_for_it() -> None:
     """Then other steps would make other numbers. Sampled gradients get steps from formulas, whatever the target."""
     for more, same_origin in (
@@ -181,6 +189,7 @@ def test_the_target_matters_where_steps_are_chosen_for_it() -> None:
         assert (one == other) == same_origin
 
 
+@pytest.mark.core
 def test_a_target_that_was_passed_is_not_missed() -> None:
     """A run with this target from the start would have ended before the state that is there."""
     runner.run(chosen(**{"algorithm.name": "nids"}))
@@ -188,6 +197,7 @@ def test_a_target_that_was_passed_is_not_missed() -> None:
     same(runner.run(chosen(**sets), resume=True), runner.run(chosen(out="straight", **sets)))
 
 
+@pytest.mark.core
 def test_only_the_same_run_is_extended() -> None:
     runner.run(chosen(rounds=50))
     watch = Watch()
@@ -195,6 +205,7 @@ def test_only_the_same_run_is_extended() -> None:
     assert watch.first == 0 and "nothing to resume" in watch.said[0]
 
 
+@pytest.mark.core
 def test_force_says_that_it_overrides_resume() -> None:
     runner.run(chosen(rounds=50))
     watch = Watch()
@@ -202,6 +213,7 @@ def test_force_says_that_it_overrides_resume() -> None:
     assert watch.first == 0 and watch.said == ["warning: --force overrides --resume: the run starts at round 0"]
 
 
+@pytest.mark.core
 def test_a_stored_result_without_models_says_so() -> None:
     folder = runner.run(chosen(rounds=50)).folder
     (folder / "final.npz").unlink()
@@ -219,6 +231,7 @@ SLOW = """if True:
     sys.exit(cli.main(sys.argv[1:]))"""
 
 
+@pytest.mark.core
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 def test_ranks_wait_for_a_slow_disk() -> None:
     """However long a checkpoint takes, nobody takes rank 0 for dead."""
@@ -274,6 +287,7 @@ def test_hosts_without_a_common_folder_keep_no_parts_of_checkpoints() -> None:
     assert list(Path("other").glob("results/*/checkpoint")) and not list(Path("other").glob("results/*/checkpoint/*"))
 
 
+@pytest.mark.core
 def test_a_checkpoint_that_fails_takes_no_other_with_it_and_one_that_is_written_again_leaves_no_parts(
     place: Path,
 ) -> None:
@@ -298,7 +312,6 @@ def test_a_checkpoint_that_fails_takes_no_other_with_it_and_one_that_is_written_
 # --- one run at a time --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.extended
 def test_a_second_run_is_told_who_has_the_folder(capfd: pytest.CaptureFixture[str]) -> None:
     """And a run that was killed is not called running."""
     sets = ["rounds=100000000", "record.every=1000", "record.checkpoint=1000"]
@@ -326,6 +339,7 @@ def test_a_second_run_is_told_who_has_the_folder(capfd: pytest.CaptureFixture[st
         runner.run(e)
 
 
+@pytest.mark.core
 def test_a_set_up_that_fails_leaves_no_folder() -> None:
     with pytest.raises(ConfigError):
         runner.run(chosen(**{"record.metrics": '["test_loss"]'}))
@@ -355,6 +369,7 @@ class Fills(Watch):
             free()
 
 
+@pytest.mark.core
 def test_a_full_disk_is_a_warning() -> None:
     watch = Fills()
     outcome = runner.run(chosen(**{"record.checkpoint": 10}), watch=watch)
@@ -362,6 +377,7 @@ def test_a_full_disk_is_a_warning() -> None:
     assert len(watch.said) == 1 and "The run continues" in watch.said[0]
 
 
+@pytest.mark.core
 def test_a_disk_that_stays_full_is_said_at_the_end() -> None:
     watch = Watch(100, full)
     try:
@@ -372,6 +388,7 @@ def test_a_disk_that_stays_full_is_said_at_the_end() -> None:
     np.testing.assert_array_equal(outcome.x, runner.run(chosen(out="straight")).x)  # a notebook still has them
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("checkpoint", [0, 10])
 def test_a_removed_folder_is_written_again(checkpoint: int) -> None:
     e = chosen(**{"record.checkpoint": checkpoint})
@@ -384,6 +401,7 @@ def test_a_removed_folder_is_written_again(checkpoint: int) -> None:
 # --- growth -------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("metrics", ['["gap"]', '["consensus"]', "[]"])
 @pytest.mark.parametrize("every", [1, 60])
 def test_growth_beyond_all_reason_is_divergence(metrics: str, every: int) -> None:
@@ -394,6 +412,7 @@ def test_growth_beyond_all_reason_is_divergence(metrics: str, every: int) -> Non
     assert (read_trace(outcome.folder / "trace.csv")["round"] <= outcome.rounds).all()
 
 
+@pytest.mark.core
 def test_large_units_are_no_growth() -> None:
     """Features of 1e-9 have an optimum near 1e9."""
     rng = np.random.default_rng(0)
@@ -409,6 +428,7 @@ def test_large_units_are_no_growth() -> None:
     assert outcome.status == "finished" and np.abs(outcome.x).max() > 1e11
 
 
+@pytest.mark.core
 def test_a_lock_is_taken_although_its_folder_is_removed_during_mkdir(tmp_path, monkeypatch) -> None:
     mkdir, raced = os.mkdir, []
 

@@ -123,7 +123,6 @@ def test_the_others_take_over_the_data(here: Path) -> None:
     assert np.abs(outcome.x - solution([5], sets[:-1])).max() > 1e-3
 
 
-@pytest.mark.extended
 def test_a_run_that_lost_agents_resumes_to_the_same_bits(here: Path) -> None:
     """Before and after the loss."""
     sets: list[Any] = [
@@ -147,7 +146,6 @@ def test_a_run_that_lost_agents_resumes_to_the_same_bits(here: Path) -> None:
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
-@pytest.mark.extended
 def test_ranks_lose_the_same_agents_to_the_same_bits(here: Path) -> None:
     sets = [
         "rounds=60",
@@ -309,7 +307,6 @@ def test_random_losses(here: Path) -> None:
 
 @pytest.mark.skipif(MPIRUN is None or not LOSSES, reason="needs mpirun, and DECENTRAL_LOSSES=100")
 @pytest.mark.usefixtures("three_hosts")
-@pytest.mark.extended
 def test_random_losses_on_hosts(here: Path) -> None:
     """Or one of three hosts, with all that runs there: then the run begins again at its last checkpoint."""
     _lose(["bash", str(test_lab.SCRIPT), "run", "--restarts", "9", "-n", "8"], test_lab.variables(), hosts=3)

@@ -110,7 +110,6 @@ OWN_LOOP = """if True:
 
 
 @pytest.mark.parametrize("what", ["fine", "nan"])
-@pytest.mark.extended
 def test_a_loop_of_ones_own(what: str) -> None:
     """Rank 0 has fewer steps to make, and nobody calls close()."""
     pytest.importorskip("greenlet")
@@ -215,7 +214,6 @@ STOPS = """if True:
         ("end", 1, r"decentral: rank 0 has waited \d+ s at the end for rank 1\. No heartbeat was received: .* = 2 s"),
     ],
 )
-@pytest.mark.extended
 def test_a_rank_that_is_stopped_is_named(when: str, rank: int, sentence: str) -> None:
     """Whatever the others wait for; status 1, and one of them speaks."""
     status, _, err = mpirun(3, "-c", STOPS, when, str(rank))

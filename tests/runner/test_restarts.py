@@ -19,6 +19,8 @@ from decentral.report.runs import read_runs
 from decentral.runner import Reason, health
 from decentral.runner.outcome import Ending
 
+pytestmark = pytest.mark.core
+
 LOGISTIC = {
     "problem": {"name": "logistic", "l2": 0.01}, "data": {"name": "breast-cancer", "split": "sorted"}, "graph": {"topology": "ring:8"}
 }  # fmt: skip

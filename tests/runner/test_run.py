@@ -29,6 +29,8 @@ from decentral.storage.recorder import bibtex, references
 from decentral.storage.records import COLUMNS
 from tests.commands import Command
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture(autouse=True)
 def formulas(monkeypatch: pytest.MonkeyPatch) -> None:

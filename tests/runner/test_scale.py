@@ -31,7 +31,6 @@ def costs(tmp_path_factory):
     return found
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("what", "slack"),
     [
@@ -50,7 +49,6 @@ def test_no_cost_of_a_rank_grows(costs, what, slack):
         assert 0 < many <= few + slack
 
 
-@pytest.mark.extended
 def test_the_bytes_of_metrics_are_counted_and_can_be_avoided(costs):
     straight, resumed, scalar = (costs[7][0][name] for name in ("straight", "resumed", "scalar"))
     sent = straight["overhead_bytes"]
@@ -109,7 +107,6 @@ for compressor in ("quantize:4", "top-k:3", {"name": "hard-threshold", "threshol
 """
 
 
-@pytest.mark.extended
 def test_a_compressed_mean_in_batches_has_the_same_bits(tmp_path):
     with chdir(tmp_path):
         status, _, err = mpirun(3, "-m", "mpi4py", "-c", BATCHES)

@@ -18,7 +18,7 @@ from decentral.problems.linear_models import Logistic
 from decentral.problems.reference import optimum
 from tests.commands import TEXT
 
-pytestmark = pytest.mark.mpi
+pytestmark = [pytest.mark.core, pytest.mark.mpi]
 
 
 @pytest.fixture

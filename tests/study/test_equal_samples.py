@@ -11,6 +11,8 @@ from decentral.report import Run
 from decentral.study import load
 from decentral.study.trials import Tuning
 
+pytestmark = pytest.mark.core
+
 
 def planned(tmp_path, *methods, samples=40, **more):
     study = {"samples_per_round": samples, "cases": [{"algorithm": method} for method in methods]} | more

@@ -12,6 +12,8 @@ from decentral.experiment import parse
 from decentral.report import Run, read_runs
 from decentral.study import grid
 
+pytestmark = pytest.mark.core
+
 BASE = 'rounds = 3\ngraph = "ring:4"\nproblem = "quadratic"\n'
 FIXED = {"name": "d-psgd", "step_size": 0.1}
 

@@ -5,6 +5,8 @@ import pytest
 from decentral.errors import ConfigError
 from decentral.study import grid
 
+pytestmark = pytest.mark.core
+
 VALUES = list(range(1, 101))
 
 

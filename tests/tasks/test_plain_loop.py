@@ -47,11 +47,12 @@ def seed():
     torch.manual_seed(1)
 
 
-@pytest.mark.parametrize("job", [*JOBS.split(), pytest.param("lora", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("job", [*(pytest.param(job, marks=pytest.mark.core) for job in JOBS.split()), "lora"])
 def test_sgd(job):
     compare(getattr(jobs, job)(), SGD, lambda parameters: torch.optim.SGD(parameters, 0.3))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("job", JOBS.split())
 def test_a_step_tensor_by_tensor_has_the_bits_of_a_flat_one(job, monkeypatch):
     task = getattr(jobs, job)()
@@ -65,15 +66,18 @@ def test_a_step_tensor_by_tensor_has_the_bits_of_a_flat_one(job, monkeypatch):
     assert in_parts.row | {"seconds": 0} == flat.row | {"seconds": 0}
 
 
+@pytest.mark.core
 def test_clipping():
     compare(jobs.tied_frozen_masked(), SGD, lambda parameters: torch.optim.SGD(parameters, 0.3), clip=0.05)
 
 
+@pytest.mark.core
 def test_lt_admm_cc_with_adamw():
     algorithm = SGD | {"name": "lt-admm-cc-inner", "step_size": 0.01}
     compare(jobs.ragged(), algorithm, lambda parameters: torch.optim.AdamW(parameters, 0.01, (0.9, 0.95)))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(("module", "rows"), [("float64", "float64"), ("bfloat16", "float32")])
 def test_the_type_follows_the_module(module, rows):
     outcome = jobs.run("typed", [("problem.params.dtype", module), "algorithm.step_size=0.3"], rounds=20)
@@ -82,6 +86,7 @@ def test_the_type_follows_the_module(module, rows):
     assert load_file(decentral.export(outcome))["0.weight"].dtype == getattr(torch, module)
 
 
+@pytest.mark.core
 def test_each_agent_has_its_own_buffers():
     def site(agent):
         return [(torch.full((5,), 3.0 * agent), 0)] * (2 + agent)
@@ -97,6 +102,7 @@ def test_each_agent_has_its_own_buffers():
     assert pooled["0.running_var"][0] == pytest.approx(np.var([0, 3, 6, 9]))
 
 
+@pytest.mark.core
 def test_exported_weights_give_the_reported_metrics():
     task = jobs.noisy()
     outcome = jobs.run(task, record={"metrics": ["test", "test_agents", "test_loss_worst"]}, data={"split": "sorted"})
@@ -116,6 +122,7 @@ def test_exported_weights_give_the_reported_metrics():
     assert outcome.record["final_losses"] == pytest.approx(expected)
 
 
+@pytest.mark.core
 def test_a_file_imports_its_neighbor():
     Path("code").mkdir()
     Path("code/my_layers.py").write_text("from tests.tasks.jobs import plain")

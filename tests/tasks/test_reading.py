@@ -43,6 +43,7 @@ def test_workers_foresee_the_next_batches():
     assert not multiprocessing.active_children()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("estimator", ESTIMATORS, ids=lambda table: table["name"])
 def test_workers_and_resuming_change_no_bit(estimator):
     keys = [("algorithm.estimator", estimator), "algorithm.compressor=eden:2"]
@@ -54,6 +55,7 @@ def test_workers_and_resuming_change_no_bit(estimator):
     assert resumed.row["test_loss"] == whole.row["test_loss"]
 
 
+@pytest.mark.core
 @pytest.mark.mpi
 @pytest.mark.parametrize("more", ["problem.workers=1", "algorithm.estimator.name=svrg", "algorithm.step_size=auto"])
 def test_ranks_change_no_bit(more, tmp_path):

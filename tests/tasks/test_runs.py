@@ -19,6 +19,7 @@ from tests.tasks import jobs
 LAUNCH = Path(__file__).parents[2] / "launch/mpirun.sh"
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", sorted(set(algorithms.NAMES) - {"kta"}))
 def test_every_method_lowers_the_loss(name):
     algorithm = {"name": name, "step_size": 0.02, "estimator": {"batch": 16}}
@@ -39,7 +40,7 @@ def test_every_method_lowers_the_loss(name):
         ["problem.l1=0.001"],
         ["algorithm.name=fedavg", "algorithm.step_size=0.05", "algorithm.clients=2", "algorithm.estimator.name=l-svrg"],
         ['record.metrics=["test", "grad_norm_sq", "grad_norm_sq_worst", "loss_worst"]', "dtype=float64"],
-        pytest.param(["algorithm.compressor=auto"], marks=pytest.mark.extended),
+        ["algorithm.compressor=auto"],
     ],
     ids=lambda overrides: overrides[0],
 )
@@ -48,7 +49,6 @@ def test_other_keys_apply(overrides):
     assert outcome.row["test_loss"] < 0.9 * outcome.trace["test_loss"][0]
 
 
-@pytest.mark.extended
 def test_commands(command):
     text = jobs.configured("noisy", ["problem.workers=1"]).toml()
     Path("job.toml").write_text(text)
@@ -77,6 +77,7 @@ def test_an_object_is_trained_again_and_has_its_own_folder():
     assert len(folders | {decentral.configure(task=task, **keys).folder}) == 3
 
 
+@pytest.mark.core
 def test_changed_inputs_are_noticed():
     Path("job.py").write_text(
         "from tests.tasks.jobs import *\n"
@@ -96,6 +97,7 @@ def test_changed_inputs_are_noticed():
         decentral.export(outcome)
 
 
+@pytest.mark.core
 def test_the_weights_of_problem_model_are_exported_too():
     problem = {"name": "torch", "model": "resnet20", "params": {"width": 2}}
     data = {"name": "digits", "rows": 40, "test": 50}
@@ -112,6 +114,7 @@ def test_an_undefined_metric_is_no_divergence():
     assert "test_dice" not in outcome.row
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("change", "message"),
     [
@@ -133,6 +136,7 @@ def test_an_unusable_task_is_refused_before_the_first_round(change, message):
     assert not Path("results").exists()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("job", "override", "message"),
     [
@@ -159,7 +163,6 @@ def test_a_step_that_changes_parameters_is_refused():
         jobs.run(task)
 
 
-@pytest.mark.extended
 def test_an_error_in_one_worker_ends_all_ranks():
     Path("job.toml").write_text(jobs.configured("damaged", ["problem.workers=1"]).toml())
     command = ["bash", LAUNCH, "-n", "2", sys.executable, "-m", "decentral", "run", "job.toml"]

@@ -22,7 +22,6 @@ def estimates(count, job="noisy", samples=10, **estimator):
     return np.array(rows, np.float64)
 
 
-@pytest.mark.extended
 def test_svrg_is_unbiased():
     """Ten samples do not fill their batches. One of 160 means is off by 5 standard errors with a probability of 1e-4."""
     sgd = estimates(1200, name="sgd")
@@ -32,7 +31,6 @@ def test_svrg_is_unbiased():
         assert (np.abs(sgd.mean(axis=0) - svrg.mean(axis=0)) <= 5 * error).all()
 
 
-@pytest.mark.extended
 def test_svrg_reduces_the_variance():
     """`pytest -s` shows the figures of docs/tasks.md."""
     sgd = estimates(200, samples=320, batch=16, name="sgd").var(axis=0).sum()

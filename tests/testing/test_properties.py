@@ -28,10 +28,7 @@ def test_a_method_lacks_exactly_the_listed_properties(name):
     assert violated(name, WITHOUT_NETWORK) == set(EXCEPTIONS.get(name, ()))
 
 
-@pytest.mark.parametrize(
-    "name",
-    [pytest.param(name, marks=() if name == "lt-admm-cc" else pytest.mark.extended) for name in algorithms.NAMES],
-)
+@pytest.mark.parametrize("name", algorithms.NAMES)
 def test_a_method_trains_a_network_with_its_defaults(name):
     assert violated(name, dict.fromkeys(["rest", "shift", "renumbering"], "they are tested above")) == set()
 
@@ -71,7 +68,6 @@ class FavorsAgentZero(ChocoSGD):
         return super().round(s, k, hood, oracle)
 
 
-@pytest.mark.extended
 def test_each_property_catches_its_fault():
     assert violated(ZeroEdges, {}) == {"rest", "shift", "network"}
     assert violated("choco-sgd", WITHOUT_NETWORK, zero_references=True) == {"rest", "shift"}

@@ -18,6 +18,8 @@ from decentral.experiment.graphs import mixing
 from decentral.graph import Graph
 from topologies import build, from_file, memory
 
+pytestmark = pytest.mark.core
+
 EDGES = [(0, 1), (1, 2), (2, 3), (3, 4), (4, 0), (1, 3)]
 NAMES = "pqrst"
 NAMED = [(NAMES[i], NAMES[j]) for i, j in EDGES]

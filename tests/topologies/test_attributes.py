@@ -8,6 +8,8 @@ import pytest
 import decentral
 from topologies import build
 
+pytestmark = pytest.mark.core
+
 WRITERS = {
     "a.gml": nx.write_gml,
     "a.graphml": nx.write_graphml,

@@ -6,6 +6,8 @@ import pytest
 from decentral.errors import GraphError
 from topologies import build
 
+pytestmark = pytest.mark.core
+
 
 @pytest.fixture
 def read(tmp_path):

@@ -24,6 +24,8 @@ from decentral.report.runs import Run
 from decentral.storage.checkpoint import checkpoints
 from topologies import build
 
+pytestmark = pytest.mark.core
+
 RING = "0-1 1-2 2-3 3-4 4-5 5-0"
 FROM_ONE = "1-2 2-3 3-4 4-5 5-6 6-1"
 TRIANGLE = "ann-bob bob-cy cy-ann"

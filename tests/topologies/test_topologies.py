@@ -16,6 +16,8 @@ from decentral.errors import GraphError
 from decentral.graph import Graph
 from topologies import FAMILIES, build, parse
 
+pytestmark = pytest.mark.core
+
 SIZES = {"hypercube": (2, 16, 64), "margulis": (4, 9, 64), "chordal-cycle": (5, 17, 61)}
 RANDOM = ("regular", "erdos-renyi", "watts-strogatz", "barabasi-albert", "geometric")
 SAME = {

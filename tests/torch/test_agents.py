@@ -8,10 +8,7 @@ from decentral.launcher import launched
 from tests.runner.test_ranks import MPIRUN, mpirun, ours
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
-pytestmark = [
-    pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun"),
-    pytest.mark.slow,
-]
+pytestmark = pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun")
 SCENARIOS = Path(__file__).with_name("agent_scenarios.py")
 
 

@@ -58,6 +58,7 @@ def pull(model: Any, rank: int, step: int) -> None:
 # --- on ranks ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.core
 @pytest.mark.mpi
 @pytest.mark.parametrize("name", ANYWHERE)
 def test_the_trajectory_is_that_of_a_configured_run(name: str) -> None:
@@ -236,6 +237,7 @@ NOT_PLAIN = ("fedprox", "sppm-as", "qg-momentum", "diloco", "noloco", "sparseloc
 """A proximal term, a momentum that no optimizer of PyTorch has, or an outer step."""
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", [name for name in ANYWHERE if name not in NOT_PLAIN])
 def test_one_agent_is_plain_training(name: str) -> None:
     """Whatever the graph, and for as long as the loop goes."""

@@ -26,6 +26,7 @@ OPTIMIZERS = {
 }
 
 
+@pytest.mark.core
 @pytest.mark.mpi
 @pytest.mark.parametrize("name", ["pairs", "primal-dual", "lt-admm-cc-inner"])
 @pytest.mark.parametrize(
@@ -66,6 +67,7 @@ def test_the_trajectory_is_that_of_the_method_file(name, case):
     assert len(apart) == 6 * every and np.quantile(apart[-1], 0.9) < 1e-7 and np.max(apart) < 0.005
 
 
+@pytest.mark.core
 @pytest.mark.mpi
 @pytest.mark.parametrize("algorithm", ["pairs", "primal-dual"])
 @pytest.mark.parametrize("name", OPTIMIZERS)
@@ -115,7 +117,6 @@ def optimum(decay=0.0):
         ("adamw", {"every": 2}),
     ],
 )
-@pytest.mark.extended
 def test_sorted_data_lead_to_the_optimum_of_all_reduce(name, keys):
     """With two parameter groups, a schedule, accumulation and a closure. Without the dual, Adam ends 0.5 away, at the median."""
     model, sign = Quadratic(), -1 if name in ("amsgrad", "nesterov") else 1
@@ -148,6 +149,7 @@ def test_a_warm_restart_after_a_vanishing_learning_rate():
     assert row(model).abs().max() < RANKS
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_one_rank_is_the_plain_optimizer(name):
     models = [seeded(), seeded()]
@@ -192,7 +194,6 @@ class Early(nn.Module):
 
 @pytest.mark.mpi
 @pytest.mark.parametrize("how", ["model", "forward", "function", "parts", "early"])
-@pytest.mark.extended
 def test_no_gradient_is_stale_where_hooks_do_not_run(how):
     ends = []
     for overlap in True, False:
@@ -328,6 +329,7 @@ def test_a_script_that_calls_peers_step_decides_when_to_exchange():
 # --- what is chosen, and what is said ---
 
 
+@pytest.mark.core
 @pytest.mark.mpi
 @pytest.mark.parametrize("name", ["primal-dual", "lt-admm-cc", "lt-admm", "lead", "fedavg", "proxskip"])
 def test_every_counts_optimizer_steps(name):

@@ -147,7 +147,6 @@ run.mean()
 """
 
 
-@pytest.mark.extended
 def test_patience(tmp_path):
     shown, err = run(launched(3), PATIENCE, tmp_path, status=1)
     assert shown["slow"] == on_each(range(3), means=[0, 100, 200, 300], epoch=301, own=approx(10, abs=2)), err
@@ -263,7 +262,6 @@ show("evaluated", ranks=run.peers.ranks)
 """
 
 
-@pytest.mark.extended
 def test_everyday_scripts_with_on_loss(tmp_path):
     needs_fault_tolerance()
     shown, err = run(launched(3), EVERYDAY, tmp_path)
@@ -351,7 +349,6 @@ def two_hosts():
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.usefixtures("two_hosts")
-@pytest.mark.extended
 def test_signals_on_two_hosts(seed, tmp_path):
     command = ["bash", str(test_lab.SCRIPT), "run", "-n", "4", sys.executable, "script.py"]
     run_with_signals(1000 + seed, command, 4, tmp_path, test_lab.variables())

@@ -227,6 +227,7 @@ def staged(join, folder, steps, save_at=None):
     return row(model), apart / (model[0].weight - start).abs().max().item()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("save_at", [2, 7])
 def test_layers_are_frozen_and_thawed_midway_also_in_saved_states(join, shared, save_at):
     straight, apart = staged(join, shared / "state", 60, save_at)
@@ -246,6 +247,7 @@ def test_a_layer_that_is_added_later_is_refused(join):
 # --- saved states ---
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "keys",
     [
@@ -312,6 +314,7 @@ def test_a_state_of_another_method_is_refused():
 # --- weights that are loaded after join ---
 
 
+@pytest.mark.core
 def test_weights_that_all_ranks_load_after_join(join):
     ends = []
     for late in True, False:
@@ -356,6 +359,7 @@ def spread_without_exchanges(steps):
     return spread(model)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "methods", [("pairs", "pairs"), ("primal-dual", "primal-dual"), ("lead", "lead"), ("primal-dual", "fedavg")]
 )

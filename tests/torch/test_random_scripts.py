@@ -102,7 +102,6 @@ def check(shared: Path, small_buckets: None, capfd: pytest.CaptureFixture[str]) 
 
 @pytest.mark.mpi
 @pytest.mark.parametrize("seed", seeds())
-@pytest.mark.extended
 def test_a_random_script(seed: int, check: Check) -> None:
     check(draw(seed, RANKS), f"DECENTRAL_SCRIPTS=1:{seed}")
 
@@ -154,7 +153,6 @@ def test_a_directed_script(name: str, check: Check) -> None:
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
-@pytest.mark.extended
 def test_the_scripts_on_two_ranks() -> None:
     arguments = "-m", "pytest", "-q", "-p", "no:cacheprovider", "--with-mpi", "-m", "mpi", __file__
     status, out, err = mpirun(2, *arguments, seconds=240 + 10 * len(seeds()))

@@ -258,7 +258,6 @@ def test_two_optimizers_in_any_order_are_one_with_two_groups(order, from_step):
     assert torch.equal(*ends)
 
 
-@pytest.mark.extended
 def test_optimizers_that_share_a_parameter_have_a_dual_each():
     """The two losses differ in scale by 100. Each dual variable must come to cancel its own gradient, over all matchings."""
     model = nn.ParameterList([torch.zeros(64)])
@@ -318,7 +317,6 @@ class ScheduleFree(torch.optim.Optimizer):
         p.copy_(0.9 * x.lerp(state["z"], 1 / count) + 0.1 * state["z"])
 
 
-@pytest.mark.extended
 def test_an_optimizers_copy_of_the_weights_is_mixed_and_resumed(shared):
     ends = []
     for _ in "straight", "resumed":

@@ -111,7 +111,6 @@ def test_torch_does_the_same_work(bits: int, d: int) -> None:
     assert not error[blocks == 0].any()
 
 
-@pytest.mark.extended
 def test_target(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every method reaches the tolerance, and is reported as failed if it gets one round less than it needs."""
     *methods, metrics, start = bench.rows("target", 0.001, 0)

@@ -27,8 +27,6 @@ VARIANTS = [
 MODEL_MB = 4 * 219_089 / 1e6
 
 
-@pytest.mark.slow
-@pytest.mark.extended
 def test_two_ranks() -> None:
     pytest.importorskip("torch")
     pytest.importorskip("mpi4py")
