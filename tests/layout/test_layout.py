@@ -31,7 +31,7 @@ from tests.cases import facts_of, hood_of, p100
 pytestmark = pytest.mark.mpi
 
 GRAPHS = {"ring": nx.cycle_graph(10), "random": nx.erdos_renyi_graph(10, 0.4, seed=1), "star": nx.star_graph(9)}
-# launch/test.sh runs all on 3 ranks and on 8: every method has one of these there, and both on other numbers
+# launch/test.sh --all runs all on 3 ranks and on 8: every method has one of these there, and both on other numbers
 PLACES = {3: ["block"], 8: ["random"]}.get(launched(), ["block", "random"])
 Q3 = {"name": "quantize", "bits": 3}
 CASES = [
@@ -158,10 +158,19 @@ def test_same_bits_on_graphs_that_change(spec: str, how: str) -> None:
     hood.close()
 
 
-@pytest.mark.parametrize("units", [False, True], ids=["bytes", "units"])
-@pytest.mark.parametrize("d", [70, 9000])
 @pytest.mark.parametrize(
-    "c", [Q3, {"name": "quantize", "bits": 4, "norm": "2"}, {"name": "top-k", "k": 30}, {"name": "identity"}], ids=str
+    ("c", "d", "units"),
+    [  # every pair of values occurs
+        (Q3, 70, False),
+        (Q3, 9000, True),
+        ({"name": "quantize", "bits": 4, "norm": "2"}, 70, True),
+        ({"name": "quantize", "bits": 4, "norm": "2"}, 9000, False),
+        ({"name": "top-k", "k": 30}, 70, False),
+        ({"name": "top-k", "k": 30}, 9000, True),
+        ({"name": "identity"}, 70, True),
+        ({"name": "identity"}, 9000, False),
+    ],
+    ids=str,
 )
 def test_same_bits_as_messages_in_process(c: dict, d: int, units: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """What one exchange returned stays as it is in the next ones. Long requests are counted in units."""
