@@ -67,9 +67,9 @@ def _mapped_file(path: Path) -> Array:
 
 
 def large_member(archive: zipfile.ZipFile, name: str, path: Path) -> Any:
-    """Map an array of an .npz file with `lazy.of_mapped`, and verify its checksum. Return None if it is small."""
+    """Map an array of an .npz file with `lazy.of_mapped`, and verify its checksum. Return None if it is missing or pickled."""
     member = archive.NameToInfo.get(f"{name}.npy")
-    if member is None or member.file_size <= lazy.SMALL:
+    if member is None:
         return None
     with archive.open(member) as file:
         shape, is_fortran, dtype = _header(file)
@@ -136,7 +136,7 @@ def _vector(archive: zipfile.ZipFile, name: str) -> Array:
 def _matrix(path: Path, arrays: Any) -> Any:
     from scipy.sparse import csr_array, load_npz
 
-    if arrays["format"].tolist() in (b"csr", "csr") and _bytes(arrays.zip, "data", path) > lazy.SMALL:
+    if arrays["format"].tolist() in (b"csr", "csr"):
         parts = tuple(_vector(arrays.zip, name) for name in ("data", "indices", "indptr"))
         X: Any = csr_array(parts, shape=tuple(arrays["shape"]))
     else:

@@ -21,7 +21,7 @@ Sparse = Any
 """A `scipy.sparse.csr_array`."""
 ENTRY = 12
 """Bytes of a stored entry: its value and its column."""
-SMALL = 1 << 25
+MAX_DENSE_CELLS = 1 << 25
 """Samples with at most this many cells (rows × features) suit a dense array."""
 FULL = 0.25
 """Samples in which at least this fraction of the cells is stored suit a dense array."""
@@ -34,7 +34,7 @@ def is_sparse(X: object) -> bool:
 
 def suits_dense(cells: int, entries: int) -> bool:
     """Return whether a matrix with these numbers of cells and stored entries is better kept dense."""
-    return cells <= SMALL or entries >= FULL * cells
+    return cells <= MAX_DENSE_CELLS or entries >= FULL * cells
 
 
 def of_frame(X: Any) -> Any:
@@ -42,7 +42,7 @@ def of_frame(X: Any) -> Any:
 
     Columns that are dense, or whose fill value is not 0, are stored in full.
     """
-    if not (hasattr(X, "to_csv") and X.ndim == 2 and X.size > SMALL):
+    if not (hasattr(X, "to_csv") and X.ndim == 2 and X.size > MAX_DENSE_CELLS):
         return X
     kinds = [*X.dtypes]
     stored = [np.isscalar(fill := getattr(kind, "fill_value", None)) and bool(fill == 0) for kind in kinds]
@@ -152,12 +152,12 @@ def joined(parts: Iterable[Sparse]) -> Sparse:
 
 def applied(X: Sparse, function: Callable[[Sparse], Sparse]) -> Sparse:
     """Return function(X). The function must treat each row by itself."""
-    return function(X) if nbytes(X) <= lazy.SMALL else joined(map(function, blocks(X)))
+    return joined(map(function, blocks(X)))
 
 
 def taken(X: Any, key: Array | slice) -> Any:
     """Like `lazy.taken`, for dense or sparse samples."""
-    if not is_sparse(X) or nbytes(X) <= lazy.SMALL:
+    if not is_sparse(X):
         return lazy.taken(X, key)
     index = np.arange(X.shape[0])[key]
     if len(index) and (np.diff(index) == 1).all():

@@ -15,7 +15,7 @@ from decentral.problems.network import Network
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
-LARGE = 200_000
+MAX_WASTED_ENTRIES = 200_000
 """If samples times parameters exceed this and few agents take a snapshot, it is computed on a copy of their samples only."""
 
 
@@ -97,7 +97,7 @@ class SVRG:
         if (
             built_in
             and problem.device is None
-            and len(memory.table) * problem.d > LARGE
+            and len(memory.table) * problem.d > MAX_WASTED_ENTRIES
             and 4 * np.count_nonzero(who) <= problem.n
         ):
             part, own = problem.some(who), x[who]

@@ -19,7 +19,7 @@ from decentral.state import Array
 LIMIT = 1 << 30
 """One MPI call moves at most this many bytes."""
 SMALL_MEAN = 1 << 16
-"""Up to this many bytes of all agents together, a mean is computed from an all-gather."""
+"""Up to this many bytes of all agents together, a mean is computed from one all-gather, not by columns in two calls."""
 
 
 def broadcast(comm: Any, array: Array, root: int = 0) -> None:

@@ -60,8 +60,6 @@ MOST = 1 << 30
 """From this many bytes on, a request counts in blocks of `UNIT` bytes, because MPI counts in 32 bits."""
 SURVIVES = survivable()
 """Whether the job can continue after ranks die."""
-FEW = collectives.SMALL_MEAN
-"""If the rows of a mean have at most this many bytes, one all-gather is faster than summing by columns in two calls."""
 DECODED = 1 << 23
 """A mean of compressed rows decodes this many bytes at a time, or one row."""
 SLOWEST = 1e7
@@ -474,7 +472,7 @@ class MPINeighborhood(Neighborhood):
 
     def sum_rows(self, message: Message, weights: Array | None) -> Array:
         """Sum the rows of all agents. Large uncompressed rows are split by columns, and each rank sums one part."""
-        if message.compressor.name != "identity" or self.taking_part * message.row_bytes <= FEW:
+        if message.compressor.name != "identity" or self.taking_part * message.row_bytes <= collectives.SMALL_MEAN:
             return super().sum_rows(message, weights)
         rows = message.payload.view(message.dtype)
         rows = self.take(self.awake_rows(rows if weights is None else rows * weights))

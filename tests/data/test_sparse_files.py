@@ -159,7 +159,7 @@ def test_a_large_sparse_frame_stays_sparse(monkeypatch: pytest.MonkeyPatch) -> N
     frame[5], frame[6] = np.arange(40), pd.arrays.SparseArray(np.ones(40), fill_value=1.0)
     frame[7] = pd.arrays.SparseArray(X[:, 7] > 0)
     assert sparse.of_frame(frame) is frame
-    monkeypatch.setattr(sparse, "SMALL", 100)
+    monkeypatch.setattr(sparse, "MAX_DENSE_CELLS", 100)
     monkeypatch.setattr(sparse, "FULL", 0.5)
     assert np.array_equal(
         own.arrays((frame, Y))[0].toarray(), np.transpose([np.asarray(frame[c], float) for c in frame])
@@ -171,7 +171,7 @@ def test_a_large_sparse_frame_stays_sparse(monkeypatch: pytest.MonkeyPatch) -> N
 def test_a_run_takes_a_sparse_frame(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     import pandas as pd
 
-    monkeypatch.setattr(sparse, "SMALL", 100)
+    monkeypatch.setattr(sparse, "MAX_DENSE_CELLS", 100)
     frame = pd.DataFrame(X).astype(pd.SparseDtype(float, 0.0))
     keys: dict[str, Any] = {
         "graph": "ring:3",

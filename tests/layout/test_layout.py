@@ -298,9 +298,7 @@ def test_a_rank_may_sit_a_round_out(how: str) -> None:
 @pytest.mark.parametrize(("c", "few"), [(Q3, 0), ({"name": "identity"}, 0), ({"name": "identity"}, 1 << 16)], ids=str)
 def test_a_mean_has_the_same_bits_as_in_process(c: dict, few: int, how: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of all agents, of one, and of some; of rows with fewer entries than there are ranks, and more; by columns, and by rows."""
-    from decentral.neighborhood import mpi
-
-    monkeypatch.setattr(mpi, "FEW", few)
+    monkeypatch.setattr("decentral.neighborhood.collectives.SMALL_MEAN", few)
     hood, one = mpi_hood(GRAPHS["ring"], how), hood_of(GRAPHS["ring"])
     rng, C = np.random.default_rng(5), compressor(c)
     for who in (None, np.arange(10) == 4, np.arange(10) % 3 > 0):

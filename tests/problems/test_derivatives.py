@@ -306,8 +306,8 @@ def test_a_snapshot_of_few_agents_reads_their_samples_alone(kind: Any, monkeypat
         "coefficients",
         lambda self, x, at=None: (at is None and read.append(self.n), coefficients(self, x, at))[1],
     )
-    for large in (svrg.LARGE, 0):
-        monkeypatch.setattr(svrg, "LARGE", large)
+    for large in (svrg.MAX_WASTED_ENTRIES, 0):
+        monkeypatch.setattr(svrg, "MAX_WASTED_ENTRIES", large)
         oracle = Oracle(problem, LooplessSVRG(1), np.arange(16))
         memory = oracle.init(points[0])
         read.clear()
