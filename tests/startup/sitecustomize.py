@@ -3,9 +3,12 @@
 The garbage collector takes a third of the time of `import torch`, most of it to visit the same modules again and again.
 So the objects that survive a collection are exempted from later ones, until MPI is loaded. Whatever a training creates after
 that is collected as usual, also at exit.
+
+If the test has the fixture `low_thresholds`, this also lowers the thresholds of each module as soon as it is imported.
 """
 
 import gc
+import os
 import sys
 
 
@@ -18,3 +21,8 @@ def _freeze_survivors(phase, details):
 
 gc.set_threshold(20_000)
 gc.callbacks.append(_freeze_survivors)
+
+if "TESTS_LOW_THRESHOLDS" in os.environ:
+    import lowering
+
+    lowering.install(os.environ["TESTS_LOW_THRESHOLDS"])
