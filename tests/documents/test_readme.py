@@ -17,8 +17,6 @@ from decentral.graph.weights import RULES
 from decentral.metrics.names import METRICS
 from decentral.storage.recorder import references
 
-pytestmark = pytest.mark.core
-
 ROOT = Path(__file__).parents[2]
 MANUAL = sorted(ROOT.glob("docs/**/*.md"))
 DOCUMENTS = [*sorted(ROOT.glob("*.md")), *MANUAL, *sorted(ROOT.glob("results/**/README.md"))]

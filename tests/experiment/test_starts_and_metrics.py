@@ -9,8 +9,6 @@ from decentral.neighborhood.ranks import Ranks
 from tests.experiment import own_functions
 from tests.experiment.regression import AGENT, FUNCTIONS, X, Y, configured, iterates, run
 
-pytestmark = pytest.mark.core
-
 ROWS = np.arange(48.0).reshape(6, 8) / 7
 
 

@@ -13,7 +13,7 @@ from decentral.graph import Graph, mixing
 from decentral.neighborhood import InProcess, collectives, place
 from decentral.neighborhood.ranks import Ranks
 
-pytestmark = [pytest.mark.core, pytest.mark.mpi]
+pytestmark = pytest.mark.mpi
 LIMIT = 3001
 LAYOUTS = {
     "C": np.ascontiguousarray,

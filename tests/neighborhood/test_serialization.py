@@ -18,8 +18,6 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.neighborhood.serialization import Kind, decode, encode
 from decentral.runner.outcome import Reason
 
-pytestmark = pytest.mark.core
-
 
 @pytest.mark.parametrize(
     "value",

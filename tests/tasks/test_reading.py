@@ -43,7 +43,6 @@ def test_workers_foresee_the_next_batches():
     assert not multiprocessing.active_children()
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("estimator", ESTIMATORS, ids=lambda table: table["name"])
 def test_workers_and_resuming_change_no_bit(estimator):
     keys = [("algorithm.estimator", estimator), "algorithm.compressor=eden:2"]
@@ -55,9 +54,9 @@ def test_workers_and_resuming_change_no_bit(estimator):
     assert resumed.row["test_loss"] == whole.row["test_loss"]
 
 
-@pytest.mark.core
 @pytest.mark.mpi
 @pytest.mark.parametrize("more", ["problem.workers=1", "algorithm.estimator.name=svrg", "algorithm.step_size=auto"])
+@pytest.mark.time_limit(300)
 def test_ranks_change_no_bit(more, tmp_path):
     ranks = Ranks.start()
     keys = {"graph": f"path:{ranks.size + 1}", "data": {"split": "dirichlet"}, "seed": 1}

@@ -19,7 +19,6 @@ from tests.tasks import jobs
 LAUNCH = Path(__file__).parents[2] / "launch/mpirun.sh"
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("name", sorted(set(algorithms.NAMES) - {"kta"}))
 def test_every_method_lowers_the_loss(name):
     algorithm = {"name": name, "step_size": 0.02, "estimator": {"batch": 16}}

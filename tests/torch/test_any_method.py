@@ -58,7 +58,6 @@ def pull(model: Any, rank: int, step: int) -> None:
 # --- on ranks ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.core
 @pytest.mark.mpi
 @pytest.mark.parametrize("name", ANYWHERE)
 def test_the_trajectory_is_that_of_a_configured_run(name: str) -> None:

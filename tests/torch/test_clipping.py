@@ -42,6 +42,7 @@ def test_the_norm_is_that_of_the_mean_gradient(pattern, dtype):
 
 
 @pytest.mark.parametrize("keys", [{}, {"patience": 1e6}], ids=["waiting", "patience"])
+@pytest.mark.time_limit(300)
 def test_a_rare_label_keeps_its_rate(keys):
     """The features say nothing, and 10 % of the labels are positive."""
     torch.manual_seed(0)

@@ -67,7 +67,6 @@ def test_the_trajectory_is_that_of_the_method_file(name, case):
     assert len(apart) == 6 * every and np.quantile(apart[-1], 0.9) < 1e-7 and np.max(apart) < 0.005
 
 
-@pytest.mark.core
 @pytest.mark.mpi
 @pytest.mark.parametrize("algorithm", ["pairs", "primal-dual"])
 @pytest.mark.parametrize("name", OPTIMIZERS)

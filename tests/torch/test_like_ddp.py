@@ -227,7 +227,6 @@ def staged(join, folder, steps, save_at=None):
     return row(model), apart / (model[0].weight - start).abs().max().item()
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("save_at", [2, 7])
 def test_layers_are_frozen_and_thawed_midway_also_in_saved_states(join, shared, save_at):
     straight, apart = staged(join, shared / "state", 60, save_at)
@@ -359,7 +358,6 @@ def spread_without_exchanges(steps):
     return spread(model)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     "methods", [("pairs", "pairs"), ("primal-dual", "primal-dual"), ("lead", "lead"), ("primal-dual", "fedavg")]
 )
