@@ -50,7 +50,6 @@ THRESHOLDS = [
     ("networks.array_problem", "CHUNK", 50),
     ("networks.array_problem", "LARGE", 0),
     ("networks.array_problem", "SAMPLES", 10),
-    ("preparation.common_data", "SHARED", 0),
     ("problems.linear_models", "PART", 50),
     ("problems.linear_models", "ROWS", 5),
     ("problems.reference", "NEWTON_LIMIT", 2),

@@ -1,6 +1,6 @@
 """Bring a data set that all agents divide to the ranks, without a copy of all samples in each of them.
 
-Rank 0 reads it first. The others open it too if it stays on disk. Otherwise they receive it, and its large arrays go
+Rank 0 reads it first. The others open it too if it stays on disk. Otherwise they receive it, and its arrays go
 into one temporary file per host.
 """
 
@@ -25,16 +25,13 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 from decentral.storage import npz
 
-SHARED = 1 << 20
-"""The ranks of a host share received arrays of more bytes than this."""
-
 
 def load(e: Experiment, ranks: Ranks, graph: Graph, first_reader: bool) -> Data:
     """Return the data of a run, once rank 0 has checked that its machine has the memory for it. COLLECTIVE."""
     hosts = ranks.hosts()
     see_same_files = _see_same_files(e, ranks)
     loaded: Data | None = None
-    large: dict[str, Any] = {}
+    arrays: dict[str, Any] = {}
 
     def read(parts: dict[str, Any] | None = None) -> Data:
         return Data.load(e, graph.n_agents + len(e.gone), parts=parts, graph=graph, first_reader=first_reader)
@@ -48,17 +45,15 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, first_reader: bool) -> Data:
             return {"owner": data.owner, "split": data.split}
         parts = data.all_parts()
         for name in list(parts):
-            if _is_large(parts[name]):
-                large[name] = parts.pop(name)
-            elif isinstance(parts[name], np.ndarray):
-                parts[name] = parts[name].copy()  # A view, such as a small test set, would keep all samples in memory.
-        return parts | {"large": {name: [array.shape, array.dtype.str] for name, array in large.items()}}
+            if _has_rows(parts[name]):
+                arrays[name] = parts.pop(name)
+        return parts | {"arrays": {name: [array.shape, array.dtype.str] for name, array in arrays.items()}}
 
     parts = ranks.share(read_first)
-    if "large" not in parts:
+    if "arrays" not in parts:
         return ranks.together(lambda: loaded or read(parts))
-    for name, (shape, dtype) in parts.pop("large").items():
-        parts[name] = _on_each_host(large.pop(name, None), tuple(shape), dtype, ranks)
+    for name, (shape, dtype) in parts.pop("arrays").items():
+        parts[name] = _on_each_host(arrays.pop(name, None), tuple(shape), dtype, ranks)
     host.release_freed_memory()
     data = Data.whole(parts)
     data.first_reader = first_reader
@@ -78,8 +73,8 @@ def _see_same_files(e: Experiment, ranks: Ranks) -> bool:
     return not ranks.sum(np.array([float(differs)]))[0]
 
 
-def _is_large(value: Any) -> bool:
-    return isinstance(value, lazy.Rows) or (isinstance(value, np.ndarray) and value.nbytes > SHARED)
+def _has_rows(value: Any) -> bool:
+    return isinstance(value, lazy.Rows) or (isinstance(value, np.ndarray) and value.ndim > 0 and value.size > 0)
 
 
 def _on_each_host(source: Any, shape: tuple[int, ...], dtype: str, ranks: Ranks) -> Array:
