@@ -104,6 +104,7 @@ setup(
         "gpu": ["cupy-cuda12x>=13.6"],  # for a CUDA 12 toolkit that is already installed
         "cuda12": ["cupy-cuda12x[ctk]>=14"],  # with NVRTC, cuBLAS and the headers
         "cuda13": ["cupy-cuda13x[ctk]>=14"],
+        "tensorboard": ["tensorboard>=2.16"],
         "fastest": ["cvxpy>=1.5"],
         "docs": DOCS,
         "test": [*TEST, *REPORT, *DATA, *TUNE, *DOCS],

@@ -21,6 +21,7 @@ from decentral.algorithms.abilities import check_proximal, check_schedule, follo
 from decentral.algorithms.base import compressor_of, open_choices, with_defaults
 from decentral.algorithms.checks import is_asynchronous
 from decentral.errors import ConfigError
+from decentral.estimators.oracle import adapt
 from decentral.neighborhood import Neighborhood
 from decentral.problems.network import Network
 from decentral.state import Agents, Array, aligned_copy, rows, rows_of
@@ -57,6 +58,7 @@ class Setup:
         first: Rounds completed before agents crashed or were removed. The method then restarts, and counts rounds from here.
         schedule: The factor on the method's step size in each round, or None for a constant one.
         x_star: The minimizer, shape (d,), if the run records `distance_sq`.
+        rounds_per_epoch: If the configuration has `epochs`, the rounds that one takes.
         warnings: Settings that the convergence theory of the method does not cover.
         search_failed: Whether the step-size search found nothing that converges, so that formulas are used.
         forecast: The prediction of the step-size search in words, such as "120 rounds for gap = 1e-08", or "".
@@ -79,6 +81,7 @@ class Setup:
     first: int = 0
     schedule: Schedule | None = None
     x_star: Array | None = None
+    rounds_per_epoch: float = field(init=False, default=0.0)
     warnings: list[str] = field(init=False, default_factory=list)
     search_failed: bool = field(init=False, default=False)
     forecast: str = field(init=False, default="")
@@ -141,6 +144,7 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
     hood.turn(0 if checkpoint is None else checkpoint.round)
     hood.count_from()
     oracle.evaluations[...] = 0
+    adapt(oracle, method)
     state, k = method.init(hood.give(aligned_copy(setup.start)), hood, oracle), setup.first
     if checkpoint is not None:
         begun = 0 if checkpoint.arrays else oracle.evaluations

@@ -24,6 +24,8 @@ from decentral.state import Array
 LANES = 32
 HUGE = 1 << 26
 """From this many samples on, 32 random bits are too few to draw one uniformly."""
+FEISTEL_ROUNDS = 10
+"""With six rounds, the permutations of a few samples are measurably not uniform."""
 MULTIPLIERS = (0xD2511F53, 0xCD9E8D57)
 WEYL = (0x9E3779B9, 0xBB67AE85)
 
@@ -42,6 +44,7 @@ class Purpose(IntEnum):
     UNITS = 9
     NOISE = 10
     NETWORK = 11
+    EPOCH = 12
     SNAPSHOT = 13
     TRAINING = 14
     TEST = 15
@@ -70,6 +73,7 @@ class Key(Struct, eq=False):
         purpose: A `Purpose`. For messages, 16 times the stream is added.
         ids: The global ids of the rows' agents or arcs, as int64 below 2^32. The draws are on the same device.
         step: A number below 2^24 that distinguishes draws within a round.
+        steps_per_round: If it is not 0, minibatches follow each other through permutations; see `reshuffled_batches`.
     """
 
     seed: int
@@ -77,6 +81,7 @@ class Key(Struct, eq=False):
     round: int
     ids: Array
     step: int = 0
+    steps_per_round: int = 0
 
     @property
     def constants(self) -> tuple[int, int, int]:
@@ -161,6 +166,8 @@ def sample_batches(key: Key, sizes: Array, batch: int) -> Array:
         raise ProblemError(
             f"the batch size {batch} exceeds the {sizes[row]} samples of agent {key.ids[row]}: give at most {sizes[row]}"
         )
+    if key.steps_per_round:
+        return reshuffled_batches(key, sizes, batch)
     picks = np.empty((len(sizes), batch), np.int64)
     if kernels.c is not None:
         kernels.c.sample_batches(*key.constants, key.ids, sizes, picks)
@@ -176,18 +183,61 @@ def sample_batches(key: Key, sizes: Array, batch: int) -> Array:
     return picks
 
 
+def reshuffled_batches(key: Key, sizes: Array, batch: int) -> Array:
+    """Return the next `batch` indices of each row, shape (n, batch), from a new permutation in each of its epochs.
+
+    The round and the step of the key give the position. A batch may span two epochs.
+    """
+    if key.step >= key.steps_per_round:
+        raise ProblemError(
+            "estimator.replacement = false needs a method that takes at most local_steps minibatches in a round"
+        )
+    first = (key.round * key.steps_per_round + key.step) * batch
+    epochs, positions = np.divmod(first + np.arange(batch), sizes[:, None])
+    secrets = Key(key.seed, Purpose.EPOCH, 0, key.ids).words(2).view(np.uint64)
+    return _permuted(positions, sizes[:, None], _mixed(secrets + epochs.astype(np.uint64)))
+
+
+def _permuted(positions: Array, sizes: Array, secrets: Array) -> Array:
+    """Apply the permutation of 0 … size−1 that each secret selects, without storing it.
+
+    A Feistel network permutes the cells of a square with at least `size` cells. A result beyond the size is permuted
+    again (Black, Rogaway. Ciphers with arbitrary finite domains. CT-RSA 2002).
+    """
+    side = (np.sqrt(sizes) + 1).astype(np.uint64)
+    indices = positions.astype(np.uint64)
+    is_open = np.ones(indices.shape, bool)
+    while is_open.any():
+        left, right = np.divmod(indices, side)
+        for number in range(FEISTEL_ROUNDS):
+            left, right = right, (left + _mixed(secrets + (right << np.uint64(8)) + np.uint64(number)) % side) % side
+        indices = np.where(is_open, left * side + right, indices)
+        is_open = indices >= sizes.astype(np.uint64)
+    return indices.astype(np.int64)
+
+
+def _mixed(words: Array) -> Array:
+    """Hash 64-bit words with the output function of SplitMix64."""
+    words = (words ^ (words >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
+    words = (words ^ (words >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
+    return words ^ (words >> np.uint64(31))
+
+
 def minibatches(key: Key, sizes: Array, batch: int) -> tuple[list[Array], Key]:
     """Return each agent's minibatch for a network, and the key of its augmentation and random layers.
 
     An agent with fewer than `batch` samples uses them all.
     """
-    batches = list(sample_batches(key, np.clip(sizes, batch, HUGE), batch))
+    if key.steps_per_round:
+        batches = list(reshuffled_batches(key, np.maximum(sizes, batch), batch))
+    else:
+        batches = list(sample_batches(key, np.clip(sizes, batch, HUGE), batch))
     for i, size in enumerate(sizes):
         if size < batch:
             batches[i] = np.arange(size)
-        elif size > HUGE:
+        elif size > HUGE and not key.steps_per_round:
             batches[i] = shuffled_sample(key, i, size, batch)
-    return batches, Key(key.seed, Purpose.TRAINING, key.round, key.ids, key.step)
+    return batches, Key(key.seed, Purpose.TRAINING, key.round, key.ids, key.step, key.steps_per_round)
 
 
 def shuffled_sample(key: Key, row: int, size: int, count: int) -> Array:

@@ -32,6 +32,7 @@ from decentral.algorithms.checks import warn_unbiased
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.own_optimizer import OwnOptimizer
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.optimizers import segments_of
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents
 
@@ -65,5 +66,5 @@ class AllReduce(OwnOptimizer):
         oracle.begin(s.memory, s.x, k)
         q = hood.to_neighbors(self.compressor, oracle(s.memory, s.x, k), k)
         g = hood.mean(q, back=self.compressor if self.compress_down else PLAIN)  # (1)
-        self.step(s, s.x, g, k, k + 1)  # (2)
+        self.step(s, s.x, g, k, k + 1, segments_of(oracle.problem, s.x, self, merge=hood.max))  # (2)
         return s

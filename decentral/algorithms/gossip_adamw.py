@@ -44,8 +44,9 @@ from decentral.algorithms.checks import check_local_steps, check_positive, warn_
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
-from decentral.estimators.optimizers import ADAMW_FLOOR, adamw, check_adamw, check_gradients, scheduled
+from decentral.estimators.optimizers import ADAMW_FLOOR, adamw, check_adamw, check_gradients, scheduled, segments_of
 from decentral.neighborhood import Neighborhood
+from decentral.problems.network import OptimizerRule
 from decentral.state import Agents, Known
 
 
@@ -96,6 +97,10 @@ class GossipAdamW(Algorithm):
         check_gradients(self.label, facts.estimator)
         return warn_absolute(self)
 
+    @property
+    def optimizer_rule(self) -> OptimizerRule:
+        return OptimizerRule(is_adamw=True, weight_decay=self.weight_decay)
+
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         zero, known = np.zeros_like, hood.zeros_known
         return State(x, zero(x), zero(x), known(x), known(x), known(x), oracle.init(x))
@@ -105,7 +110,9 @@ class GossipAdamW(Algorithm):
         n = k * self.local_steps
         for t in range(self.local_steps):
             n += 1
-            adamw(self, scheduled(self, k), n, s.x, s.m, s.s, oracle(s.memory, s.x, k, t))  # (1), (2)
+            g = oracle(s.memory, s.x, k, t)
+            adamw(self, scheduled(self, k), n, s.x, s.m, s.s, g, segments_of(oracle.problem, s.x, self))  # (1), (2)
+            del g
         max_ratio = 1.5 * (1 - self.beta1**n) / sqrt(1 - self.beta2**n)
         for e in range(self.exchanges):
             known, q = (s.xh, s.mh, s.sh), []

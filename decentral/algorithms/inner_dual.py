@@ -14,11 +14,12 @@ from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
-from decentral.estimators.optimizers import ADAMW_FLOOR, check_adamw, check_gradients, scheduled
+from decentral.estimators.optimizers import ADAMW_FLOOR, check_adamw, check_gradients, places_of, scheduled, segments_of
 from decentral.kernels.columns import blocks_of, column_ranges
 from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
-from decentral.state import Agents
+from decentral.problems.network import OptimizerRule, Segment, whole_rows
+from decentral.state import Agents, Array
 
 
 class OptimizerState(Protocol):
@@ -62,16 +63,26 @@ class InnerDual(Algorithm):
         check_gradients(self.label, facts.estimator)
         return []
 
+    @property
+    def optimizer_rule(self) -> OptimizerRule:
+        return OptimizerRule(is_adamw=self.optimizer == "adamw", weight_decay=self.weight_decay)
+
     def round(self, s: OptimizerState, k: int, hood: Neighborhood, oracle: Oracle) -> OptimizerState:
         oracle.begin(s.memory, s.x, k)
         eta, K = scheduled(self, k), self.local_steps
+        segments = whole_rows(s.x.shape[1], self.weight_decay)
         for t in range(K):
             g = oracle(s.memory, s.x, k, t)
+            if self.optimizer == "adamw":
+                segments = segments_of(oracle.problem, s.x, self)
             if self.delay and k and not t:
                 self._pull(s, k - 1, hood)
-            self._step(s, g, eta, k * K + t + 1, hood.graph.n_agents)
+            self._step(s, g, eta, k * K + t + 1, hood.graph.n_agents, segments)
             del g  # It would otherwise stay in memory beside the next gradient.
-        self._exchange(s, self._divisors(s, (k + 1) * K), eta * K, k, hood)
+        P = self._divisors(s, (k + 1) * K)
+        if any(segment.lr_scale != 1 for segment in segments):  # T in the dual gain P/T is that of each group.
+            P = P / hood.give(_largest_scales(segments, P))
+        self._exchange(s, P, eta * K, k, hood)
         if not self.delay:
             self._pull(s, k, hood)
         return s
@@ -79,40 +90,44 @@ class InnerDual(Algorithm):
     def _step_size(self, facts: Facts) -> float:
         return auto(self.step_size, 0.03 / facts.L if facts.L else self.usual_step)
 
-    def _step(self, s: OptimizerState, g: Agents, eta: float, n: int, agents: int) -> None:
+    def _step(self, s: OptimizerState, g: Agents, eta: float, n: int, agents: int, segments: list[Segment]) -> None:
         """Make step n = 1, 2, … of the optimizer."""
         if s.raw is not None:
             for columns in column_ranges(g):
                 raw = s.raw[:, blocks_of(columns)]
                 raw += (1 - self.beta2) * (_block_means(g[:, columns] * g[:, columns]) - raw)
-        arrays = (g, s.dual, self._penalty_term(s), s.x, s.m, s.v)
-        if s.v is not None and _suit_kernel([array for array in arrays if array is not None]):
-            betas = (self.beta1, self.beta2)
-            bias_corrections = (1 - self.beta1**n, 1 - self.beta2**n)
-            kernels.training.adamw(
-                *arrays, eta, *betas, *bias_corrections, self.epsilon, self.weight_decay, sqrt(agents)
-            )
-            return
-        for columns in column_ranges(s.x):
-            self._plain_step(s, columns, g[:, columns], eta, n, agents)
+        for segment in segments:
+            rate = eta * segment.lr_scale
+            arrays = [_part(array, segment) for array in (g, s.dual, self._penalty_term(s), s.x, s.m, s.v)]
+            if s.v is not None and _suit_kernel([array for array in arrays if array is not None]):
+                betas = (self.beta1, self.beta2)
+                bias_corrections = (1 - self.beta1**n, 1 - self.beta2**n)
+                kernels.training.adamw(
+                    *arrays, rate, *betas, *bias_corrections, self.epsilon, segment.weight_decay, sqrt(agents)
+                )
+                continue
+            for at in places_of(segment, s.x):
+                self._plain_step(s, at, g[at], rate, segment.weight_decay, n, agents)
 
-    def _plain_step(self, s: OptimizerState, columns: slice, g: Agents, eta: float, n: int, agents: int) -> None:
-        """Apply (1) to (3) to a range of columns. The kernel gives the same bits, except that it flushes subnormal numbers."""
-        x = s.x[:, columns]
-        m = s.m[:, columns]
-        correction = s.dual[:, columns]
+    def _plain_step(
+        self, s: OptimizerState, at: tuple[slice, slice], g: Agents, eta: float, decay: float, n: int, agents: int
+    ) -> None:
+        """Apply (1) to (3) to a part of the rows. The kernel gives the same bits, except that it flushes subnormal numbers."""
+        x = s.x[at]
+        m = s.m[at]
+        correction = s.dual[at]
         if (penalty := self._penalty_term(s)) is not None:
-            correction = correction + penalty[:, columns]
+            correction = correction + penalty[at]
         if s.v is None:
-            m += (1 - self.beta1) * (g + self.weight_decay * x - m)  # (1)
+            m += (1 - self.beta1) * (g + decay * x - m)  # (1)
             x -= eta / (1 - self.beta1) * (m + correction)  # (3)
             return
-        v = s.v[:, columns]
+        v = s.v[at]
         m += (1 - self.beta1) * (g - m)  # (1)
         unbiased = m / (1 - self.beta1**n)
         H = unbiased + (g - unbiased) / sqrt(agents) + correction
         v += (1 - self.beta2) * (H * H - v)  # (2)
-        x *= 1 - eta * self.weight_decay
+        x *= 1 - eta * decay
         x -= eta * (unbiased + correction) / (np.sqrt(v / (1 - self.beta2**n)) + self.epsilon)  # (3)
 
     def _divisors(self, s: OptimizerState, n: int) -> Agents:
@@ -136,6 +151,21 @@ class InnerDual(Algorithm):
     def _pull(self, s: Any, k: int, hood: Neighborhood) -> None:
         """Apply the exchange of round k, which is the last one."""
         raise NotImplementedError
+
+
+def _part(array: Agents | None, segment: Segment) -> Agents | None:
+    if array is None:
+        return None
+    return array[segment.place]
+
+
+def _largest_scales(segments: list[Segment], P: Agents) -> Array:
+    """Return the largest `lr_scale` in each block, on the CPU."""
+    scales = np.zeros(P.shape[1], P.dtype)
+    for segment in segments:
+        blocks = blocks_of(segment.columns)
+        scales[blocks] = np.maximum(scales[blocks], segment.lr_scale)
+    return scales
 
 
 def _suit_kernel(arrays: list[Agents]) -> bool:

@@ -20,7 +20,8 @@ from decentral.algorithms.checks import check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
-from decentral.estimators.optimizers import ADAMW_FLOOR, adamw, check_adamw, check_gradients, scheduled
+from decentral.estimators.optimizers import ADAMW_FLOOR, adamw, check_adamw, check_gradients, scheduled, segments_of
+from decentral.problems.network import OptimizerRule, Segment
 from decentral.state import Agents
 
 LOCAL_FLOOR = "local steps leave a bias on heterogeneous data, and with AdamW it does not shrink with the step size"
@@ -57,14 +58,18 @@ class OwnOptimizer(Algorithm):
         check_gradients(self.label, facts.estimator)
         return []
 
+    @property
+    def optimizer_rule(self) -> OptimizerRule:
+        return OptimizerRule(is_adamw=self.optimizer == "adamw", weight_decay=self.weight_decay)
+
     def moments(self, x: Agents) -> tuple[Agents, Agents | None]:
         """Return m and s at the start."""
         return np.zeros_like(x), np.zeros_like(x) if self.optimizer == "adamw" else None
 
-    def step(self, s: Any, x: Agents, g: Agents, k: int, n: int) -> None:
+    def step(self, s: Any, x: Agents, g: Agents, k: int, n: int, segments: list[Segment] | None = None) -> None:
         """Make step n = 1, 2, … of the optimizer, with the step size of round k, in place on x and the moments."""
         if s.s is not None:
-            adamw(self, scheduled(self, k), n, x, s.m, s.s, g)
+            adamw(self, scheduled(self, k), n, x, s.m, s.s, g, segments)
         else:
             s.m = self.beta1 * s.m + g + self.weight_decay * x
             x -= scheduled(self, k) * s.m
@@ -75,7 +80,9 @@ class OwnOptimizer(Algorithm):
         y: Agents = s.x.copy()
         steps = local_steps_of(self)
         for t in range(steps):
-            self.step(s, y, oracle(s.memory, y, k, t), k, k * steps + t + 1)
+            g = oracle(s.memory, y, k, t)
+            self.step(s, y, g, k, k * steps + t + 1, segments_of(oracle.problem, y, self))
+            del g
         return y
 
 

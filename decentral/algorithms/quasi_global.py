@@ -31,6 +31,7 @@ from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.estimators.optimizers import check_gradients, check_momentum, scheduled
 from decentral.neighborhood import Neighborhood
+from decentral.problems.network import OptimizerRule
 from decentral.state import Agents
 
 
@@ -69,6 +70,10 @@ class QuasiGlobalMomentum(Algorithm):
     def check(self, facts: Facts) -> list[str]:
         check_gradients(self.label, facts.estimator)
         return []
+
+    @property
+    def optimizer_rule(self) -> OptimizerRule:
+        return OptimizerRule(is_adamw=False, weight_decay=self.weight_decay)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         return State(x, np.zeros_like(x), oracle.init(x))

@@ -74,7 +74,14 @@ def run(options: Namespace) -> int:
     printer = Printer(options.quiet, experiment)  # on every rank, because any may become rank 0
     try:
         with interruptible():
-            outcome = runner.run(experiment, force=options.force, resume=options.resume, watch=printer, ranks=ranks)
+            outcome = runner.run(
+                experiment,
+                force=options.force,
+                resume=options.resume,
+                watch=printer,
+                ranks=ranks,
+                accept_changes=options.accept_changes,
+            )
     finally:
         printer.stop()
     if ranks.rank == 0:
@@ -157,7 +164,15 @@ def export(options: Namespace) -> None:
 
     if launched_rank() == 0:
         with _logging_to_stderr():
-            print(model_export.export(options.folder, options.out, agent=options.agent))
+            print(
+                model_export.export(
+                    options.folder,
+                    options.out,
+                    agent=options.agent,
+                    best=options.best,
+                    trained_only=options.trained_only,
+                )
+            )
 
 
 def prune(options: Namespace) -> None:

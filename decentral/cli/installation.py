@@ -19,7 +19,7 @@ from decentral.neighborhood.ranks import Ranks
 EXTRAS = {
     "numpy": "", "scipy": "", "networkx": "", "msgspec": "", "mpi4py": "mpi", "matplotlib": "report", "jinja2": "report",
     "scikit-learn": "data", "optuna": "tune", "cvxpy": "fastest", "torch": "torch", "greenlet": "torch",
-    "safetensors": "torch",
+    "safetensors": "torch", "tensorboard": "tensorboard",
 }  # fmt: skip
 """The packages that are listed, and the extra that installs each."""
 CUPY = ("cupy-cuda13x", "cupy-cuda12x", "cupy")

@@ -126,6 +126,7 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add("config", type=Path, help=config)
             add("--force", action="store_true", help="start at round 0, and replace the result or the checkpoints")
             add("--resume", action="store_true", help="continue from the last checkpoint, possibly with more rounds")
+            add("--accept-changes", action="store_true", help="resume although your code or data have changed")
         case "study":
             add("file", type=Path, help="TOML file with a table [study]")
             add("--list", action="store_true", help="list the runs with estimates of time and bytes, and exit")
@@ -172,6 +173,8 @@ def _add_network_arguments(command: str, parser: argparse.ArgumentParser) -> Non
     if command == "export":
         add("--out", type=Path, help="the file to write (default: model.safetensors in that folder)")
         add("--agent", help="the number or name of an agent, for its own model (default: the mean model)")
+        add("--best", action="store_true", help="the mean model that record.best has kept")
+        add("--trained-only", action="store_true", help="leave out frozen weights, which need your code")
         return
     text = 'pruning methods; a suffix as in "ria+dsnot" refines the mask (default: %(default)s)'
     add("--method", default="magnitude,wanda,ria,symwanda", metavar="A,B,...", help=text)

@@ -18,7 +18,7 @@ from decentral.cli.rank_costs import Footprint, RankCosts, state_bytes
 from decentral.data import lazy
 from decentral.data.sparse import is_sparse, nbytes
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment, TransportTable, marks, parse
+from decentral.experiment import Experiment, TransportTable, epochs, marks, parse
 from decentral.experiment.assembly import build_graph, build_mixing, describe
 from decentral.experiment.graphs import topologies
 from decentral.experiment.memory import available_memory, is_in_file, private_data, takes
@@ -77,9 +77,10 @@ def skew(holdings: Sequence[Mapping[str, Any]], weights: MixingMatrix) -> tuple[
     return tuple(np.abs(shares - together).sum(axis=1) / 2 for shares in (own, weights.apply(own)))  # type: ignore[return-value]
 
 
-def _plan(experiment: Experiment, what: str, forecast: str) -> list[str]:
+def _plan(experiment: Experiment, what: str, forecast: str, maximized: Sequence[str] = ()) -> list[str]:
     """Return the lines that say what runs, when it stops, and what the step-size search predicts."""
-    levels = " and ".join(f"{metric} ≤ {level:g}" for metric, level in experiment.target.items())
+    signs = dict.fromkeys(maximized, "≥")
+    levels = " and ".join(f"{metric} {signs.get(metric, '≤')} {level:g}" for metric, level in experiment.target.items())
     stops = f"at {levels}, or after" if levels else "after"
     lines = [f"runs       {what}", f"stops      {stops} {experiment.rounds} rounds"]
     if forecast:
@@ -231,6 +232,9 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
         raise ConfigError(f"{method.label} sends predictions, which a task does not have: choose another method")
     plain = network_preview.plain_memory(problem, estimator)
     short = network_preview.on_short_rows(_typical(method), estimator, problem)
+    if e.epochs:  # The other agents are assumed to have as many samples.
+        per_epoch = epochs.rounds_per_epoch(short.method, estimator, problem.sizes.tolist())
+        e = epochs.with_rounds(e, epochs.rounds_for(e, per_epoch))
     cost = _measure_round(short, short.method.vectors)
     compressor = compressor_of(short.method)
     scale = compressor.nbytes(problem.d, short.hood.dtype) / compressor.nbytes(short.problem.d, short.hood.dtype)
@@ -243,7 +247,12 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
     costs = RankCosts(short.method, footprint, graph, weights, placement)
     memory = {"PyTorch, model and data": plain, "state": costs.state().max(), "temporaries": costs.temporaries().max()}
     lines = [
-        *_plan(e, f"{method.label} on {graph.name}, {graph.n_agents} agents on {ranks} rank{'s' * (ranks > 1)}", ""),
+        *_plan(
+            e,
+            f"{method.label} on {graph.name}, {graph.n_agents} agents on {ranks} rank{'s' * (ranks > 1)}",
+            "",
+            e.kind.maximized(problem),
+        ),
         _memory_text(memory),
         *costs.lines(e, averages_start=False),
         "",
@@ -271,6 +280,7 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
     alone = replace(experiment, transport=TransportTable())  # the placement may be for `ranks` ranks
     with logs.listening(mute=True):
         prepared = setup(alone, ranks=here, optimum=False)
+    experiment = epochs.with_rounds(experiment, prepared.rounds)
     warnings, forecast, compressor_report = prepared.warnings, prepared.forecast, prepared.compressor_report
     prepared = dataclasses.replace(prepared, method=_typical(prepared.method))
     graph = prepared.graph

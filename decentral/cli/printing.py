@@ -196,6 +196,8 @@ def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
         print(f"          {metrics}")
         spent = f"modelled time {row['modelled_seconds']:,.6g}, {row['seconds']:.3g} s"
         print(f"          {row['gradients']:,.0f} gradients per agent, {per_arc}{spent}")
+    if best := outcome.record.get("best"):
+        print(f"best      {best['metric']} {best['value']:.3e} in round {best['round']}")
     _print_traffic(outcome.record)
     _print_advice(outcome)
     print(f"folder    {outcome.folder}")
@@ -204,5 +206,7 @@ def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
         print(f"next      {shell.command(*again, '--resume')}")
     else:
         print(f"next      {shell.command('report', outcome.folder)}")
-        if chosen.is_task and outcome.status != "diverged":
+        if chosen.kind.has_module and "best" in outcome.record:
+            print(f"          {shell.command('export', outcome.folder, '--best')}")
+        elif chosen.kind.has_module and outcome.status != "diverged":
             print(f"          {shell.command('export', outcome.folder)}")

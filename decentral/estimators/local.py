@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import ClassVar
+from dataclasses import dataclass, field
+from typing import Any, ClassVar
 
 import numpy as np
 
 from decentral.errors import ConfigError
 from decentral.estimators.base import Evaluations, Memory, check_batch, sampled
-from decentral.estimators.optimizers import adamw, check_adamw, check_momentum, check_schedule, scheduled
+from decentral.estimators.optimizers import adamw, check_adamw, check_momentum, check_schedule, scheduled, segments_of
+from decentral.estimators.training import Training
 from decentral.problems.base import Problem
+from decentral.problems.network import OptimizerRule, Segment
 from decentral.random import Key
 from decentral.state import Agents
 
@@ -32,6 +34,7 @@ class Local:
     warm_up: int = 0
     cosine: int = 0
     outer_momentum: float = 0.0
+    replacement: bool = field(default=True, kw_only=True)
 
     def __post_init__(self) -> None:
         check_batch(self.batch)
@@ -52,9 +55,11 @@ class Local:
     def estimate(self, problem: Problem, memory: Memory, x: Agents, t: int, key: Key) -> tuple[Agents, Evaluations]:
         at, eta, evaluations = x.copy(), scheduled(self, key.round), 0
         for step in range(self.steps):
-            step_key = Key(key.seed, key.purpose, key.round, key.ids, t * self.steps + step)
+            step_key = Key(
+                key.seed, key.purpose, key.round, key.ids, t * self.steps + step, key.steps_per_round * self.steps
+            )
             g, drawn = sampled(problem, at, step_key, self.batch)
-            self.move(memory, at, g, eta)
+            self._move_on(problem, memory, at, g, eta)
             evaluations += drawn
         moved = x - at
         if memory.outer is not None:
@@ -62,6 +67,9 @@ class Local:
             memory.outer += moved
             moved += self.outer_momentum * memory.outer
         return moved, evaluations
+
+    def _move_on(self, problem: Any, memory: Memory, at: Agents, g: Agents, eta: float) -> None:
+        self.move(memory, at, g, eta)
 
     def move(self, memory: Memory, at: Agents, g: Agents, eta: float) -> None:
         """Make one optimizer step with the gradient g, in place on `at`."""
@@ -90,10 +98,20 @@ class AdamW(Local):
         memory.root, memory.steps = np.zeros_like(x), np.zeros_like(x[:, :1])
         return memory, 0
 
-    def move(self, memory: Memory, at: Agents, g: Agents, eta: float) -> None:
+    @property
+    def optimizer_rule(self) -> OptimizerRule:
+        return OptimizerRule(is_adamw=True, weight_decay=self.weight_decay)
+
+    def _move_on(self, problem: Any, memory: Memory, at: Agents, g: Agents, eta: float) -> None:
+        if isinstance(problem, Training) and type(self).move is AdamW.move:
+            self.move(memory, at, g, eta, segments_of(problem.problem, at, self))
+        else:
+            self.move(memory, at, g, eta)
+
+    def move(self, memory: Memory, at: Agents, g: Agents, eta: float, segments: list[Segment] | None = None) -> None:
         assert memory.steps is not None and memory.moment is not None and memory.root is not None
         memory.steps += 1
-        adamw(self, eta, memory.steps, at, memory.moment, memory.root, g)
+        adamw(self, eta, memory.steps, at, memory.moment, memory.root, g, segments)
 
 
 @dataclass(frozen=True)
@@ -113,6 +131,10 @@ class Momentum(Local):
     def __post_init__(self) -> None:
         super().__post_init__()
         check_momentum(self, "estimator")
+
+    @property
+    def optimizer_rule(self) -> OptimizerRule:
+        return OptimizerRule(is_adamw=False, weight_decay=self.weight_decay)
 
     def move(self, memory: Memory, at: Agents, g: Agents, eta: float) -> None:
         assert memory.moment is not None

@@ -9,6 +9,7 @@ Loshchilov, Hutter. Decoupled weight decay regularization. ICLR 2019. s is the r
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -16,7 +17,8 @@ import numpy as np
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
 from decentral.kernels.columns import column_ranges
-from decentral.state import Agents
+from decentral.problems.network import Network, Segment, whole_rows
+from decentral.state import Agents, Array
 
 LAST = 0.1
 """The fraction of the step size at which the cosine schedule ends."""
@@ -71,17 +73,38 @@ def scheduled(o: Any, k: int) -> float:
     return eta
 
 
-def adamw(o: Any, eta: float, n: Any, x: Agents, m: Agents, s: Agents, g: Agents) -> None:
+def segments_of(problem: Any, x: Agents, o: Any, merge: Callable[[Array], Array] | None = None) -> list[Segment]:
+    """Return `Network.segments` for a step of the optimizer `o` on x, after the gradient. Any problem is accepted."""
+    if isinstance(problem, Network):
+        return problem.segments(o.weight_decay, merge)
+    return whole_rows(x.shape[1], o.weight_decay)
+
+
+def places_of(segment: Segment, x: Agents) -> list[tuple[slice, slice]]:
+    """Divide a segment into `column_ranges`."""
+    first = segment.columns.start
+    return [(segment.rows, slice(first + part.start, first + part.stop)) for part in column_ranges(x[segment.place])]
+
+
+def adamw(
+    o: Any, eta: float, n: Any, x: Agents, m: Agents, s: Agents, g: Agents, segments: list[Segment] | None = None
+) -> None:
     """Make step n = 1, 2, … of AdamW with step size eta, in place on x, m and s.
 
     `o` holds beta1, beta2, epsilon and weight_decay. If the agents have made different numbers of steps, `n` is a column with one
     entry per agent, in the dtype of x.
     """
-    for columns in column_ranges(x):
-        _adamw_on_range(o, eta, n, x[:, columns], m[:, columns], s[:, columns], g[:, columns])
+    if len(g) < len(x):  # the mean gradient of all agents
+        g = np.broadcast_to(g, x.shape)
+    for segment in segments or whole_rows(x.shape[1], o.weight_decay):
+        steps = n
+        if getattr(n, "ndim", 0):
+            steps = n[segment.rows]
+        for at in places_of(segment, x):
+            _adamw_on_range(o, eta * segment.lr_scale, segment.weight_decay, steps, x[at], m[at], s[at], g[at])
 
 
-def _adamw_on_range(o: Any, eta: float, n: Any, x: Agents, m: Agents, s: Agents, g: Agents) -> None:
+def _adamw_on_range(o: Any, eta: float, decay: float, n: Any, x: Agents, m: Agents, s: Agents, g: Agents) -> None:
     m *= o.beta1
     m += (1 - o.beta1) * g
     s *= s
@@ -92,5 +115,5 @@ def _adamw_on_range(o: Any, eta: float, n: Any, x: Agents, m: Agents, s: Agents,
     step += o.epsilon
     np.divide(m, step, out=step)
     step *= eta / (1 - o.beta1**n)
-    x *= 1 - eta * o.weight_decay
+    x *= 1 - eta * decay
     x -= step

@@ -13,7 +13,7 @@ from decentral.estimators.sgd import SGD
 from decentral.estimators.svrg import SVRG
 from decentral.estimators.training import Training, check_estimator, mode_of
 from decentral.problems.base import Problem
-from decentral.problems.network import Network
+from decentral.problems.network import Network, OptimizerRule
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -57,6 +57,7 @@ class Oracle:
         self.evaluations = np.zeros(problem.n, np.int64)
         self.who: Array | None = None  # (n,) mask of the agents that take part in this round, or None for all
         self.part: Oracle | None = None  # the oracle of those agents
+        self.steps_per_round = 1  # of the method; see `adapt`
         self.mode = mode_of(problem)
         self.statistics = np.tile(self.mode.start, (problem.n, 1)) if self.mode and len(self.mode.start) else None
         if self.mode:
@@ -130,13 +131,18 @@ class Oracle:
             return (
                 x.copy() if self.part is None else self._on_participants(memory, lambda part, own: part(own, x, k, t))
             )  # type: ignore[no-any-return]
-        key = Key(self.seed, Purpose.BATCH, k, self.agents, t)
+        key = self._batch_key(k, t)
         problem: Any = self.problem
         if self.mode:
             problem = Training(problem, memory.statistics if memory else None)
         g, evaluations = self.estimator.estimate(problem, memory, x, t, key)
         self.evaluations += evaluations
         return g
+
+    def _batch_key(self, k: int, t: int) -> Key:
+        if getattr(self.estimator, "replacement", True):
+            return Key(self.seed, Purpose.BATCH, k, self.agents, t)
+        return Key(self.seed, Purpose.BATCH, k, self.agents, t, self.steps_per_round)
 
     @property
     def teaching(self) -> Any:
@@ -169,6 +175,16 @@ class Oracle:
         return result
 
 
+def adapt(oracle: Oracle, method: Any) -> None:
+    """Tell an oracle how the method that is about to start uses its gradients."""
+    if not isinstance(oracle, Oracle):  # such as that of a user-defined training loop
+        return
+    oracle.steps_per_round = getattr(method, "local_steps", 1)
+    if isinstance(oracle.problem, Network):
+        of_method = getattr(method, "optimizer_rule", OptimizerRule())
+        oracle.problem.optimizer_rule = getattr(oracle.estimator, "optimizer_rule", of_method)
+
+
 def _has_parts(oracle: Oracle) -> bool:
     if type(oracle) is not Oracle or type(oracle.estimator) is not SGD or oracle.who is not None:
         return False
@@ -185,5 +201,5 @@ def in_parts(oracle: Oracle, memory: Memory | None, x: Agents, k: int, t: int) -
     network: Any = oracle.problem
     estimator: Any = oracle.estimator
     oracle.evaluations += np.minimum(network.sizes, estimator.batch)
-    key = Key(oracle.seed, Purpose.BATCH, k, oracle.agents, t)
+    key = oracle._batch_key(k, t)
     return network.train_in_parts(x, key, estimator.batch, memory.statistics if memory else None)  # type: ignore[no-any-return]

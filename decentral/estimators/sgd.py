@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar
 
 from decentral.estimators.base import Evaluations, check_batch, sampled
@@ -32,9 +32,13 @@ class Full:
 
 @dataclass(frozen=True)
 class SGD:
-    """The gradient of a minibatch, drawn uniformly without replacement. Constant step sizes leave a noise floor."""
+    """The gradient of a minibatch of different samples. Constant step sizes leave a noise floor.
+
+    The minibatches are independent, or with `replacement` = false go through a new permutation in each epoch.
+    """
 
     batch: int = 1
+    replacement: bool = field(default=True, kw_only=True)
     name: ClassVar[str] = "sgd"
 
     def __post_init__(self) -> None:

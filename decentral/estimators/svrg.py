@@ -35,6 +35,7 @@ class SVRG:
     batch: int = 1
     every: int = 1
     snapshot_samples: int = field(default=0, kw_only=True)
+    replacement: bool = field(default=True, kw_only=True)
     name: ClassVar[str] = "svrg"
 
     def __post_init__(self) -> None:

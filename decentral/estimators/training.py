@@ -54,7 +54,7 @@ class Training:
             )
         sizes = self.problem.sizes
         g = self.problem.train(x, *minibatches(key, sizes, batch), self.statistics)
-        return self._clipped(g), np.minimum(sizes, batch)
+        return self._finished(g, x), np.minimum(sizes, batch)
 
     def reduced(self, x: Agents, snapshot: Agents, mean: Agents, key: Key, batch: int) -> tuple[Agents, Array]:
         """Return the estimate of SVRG. Its two gradients share their samples, augmentation and random layers."""
@@ -64,7 +64,7 @@ class Training:
         g = self.problem.train(x, *step, self.statistics)
         g -= at_snapshot
         g += mean
-        return self._clipped(g), 2 * np.minimum(sizes, batch)
+        return self._finished(g, x), 2 * np.minimum(sizes, batch)
 
     def mean_gradient(self, x: Agents, key: Key, batch: int, samples: Array) -> tuple[Agents, Array]:
         """Average the gradients of minibatches that cover `samples[i]` random samples of agent i, and count the work.
@@ -91,8 +91,21 @@ class Training:
     def _copied_statistics(self) -> Agents | None:
         return None if self.statistics is None else self.statistics.copy()
 
-    def _clipped(self, g: Agents) -> Agents:
+    def _finished(self, g: Agents, x: Agents) -> Agents:
+        """Clip an estimate in place, and apply the parameter groups to it unless AdamW does."""
         self.problem.clip(g)
+        rule = self.problem.optimizer_rule
+        if rule.is_adamw:
+            return g
+        for segment in self.problem.segments(rule.weight_decay):
+            if segment.lr_scale == 1 and segment.weight_decay == rule.weight_decay:
+                continue
+            part = g[segment.place]
+            if segment.weight_decay:
+                part += segment.weight_decay * x[segment.place]
+            part *= segment.lr_scale
+            if rule.weight_decay:  # The method adds it again.
+                part -= rule.weight_decay * x[segment.place]
         return g
 
 

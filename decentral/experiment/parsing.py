@@ -148,6 +148,8 @@ def parse(
     outer = construct(TopKeys, top, "")
     defaults = kind.record_defaults(outer, built["record"].metrics)
     missing = {key: value for key, value in defaults.items() if key not in content.get("record", {})}
+    if outer.epochs and "every" in missing:  # It depends on the rounds; see `epochs.with_rounds`.
+        missing["every"] = 0
     built["record"] = replace(built["record"], **missing)
     experiment = _with_defaults(Experiment(**{key: getattr(outer, key) for key in TopKeys.__struct_fields__}, **built))
     with logs.listening(logs.to_callback(say)):
@@ -187,6 +189,8 @@ def _check_top_level(content: dict[str, Any]) -> None:
                 guesses = " or ".join(f"{table}.{key}" for table in tables)
                 raise ConfigError(f'"{key}" is not a top-level key; did you mean {guesses}?')
             raise ConfigError(unknown("top-level key", key, Experiment.__struct_fields__))
+    if content.get("epochs") and "rounds" in content:
+        raise ConfigError("rounds and epochs both set the length of the run: leave one out, as with --set rounds=")
     for section in SHORT | TABLES:
         if not isinstance(content.get(section, {}), dict):
             allowed = "a name or a table" if section in SHORT else "a table"
@@ -238,6 +242,8 @@ def _with_defaults(experiment: Experiment) -> Experiment:
     algorithm, estimator = experiment.method()
     if experiment.published and (fixed := paper_values(algorithm, table, experiment.network.delivers_all(algorithm))):
         algorithm = dataclasses.replace(algorithm, **fixed)
+    if experiment.epochs:
+        estimator = _in_epochs(estimator, table.get("estimator"))
     filled: dict[str, Any] = {"name": table["name"]}
     if experiment.label is not None:
         filled["label"] = _checked_label(experiment.label)
@@ -251,6 +257,17 @@ def _with_defaults(experiment: Experiment) -> Experiment:
     if experiment.device != "cpu":
         devices.check(experiment.device)
     return replace(experiment, algorithm=toml_values(filled))
+
+
+def _in_epochs(estimator: Any, given: Any) -> Any:
+    """Return the estimator with replacement = false, which the key `epochs` implies."""
+    if isinstance(given, dict) and given.get("replacement"):
+        raise ConfigError("epochs draws each sample once per epoch: leave out estimator.replacement, or give rounds")
+    if hasattr(estimator, "replacement"):
+        return dataclasses.replace(estimator, replacement=False)
+    if estimator.name != "full":
+        raise ConfigError(f'estimator "{estimator.name}" does not draw in epochs: use "sgd" or "svrg", or give rounds')
+    return estimator
 
 
 def _checked_label(label: object) -> str:

@@ -27,10 +27,13 @@ def _by_probability(method: Any) -> bool:
     return hasattr(type(method), "local_steps") and not _has(method, "local_steps") and _has(method, "probability")
 
 
+def has_random_steps(method: Any) -> bool:
+    return _by_probability(method) and not getattr(method, "fixed_steps", False)
+
+
 def steps_per_round(method: Any, estimator: Any) -> float:
     """The expected number of minibatches in a round, for a method without "auto"."""
-    random = _by_probability(method) and not getattr(method, "fixed_steps", False)
-    steps: float = 1 / method.probability if random else local_steps_of(method)
+    steps: float = 1 / method.probability if has_random_steps(method) else local_steps_of(method)
     return steps * estimator.steps if estimator.name in LOCAL else steps  # type: ignore[no-any-return]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 from collections.abc import Mapping
 from dataclasses import fields
 from functools import cached_property
@@ -56,11 +57,17 @@ class RecordTable(Struct, frozen=True):
         every: The rounds between two rows of the trace.
         metrics: The metrics in each row.
         checkpoint: The rounds between checkpoints. With 0, they are written by elapsed time, the first after a minute.
+        best: The metric by which the mean model of the best row is kept, or "".
+        early_stopping: If it is not 0, the run ends after this many rows without a better value of `best`.
+        tensorboard: Whether the rows are also written as TensorBoard events.
     """
 
     every: int = 1
     metrics: list[str] = field(default_factory=lambda: ["grad_norm_sq", "consensus", "gap"])
     checkpoint: int = 0
+    best: str = ""
+    early_stopping: int = 0
+    tensorboard: bool = False
 
 
 class TransportTable(Struct, frozen=True):
@@ -120,6 +127,7 @@ class TopKeys(Top, frozen=True):
     """All keys of a file that are not typed tables. In `Experiment` the newer ones come last, so that positional calls keep working."""
 
     published: bool = False
+    epochs: float = 0.0
 
 
 class Experiment(Top, frozen=True, dict=True):
@@ -146,6 +154,7 @@ class Experiment(Top, frozen=True, dict=True):
         faults: The agents to remove on purpose, and when.
         network: The probabilities that a message is lost and that an agent skips a round.
         schedule: The change of the step size from round to round.
+        epochs: If it is not 0, the passes over the samples of all agents, in place of `rounds`.
     """
 
     graph: GraphTable = field(default_factory=GraphTable)
@@ -156,18 +165,24 @@ class Experiment(Top, frozen=True, dict=True):
     network: NetworkTable = field(default_factory=NetworkTable)
     published: bool = False
     schedule: Schedule = field(default_factory=Schedule)
+    epochs: float = 0.0
 
     def __post_init__(self) -> None:
         starts.check(self.x0)
         for key, value, least in (
             ("rounds", self.rounds, 0),
-            ("record.every", self.record.every, 1),
+            ("record.every", self.record.every, int(not self.epochs)),  # With epochs, 0 leaves it to the set-up.
+            ("record.early_stopping", self.record.early_stopping, 0),
             ("record.checkpoint", self.record.checkpoint, 0),
             ("graph.agents", self.graph.agents, 0),
             ("transport.threads", self.transport.threads, 0),
         ):
             if value < least:
                 raise ConfigError(f"{key} = {value}: give an integer, at least {least}")
+        if not 0 <= self.epochs < float("inf"):
+            raise ConfigError(f"epochs = {self.epochs}: give a positive finite number")
+        if self.record.early_stopping and not self.record.best:
+            raise ConfigError('record.early_stopping needs a metric: give record.best too, e.g. "test_loss"')
         self.network.check()
         _check_faults(self.faults)
         for key, seed in (("seed", self.seed), ("graph.seed", self.graph.seed)):
@@ -192,8 +207,8 @@ class Experiment(Top, frozen=True, dict=True):
 
     @property
     def metrics(self) -> tuple[str, ...]:
-        """The names of the metrics that the run computes, which are those in `record.metrics` and those in `target`."""
-        built_in = [m for m in METRICS if m in self.record.metrics or m in self.target]
+        """The names of the metrics that the run computes, which are those in `record.metrics`, `record.best` and `target`."""
+        built_in = [m for m in METRICS if m in (*self.record.metrics, *self.target, self.record.best)]
         of_task = [name for name in self.test_metrics if name not in METRICS]
         return (*of_task, *built_in, *own_metrics.by_column(self.record.metrics))
 
@@ -201,7 +216,7 @@ class Experiment(Top, frozen=True, dict=True):
     def test_metrics(self) -> list[str]:
         """The metrics that use the test set. Which of them a task has is known only once it is built."""
         own = own_metrics.by_column(self.record.metrics)
-        names = dict.fromkeys([*self.record.metrics, *self.target])
+        names = dict.fromkeys([*self.record.metrics, *self.target, self.record.best])
         return [name for name in names if name.split("_")[0] == "test" and ":" not in name and name not in own]
 
     @cached_property
@@ -254,6 +269,8 @@ class Experiment(Top, frozen=True, dict=True):
         for entry, fault in zip(table["faults"], self.faults, strict=True):
             drop_new_defaults(entry, fault, "faults")
         drop_new_defaults(table, self, "")
+        if self.epochs:
+            del table["rounds"]
         for key in ("data", "faults"):
             if not table[key]:
                 del table[key]
@@ -290,6 +307,7 @@ class Experiment(Top, frozen=True, dict=True):
         if table["device"] == "cpu":  # keeps the digests of releases without this key
             del table["device"]
         del table["record"]["checkpoint"]
+        table["record"].pop("tensorboard", None)
         if self.label is not None:
             del table["algorithm"]["label"]
         if per_agent := sites.is_per_agent(self.data):
@@ -390,10 +408,14 @@ def _check_metrics(record: RecordTable, target: dict[str, float], of_task: list[
     for metric in (*(name for name in record.metrics if name not in own.values()), *target):
         if metric not in known:
             raise ConfigError(unknown("metric", metric, known, "decentral list metrics"))
+    if record.best and (record.best not in known or record.best in TEST_GROUPS):
+        single = [name for name in known if name not in TEST_GROUPS]
+        raise ConfigError(f"record.best: {unknown('metric', record.best, single, 'decentral list metrics')}")
     for metric, level in target.items():
         if metric in TEST_GROUPS:
             raise ConfigError(f"target.{metric} names several metrics: give one, such as test_loss")
-        if not level > 0:
+        is_own_level = metric in of_task and metric not in METRICS and math.isfinite(level)
+        if not level > 0 and not is_own_level:
             raise ConfigError(f"target.{metric} = {level}: give a level above 0")
 
 

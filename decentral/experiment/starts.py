@@ -17,7 +17,8 @@ from decentral.registry import construct
 
 log = logs.Logger(__name__)
 NAMES = ("zero", "model", "random")
-BINARY = (".npy", ".npz")
+WEIGHTS = ".safetensors"
+BINARY = (".npy", ".npz", WEIGHTS)
 
 
 class RandomStart(Struct, frozen=True):
@@ -42,6 +43,10 @@ def is_file(x0: Any) -> bool:
     return isinstance(x0, str) and x0 not in NAMES
 
 
+def has_named_weights(x0: Any) -> bool:
+    return is_file(x0) and Path(x0).suffix.lower() == WEIGHTS
+
+
 def check(x0: Any) -> None:
     """Raise ConfigError for a value that no problem accepts. This opens no file."""
     random_start(x0)
@@ -49,7 +54,7 @@ def check(x0: Any) -> None:
         raise ConfigError(f"x0 = {x0}: give a finite number")
     if is_file(x0) and not Path(x0).suffix:
         raise ConfigError(
-            f'x0 = "{x0}": give "zero", "model", "random", a number, an array, or a .npy, .npz or .csv file'
+            f'x0 = "{x0}": give "zero", "model", "random", a number, an array, or a .npy, .npz, .csv or .safetensors file'
             f"{nearest(x0, NAMES)}"
         )
 

@@ -7,7 +7,7 @@ more than one for a single point.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -89,6 +89,8 @@ class Metrics:
         names: The metrics to compute.
         f_star: The optimal value F*, or None if it is unknown.
         evaluator: The test set, if there is one.
+        maximized: The columns in which higher is better.
+        keeps_mean: Whether each row is evaluated at once, and leaves its mean model in `mean`.
         x_star: The minimizer, for `distance_sq`.
         own: The user's metrics, by their columns.
         mapping_step: The step of the gradient mapping.
@@ -105,6 +107,8 @@ class Metrics:
     f_star: float | None = None
     _: KW_ONLY
     evaluator: Evaluator | None = None
+    maximized: tuple[str, ...] = ()
+    keeps_mean: bool = False
     prices: Prices = Prices()
     x_star: Array | None = None
     own: dict[str, own_metrics.OwnMetric] = field(default_factory=dict)
@@ -116,6 +120,15 @@ class Metrics:
         problem, hood = self.problem, self.hood
         # It depends on the total number of agents, so that a run flushes and ends at the same rounds on any number of ranks.
         self.capacity = int(np.clip(BUFFER // max(1, hood.graph.n_agents * problem.d * 8), 1, MOST))
+        kind = problems.kind_of(problem)
+        self._saves_memory = self.capacity == 1 and not kind.seeks_exact_optimum
+        if kind.has_own_test_metrics or self.keeps_mean:  # Each model of a task needs its own pass over the samples.
+            self.capacity = 1
+        # An undefined value leaves its cell empty. In these columns it is a sign of divergence instead.
+        self._required: Collection[str] = METRICS
+        if kind.has_own_test_metrics:
+            self._required = ("consensus",)
+        self.mean: Array | None = None
         self.statistics = RunningStatistics(problem, hood)
         self.beyond: Array = np.zeros(0)
         self.final_losses: dict[str, float] = {}
@@ -127,7 +140,6 @@ class Metrics:
         self._copies: Array | None = None
         if self.capacity > 1:
             self._copies = np.empty((self.capacity, hood.n, problem.d))
-        self._saves_memory = self.capacity == 1 and not problems.kind_of(problem).seeks_exact_optimum
 
     @property
     def full(self) -> bool:
@@ -178,7 +190,7 @@ class Metrics:
         self._release_memory()
 
         mean = None
-        if self._needs_mean():
+        if self.keeps_mean or self._needs_mean():
             mean = self._mean(x)
         columns = self._of_agents(x)
         if mean is not None:
@@ -193,12 +205,14 @@ class Metrics:
         for i, snapshot in enumerate(snapshots):
             row = self._costs(snapshot, totals, i)
             for name, values in columns.items():
-                is_undefined = name not in METRICS and not np.isfinite(values[i])  # such as 0/0 in a task's metric
+                is_undefined = name not in self._required and not np.isfinite(values[i])
                 if name in self.names and not is_undefined:
                     row[name] = float(values[i])
             rows.append(row | self._of_user(x[i]))
         if "grad_norm_sq_worst" in self.names or ("gap_worst" in self.names and self.f_star is not None):
             self._add_worst(rows, self.statistics.appended(x), mean)
+        if self.keeps_mean:
+            self.mean = mean
         del mean
         self._release_memory()
         return rows
@@ -244,6 +258,10 @@ class Metrics:
         self.statistics.take(state)
         self.statistics.flush()
         return self._mean(self.hood.take(state.x)[None])
+
+    def training_loss(self, model: Array) -> float:
+        """Return the mean of the agents' losses at a model (1, d + s) that all ranks have. COLLECTIVE."""
+        return float(self.hood.sum(self.problem.loss_sums(model))[0]) / self.hood.graph.n_agents
 
     def _mean(self, x: Array) -> Array:
         """Return the mean models (K, d + s) of the snapshots (K, n, d), with their s running statistics. COLLECTIVE.
@@ -300,7 +318,12 @@ class Metrics:
             own |= {f"test_{name}": tested[:, :, i] for i, name in enumerate(self.evaluator.names)}
         for name, values in own.items():
             columns[f"{name}_agents"] = hood.sum(values.sum(axis=1)) / hood.graph.n_agents
-            columns[f"{name}_worst"] = hood.max(values.max(axis=1))
+            sign = 1
+            if name in self.maximized:
+                sign = -1
+            worst = sign * hood.max((sign * values).max(axis=1))
+            worst[np.isnan(columns[f"{name}_agents"])] = np.nan  # A maximum over ranks may drop NaN.
+            columns[f"{name}_worst"] = worst
         return columns
 
     def _own_losses(self, models: Array) -> Array:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import Any
 
 from decentral import data
 from decentral.errors import ConfigError
-from decentral.networks import task_digest
+from decentral.networks import task_digest, weights
 from decentral.networks.array_problem import TorchModule
 from decentral.networks.keys import UNREADABLE
 from decentral.networks.targets import for_loss
@@ -17,6 +17,7 @@ from decentral.problems.kind import Configuration
 from decentral.problems.network import Network, NetworkKind
 from decentral.registry.sources import is_reference
 from decentral.state import Array
+from decentral.storage.layout import Layout
 
 
 class ModuleKind(NetworkKind):
@@ -26,6 +27,16 @@ class ModuleKind(NetworkKind):
 
     def problem_entries(self, problem: Network) -> dict[str, Any]:
         return {"fixed_parts": task_digest.of_fixed_parts(problem.module)}
+
+    def stored_buffers(self, problem: Any) -> list[Any]:
+        """Return the buffers that each agent has of its own, in the order of its statistics."""
+        raise NotImplementedError
+
+    def layout(self, problem: Network) -> Layout:
+        return weights.layout_of(problem, self.stored_buffers(problem))
+
+    def read_weights(self, problem: Network, path: Path) -> Array:
+        return weights.read_row(path, self.layout(problem), problem.module)
 
 
 class ArrayKind(ModuleKind):
@@ -37,13 +48,18 @@ class ArrayKind(ModuleKind):
         return for_loss(dataset, e.problem["loss"])
 
     def digests(
-        self, e: Configuration, model_sizes: list[int] | None, problem: Any = None
+        self, e: Configuration, model_sizes: list[int] | None, problem: Any = None, sites: Iterable[int] = ()
     ) -> Iterator[tuple[str, str]]:
         if model_sizes and is_reference(e.problem.get("model", "")):
             from decentral.networks.modules import build_module, module_digest  # imports PyTorch
 
             module = build_module(e.problem["model"], model_sizes, e.problem["params"], e.seed)
             yield "the initial model", module_digest(module)
+
+    def stored_buffers(self, problem: TorchModule) -> list[Any]:
+        if problem.training_mode is None:
+            return []
+        return problem.training_mode._buffers(problem.module)
 
     def columns(self, e: Configuration, problem: TorchModule, dataset: data.Dataset | None) -> tuple[str, ...]:
         """Test metrics join the default ones if a data function turns out to give a test set."""
@@ -59,10 +75,6 @@ class ArrayKind(ModuleKind):
         super()._check_test_metric(metric, e, problem, dataset)
         if "error" in metric and not problem.readout:
             raise ConfigError(f'remove "{metric}" from record.metrics and target: {UNREADABLE}')
-
-    def module_at(self, problem: TorchModule, model: Array) -> AbstractContextManager[Any]:
-        final = {"x": model[None, : problem.d], "statistics": model[None, problem.d :]}
-        return nullcontext(problem.mean_module(final))
 
     def predicted_numbers(self, outputs: Array) -> Array:
         if outputs.shape[1] > 1:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sysconfig
 import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from typing import Any
 
 from decentral.errors import DecentralError, ProblemError
+from decentral.networks.task_groups import checked_groups
 from decentral.networks.tensors import import_torch
 
 
@@ -21,12 +22,18 @@ class Task:
     Attributes:
         model: A `torch.nn.Module`. Its parameters with `requires_grad` are trained.
         train: A map-style Dataset, which `data.split` divides, or a function from an agent's number to its Dataset.
-        test: A map-style Dataset for the test metrics.
+        test: A map-style Dataset for the test metrics, or a function from an agent's number to its part of it.
         loss: A function of (model, batch) that returns a scalar. By default it is `model(**batch).loss`.
         metrics: A function of (model, batch) that returns means over the batch, by name. "dice" becomes the column
             `test_dice`. An entry "loss" replaces the call of `loss` on test batches.
         collate_fn: A function that makes a batch from a list of samples, as in `DataLoader`.
         labels: One label for each training sample, for all splits but "iid". The split "group" reads them as groups.
+        weight: A function of a batch that returns the number of items that `loss` and `metrics` average over. By
+            default it counts the samples, or with the default loss the labels that are not -100.
+        predict: A function of (model, batch) that returns a tensor, or a tuple of them, with one row per sample.
+        scores: Functions by name, which get the results of `predict` for the whole test set and return a number.
+        maximize: The names of the metrics and scores for which higher is better.
+        param_groups: Dictionaries with "params", and "weight_decay" or "lr_scale" for these parameters.
 
     Raises:
         ProblemError: If an argument cannot be used.
@@ -40,6 +47,11 @@ class Task:
     metrics: Callable[[Any, Any], Mapping[str, Any]] | None = None
     collate_fn: Callable[[list[Any]], Any] | None = None
     labels: Any = None
+    weight: Callable[[Any], Any] | None = None
+    predict: Callable[[Any, Any], Any] | None = None
+    scores: Mapping[str, Callable[..., Any]] | None = None
+    maximize: Sequence[str] = ()
+    param_groups: Iterable[Mapping[str, Any]] = ()
 
     def __post_init__(self) -> None:
         nn = import_torch().nn
@@ -49,9 +61,9 @@ class Task:
             raise ProblemError(f"Task: model is a {type(self.model).__name__}: give the plain module, model.module")
         if not self.has_sites:
             check_dataset(self.train, "train")
-        if self.test is not None:
+        if self.test is not None and not self.has_site_tests:
             check_dataset(self.test, "test")
-        for name in ("loss", "metrics", "collate_fn"):
+        for name in ("loss", "metrics", "collate_fn", "weight", "predict"):
             function = getattr(self, name)
             if function is not None and not callable(function):
                 raise ProblemError(f"Task: {name} is of type {type(function).__name__}: give a function")
@@ -62,11 +74,36 @@ class Task:
             )
         if self.metrics is not None and self.test is None:
             raise ProblemError("Task: metrics are computed on the test set: give test too")
+        self._check_scores()
+        names = self.maximize
+        if not isinstance(names, list | tuple | set) or not all(isinstance(name, str) for name in names):
+            raise ProblemError(f'Task: maximize = {names!r}: give a list of names, such as ["accuracy"]')
+        # Generators, such as model.parameters(), can be read only once.
+        object.__setattr__(self, "param_groups", checked_groups(self.param_groups, self.model))
+
+    def _check_scores(self) -> None:
+        if self.scores is None and self.predict is None:
+            return
+        if not self.scores or self.predict is None or self.test is None:
+            raise ProblemError("Task: scores get the results of predict on the test set: give scores, predict and test")
+        if not isinstance(self.scores, Mapping) or not all(map(callable, self.scores.values())):
+            raise ProblemError(
+                'Task: scores must be functions by name, such as {"f1": lambda predictions, targets: ...}'
+            )
+        if self.has_site_tests:
+            raise ProblemError("Task: scores need the whole test set in one place: give one Dataset, or use metrics")
+        for name in self.scores:
+            check_name(name, "scores has")
 
     @property
     def has_sites(self) -> bool:
         """Whether `train` is a function that returns each agent's own Dataset."""
-        return callable(self.train) and not hasattr(type(self.train), "__getitem__")
+        return _is_function(self.train)
+
+    @property
+    def has_site_tests(self) -> bool:
+        """Whether `test` is such a function."""
+        return _is_function(self.test)
 
     def loss_of(self, batch: Any) -> Any:
         """Return the model's loss on a batch, as a scalar tensor."""
@@ -85,6 +122,16 @@ class Task:
         if loss.numel() != 1:
             raise ProblemError(f"the loss has shape {tuple(loss.shape)}: return a scalar, such as its mean")
         return loss
+
+
+def _is_function(dataset: Any) -> bool:
+    return callable(dataset) and not hasattr(type(dataset), "__getitem__")
+
+
+def check_name(name: object, where: str) -> None:
+    """Raise ProblemError unless the name of a metric or a score can be part of a column's name."""
+    if not isinstance(name, str) or not name.isidentifier() or name.split("_")[-1] in ("agents", "worst"):
+        raise ProblemError(f"{where} the name {name!r}: use letters, digits and _, and do not end with agents or worst")
 
 
 def check_dataset(dataset: Any, name: str) -> None:

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import islice
 from types import CodeType, FunctionType
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 
@@ -19,6 +19,7 @@ from decentral.networks.task import Task, users_code
 from decentral.networks.tensors import import_torch
 from decentral.registry.seeding import seeded
 
+T = TypeVar("T")
 PROBES = 4
 """The number of samples of a Dataset that are read for its digest."""
 MAX_ENTRIES = 1 << 25
@@ -36,15 +37,39 @@ def of_fixed_parts(module: Any) -> str:
     return _digest({name: p.shape if p.requires_grad else p for name, p in module.named_parameters()})
 
 
-def of_data(task: Task, probes: int = PROBES) -> str:
-    """The digest of the data that all agents can read."""
-    parts: list[Any] = [None if task.labels is None else np.asarray(task.labels)]
-    for dataset in (None if task.has_sites else task.train, task.test):
-        if dataset is not None:
+def of_data(task: Task, probes: int = PROBES, has_workers: bool = False) -> str:
+    """The digest of the data that all agents can read. With `has_workers`, this process reads no sample."""
+    datasets = []
+    if not task.has_sites:
+        datasets.append(task.train)
+    if task.test is not None and not task.has_site_tests:
+        datasets.append(task.test)
+    labels = None if task.labels is None else np.asarray(task.labels)
+    return of_datasets(datasets, probes, has_workers, labels)
+
+
+def of_datasets(datasets: list[Any], probes: int = PROBES, has_workers: bool = False, labels: Any = None) -> str:
+    def digest() -> str:
+        parts = [labels]
+        for dataset in datasets:
             with seeded(0), users_code("reading a sample"):
                 samples = [dataset[len(dataset) * i // probes] for i in range(probes)]
             parts += [len(dataset), dataset, samples]
-    return _digest(parts)
+        return _digest(parts)
+
+    if probes and has_workers:
+        return apart_from_workers(datasets, digest)
+    return digest()
+
+
+def apart_from_workers(datasets: list[Any], read: Callable[[], T]) -> T:
+    """Call a function that reads samples, and leave the Datasets of this process as they are unless they are in memory."""
+    from decentral.networks.task_reader import in_worker  # imports PyTorch
+
+    in_memory = (list, np.ndarray, import_torch().Tensor, import_torch().utils.data.TensorDataset)
+    if all(type(dataset) in in_memory for dataset in datasets):
+        return read()
+    return in_worker(read)
 
 
 def of_object(task: Task) -> str:
@@ -52,7 +77,23 @@ def of_object(task: Task) -> str:
     layers = [(type(layer).__name__, _floats(vars(layer))) for layer in task.model.modules()]
     trained = [parameter.requires_grad for parameter in task.model.parameters()]
     functions = [task.loss, task.metrics, task.collate_fn, type(task.model).forward, task.has_sites and task.train]
-    return _digest([of_model(task), of_data(task), layers, trained, [_code(function) for function in functions]])
+    parts: list[Any] = [
+        of_model(task),
+        of_data(task, has_workers=True),
+        layers,
+        trained,
+        [_code(one) for one in functions],
+    ]
+    # What a task does not use adds nothing, so that the names of stored runs stay.
+    for function in (task.weight, task.predict, task.has_site_tests and task.test):
+        if function:
+            parts.append(_code(function))
+    parts += [[name, _code(score)] for name, score in (task.scores or {}).items()]
+    parts += sorted(task.maximize)
+    names = {id(parameter): name for name, parameter in task.model.named_parameters()}
+    for group in task.param_groups:
+        parts.append({**group, "params": sorted(names[id(parameter)] for parameter in group["params"])})
+    return _digest(parts)
 
 
 def _floats(variables: Mapping[str, Any]) -> dict[str, float]:

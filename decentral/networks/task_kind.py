@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from decentral.data import Dataset
-from decentral.errors import ConfigError, unknown
+from decentral.errors import ConfigError, ProblemError, unknown
 from decentral.metrics.names import TEST_GROUPS
 from decentral.networks import task_digest
 from decentral.networks.array_kind import ModuleKind
@@ -17,12 +16,12 @@ from decentral.networks.task import Task
 from decentral.networks.task_evaluator import TaskEvaluator
 from decentral.networks.task_loading import is_object, load_task
 from decentral.networks.task_problem import TaskProblem
-from decentral.networks.task_shares import labels_of
+from decentral.networks.task_shares import Share, labels_of, site_share, test_source
+from decentral.networks.task_trial import try_task
 from decentral.networks.tensors import import_torch
-from decentral.problems.kind import Configuration, Evaluator
+from decentral.problems.kind import SITE, Configuration, Evaluator
 from decentral.problems.network import sparse_interval
 from decentral.registry import named
-from decentral.state import Array
 
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
@@ -98,10 +97,17 @@ class TaskKind(ModuleKind):
         def try_on_device() -> None:
             if device is not None:
                 problem.to_device(device)
-            problem.try_first_batch()
+            try_task(problem)
 
         ranks.together(try_on_device)
+        names = ranks.all_gather(problem.metric_names)
+        if len({frozenset(own) for own in names}) > 1:
+            raise ProblemError("metrics returned other names on different ranks: return the same names for each batch")
+        problem.metric_names = tuple(names[0])
         problem.data_facts = _data_facts(e, problem.task, ranks.gather(lambda: _holdings(problem)))
+        if problem.task.has_sites or problem.task.has_site_tests:
+            sites = ranks.gather(lambda: {share.agent: _site_entry(problem, share) for share in problem.shares})
+            problem.site_digests = {str(site["agent"]): site["digest"] for site in sites}
         super().prepare(problem, e, ranks, device)
 
     def initializes_by_seed(self, e: Configuration) -> bool:
@@ -109,20 +115,34 @@ class TaskKind(ModuleKind):
             raise ConfigError('a random x0 builds the task with other seeds: give problem.task as "file.py:function"')
         return True
 
-    # --- run.json ---
+    # --- the run folder ---
 
     def data_entry(self, problem: TaskProblem) -> dict[str, Any]:
         return problem.data_facts
 
     def digests(
-        self, e: Configuration, model_sizes: list[int] | None, problem: Any = None
+        self, e: Configuration, model_sizes: list[int] | None, problem: Any = None, sites: Iterable[int] = ()
     ) -> Iterator[tuple[str, str]]:
         if problem is None:
             task = load_task(e.problem, e.seed)
         else:
             task = problem.task
-        yield "the data", task_digest.of_data(task)
+        has_workers = e.problem["workers"] > 0
+        yield "the data", task_digest.of_data(task, has_workers=has_workers)
         yield "the initial model", task_digest.of_model(task)
+        if problem is not None:
+            for agent, digest in problem.site_digests.items():
+                yield SITE.format(agent), digest
+        for agent in sites:
+            datasets = []
+            if task.has_sites:
+                datasets.append(site_share(task.train, "train", agent).dataset)
+            if task.has_site_tests:
+                datasets.append(site_share(task.test, "test", agent).dataset)
+            yield SITE.format(agent), task_digest.of_datasets(datasets, has_workers=has_workers)
+
+    def stored_buffers(self, problem: TaskProblem) -> list[Any]:
+        return [problem.module.get_buffer(name) for name in problem.training_mode.places]
 
     def unverifiable(self, e: Configuration) -> str:
         if is_object(e.problem["task"]):
@@ -148,18 +168,27 @@ class TaskKind(ModuleKind):
             columns += groups.get(metric, [metric])
         return tuple(dict.fromkeys(columns))
 
-    def evaluator(self, problem: TaskProblem, hood: Neighborhood) -> Evaluator | None:
+    def evaluator(self, problem: TaskProblem, hood: Neighborhood, ranks: Ranks) -> Evaluator | None:
         if not problem.test_names:
             return None
-        return TaskEvaluator(problem, hood)
+        return TaskEvaluator(problem, hood, ranks)
+
+    def maximized(self, problem: TaskProblem) -> tuple[str, ...]:
+        return tuple(f"test_{name}{end}" for name in sorted(problem.task.maximize) for end in ("", "_agents", "_worst"))
 
     # --- after the run ---
 
-    def module_at(self, problem: TaskProblem, model: Array) -> AbstractContextManager[Any]:
-        return problem.holding(model)
-
     def check_prediction(self, folder: object) -> None:
         raise ConfigError(f"{folder} is a run of a task: load the weights of decentral.export, and call your module")
+
+
+def _site_entry(problem: TaskProblem, share: Share) -> dict[str, Any]:
+    datasets = []
+    if problem.task.has_sites:
+        datasets.append(share.dataset)
+    if problem.task.has_site_tests:
+        datasets.append(problem.test_sets[test_source(share.agent)])
+    return {"agent": share.agent, "digest": task_digest.of_datasets(datasets, has_workers=problem.keys.workers > 0)}
 
 
 def _holdings(problem: TaskProblem) -> dict[int, dict[str, Any]]:
@@ -172,6 +201,8 @@ def _holdings(problem: TaskProblem) -> dict[int, dict[str, Any]]:
             codes, counts = np.unique(labeled.y[share.indices(np.arange(share.size))], return_counts=True)
             classes = {str(labeled.classes[code]): int(count) for code, count in zip(codes, counts, strict=True)}
         entries[share.agent] = {"agent": share.agent, "samples": share.size, "classes": classes}
+        if problem.task.has_site_tests:
+            entries[share.agent]["test"] = len(problem.test_sets[test_source(share.agent)])
     return entries
 
 
@@ -181,10 +212,13 @@ def _data_facts(e: Configuration, task: Task, agents: list[dict[str, Any]]) -> d
     split = table.pop("name", "iid")
     if table:
         split += f"({', '.join(f'{key}={value}' for key, value in table.items())})"
+    test_samples = sum(agent.get("test", 0) for agent in agents)
+    if task.test is not None and not task.has_site_tests:
+        test_samples = len(task.test)
     return {
         "name": "task",
         "rows": sum(agent["samples"] for agent in agents),
-        "test": 0 if task.test is None else len(task.test),
+        "test": test_samples,
         "split": "as the task says" if task.has_sites else split,
         "agents": agents,
     }

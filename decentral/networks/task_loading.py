@@ -19,7 +19,7 @@ _objects: dict[str, Task] = {}
 
 def register(task: Task) -> str:
     """Return the name under which a configuration of this process refers to a Task object."""
-    _initialize_lazy_layers(task, 0)
+    _initialize_lazy_layers(task, 0, has_workers=True)
     name = OBJECT + task_digest.of_object(task)
     _objects[name] = task
     return name
@@ -48,17 +48,24 @@ def load_task(table: Mapping[str, Any], seed: int) -> Task:
         task = make(**table["params"])
     if not isinstance(task, Task):
         raise ConfigError(f"{what} returned a {type(task).__name__}: return a decentral.torch.Task")
-    _initialize_lazy_layers(task, seed)
+    _initialize_lazy_layers(task, seed, has_workers=table["workers"] > 0)
     return task
 
 
-def _initialize_lazy_layers(task: Task, seed: int) -> None:
+def _initialize_lazy_layers(task: Task, seed: int, has_workers: bool) -> None:
     torch = import_torch()
     if not any(map(torch.nn.parameter.is_lazy, [*task.model.parameters(), *task.model.buffers()])):
         return
     if task.has_sites:
         raise ConfigError("the module has lazy layers: call it once on a batch before you make the Task")
     collate = task.collate_fn or torch.utils.data.default_collate
+
+    def read() -> Any:
+        return collate([task.train[0], task.train[0]])
+
     task.model.eval()
     with seeded(seed), torch.no_grad(), users_code("initializing the lazy layers"):
-        task.loss_of(collate([task.train[0], task.train[0]]))
+        if has_workers:
+            task.loss_of(task_digest.apart_from_workers([task.train], read))
+        else:
+            task.loss_of(read())

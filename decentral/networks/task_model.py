@@ -2,22 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Any
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from copy import copy
+from functools import partial
+from typing import Any, NamedTuple
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 
 from decentral import logs
 from decentral.errors import ProblemError
-from decentral.networks.task import Task, users_code
+from decentral.networks.task import Task, check_name, users_code
 from decentral.networks.task_buffers import Buffers
 from decentral.networks.task_reader import copied_to
+from decentral.networks.task_state import StateGuard
 from decentral.registry.seeding import seeded
-from decentral.state import ALIGNMENT
+from decentral.state import ALIGNMENT, Array
 
 log = logs.Logger(__name__)
+IGNORE_INDEX = -100
+
+
+class Term(NamedTuple):
+    """A batch whose loss counts with a factor, and the seed of the random layers."""
+
+    batch: Any
+    seed: int
+    factor: float
 
 
 class TaskModel:
@@ -26,6 +40,8 @@ class TaskModel:
     Attributes:
         parameters: The trainable parameters, in the order in which a row holds them. Tied ones appear once.
         start: Their initial values, as a row on the CPU.
+        has_gradient: Which of them the last gradient has reached.
+        shifts_labels: Whether the default loss leaves out the first label of each sequence, as in a causal language model.
     """
 
     def __init__(self, task: Task, dtype: str):
@@ -38,7 +54,9 @@ class TaskModel:
         for parameter, part in self._parts(self.start):
             part.copy_(parameter.detach())
         self.buffers = Buffers(self.module, self.start.dtype)
-        self._has_warned = False
+        self.guard = StateGuard(self.module, self.parameters, self.buffers.places)
+        self.has_gradient = np.ones(len(self.parameters), bool)
+        self.shifts_labels = False
 
     @property
     def device(self) -> torch.device:
@@ -74,22 +92,72 @@ class TaskModel:
                 parameter.grad = None
             self.buffers.load(torch.from_numpy(self.buffers.start))
 
-    def add_gradient(self, batch: Any, seed: int, out: Tensor, weight: float = 1.0) -> float:
-        """Add `weight` times the gradient on a batch to the row `out`, and return the loss."""
+    def weight(self, batch: Any, samples: int) -> float:
+        """Return the number of items that the loss averages over in a batch of this many samples."""
+        if self.task.weight is not None:
+            with users_code("weight"):
+                given = self.task.weight(copied_to(batch, torch.device("cpu")))
+            weight = as_number(given, "Task: weight did not return one number: return the count of items in the batch")
+            if not 0 <= weight < math.inf:
+                raise ProblemError(f"Task: weight returned {weight:g}: return a finite count, at least 0")
+            return weight
+        labels = self._default_labels(batch)
+        if labels is None:
+            return samples
+        if self.shifts_labels:
+            labels = labels[..., 1:]
+        return int((labels != IGNORE_INDEX).sum())
+
+    def _default_labels(self, batch: Any) -> Tensor | None:
+        """Return the integer labels that the default loss gets, if the task has these."""
+        if self.task.loss is not None or not isinstance(batch, Mapping):
+            return None
+        labels = batch.get("labels")
+        if isinstance(labels, Tensor) and labels.dtype in (torch.int32, torch.int64):
+            return labels
+        return None
+
+    @torch.no_grad()
+    def find_shift(self, batch: Any) -> None:
+        """Set `shifts_labels`: such a model has no loss if only the first labels are given."""
+        labels = self._default_labels(batch)
+        if self.task.weight is not None or labels is None or labels.ndim != 2:
+            return
+        probe = copy(batch)
+        probe["labels"] = torch.full_like(labels, IGNORE_INDEX)
+        probe["labels"][:, 0] = 0
+        try:
+            self.shifts_labels = not self.loss(probe, 0) > 0
+        except ProblemError:  # The model does not know the ignore index.
+            self.shifts_labels = False
+
+    def add_gradient(self, terms: Sequence[Term], out: Tensor) -> float:
+        """Add the gradient of the terms' total loss to the row `out`, and return that loss."""
         parts = list(self._parts(out))
         for parameter, part in parts:
             is_alike = part.dtype == parameter.dtype and part.device == parameter.device
             parameter.grad = part if is_alike else None  # Autograd then adds to `out`, also sparse gradients.
-        loss = self._backward(batch, seed, weight)
+        self.has_gradient = np.zeros(len(parts), bool)
+        with ExitStack() as hooks:
+            for index, (parameter, _) in enumerate(parts):
+                if parameter.requires_grad:
+                    hooks.enter_context(
+                        parameter.register_post_accumulate_grad_hook(partial(self._note_gradient, index))
+                    )
+            loss = sum(self._backward(term) for term in terms)
         for parameter, part in parts:
             if parameter.grad is not None and parameter.grad is not part:
                 part += parameter.grad.to(part.device, part.dtype)
         return loss
 
-    def gradients(self, batch: Any, seed: int) -> list[Tensor]:
-        """Return the gradient on a batch as a dense vector for each parameter, in the type of a row."""
+    def _note_gradient(self, index: int, parameter: Tensor) -> None:
+        self.has_gradient[index] = True
+
+    def gradients(self, terms: Sequence[Term]) -> list[Tensor]:
+        """Return the gradient of the terms' total loss as a dense vector for each parameter, in the type of a row."""
         self.module.zero_grad()
-        self._backward(batch, seed, 1.0)
+        for term in terms:
+            self._backward(term)
         vectors = []
         for parameter in self.parameters.values():
             gradient = parameter.grad
@@ -101,15 +169,16 @@ class TaskModel:
             parameter.grad = None
         return vectors
 
-    def _backward(self, batch: Any, seed: int, weight: float) -> float:
-        versions = self._versions()
-        with seeded(seed, self.device), torch.enable_grad(), self._differentiable(), users_code("the loss"):
-            loss = self.task.loss_of(copied_to(batch, self.device))
-            if not loss.requires_grad:
-                raise ProblemError("the loss does not depend on the parameters: remove detach(), item() or no_grad()")
-            (weight * loss).backward()
-        self._check_unchanged(versions)
-        return float(loss.detach())
+    def _backward(self, term: Term) -> float:
+        with self.guard.step(), seeded(term.seed, self.device), torch.enable_grad(), self._differentiable():
+            with users_code("the loss"):
+                loss = self.task.loss_of(copied_to(term.batch, self.device))
+                if not loss.requires_grad:
+                    raise ProblemError(
+                        "the loss does not depend on the parameters: remove detach(), item() or no_grad()"
+                    )
+                (term.factor * loss).backward()
+            return term.factor * float(loss.detach())
 
     def _differentiable(self) -> AbstractContextManager[Any]:
         """cuDNN has no backward pass for recurrent layers in evaluation mode."""
@@ -132,26 +201,26 @@ class TaskModel:
         loss = values["loss"] if "loss" in values else self.loss(batch, seed)
         return {"loss": loss} | values
 
-    def _versions(self) -> dict[str, tuple[int, int]]:
-        """Identify the content of the tensors that a step must not change."""
-        tensors = [*self.module.named_parameters(), *self.module.named_buffers()]
-        return {name: (id(tensor), tensor._version) for name, tensor in tensors if name not in self.buffers.places}
-
-    def _check_unchanged(self, before: dict[str, tuple[int, int]]) -> None:
-        for name, version in self._versions().items():
-            if version == before.get(name):
-                continue
-            if name in self.parameters:
+    @torch.no_grad()
+    def predict(self, batch: Any, seed: int, samples: int) -> list[Array]:
+        """Return the results of the task's `predict` on a batch of this many samples."""
+        assert self.task.predict is not None
+        with seeded(seed, self.device), users_code("predict"):
+            results = self.task.predict(self.module, copied_to(batch, self.device))
+        if not isinstance(results, tuple | list):
+            results = [results]
+        arrays = []
+        for result in results:
+            if not isinstance(result, Tensor):
+                raise ProblemError(f"predict returned a {type(result).__name__}: return a tensor, or a tuple of them")
+            if result.shape[:1] != (samples,):
                 raise ProblemError(
-                    f'the forward pass changes the parameter "{name}", as Embedding(max_norm=...) does, but only the '
-                    "method may: compute with a copy"
+                    f"predict returned the shape {tuple(result.shape)} for {samples} samples: return one row per sample"
                 )
-            if not self._has_warned:
-                self._has_warned = True
-                log.warning(
-                    f'the forward pass changes "{name}", which the agents of a rank share and checkpoints leave out: '
-                    "unless it is a cache, make it a persistent buffer of the model's type"
-                )
+            if result.dtype == torch.bfloat16:  # NumPy lacks it.
+                result = result.float()
+            arrays.append(result.detach().cpu().numpy().copy())  # A view would keep all outputs in memory.
+        return arrays
 
 
 def _check(module: nn.Module) -> None:
@@ -179,12 +248,14 @@ def _numbers(metrics: Any) -> dict[str, float]:
         raise ProblemError(f'metrics returned a {type(metrics).__name__}: return a dict, such as {{"error": 0.25}}')
     numbers = {}
     for name, value in metrics.items():
-        if not isinstance(name, str) or not name.isidentifier() or name.split("_")[-1] in ("agents", "worst"):
-            raise ProblemError(
-                f"metrics returned the name {name!r}: use letters, digits and _, and do not end with agents or worst"
-            )
-        try:
-            numbers[name] = float(value)
-        except (TypeError, ValueError, RuntimeError):
-            raise ProblemError(f'the metric "{name}" is not one number: return its mean over the batch') from None
+        check_name(name, "metrics returned")
+        numbers[name] = as_number(value, f'the metric "{name}" is not one number: return its mean over the batch')
     return numbers
+
+
+def as_number(value: Any, message: str) -> float:
+    """Convert a result of the user's code, or raise ProblemError with this message."""
+    try:
+        return float(value)
+    except (TypeError, ValueError, RuntimeError):
+        raise ProblemError(message) from None

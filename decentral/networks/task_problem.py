@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from dataclasses import dataclass, field
@@ -15,11 +15,12 @@ import numpy as np
 from decentral import kernels
 from decentral.errors import ConfigError, ProblemError
 from decentral.networks.task import Task
+from decentral.networks.task_groups import Groups
 from decentral.networks.task_loading import is_object
-from decentral.networks.task_shares import TEST, Request, Share, shares_of
+from decentral.networks.task_shares import TEST, Request, Share, shares_of, site_share, test_source
 from decentral.networks.tensors import layers_of, parts_of_row, tensor_of, torch_device
 from decentral.problems.base import OwnData
-from decentral.problems.network import Network, Step
+from decentral.problems.network import Network, Segment, Step
 from decentral.random import Key, Purpose, minibatches
 from decentral.registry import named
 from decentral.state import Agents, Array
@@ -27,6 +28,7 @@ from decentral.state import Agents, Array
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
     from decentral.networks.task_buffers import Buffers
+    from decentral.networks.task_model import Term
 
 
 @dataclass(frozen=True)
@@ -40,6 +42,7 @@ class TaskKeys:
         clip_norm: The largest norm of an agent's gradient estimate, or 0 for no clipping.
         eval_batch: The batch size for metrics.
         loss_samples: Metrics of the training loss use this many fixed samples of each agent, or all if it is 0.
+        micro_batch: The most samples in one forward pass, or 0 for a whole batch.
     """
 
     task: str
@@ -48,9 +51,10 @@ class TaskKeys:
     clip_norm: float = 0.0
     eval_batch: int = 32
     loss_samples: int = 256
+    micro_batch: int = 0
 
     def __post_init__(self) -> None:
-        for key, least in {"workers": 0, "clip_norm": 0, "eval_batch": 1, "loss_samples": 0}.items():
+        for key, least in {"workers": 0, "clip_norm": 0, "eval_batch": 1, "loss_samples": 0, "micro_batch": 0}.items():
             if not least <= getattr(self, key) < math.inf:
                 raise ConfigError(f"problem.{key} = {getattr(self, key)}: give a finite number, at least {least}")
 
@@ -61,7 +65,10 @@ class TaskProblem(Network):
 
     Attributes:
         shares: The samples of the local agents.
-        test_names: "loss" and the names of the task's metrics, or nothing if it has no test set.
+        test_sets: The test samples that this rank can read, by their `Request.source`.
+        metric_names: "loss" and the names of the task's metrics, or nothing if it has no test set.
+        eval_batch: The batch size for metrics.
+        site_digests: The digest of each agent's own Datasets, if it has any.
         data_facts: The entry "data" of run.json.
     """
 
@@ -81,15 +88,24 @@ class TaskProblem(Network):
         self._select(self.shares)
         self.model = TaskModel(self.task, self.dtype)
         self.module = self.task.model
-        self.reader = Reader(self.task, {share.agent: share.dataset for share in self.shares}, self.keys.workers)
+        self.test_sets = self._load_test_sets()
+        datasets = {share.agent: share.dataset for share in self.shares}
+        self.reader = Reader(self.task, datasets | self.test_sets, self.keys.workers)
+        self.groups = Groups(self.task.param_groups, self.model.parameters.values())
+        self.eval_batch = min(self.keys.eval_batch, self.keys.micro_batch or self.keys.eval_batch)
         self.start: Array = self.model.start.numpy()
         self.d = len(self.start)
         self.layers = layers_of({name: parameter.shape for name, parameter in self.model.parameters.items()})
         self.training_mode: Buffers = self.model.buffers
-        self.test_names: tuple[str, ...] = ()
+        if self.keys.micro_batch == 1 and self.training_mode.norms:
+            layer = self.training_mode.norms[0]
+            raise ConfigError(f'problem.micro_batch = 1, but layer "{layer}" takes batch statistics: give at least 2')
+        self.metric_names: tuple[str, ...] = ()
+        self.site_digests: dict[str, str] = {}
         self.data_facts: dict[str, Any] = {}
         self._last_batches: dict[int, tuple[Request, Any]] = {}  # SVRG uses each one twice.
         self._steps_per_round = 1
+        self._has_gradient = np.ones((self.n, len(self.model.parameters)), bool)
 
     @classmethod
     def build(cls, own: OwnData, table: TaskKeys) -> TaskProblem:
@@ -99,6 +115,19 @@ class TaskProblem(Network):
         if not is_object(table.task):  # This frees a copy. A module that the user still holds keeps its memory.
             problem.model.point_at(problem.model.start)
         return problem
+
+    def _load_test_sets(self) -> dict[int, Any]:
+        test = self.task.test
+        if test is None:
+            return {}
+        if not self.task.has_site_tests:
+            return {TEST: test}
+        return {test_source(share.agent): site_share(test, "test", share.agent).dataset for share in self.shares}
+
+    @property
+    def test_names(self) -> tuple[str, ...]:
+        """What is measured on the test set."""
+        return (*self.metric_names, *(self.task.scores or ()))
 
     def _select(self, shares: list[Share]) -> None:
         self.shares = shares
@@ -125,6 +154,7 @@ class TaskProblem(Network):
 
     def close(self) -> None:
         self.reader.close()
+        self.model.guard.check_fixed()
 
     def holding(self, point: Array) -> AbstractContextManager[Any]:
         """Return a context in which the module is this model: d parameters, optionally followed by the buffers."""
@@ -136,19 +166,21 @@ class TaskProblem(Network):
 
     def train(self, x: Agents, batches: list[Array], key: Key, statistics: Agents | None) -> Agents:
         gradients = kernels.namespace(x).zeros(x.shape, x.dtype)
+        self._has_gradient = np.zeros((self.n, len(self.model.parameters)), bool)
         for i in self._fetch_step(batches, key):
-            with self._training(i, x, statistics) as (batch, seed):
-                self.model.add_gradient(batch, seed, tensor_of(gradients)[i])
+            with self._training(i, x, statistics) as terms:
+                self.model.add_gradient(terms, tensor_of(gradients)[i])
+            self._has_gradient[i] = self.model.has_gradient
         return gradients
 
     def trains_in_parts(self, batch: int) -> bool:
-        """Clipping needs a whole row, and on a GPU each part would be a launch."""
-        return self.device is None and not self.keys.clip_norm
+        """Clipping and parameter groups need a whole row, and on a GPU each part would be a launch."""
+        return self.device is None and not self.keys.clip_norm and not self.groups.are_given
 
     def train_in_parts(self, x: Agents, key: Key, batch: int, statistics: Agents | None) -> Iterator[tuple[Any, Array]]:
         for i in self._fetch_step(*minibatches(key, self.sizes, batch)):
-            with self._training(i, x, statistics) as (samples, seed):
-                vectors = self.model.gradients(samples, seed)
+            with self._training(i, x, statistics) as terms:
+                vectors = self.model.gradients(terms)
             yield from parts_of_row(i, vectors)
 
     def _fetch_step(self, batches: list[Array], key: Key) -> list[int]:
@@ -158,13 +190,42 @@ class TaskProblem(Network):
         return list(requests)
 
     @contextmanager
-    def _training(self, i: int, x: Agents, statistics: Agents | None) -> Iterator[tuple[Any, int]]:
-        """Make the module that of local agent i, and give its fetched batch with the seed of the random layers."""
+    def _training(self, i: int, x: Agents, statistics: Agents | None) -> Iterator[list[Term]]:
+        """Make the module that of local agent i, and give the micro-batches that it has fetched."""
         buffers = tensor_of(self.training_mode.start) if statistics is None else tensor_of(statistics)[i]
         request, batch = self._last_batches[self.shares[i].agent]
+        batches = [batch]
+        if len(request.micro_batches) > 1:
+            batches = batch
         with self.model.holding(tensor_of(x)[i], buffers, training=True):
-            yield batch, request.seed + 1
+            yield self._terms(batches, request)
             self.training_mode.save(buffers)
+
+    def _terms(self, batches: list[Any], request: Request) -> list[Term]:
+        """Weight the micro-batches so that their losses add up to that of the whole batch. Leave out those of weight 0."""
+        from decentral.networks.task_model import Term
+
+        weights = list(map(self.model.weight, batches, request.micro_batches))
+        terms = []
+        for number, (batch, weight) in enumerate(zip(batches, weights, strict=True)):
+            if weight:
+                terms.append(Term(batch, request.seed + 1 + number, weight / sum(weights)))
+        return terms
+
+    def _micro_batches(self, samples: int) -> tuple[int, ...]:
+        """Return the sizes of the micro-batches of a batch."""
+        most = self.keys.micro_batch or samples
+        sizes = [min(most, samples - first) for first in range(0, samples, most)]
+        if len(sizes) > 1 and sizes[-1] == 1 and self.training_mode.norms:  # BatchNorm refuses a single sample.
+            sizes[-2:] = [most + 1]
+        return tuple(sizes)
+
+    def segments(self, weight_decay: float, merge: Callable[[Array], Array] | None = None) -> list[Segment]:
+        has_gradient = self._has_gradient
+        if merge is not None and (weight_decay or self.groups.are_given):
+            on_any_agent = merge(np.asarray(has_gradient.any(axis=0), np.float64)) > 0
+            has_gradient = np.tile(on_any_agent, (self.n, 1))
+        return self.groups.segments(weight_decay, has_gradient)
 
     def clip(self, gradients: Agents) -> None:
         """Scale each row down to the norm `clip_norm` in place, as `torch.nn.utils.clip_grad_norm_` does."""
@@ -181,7 +242,7 @@ class TaskProblem(Network):
         if self.training_mode.norms:  # BatchNorm refuses a single sample, which a split may leave to an agent.
             batches = [np.repeat(batch, 2) if len(batch) == 1 else batch for batch in batches]
         return {
-            i: Request(share.agent, share.indices(batches[i]).tolist(), seeds[i])
+            i: Request(share.agent, share.indices(batches[i]).tolist(), seeds[i], self._micro_batches(len(batches[i])))
             for i, share in enumerate(self.shares)
             if len(batches[i])
         }
@@ -204,75 +265,60 @@ class TaskProblem(Network):
 
     def _likely_steps(self, batch: int, key: Key) -> Iterator[Step]:
         """Yield the steps after that of `key`, if all rounds are as long as the longest so far."""
-        length = self._steps_per_round
+        length = key.steps_per_round or self._steps_per_round
         for number in count(key.round * length + key.step + 1):
             k, step = divmod(number, length)
-            yield minibatches(Key(key.seed, Purpose.BATCH, k, key.ids, step), self.sizes, batch)
+            yield minibatches(Key(key.seed, Purpose.BATCH, k, key.ids, step, key.steps_per_round), self.sizes, batch)
 
-    # --- evaluation ---
+    # --- the training loss, for metrics ---
 
-    def try_first_batch(self) -> None:
-        """Evaluate one batch, to report errors before the first round and to find the `test_names`."""
-        is_tested = self.task.test is not None
-        request = self._test_request(0) if is_tested else self._loss_requests(0)[0]
-        for _, batch in self.reader.read([request]):
-            with self.holding(self.start):
-                names = tuple(self.model.measure(batch, request.seed + 1))
-        self.test_names = names if is_tested else ()
-
-    def _test_request(self, first: int) -> Request:
-        end = min(first + self.keys.eval_batch, len(self.task.test))
-        return Request(TEST, list(range(first, end)), 2 * first)
-
-    def test_sums(self, points: Array, part: slice) -> Array:
-        """For each model, sum the `test_names` over the samples of a `part` of the test batches, and count these."""
-        sums: list[Array] = []
-        for i, point in enumerate(points):
-            is_repeated = i > 0 and np.array_equal(point, points[i - 1])  # as after a common start
-            sums.append(sums[-1] if is_repeated else self._test_sums(point, part))
-        return np.array(sums)
-
-    def _test_sums(self, point: Array, part: slice) -> Array:
-        requests = map(self._test_request, range(0, len(self.task.test), self.keys.eval_batch)[part])
-        sums = np.zeros(len(self.test_names) + 1)
-        with self.holding(point):
-            for request, batch in self.reader.read(requests):
-                values = self.model.measure(batch, request.seed + 1)
-                if values.keys() != set(self.test_names):
-                    raise ProblemError(
-                        f"metrics returned {list(values)} after {list(self.test_names)}: return the same names for each batch"
-                    )
-                sums += len(request.indices) * np.array([*(values[name] for name in self.test_names), 1.0])
-        return sums
-
-    def _loss_requests(self, i: int) -> list[Request]:
+    def loss_requests(self, i: int) -> list[Request]:
+        """Return the batches of the `loss_samples` of local agent i."""
         share = self.shares[i]
         samples = min(self.keys.loss_samples or share.size, share.size)
         positions = np.random.default_rng([self.seed, share.agent]).choice(share.size, samples, replace=False)
         indices = share.indices(positions).tolist()
-        batch = self.keys.eval_batch
+        batch = self.eval_batch
         return [Request(share.agent, indices[at : at + batch], 2 * at) for at in range(0, samples, batch)]
 
-    def _loss(self, i: int, point: Array, gradient: Array | None = None) -> float:
-        """Return the loss of a model on the `loss_samples` of local agent i, and add its gradient to `gradient`."""
-        requests = self._loss_requests(i)
-        samples = sum(len(request.indices) for request in requests)
+    def _loss(self, i: int, point: Array, gradient: Array | None = None) -> tuple[float, float]:
+        """Return the loss of a model on the `loss_samples` of local agent i, and their total weight.
+
+        The weighted sum of the batches' gradients is added to `gradient`. A batch whose loss is 0/0 is left out.
+        """
+        from decentral.networks.task_model import Term
+
         total = 0.0
+        total_weight = 0.0
         with self.holding(point):
-            for request, batch in self.reader.read(requests):
-                weight = len(request.indices) / samples
+            for request, batch in self.reader.read(self.loss_requests(i)):
+                weight = self.model.weight(batch, len(request.indices))
+                if not weight:
+                    continue
                 if gradient is None:
-                    total += weight * self.model.loss(batch, request.seed + 1)
+                    loss = weight * self.model.loss(batch, request.seed + 1)
                 else:
-                    total += weight * self.model.add_gradient(batch, request.seed + 1, tensor_of(gradient), weight)
-        return total
+                    loss = self.model.add_gradient([Term(batch, request.seed + 1, weight)], tensor_of(gradient))
+                if not math.isnan(loss):
+                    total += loss
+                    total_weight += weight
+        if not total_weight:
+            return math.nan, math.nan
+        return total / total_weight, total_weight
 
     def loss_sums(self, points: Array) -> Array:
-        return np.array([sum(self._loss(i, point) for i in range(self.n)) for point in points])
+        return np.array([sum(self._loss(i, point)[0] for i in range(self.n)) for point in points])
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
         losses = np.zeros(len(points))
         gradients = np.zeros((len(points), self.d), self.dtype)
         for k, i in np.ndindex(len(points), self.n):
-            losses[k] += self._loss(i, points[k], gradients[k])
+            own = gradients[k]
+            if i > 0:
+                own = np.zeros_like(own)
+            loss, weight = self._loss(i, points[k], own)
+            losses[k] += loss
+            own /= weight
+            if i > 0:
+                gradients[k] += own
         return losses, gradients

@@ -11,10 +11,10 @@ import dataclasses
 import multiprocessing.util
 import os
 import signal
-from collections.abc import Iterable, Iterator, MutableMapping
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from copy import copy
-from itertools import tee
-from typing import Any
+from itertools import accumulate, pairwise, tee
+from typing import Any, TypeVar
 from weakref import WeakSet
 
 import torch
@@ -22,8 +22,10 @@ from torch.utils.data import DataLoader, default_collate
 
 from decentral.errors import DecentralError
 from decentral.networks.task import Task, users_code
-from decentral.networks.task_shares import TEST, Request
+from decentral.networks.task_shares import Request
 from decentral.registry.seeding import seeded
+
+T = TypeVar("T")
 
 
 @dataclasses.dataclass
@@ -34,11 +36,14 @@ class Batches:
     collate_fn: Any
 
     def __getitem__(self, request: Request) -> Any:
-        part = "test" if request.source == TEST else "training"
+        part = "test" if request.source < 0 else "training"
         try:
             with seeded(request.seed):
                 samples = self._samples(self.datasets[request.source], request.indices, part)
                 with users_code(f"collate_fn on {part} samples"):
+                    if len(request.micro_batches) > 1:
+                        edges = pairwise(accumulate(request.micro_batches, initial=0))
+                        return [self.collate_fn(samples[first:end]) for first, end in edges]
                     return self.collate_fn(samples)
         except DecentralError as error:  # DataLoader would add a traceback to its message.
             return error
@@ -72,8 +77,8 @@ class Reader:
     """
 
     def __init__(self, task: Task, datasets: dict[int, Any], workers: int):
-        """`datasets` has the training set of each agent."""
-        self._source = Batches({**datasets, TEST: task.test}, task.collate_fn or default_collate)
+        """`datasets` has the Dataset of each `Request.source`."""
+        self._source = Batches(datasets, task.collate_fn or default_collate)
         self._workers = workers
         self._plan = Plan()
         self._loader: Any = None
@@ -140,6 +145,25 @@ def _close_readers() -> None:
     """At its exit, a process would wait forever for workers that ignore SIGTERM."""
     for reader in _readers:
         reader.close()
+
+
+def in_worker(function: Callable[[], T]) -> T:
+    """Return the result of a function that reads samples, from a forked process if that works.
+
+    A Dataset may open its file at the first read. Workers that are forked after that would share the file's position.
+    """
+    loader = DataLoader(
+        [None],
+        collate_fn=lambda _: (function(),),
+        num_workers=1,
+        multiprocessing_context="fork",
+        generator=torch.Generator(),
+    )
+    try:
+        [(result,)] = loader
+    except Exception:  # The Dataset may not survive a fork. Any other error is raised again.
+        return function()
+    return result  # type: ignore[no-any-return]
 
 
 def _ignore_signals(worker: int) -> None:

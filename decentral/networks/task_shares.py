@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -15,16 +16,29 @@ from decentral.random import Key, Purpose
 from decentral.state import Array
 
 TEST = -1
-"""The source of a request for test samples."""
+"""The source of a request for test samples that all ranks have."""
+
+
+def test_source(agent: int) -> int:
+    """Return the source of a request for an agent's own test samples."""
+    return TEST - 1 - agent
 
 
 @dataclass(frozen=True)
 class Request:
-    """A batch to read: the agent or `TEST`, indices into its Dataset, and the seed of the augmentation."""
+    """A batch to read.
+
+    Attributes:
+        source: The agent whose training samples it has. It is negative for test samples.
+        indices: Indices into that Dataset.
+        seed: The seed of the augmentation.
+        micro_batches: The sizes of a step's micro-batches. If there are several, the result is a list of batches.
+    """
 
     source: int
     indices: list[int]
     seed: int
+    micro_batches: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, eq=False)
@@ -63,7 +77,7 @@ def shares_of(task: Task, own: list[int], agents: int, seed: int, split: dict[st
     if task.has_sites:
         if split or task.labels is not None:
             raise DataError("the task gives each agent its own Dataset: leave out data.split and Task(labels=...)")
-        return [_site(task, agent) for agent in own]
+        return [site_share(task.train, "train", agent) for agent in own]
     total = len(task.train)
     if total < agents:
         raise DataError(f"the task has {total} training samples for {agents} agents: give at most one agent per sample")
@@ -80,10 +94,11 @@ def shares_of(task: Task, own: list[int], agents: int, seed: int, split: dict[st
     return [Share(agent, task.train, len(rows[agent]), rows[agent]) for agent in own]
 
 
-def _site(task: Task, agent: int) -> Share:
-    with users_code(f"train({agent})"):
-        dataset = task.train(agent)
-        check_dataset(dataset, f"train({agent})")
+def site_share(function: Callable[[int], Any], name: str, agent: int) -> Share:
+    """Call the task's `train` or `test`, which has this name, for the Dataset of an agent."""
+    with users_code(f"{name}({agent})"):
+        dataset = function(agent)
+        check_dataset(dataset, f"{name}({agent})")
         return Share(agent, dataset, len(dataset))
 
 

@@ -6,7 +6,7 @@ run.json and tuning journals keep their digests under "inputs".
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from typing import Any
 
@@ -18,11 +18,16 @@ from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, build_graph
 from decentral.loop import Setup
 from decentral.problems import Problem
+from decentral.problems.kind import SITE
 from decentral.registry.sources import code_digest, is_reference
 
 
 def fingerprint(
-    e: Experiment, model_sizes: list[int] | None, data: Data | None = None, problem: Problem | None = None
+    e: Experiment,
+    model_sizes: list[int] | None,
+    data: Data | None = None,
+    problem: Problem | None = None,
+    sites: Iterable[int] = (),
 ) -> Iterator[tuple[str, str]]:
     """Yield a description and the digest of each input, the cheapest first. It is not collective.
 
@@ -30,6 +35,7 @@ def fingerprint(
         model_sizes: The features and outputs with which a user's `problem.model` is called, if there is one.
         data: The data of the run, if they are loaded already.
         problem: Its losses, likewise.
+        sites: Without these, the agents whose own data are read.
     """
     named = references(e)
     for key, name in named.items():
@@ -43,7 +49,7 @@ def fingerprint(
     if "data.name" in named:
         data = data or Data.load(e, build_graph(e).n_agents + len(e.gone))
         yield "the data", _data_digest(data.dataset)
-    yield from e.kind.digests(e, model_sizes, problem)
+    yield from e.kind.digests(e, model_sizes, problem, sites)
 
 
 def references(e: Experiment) -> dict[str, str]:
@@ -69,11 +75,24 @@ def described(e: Experiment, setup: Setup) -> dict[str, Any]:
     return {"inputs": {"digests": digests, "model_sizes": sizes}} if digests else {}
 
 
-def changed(e: Experiment, record: dict[str, Any]) -> str:
-    """Describe the first input that differs from the record's, or return "". Records before 0.5.0 have only the graph."""
+def sites_of(record: dict[str, Any]) -> list[int]:
+    """Return the agents of whose own data a record has digests."""
+    digests = record.get("inputs", {}).get("digests", {})
+    prefix = SITE.format("")
+    return [int(what.removeprefix(prefix)) for what in digests if what.startswith(prefix)]
+
+
+def changed(e: Experiment, record: dict[str, Any], alone: bool = True) -> str:
+    """Describe the first input that differs from the record's, or return "". Records before 0.5.0 have only the graph.
+
+    Only a process that runs `alone` may read the data of all agents.
+    """
     if stored := record.get("inputs"):
+        sites = []
+        if alone:
+            sites = sites_of(record)
         with logs.listening(mute=True):
-            for what, digest in fingerprint(e, stored["model_sizes"]):
+            for what, digest in fingerprint(e, stored["model_sizes"], sites=sites):
                 if stored["digests"].get(what, digest) != digest:
                     return what
     elif "graph.topology" in references(e) and record.get("graph") and not record.get("lost"):

@@ -18,7 +18,7 @@ from decentral.autotune.restarts import Searches
 from decentral.data import sparse
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
-from decentral.experiment import Experiment, memory, starts
+from decentral.experiment import Experiment, epochs, memory, starts
 from decentral.experiment.assembly import Data, build_graph
 from decentral.experiment.schema import with_dtype
 from decentral.experiment.site_files import SiteTable
@@ -173,6 +173,10 @@ def build(
         facts = Facts(**ranks.share(lambda: constants | _facts(unresolved)))
         results = _search_results(e, method, cache, searches)
         resolved = resolve(Searches(e, unresolved, facts, ranks, results), checkpoint, formulas, restart)
+        if e.epochs:
+            sizes = [size for own in ranks.all_gather(problem.sizes.tolist()) for size in own]
+            resolved.rounds_per_epoch = epochs.rounds_per_epoch(resolved.method, estimator, sizes)
+            resolved.rounds = epochs.rounds_for(e, resolved.rounds_per_epoch)
         if with_optimum and "distance_sq" in e.metrics:
             _add_minimizer(resolved, cache, facts)
     _check_device_and_warn(resolved, ranks)
@@ -186,6 +190,7 @@ def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:
     method = checks.with_first_step(e, method)
     checks.check_graph(e, method, graph)
     checks.check_network(e, method)
+    epochs.check_order(method, estimator)
     return method, estimator
 
 
@@ -264,7 +269,9 @@ def _check_same_samples(checkpoint: Checkpoint, local: Losses, hood: Neighborhoo
         if not np.array_equal(checkpoint.sizes[hood.agents], local.problem.sizes):
             raise checkpoint.unusable("was computed on Datasets of other lengths")
 
-    if data is None:
+    if checkpoint.accepts_changes and "samples" not in checkpoint.kinds.values():
+        return
+    if data is None or checkpoint.accepts_changes:
         ranks.together(check_lengths)
     elif data.dataset.name == "file":
         ranks.share(lambda: _check_same_rows(checkpoint, data))

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import zipfile
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
 
 from decentral import logs
+from decentral.errors import ConfigError
 from decentral.experiment import Experiment, starts
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
@@ -18,13 +21,18 @@ from decentral.preparation import losses
 from decentral.problems import kind_of
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
+from decentral.storage.layout import Layout
+from decentral.storage.records import final_rows
 
 log = logs.Logger(__name__)
 PURPOSE = Purpose.NOISE + 16
 
 
 def starting_points(e: Experiment, setup: Setup, ranks: Ranks) -> Agents:
-    """Return the rows (n, d) of this rank's agents, inside the problem's constraints. COLLECTIVE."""
+    """Return the rows (n, d) of this rank's agents, inside the problem's constraints. COLLECTIVE.
+
+    If they come from a file with a network's statistics, the oracle starts with those.
+    """
     problem = setup.problem
     if e.x0 == "zero":
         rows = setup.start
@@ -53,25 +61,67 @@ def _rows(e: Experiment, setup: Setup, ranks: Ranks) -> Array:
 
 def _given(e: Experiment, setup: Setup, ranks: Ranks) -> Array:
     """Rank 0 reads the given rows, and sends each to the ranks that need it. COLLECTIVE."""
-    ids = setup.graph.ids
-    given: Any = None
+    problem = setup.problem
+    agents = setup.graph.n_agents + len(e.gone)
+    x: Any = None
+    statistics: Any = None
 
-    def read() -> dict[str, Array]:
-        nonlocal given
-        given = starts.given_rows(e.x0, len(ids) + len(e.gone), setup.problem.d)
+    def read() -> dict[str, bool]:
+        nonlocal x, statistics
+        if starts.has_named_weights(e.x0):
+            row = kind_of(problem).read_weights(problem, Path(str(e.x0)))
+            x, statistics = np.split(row[None], [problem.d], axis=1)
+        else:
+            statistics = _stored_statistics(e, setup, agents)
+            x = starts.given_rows(e.x0, agents, problem.d)
+        if len(x) > 1 and setup.method.common:
+            x = _mean(x.__getitem__, setup)
+        return {"has_statistics": statistics is not None and statistics.size > 0}
+
+    own_statistics = setup.oracle.statistics
+    if ranks.share(read)["has_statistics"] and own_statistics is not None:
+        own_statistics[...] = _distributed(statistics, own_statistics.shape[1], setup, ranks)
+    return _distributed(x, problem.d, setup, ranks)
+
+
+def _stored_statistics(e: Experiment, setup: Setup, agents: int) -> Array | None:
+    """Return the statistics in a final.npz or best.npz. Raise ConfigError if the file belongs to another model."""
+    layout = kind_of(setup.problem).layout(setup.problem)
+    if layout is None:
+        return None
+    rows = []
+    if starts.is_file(e.x0) and (path := Path(str(e.x0))).suffix.lower() == ".npz" and zipfile.is_zipfile(path):
+        theirs = Layout.read(path.parent)
+        if theirs is not None and (difference := layout.difference(theirs)):
+            raise ConfigError(f'x0 = "{path}" has the weights of another model: {difference}')
+        rows = list(final_rows(path, "statistics"))
+    if rows and (len(rows) not in (1, agents) or len(rows[0]) != len(layout.start)):
+        raise ConfigError(
+            f'x0 = "{e.x0}" has {len(rows[0])} statistics for each of {len(rows)} agents, and the run needs '
+            f"{len(layout.start)} for {agents}: give the weights of decentral export"
+        )
+    if not rows and len(layout.start) and starts.is_file(e.x0):
+        log.warning(f'x0 = "{e.x0}" has no buffers, so running statistics keep their initial values')
+    return np.array(rows)
+
+
+def _distributed(given: Any, width: int, setup: Setup, ranks: Ranks) -> Array:
+    """Return the one row that rank 0 has, or else its rows of this rank's agents. COLLECTIVE."""
+
+    def common_row() -> dict[str, Array]:
         if len(given) == 1:
             return {"row": np.asarray(given)}
-        return {"row": _mean(given.__getitem__, setup)} if setup.method.common else {}
+        return {}
 
-    if common := ranks.share(read):
+    if common := ranks.share(common_row):
         return np.asarray(common["row"])
-    rows = np.empty(setup.start.shape)
+    rows = np.empty((setup.hood.n, width))
     unfilled = iter(rows)
-    for agent, rank in zip(ids, setup.hood.placement.tolist(), strict=True):
+    for agent, rank in zip(setup.graph.ids, setup.hood.placement.tolist(), strict=True):
         if rank == ranks.rank == 0:
             next(unfilled)[:] = given[agent]
         elif ranks.rank == 0:
-            ranks.comm.Ssend(np.ascontiguousarray(given[agent]), rank, Tag.LARGE_COLLECTIVE)
+            ranks.comm.Ssend(np.ascontiguousarray(given[agent], np.float64), rank, Tag.LARGE_COLLECTIVE)
         elif ranks.rank == rank:
             ranks.comm.Recv(next(unfilled), 0, Tag.LARGE_COLLECTIVE)
     return rows

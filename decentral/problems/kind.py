@@ -5,13 +5,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from decentral.errors import ConfigError
 from decentral.problems.base import Problem
 from decentral.state import Array
+from decentral.storage.layout import Layout
 
 if TYPE_CHECKING:
     from decentral.data import Dataset
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
 BRIEF_SAMPLES = 256
 """About this many test samples compare the agents' final models with their mean."""
+SITE = "the data of agent {}"
+"""The description of the digest of an agent's own data."""
 
 Configuration = Any
 """An `Experiment`, whose package builds on this one."""
@@ -52,7 +55,7 @@ class ProblemKind:
     is_reusable = True
     """Whether consecutive runs of one process may share the losses."""
     has_module = False
-    """Whether the model is a PyTorch module, which `module_at` gives."""
+    """Whether the model is a PyTorch module, which `layout` describes."""
     has_own_dtype = False
     """Whether dtype = "model" is allowed."""
     has_own_test_metrics = False
@@ -130,7 +133,15 @@ class ProblemKind:
         """Whether x0 = "random" takes `Problem.start` of other seeds, in place of normal entries."""
         return False
 
-    # --- run.json ---
+    def read_weights(self, problem: Any, path: Path) -> Array:
+        """Return the model in a safetensors file as a row. Raises ConfigError."""
+        raise ConfigError(f'x0 = "{path}" has the weights of a PyTorch module: give a .npy, .npz or .csv file')
+
+    # --- the run folder ---
+
+    def layout(self, problem: Any) -> Layout | None:
+        """Return the names and shapes of the tensors that a model consists of, if it has any."""
+        return None
 
     def data_entry(self, problem: Any) -> dict[str, Any] | None:
         """Return the entry "data" if the problem brings its own."""
@@ -141,9 +152,12 @@ class ProblemKind:
         return {}
 
     def digests(
-        self, e: Configuration, model_sizes: list[int] | None, problem: Any = None
+        self, e: Configuration, model_sizes: list[int] | None, problem: Any = None, sites: Iterable[int] = ()
     ) -> Iterator[tuple[str, str]]:
-        """Yield a description and the digest of each result of the user's code, which is called unless `problem` has it."""
+        """Yield a description and the digest of each result of the user's code.
+
+        Without a `problem`, that code is called, and the own data of the agents `sites` are read.
+        """
         return iter(())
 
     def unverifiable(self, e: Configuration) -> str:
@@ -177,15 +191,15 @@ class ProblemKind:
         if "error" in metric and not dataset.classes:
             raise ConfigError(f'metric "{metric}" needs classes, and the data have regression targets: use "test_loss"')
 
-    def evaluator(self, problem: Any, hood: Neighborhood) -> Evaluator | None:
+    def evaluator(self, problem: Any, hood: Neighborhood, ranks: Ranks) -> Evaluator | None:
         """Return the test set if the problem brings its own."""
         return None
 
-    # --- after the run ---
+    def maximized(self, problem: Any) -> tuple[str, ...]:
+        """Return the columns in which higher is better."""
+        return ()
 
-    def module_at(self, problem: Any, model: Array) -> AbstractContextManager[Any]:
-        """Return a context with the module that holds a model. It requires `has_module`."""
-        raise NotImplementedError
+    # --- after the run ---
 
     def check_prediction(self, folder: object) -> None:
         """Raise ConfigError if `decentral.predict` can never use a run of this kind."""

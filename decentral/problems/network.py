@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
 
 import numpy as np
 
@@ -19,6 +19,36 @@ if TYPE_CHECKING:
 
 Step = tuple[list[Array], Key]
 """The positions of each agent's minibatch among its samples, and the key of their augmentation and random layers."""
+
+
+class Segment(NamedTuple):
+    """A part of x whose entries share their optimizer settings."""
+
+    rows: slice
+    columns: slice
+    lr_scale: float
+    weight_decay: float
+
+    @property
+    def place(self) -> tuple[slice, slice]:
+        return self.rows, self.columns
+
+
+def whole_rows(d: int, weight_decay: float) -> list[Segment]:
+    """Return the segments of rows without parameter groups."""
+    return [Segment(slice(None), slice(0, d), 1.0, weight_decay)]
+
+
+class OptimizerRule(NamedTuple):
+    """How a method or a local optimizer uses gradients. It declares that by its attribute `optimizer_rule`.
+
+    Attributes:
+        is_adamw: If so, it applies the `segments` itself. Otherwise they act on the gradient.
+        weight_decay: Its own decay, which it adds to the gradient unless `is_adamw`.
+    """
+
+    is_adamw: bool = False
+    weight_decay: float = 0.0
 
 
 class Mode(Protocol):
@@ -44,12 +74,14 @@ class Network(Problem):
     Attributes:
         module: The `torch.nn.Module`.
         training_mode: If it is not None, estimators call `train` in place of `estimate`.
+        optimizer_rule: That of the method that is running.
     """
 
     x0: ClassVar[str] = "model"
     small_coefficients: ClassVar[bool] = False
     module: Any
     training_mode: Mode | None = None
+    optimizer_rule = OptimizerRule()
 
     def train(self, x: Agents, batches: list[Array], key: Key, statistics: Agents | None) -> Agents:
         """Return the minibatch gradients in training mode, shape (n, d).
@@ -74,6 +106,15 @@ class Network(Problem):
 
     def clip(self, gradients: Agents) -> None:
         """Clip the gradient estimates of a step in place."""
+
+    def segments(self, weight_decay: float, merge: Callable[[Array], Array] | None = None) -> list[Segment]:
+        """Return the settings for an optimizer step with the gradients of the last `train`.
+
+        Args:
+            weight_decay: That of the method.
+            merge: A maximum over the ranks, if all agents make the step with their mean gradient.
+        """
+        return whole_rows(self.d, weight_decay)
 
     def close(self) -> None:
         """End any processes that read samples."""

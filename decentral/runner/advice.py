@@ -24,6 +24,7 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, parse
+from decentral.runner.health import UNCHANGED
 from decentral.runner.outcome import Outcome
 from decentral.runner.progress import Silent, Watch
 from decentral.runner.remedies import Change, against_drift, remedies
@@ -36,8 +37,6 @@ DEFAULT_SECONDS = 20.0
 ERRORS = ("grad_norm_sq_worst", "gap_worst", "grad_norm_sq", "gap", "distance_sq")
 """The metrics that an exact method takes to zero."""
 LOSSES = ("loss", "test_loss")
-UNCHANGED = 0.98
-"""A metric that keeps this share of its value has not fallen."""
 ROUNDS_TO_LEARN = 20
 EARLY_GROWTH = 2.0
 """The factor by which a metric may grow in fewer than `ROUNDS_TO_LEARN` rounds."""
@@ -72,7 +71,7 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
         return ""
     values = outcome.trace[metric]
     allowed = UNCHANGED if outcome.rounds >= ROUNDS_TO_LEARN else EARLY_GROWTH
-    if values[-1] > allowed * values[0]:
+    if values[-1] > allowed * values[0] and not _has_fitted(outcome):
         return "did not learn"
     should_vanish = metric in ERRORS and outcome.record.get("exact") and not outcome.record.get("lost")
     if not should_vanish or outcome.rounds < ROUNDS_TO_STALL or len(values) < 4:
@@ -83,6 +82,26 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
     fluctuates = np.mean(np.diff(values[len(values) // 2 :]) > 0) > 1 / 3
     share = 0.5 if fluctuates else UNCHANGED
     return "stalled" if last > max(share * second, enough) else ""
+
+
+def _has_fitted(outcome: Outcome) -> bool:
+    """Whether the training loss has clearly fallen, although the test loss has not."""
+    first, last = outcome.record.get("training_losses", (0.0, 0.0))
+    return bool(last < first - NEGLIGIBLE * abs(first))
+
+
+def _overfitting_advice(outcome: Outcome) -> dict[str, Any]:
+    first, last = outcome.record["training_losses"]
+    lowest = int(outcome.trace["round"][np.nanargmin(outcome.trace["test_loss"])])
+    text = (
+        f"overfits, or its test data differ from the training data: the training loss fell from {first:.3g} to "
+        f"{last:.3g}, but test_loss was lowest in round {lowest}"
+    )
+    if "best" in outcome.record:
+        return _entry(f"{text}. decentral export --best writes the best model", [], tried=False)
+    return _entry(
+        f"{text}. To keep the best model, use", [Change("record.best", "test_loss", "overfitting")], tried=False
+    )
 
 
 def _metric(e: Experiment, outcome: Outcome) -> str:
@@ -142,6 +161,8 @@ def _diagnosis(e: Experiment, outcome: Outcome, what: str) -> tuple[str, list[li
 def untried(e: Experiment, outcome: Outcome) -> dict[str, Any] | None:
     """Return the entry "advice" of run.json with the most promising remedy, or None if the run needs or has none."""
     what = symptom(e, outcome)
+    if not what and _has_fitted(outcome):
+        return _overfitting_advice(outcome)
     if not what:
         return _drift_advice(e, outcome)
     what, options = _diagnosis(e, outcome, what)
@@ -153,8 +174,10 @@ def untried(e: Experiment, outcome: Outcome) -> dict[str, Any] | None:
 def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> dict[str, Any] | None:
     """Return the entry "advice" of run.json as trials establish it, or None if one would exceed `seconds`."""
     pace = outcome.record.get("seconds", 0.0) / max(outcome.rounds, 1)
-    least_rounds = min(e.rounds, ROUNDS_TO_STALL) if e.target else e.rounds
-    if pace * least_rounds >= seconds:
+    least_rounds = outcome.record["rounds"]
+    if e.target:
+        least_rounds = min(least_rounds, ROUNDS_TO_STALL)
+    if pace * least_rounds >= seconds or _has_fitted(outcome):
         return None
     what = symptom(e, outcome)
     if not what:

@@ -5,30 +5,28 @@ from __future__ import annotations
 import math
 import signal
 import time
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from decentral import logs
-from decentral.algorithms.cohorts import cohort_rounds_of
 from decentral.errors import DivergedError
 from decentral.experiment.schema import Experiment
-from decentral.loop import Setup, rounds
-from decentral.metrics import own_metrics
-from decentral.metrics.names import WORST
-from decentral.metrics.rows import Metrics, Prices, Thinning, largest
+from decentral.loop import rounds
+from decentral.metrics.names import METRICS, WORST
+from decentral.metrics.rows import largest
 from decentral.metrics.running_statistics import statistics_of
 from decentral.neighborhood.stragglers import Patience
-from decentral.preparation import checks
 from decentral.runner.clock import Clock
-from decentral.runner.health import Health, finite
+from decentral.runner.health import UNCHANGED, Health, finite
 from decentral.runner.heartbeat import Heartbeat, News
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.output import Output
 from decentral.runner.progress import Watch
 from decentral.runner.recovery import Left, OwnTraffic, Progress
 from decentral.runner.signals import Interrupts
-from decentral.state import Array, rows
+from decentral.state import Array, aligned_copy, rows
 from decentral.storage.records import Row
 
 log = logs.Logger(__name__)
@@ -40,40 +38,6 @@ CHECKPOINT_INTERVAL = 60.0
 """Least seconds between checkpoints, and until the first, unless the configuration sets an interval."""
 CHECKPOINT_SHARE = 0.01
 """The share of the time that these checkpoints may take."""
-FEW_AGENTS = 128
-"""For a target on the worst agent, F is evaluated at about this many models per row, on average."""
-
-
-def metrics_of(e: Experiment, setup: Setup) -> Metrics:
-    """Return the metrics of an attempt."""
-    last_round = setup.first + e.rounds
-    if setup.data:
-        evaluator = setup.data.evaluator(e, setup.problem, setup.hood)
-    else:
-        evaluator = e.kind.evaluator(setup.problem, setup.hood)
-    mapping_step = 1.0
-    if setup.facts is not None and setup.facts.L > 0:
-        mapping_step = 1 / setup.facts.L
-    thinning = None
-    rows_per_evaluation = math.ceil(setup.graph.n_agents / FEW_AGENTS)
-    if rows_per_evaluation > 1 and set(WORST.values()).isdisjoint(e.record.metrics):
-        thinning = Thinning(e.target, rows_per_evaluation * e.record.every, last_round)
-    comparison_round = None
-    if not e.kind.seeks_exact_optimum and not setup.method.common:  # The agents may end apart.
-        comparison_round = last_round
-    return Metrics(
-        setup.problem,
-        setup.hood,
-        checks.columns(e, setup.problem, setup.data),
-        setup.f_star,
-        evaluator=evaluator,
-        prices=Prices(e.time.t_g, e.time.t_c, e.time.t_server, cohort_rounds_of(setup.method)),
-        x_star=setup.x_star,
-        own=own_metrics.load(e.record.metrics),
-        mapping_step=mapping_step,
-        thinning=thinning,
-        comparison_round=comparison_round,
-    )
 
 
 class Sent(NamedTuple):
@@ -120,7 +84,7 @@ class Attempt:
             self.seconds = start.seconds
         self.state: Any = None
         self.x: Array | None = None
-        self.first_row: Row = {}
+        self.first_row: Row = output.first_row
         self.last_row: Row = {}
         self.health = Health(experiment, setup, self.metrics, start)
 
@@ -304,24 +268,43 @@ class Attempt:
         valid = [row for row in pending if failure is None or row["round"] <= failure.round]
         for index, row in enumerate(valid):
             ending = self.health.check(index, row)
+            if ending is None or ending.reason is Reason.TARGET_REACHED:
+                early_stop = self._follow_best(row)
+                ending = ending or early_stop
             if ending is None:
                 continue
             self._write(valid[:index])
             if finite(row):
                 self._write([row])
-            if ending.reason is Reason.TARGET_REACHED:
-                self._end_at_target(index, valid[index + 1 :], can_continue=failure is None)
+            if not ending.reason.blames_step_sizes:
+                self._end_at_row(index, valid[index + 1 :], can_continue=failure is None)
             return ending
         self._write(valid)
         return failure
 
-    def _end_at_target(self, index: int, later: list[Row], can_continue: bool) -> None:
+    def _follow_best(self, row: Row) -> Ending | None:
+        """Keep the mean model if this row is the best so far, and return the ending of early stopping if it is due."""
+        best = self.output.best
+        mean, self.metrics.mean = self.metrics.mean, None
+        if mean is None:
+            return None
+        if best.update(row):
+            self.output.keep_best(mean)
+        if not best.ends_run:
+            return None
+        why = f"stopped early: {best.metric} has not improved since round {best.round}"
+        return Ending(Reason.STOPPED_EARLY, int(row["round"]), why)
+
+    def _end_at_row(self, index: int, later: list[Row], can_continue: bool) -> None:
         """Take the models behind row `index` as the final ones. The state is that of the last `later` row. COLLECTIVE."""
         self.x = self.metrics.snapshot(index).astype(self.hood.dtype, copy=False)
         if can_continue and not any(self.metrics.beyond) and all(map(finite, later)):
             self._save(keep=1, later=later)  # a run with a lower target can continue from it
         self.output.statistics = self.metrics.statistics.snapshot(index)
-        self._note_worst_agent(index)
+        if self.output.best.ends_run:
+            self._note_training_losses()
+        else:
+            self._note_worst_agent(index)
 
     def _note_worst_agent(self, index: int) -> None:
         """If the target concerns the average model, record how far the worst agent is at that row. COLLECTIVE."""
@@ -341,8 +324,10 @@ class Attempt:
     def _write(self, new: list[Row]) -> None:
         if new:
             self.first_row, self.last_row = self.first_row or new[0], new[-1]
+        self.output.rows(new)
         if self.output.recorder:
-            self.output.recorder.rows(new)
+            for row in new:
+                self.watch.progress(self.k, row)
 
     def _save(self, keep: int, later: list[Row] | None = None) -> None:
         """Write a checkpoint; `later` has the rows up to this state that are not in the trace. COLLECTIVE."""
@@ -365,7 +350,19 @@ class Attempt:
         self.output.statistics = self.metrics.statistics.snapshot(-1)
         if self.output.recorder and self.metrics.final_losses:
             self.output.recorder.record["final_losses"] = self.metrics.final_losses
+        self._note_training_losses()
         return Ending(Reason.FINISHED, k)
+
+    def _note_training_losses(self) -> None:
+        """If the test loss of a network has not fallen, record whether its training loss has. COLLECTIVE."""
+        first, last = (row.get("test_loss", math.nan) for row in (self.first_row, self.last_row))
+        if self.experiment.kind.seeks_exact_optimum or "loss" in self.last_row or not last > UNCHANGED * first:
+            return
+        initial = SimpleNamespace(x=self.hood.give(aligned_copy(self.setup.start)))
+        with self._counting("metrics"):
+            losses = [self.metrics.training_loss(self.metrics.mean_model(state)) for state in (initial, self.state)]
+        if self.output.recorder and np.isfinite(losses).all():
+            self.output.recorder.record["training_losses"] = losses
 
     def agreed_signal(self) -> int:
         """The number of a signal that any rank has received, or 0. COLLECTIVE."""
@@ -376,11 +373,26 @@ class Attempt:
 
     def warnings(self, ending: Ending) -> list[str]:
         """What the user should know about an attempt that has ended in this way."""
+        warnings = self._direction_warnings(ending)
         metric, ratio = self.health.growth(self.first_row, self.last_row)
-        if ending.reason is not Reason.FINISHED or not ratio > 1:
-            return []
-        how = f"ended {ratio:.2g} times as large as it began" if ratio >= 1.05 else "did not fall"
-        return [f"{metric} {how}"]
+        if ending.reason is Reason.FINISHED and ratio >= 1.05:
+            warnings.append(f"{metric} ended {ratio:.2g} times as large as it began")
+        elif ending.reason is Reason.FINISHED and ratio > 1:
+            warnings.append(f"{metric} did not fall")
+        return warnings
+
+    def _direction_warnings(self, ending: Ending) -> list[str]:
+        """Warn if the untrained model is the winner by a metric of the user, for which higher may be better."""
+        winners = {}
+        if ending.reason is Reason.TARGET_REACHED and ending.round == 0:
+            winners = dict.fromkeys(self.experiment.target, "the untrained model meets the target")
+        elif ending.reason.status == "finished" and ending.round > 0 and self.output.best.round == 0:
+            winners = {self.output.best.metric: "the untrained model is the best"}
+        return [
+            f"{what}, because lower values of {name} count as better: if higher is better, name it in Task(maximize=...)"
+            for name, what in winners.items()
+            if name in self.last_row and name not in (*METRICS, *self.metrics.maximized)
+        ]
 
     def remains(self) -> Left:
         """The models and costs of this rank's agents, from which the next attempt starts when agents are lost."""

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import json
+import math
 from contextlib import suppress
 from glob import escape
 from itertools import chain, count
 from pathlib import Path
+from typing import Any
 
 from decentral import formats, logs
 from decentral.errors import ConfigError, FormatError
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
+from decentral.experiment.epochs import rounds_for
 from decentral.experiment.shell import command
 from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints, intact, kept, round_of
-from decentral.storage.records import reached, read_rows
+from decentral.storage.records import reached, read_record, read_rows
 
 log = logs.Logger(__name__)
 UNSEARCHED = ("torch", "task")
@@ -34,7 +37,7 @@ def origin(e: Experiment) -> str:
         and estimator.name not in ("sgd", *LOCAL)
     )
     table["record"].pop("every", None)
-    for key in ("rounds", "target", "device"):
+    for key in ("rounds", "epochs", "target", "device"):
         if key != "target" or not searched:
             table.pop(key, None)
     from hashlib import sha256  # 4 ms, before the first round
@@ -55,7 +58,11 @@ def latest(e: Experiment, verify: Verify = intact) -> Checkpoint | None:
     name = escape(e.folder.name.rpartition("-")[0])
     for path in chain(checkpoints(e.folder), checkpoints(Path(e.out), f"{name}-*/")):
         beside = path.parents[1] != e.folder
-        if round_of(path) > e.rounds and beside and not e.faults:  # after a fault, the rounds are counted anew
+        record = {}
+        with suppress(FormatError):
+            record = read_record(path.parents[1]) or {}
+        last = _last_round(e, record)
+        if round_of(path) > last and beside and not e.faults:  # after a fault, the rounds are counted anew
             continue
         try:
             found = _verified(path, wanted, verify)
@@ -67,7 +74,7 @@ def latest(e: Experiment, verify: Verify = intact) -> Checkpoint | None:
                     )
                 continue
             died = any(loss["ranks"] for loss in found.lost)  # [[faults]] are the same in both runs
-            if found.round - found.first > e.rounds or (died and beside and e.transport.on_loss == "stop"):
+            if found.round - found.first > last or (died and beside and e.transport.on_loss == "stop"):
                 continue
         except ConfigError as error:
             if not beside and isinstance(error, FormatError):
@@ -76,13 +83,25 @@ def latest(e: Experiment, verify: Verify = intact) -> Checkpoint | None:
                 refused.append(str(error))
             continue
         before = read_rows(path.parents[1] / "trace.csv", found.round) if e.target else ()
-        if not any(reached(row, e.target) or not e.target.keys() <= row.keys() for row in chain(before, found.rows)):
+        maximized = record.get("maximize", ())
+        if not any(
+            reached(row, e.target, maximized) or not e.target.keys() <= row.keys() for row in chain(before, found.rows)
+        ):
             for message in refused:
                 log.warning(message)
             return found
     if refused:
         raise ConfigError(f"{refused[0]}, so there is nothing to resume from. {kept(e.folder / 'checkpoint')}")
     return None
+
+
+def _last_round(e: Experiment, record: dict[str, Any]) -> float:
+    """Return the rounds of a run. Those that its epochs take follow from the record of a run with the same origin."""
+    if not e.epochs:
+        return e.rounds
+    if "rounds_per_epoch" not in record:
+        return math.inf
+    return rounds_for(e, record["rounds_per_epoch"])
 
 
 def set_aside(e: Experiment, begun: Path | None, verify: Verify = intact) -> None:

@@ -25,12 +25,14 @@ from decentral.autotune import restarts
 from decentral.data.sites import is_per_agent
 from decentral.errors import ConfigError, DecentralError, DivergedError
 from decentral.experiment import Experiment, load
+from decentral.experiment.epochs import with_rounds
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import sites
 from decentral.preparation.prepare import build
+from decentral.preparation.trace import metrics_of
 from decentral.runner import advice, recovery, site_tables
-from decentral.runner.attempt import Attempt, metrics_of
+from decentral.runner.attempt import Attempt
 from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.output import Output, data_name, note_failure
 from decentral.runner.progress import Silent, Watch
@@ -53,6 +55,7 @@ def run(
     watch: Watch | None = None,
     ranks: Ranks | None = None,
     try_remedies: bool = True,
+    accept_changes: bool = False,
 ) -> Outcome:
     """Run an experiment, or return the result that its folder already holds. Under MPI, all ranks must call it.
 
@@ -66,6 +69,7 @@ def run(
         ranks: The processes of the run. By default, those that the launcher started.
         try_remedies: Whether a run that diverges, stalls or does not learn tests its `Outcome.advice` by further runs.
             It does so only in one process on the CPU, and for at most DECENTRAL_ADVICE_SECONDS (default: 20).
+        accept_changes: Whether to resume although your code or data have changed since the run was stopped.
 
     Returns:
         The `Outcome`, also of a run that has diverged or was interrupted.
@@ -89,7 +93,9 @@ def run(
                 partial(sites.hashed, experiment, ranks), experiment.transport.on_loss == "continue"
             )
         seconds = advice.allowed_seconds() if try_remedies else 0.0
-        outcome = Driver(hashed, ranks, watch or Silent(), force, resume, seconds).run()
+        outcome = Driver(
+            hashed, ranks, watch or Silent(), force, resume or accept_changes, seconds, accept_changes
+        ).run()
         if watch is None and outcome.advice and ranks.rank == 0:
             log.warning(outcome.advice)
         return outcome
@@ -116,10 +122,18 @@ class Driver:
     """
 
     def __init__(
-        self, experiment: Experiment, ranks: Ranks, watch: Watch, force: bool, resume: bool, trial_seconds: float = 0.0
+        self,
+        experiment: Experiment,
+        ranks: Ranks,
+        watch: Watch,
+        force: bool,
+        resume: bool,
+        trial_seconds: float = 0.0,
+        accept_changes: bool = False,
     ):
         self.experiment, self.ranks, self.watch, self.force, self.resume = experiment, ranks, watch, force, resume
         self.trial_seconds = trial_seconds
+        self.accept_changes = accept_changes
         self.survives = experiment.transport.on_loss == "continue"
         self.lock = Lock(experiment.folder if self.survives or ranks.rank == 0 else Path())  # the digest takes 4 ms
         self.interrupts = Interrupts()
@@ -208,7 +222,7 @@ class Driver:
         """Make one attempt. Return the outcome of the run, or the ending that calls for another attempt. COLLECTIVE."""
         e, ranks, left = self.experiment, self.ranks, self.left
         if left is None:
-            start = starting_point(e, ranks, self.lock, self.force, self.resume)
+            start = starting_point(e, ranks, self.lock, self.force, self.resume, self.accept_changes)
             if isinstance(start, Outcome):
                 return start
             if start is not None:
@@ -228,7 +242,8 @@ class Driver:
             log.info(loss)
         setup = self._setup(remaining, start)
         entry = {"restart": self.restart, "reason": None, "round": None, "detail": None, "parameters": setup.parameters}
-        metrics = metrics_of(remaining, setup)
+        remaining = with_rounds(remaining, setup.rounds)
+        metrics = metrics_of(remaining, setup, ranks)
         self.output = output = Output(e, setup, metrics, ranks, self.lock, start, [*self.history, entry])
         self.attempt = attempt = Attempt(remaining, output, self.watch, self.interrupts)
         with self.interrupts:  # during the set-up, a signal ends the process at once

@@ -21,6 +21,8 @@ LARGEST_SCALE = 1e20
 """The upper bound of `Health.scale`, so that its product with `GROWTH` fits into float32."""
 WORSE = 1e3
 """A run has diverged if its metric ends this many times larger than it began."""
+UNCHANGED = 0.98
+"""A metric that keeps this share of its value has not fallen."""
 WARM_UP = 100
 """Rounds before the error is expected to fall."""
 REGROWN = 100.0
@@ -41,6 +43,7 @@ class Health:
 
     def __init__(self, experiment: Experiment, setup: Setup, metrics: Metrics, checkpoint: Checkpoint | None):
         self.experiment, self.setup, self.metrics = experiment, setup, metrics
+        self.maximized = experiment.kind.maximized(setup.problem)
         self.resumed = checkpoint is not None
         self.watched = _watched(experiment)
         self.spans = {b: (least, most) for b, least, most in (checkpoint.errors if checkpoint else ())}
@@ -57,7 +60,7 @@ class Health:
             return self._blow_up(index, k)
         if not finite(row):
             return Ending(Reason.NON_FINITE, k, f"round {k}: the metrics are no longer finite{DIVERGED}")
-        if reached(row, self.experiment.target):
+        if reached(row, self.experiment.target, self.maximized):
             return Ending(Reason.TARGET_REACHED, k)
         return self._progress(k, row.get(self.watched))
 

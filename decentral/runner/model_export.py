@@ -9,57 +9,72 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.errors import ConfigError, install_command, nearest
-from decentral.experiment import Experiment, load
-from decentral.metrics.running_statistics import final_statistics
-from decentral.networks import task_digest
+from decentral.errors import ConfigError, DecentralError, nearest
+from decentral.experiment import load
+from decentral.metrics.running_statistics import pooled
+from decentral.networks import task_digest, weights
 from decentral.preparation import losses
 from decentral.state import Array
-from decentral.storage.folder import replaced
-from decentral.storage.records import final_rows, read_record, read_with_mean
+from decentral.storage.layout import Layout
+from decentral.storage.models import Models, best_model, latest_models
+from decentral.storage.records import read_record
+
+log = logs.Logger(__name__)
 
 
-def export(run: str | os.PathLike[str], path: str | Path | None = None, *, agent: int | str | None = None) -> Path:
-    """Write the final weights of a network as a safetensors file. Under MPI, one rank is enough.
+def export(
+    run: str | os.PathLike[str],
+    path: str | Path | None = None,
+    *,
+    agent: int | str | None = None,
+    best: bool = False,
+    trained_only: bool = False,
+) -> Path:
+    """Write the weights of a network as a safetensors file. Under MPI, one rank is enough.
 
-    The file has the whole `state_dict`, with frozen parameters and buffers. These come from building the module again.
+    These are the final weights, or for a run that is stopped, failed or still running those of its last checkpoint.
+    The run folder suffices for trained parameters and buffers. Frozen ones come from building the module again, and are
+    left out with a warning if that fails.
 
     Args:
-        run: The `Outcome` of a finished run, or its folder.
-        path: The file. By default it is model.safetensors, or agent-N.safetensors, in the run folder.
+        run: The `Outcome` of a run, or its folder.
+        path: The file. By default it is model.safetensors, best.safetensors or agent-N.safetensors in the run folder.
         agent: The number or the node name of an agent, for its own model in place of the mean model.
+        best: Whether to take the mean model that `record.best` has kept.
+        trained_only: Whether to leave out frozen weights, so that no code of the user runs.
 
     Returns:
         The path of the file.
 
     Raises:
-        ConfigError: If the run has no such model, its inputs have changed, or the file cannot be written.
+        ConfigError: If the run has no such model, its frozen weights have changed, or the file cannot be written.
     """
     folder = Path(run)
     record = read_record(folder)
-    if record is None or not (folder / "final.npz").exists():
-        raise ConfigError(f"{folder} has no final model: give the folder of a finished run")
-    e = load(folder / "config.toml")
-    if not e.kind.has_module:
-        raise ConfigError(f'{folder} is a run of "{e.problem["name"]}", not of a network: its models are in final.npz')
-    ids = _remaining_agents(record)
-    row = None if agent is None else ids.index(_agent_id(record, agent))
-    if path is None:
-        path = folder / ("model.safetensors" if row is None else f"agent-{ids[row]}.safetensors")
-    problem = _rebuilt(e, record, folder)
-    point = _point(folder / "final.npz", problem, row)
-    with e.kind.module_at(problem, point) as module:
-        _save(module, Path(path))
-    return Path(path)
+    if record is None:
+        raise ConfigError(f"{folder} has no final model and no run.json: give the folder of a run")
+    if best and agent is not None:
+        raise ConfigError("record.best keeps only the mean model: leave out --agent or --best")
+    row = None
+    if best:
+        models = best_model(folder)
+        name = "best"
+    else:
+        models = latest_models(folder, record)
+        name = "model"
+    if agent is not None:
+        row = models.agents.index(_agent_id(models.agents, record, agent))
+        name = f"agent-{models.agents[row]}"
+
+    layout, tensors = _layout_and_others(folder, record, trained_only)
+    tensors |= weights.tensors_of(_model(models, layout, row), layout)
+    path = Path(path or folder / f"{name}.safetensors")
+    weights.write(tensors, path)
+    return path
 
 
-def _remaining_agents(record: dict[str, Any]) -> list[int]:
-    return sorted(agent for agents in record["placement"] for agent in agents)
-
-
-def _agent_id(record: dict[str, Any], agent: int | str) -> int:
+def _agent_id(ids: list[int], record: dict[str, Any], agent: int | str) -> int:
     """Return the number of an agent. In a string, the name of a node takes precedence over a number."""
-    ids = _remaining_agents(record)
     known = {str(number): number for number in ids}
     if isinstance(agent, str) and (names := record["graph"].get("names")):
         known |= {names[number]: number for number in ids}
@@ -71,40 +86,59 @@ def _agent_id(record: dict[str, Any], agent: int | str) -> int:
     return known[str(agent)]
 
 
-def _rebuilt(e: Experiment, record: dict[str, Any], folder: Path) -> Any:
-    """Build the problem of a run again, for its module."""
-    with logs.listening(mute=True):
-        problem: Any = losses.for_model(e)
+def _layout_and_others(folder: Path, record: dict[str, Any], trained_only: bool) -> tuple[Layout, dict[str, Any]]:
+    """Return the layout of the run, and the other tensors of its module if they are wanted and can be built."""
+    layout = Layout.read(folder)
+    if layout is not None and (layout.is_whole or trained_only):
+        return layout, {}
+    try:
+        e = load(folder / "config.toml")
+        if not e.kind.has_module:
+            raise ConfigError(
+                f'{folder} is a run of "{e.problem["name"]}", not of a network: its models are in final.npz'
+            )
+        with logs.listening(mute=True):
+            problem: Any = losses.for_model(e)
+    except DecentralError as error:
+        if layout is None:
+            raise
+        log.warning(
+            "the file has only the trained parameters and the buffers: load it with strict=False into the initial "
+            f"model. Building the frozen weights failed: {error}"
+        )
+        return layout, {}
     fixed = task_digest.of_fixed_parts(problem.module)
     if problem.d != record["problem"]["d"] or fixed != record["problem"].get("fixed_parts", fixed):
-        raise ConfigError(f"the model's layers or frozen weights changed since {folder} ran: undo that to export it")
-    return problem
-
-
-def _point(final: Path, problem: Any, row: int | None) -> Array:
-    """Return the parameters and then the statistics of the model in this row of final.npz, or of the mean model."""
-    if row is None:
-        parts = [read_with_mean(final)["x"][0], final_statistics(final, problem)[0]]
-    else:
-        parts = []
-        for name in ("x", "statistics"):  # Reading to the end verifies the checksum.
-            parts += [values for index, values in enumerate(final_rows(final, name)) if index == row]
-    return np.concatenate(parts, dtype=problem.start.dtype)
-
-
-def _save(module: Any, path: Path) -> None:
-    try:
-        from safetensors.torch import save
-    except ImportError:
-        raise ConfigError(f"exporting needs the package safetensors: {install_command('safetensors')}") from None
-    tensors = {}
-    for name, value in module.state_dict().items():
+        remedy = "undo that to export it"
+        if layout is not None:
+            remedy += ", or give --trained-only"
+        raise ConfigError(f"the model's layers or frozen weights changed since {folder} ran: {remedy}")
+    layout = layout or e.kind.layout(problem)
+    assert layout is not None
+    if trained_only:
+        return layout, {}
+    stored = {name for slot in layout.slots for name in slot.names}
+    others = {}
+    for name, value in weights.state_of(problem.module).items():
         if not hasattr(value, "is_sparse") or value.is_sparse:
             raise ConfigError(f'"{name}" of the state_dict is not a dense tensor, so safetensors cannot hold it')
-        # The format has no shared memory, so tied weights are copied. torch.compile adds "_orig_mod." to the names.
-        tensors[name.replace("_orig_mod.", "")] = value.to("cpu", copy=True).contiguous()
-    try:
-        with replaced(path) as file:
-            file.write(save(tensors, metadata={"format": "pt"}))
-    except (OSError, ValueError) as error:
-        raise ConfigError(f'cannot write "{path}": {getattr(error, "strerror", error)}') from None
+        if name not in stored:
+            others[name] = value.detach().to("cpu", copy=True).contiguous()
+    return layout, others
+
+
+def _model(models: Models, layout: Layout, row: int | None) -> Array:
+    """Return the parameters and then the statistics of the model in this row, or of the mean model."""
+    if row is not None:
+        parts = []
+        for name in ("x", "statistics"):  # Reading to the end verifies the checksum.
+            parts += [values for index, values in enumerate(models.rows(name)) if index == row]
+        return np.concatenate(parts, dtype=layout.start.dtype)
+    total = np.zeros(layout.d)
+    count = 0
+    for values in models.rows("x"):
+        total += values
+        count += 1
+        del values
+    total /= count
+    return np.concatenate([total, pooled(layout, models.rows("statistics"))], dtype=layout.start.dtype)

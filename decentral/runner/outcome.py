@@ -21,6 +21,8 @@ class Reason(StrEnum):
     FINISHED = "finished"
     """All rounds are done."""
     TARGET_REACHED = "target_reached"
+    STOPPED_EARLY = "stopped_early"
+    """The metric of record.best has not improved for record.early_stopping rows."""
     NON_FINITE = "non_finite"
     """A message or a metric contains NaN or infinity."""
     BLOW_UP = "blow_up"
@@ -51,6 +53,7 @@ class Reason(StrEnum):
 
 _STATUSES = {
     Reason.FINISHED: "finished",
+    Reason.STOPPED_EARLY: "finished",
     Reason.TARGET_REACHED: "target",
     Reason.AGENTS_LOST: "lost",
     Reason.INTERRUPTED: "interrupted",
@@ -79,9 +82,9 @@ class Outcome:
 
     Attributes:
         folder: The run folder.
-        status: How the run ended. It is "finished" after the last round, "target" if the target was reached,
+        status: How the run ended. It is "finished" after the last round or early stopping, "target" if the target was reached,
             "diverged", "interrupted", or "failed" if the folder could not be written.
-        why: The explanation of the status "diverged", "interrupted" or "failed".
+        why: The explanation of early stopping, and of the status "diverged", "interrupted" or "failed".
         rounds: The round at which the run ended.
         row: The last row of the trace, by column name.
         x: The final models of the agents that have not crashed or been removed, one row each in the order of their ids.

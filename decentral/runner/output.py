@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import asdict
 from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -11,19 +12,23 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import formats, logs
+from decentral.experiment.epochs import with_rounds
 from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.metrics.rows import Metrics
 from decentral.neighborhood.overhead import PURPOSES, Overhead
 from decentral.neighborhood.ranks import Ranks, version
 from decentral.runner import site_tables
+from decentral.runner.best import Best
+from decentral.runner.changed_inputs import changes
 from decentral.runner.checkpoint_choice import origin, set_aside
-from decentral.runner.outcome import Ending, Reason
+from decentral.runner.outcome import Ending
 from decentral.runner.provenance import provenance
 from decentral.runner.recovery import several
 from decentral.state import Array, nbytes, rows
 from decentral.storage import final, npz
 from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints, save_part
+from decentral.storage.events import Events
 from decentral.storage.folder import Lock, now
 from decentral.storage.recorder import Recorder, unwritable, write_record
 from decentral.storage.records import Row, read_record, read_rows
@@ -54,6 +59,8 @@ class Output:
         start: The checkpoint that the attempt continues from.
         attempts: The entries of run.json for the earlier attempts and, last, for this one.
         statistics: The running statistics of this rank's final models, shape (n, s), if their network has any.
+        best: What the rows before the first of this attempt show of `record.best`.
+        first_row: The first of these rows, or an empty one.
         x: The value for `Outcome.x`, after `finish`.
     """
 
@@ -68,27 +75,29 @@ class Output:
         attempts: list[dict[str, Any]],
     ):
         """Open the folder, which rank 0 has locked. COLLECTIVE. Raises ConfigError if it cannot be written."""
-        self.experiment, self.setup, self.ranks, self.start, self.attempts = experiment, setup, ranks, start, attempts
+        self.experiment = with_rounds(experiment, setup.rounds)
+        self.setup, self.ranks, self.start, self.attempts = setup, ranks, start, attempts
+        self._config = experiment.table()
+        self._events: Events | None = None
         self.recorder: Recorder | None = None
         self.statistics: Array | None = None
         self.x: Any = None
         self.overhead = Overhead(start.overhead_bytes if start and ranks.rank == 0 else {})
         self.metrics = metrics
         hosts = ranks.hosts()
-        share_verifying(ranks, lambda verify: self._open(lock, hosts, verify))
+        past = share_verifying(ranks, lambda verify: self._open(lock, hosts, verify))
+        self.best = Best(**past["best"])
+        self.first_row: Row = past["first_row"]
 
     def _open(self, lock: Lock, hosts: list[str], verify: Verify) -> dict[str, Any]:
+        """Write the files that a run begins with, and return what all ranks need to know of the earlier rows."""
         e, start = self.experiment, self.start
-        record = provenance(e, self.setup, self.ranks, hosts)
-        record |= {"lost": start.lost if start else [], "attempts": self.attempts}
-        if e.network.retransmits(self.setup.method):
-            record["retransmits"] = True
-        if e.time.is_per_agent:
-            record["cost"]["per_agent"] = True
-        if e.time.has_links:
-            record["cost"]["network"] = "the configured links"
+        record = self._first_record(hosts)
+        layout = e.kind.layout(self.setup.problem)
         earlier: list[Row] = []
         if start is not None:
+            if accepted := changes(e, start, record, layout):
+                record["changes"] = accepted
             if start.kinds and (begun_by := start.begun_by or start.version or formats.UNNAMED) != version():
                 record["begun_by"] = begun_by
             stored = chain(read_rows(start.path.parents[1] / "trace.csv", start.round), start.rows)
@@ -102,8 +111,60 @@ class Output:
             set_aside(e, path, verify)
         except OSError as error:
             raise unwritable(e.folder, error) from None
-        self.recorder = Recorder(lock, e.table(), record, self.metrics.names, earlier, path)
-        return {}
+        self.recorder = Recorder(lock, self._config, record, self.metrics.names, earlier, path)
+        try:
+            if layout is not None:
+                layout.save(e.folder)
+            if e.record.tensorboard:
+                self._events = Events(e.folder, earlier)
+        except OSError as error:
+            self.close()
+            raise unwritable(e.folder, error) from None
+
+        best = Best(e.record.best, e.record.best in self.metrics.maximized, e.record.early_stopping)
+        for row in earlier:
+            if start and row["round"] < start.round:  # The attempt evaluates the row of its first round again.
+                best.update(row)
+        return {"best": asdict(best), "first_row": next(iter(earlier), {})}
+
+    def _first_record(self, hosts: list[str]) -> dict[str, Any]:
+        e, start = self.experiment, self.start
+        record = provenance(e, self.setup, self.ranks, hosts)
+        record |= {"lost": start.lost if start else [], "attempts": self.attempts}
+        if e.network.retransmits(self.setup.method):
+            record["retransmits"] = True
+        if e.time.is_per_agent:
+            record["cost"]["per_agent"] = True
+        if e.time.has_links:
+            record["cost"]["network"] = "the configured links"
+        if self.metrics.maximized:
+            record["maximize"] = list(self.metrics.maximized)
+        if e.epochs:
+            record["rounds_per_epoch"] = self.setup.rounds_per_epoch
+        return record
+
+    def rows(self, rows: list[Row]) -> None:
+        """Append rows to the trace and the events, on rank 0."""
+        if self.recorder:
+            self.recorder.rows(rows)
+        if self._events and rows:
+            try:
+                self._events.add(rows)
+            except OSError as error:
+                self._events = None
+                log.warning(f"cannot write TensorBoard events ({error}): --resume writes them again from the trace")
+
+    def keep_best(self, model: Array) -> None:
+        """Store the mean model (1, d + s) of the best row, unless an earlier attempt has stored a better one."""
+        best = self.best
+        if self.recorder is None or best.value is None:
+            return
+        if best.is_better(best.value, self.recorder.record.get("best", {}).get("value")):
+            x, statistics = np.split(model.astype(self.setup.hood.dtype, copy=False), [self.setup.problem.d], axis=1)
+            arrays = {"x": x}
+            if statistics.size:
+                arrays["statistics"] = statistics
+            self.recorder.best(arrays, {"metric": best.metric, "round": best.round, "value": best.value})
 
     def records(self, k: int) -> bool:
         """Whether the trace has a row for round k."""
@@ -219,6 +280,7 @@ class Output:
                 transport_bytes=traffic.transport_bytes, down_bytes=traffic.down_bytes, saturated=traffic.saturated,
                 warnings=self.setup.warnings + warnings, overhead_bytes=traffic.overhead_bytes, **facts,
             )  # fmt: skip
+            self.close()
             self.x = final.stored_models(self.recorder.folder) if isinstance(models, npz.Stream) else models
         for stream in (models, statistics):
             if isinstance(stream, npz.Stream):
@@ -258,13 +320,17 @@ class Output:
                 "stopped shrinking, the scale decays too fast; give a scale_decay nearer to 1, a larger scale, or more bits"
             )
         for fault in self.experiment.faults:
-            if fault.round >= k and ending.reason in (Reason.FINISHED, Reason.TARGET_REACHED):
+            if fault.round >= k and ending.reason.status in ("finished", "target"):
                 who = several("agent", fault.agents, "was", "were")
                 yield f"the run ended before round {fault.round}, in which {who} to be lost according to [[faults]]"
 
     def close(self) -> None:
         if self.recorder:
             self.recorder.close()
+        if self._events:
+            with suppress(OSError):
+                self._events.close()
+            self._events = None
 
 
 def data_name(setup: Setup) -> str:

@@ -19,7 +19,10 @@ class Watch(Protocol):
         """Begin an attempt at round `first` of `rounds`. `record` is the content of run.json."""
 
     def progress(self, k: int, row: Row) -> None:
-        """Report that k rounds are done. `row` is the last evaluated row of the trace, which is empty at first."""
+        """Report that k rounds are done. `row` is the last evaluated row of the trace, which is empty at first.
+
+        Every row of the trace is reported, and may be reported again.
+        """
 
     def stop(self) -> None:
         """The attempt has ended."""

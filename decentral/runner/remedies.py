@@ -95,7 +95,11 @@ def against_drift(e: Experiment, record: Mapping[str, Any]) -> list[Change]:
         change = Change(f"{table}.step_size", float(f"{step / factor:.2g}"), f"step_size = {step:.3g}")
     else:
         return []
-    durations: dict[str, Any] = {"rounds": e.rounds}
+    durations: dict[str, Any] = {}
+    if not e.epochs:
+        durations["rounds"] = e.rounds
+    elif change.key.endswith("step_size"):  # With fewer local steps, the same epochs have more rounds.
+        durations["epochs"] = e.epochs
     for key in ("warm_up", "cosine"):
         durations[f"{table}.{key}"] = optimizer.get(key)
     for key in ("warm_up", "cosine", "a", "b"):
@@ -110,7 +114,7 @@ def _defaults(component: Any, table: str, published: Mapping[str, Any]) -> Itera
     """Reset each given hyperparameter of a method or an estimator. A smaller batch would only add noise."""
     for field in fields(component):
         default = published.get(field.name, field.default)
-        if not field.init or field.name == "batch" or not isinstance(default, str | float | int):
+        if not field.init or field.name in ("batch", "replacement") or not isinstance(default, str | float | int):
             continue
         given = getattr(component, field.name)
         if given not in (default, "auto"):

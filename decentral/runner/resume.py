@@ -15,15 +15,16 @@ from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
+from decentral.runner.changed_inputs import ACCEPT, stopped_twin
 from decentral.runner.checkpoint_choice import latest
 from decentral.runner.outcome import Outcome
 from decentral.runner.recovery import several
 from decentral.runner.relabel import relabel
-from decentral.storage import final
+from decentral.storage import events, final
 from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints
 from decentral.storage.folder import LOCK_TIMEOUT, Lock
 from decentral.storage.recorder import unwritable
-from decentral.storage.records import DONE, read_last, read_record, without_old_advice
+from decentral.storage.records import DONE, read_last, read_record, read_rows, without_old_advice
 from decentral.storage.verification import share_verifying
 
 log = logs.Logger(__name__)
@@ -31,27 +32,33 @@ OUTDATED = ".outdated"
 RERUN = "--force, or force=True, runs it again"
 
 
-def starting_point(e: Experiment, ranks: Ranks, lock: Lock, force: bool, resume: bool) -> Outcome | Checkpoint | None:
+def starting_point(
+    e: Experiment, ranks: Ranks, lock: Lock, force: bool, resume: bool, accept_changes: bool = False
+) -> Outcome | Checkpoint | None:
     """The stored result, or the checkpoint to continue from, or None for round 0. COLLECTIVE.
 
     Unless there is a stored result, rank 0 holds the lock afterwards.
     """
     checkpoint: Checkpoint | None = None
+    alone = ranks.size == 1
 
     def decide(verify: Verify) -> dict[str, Any]:
         nonlocal checkpoint
+        if e.record.tensorboard:
+            events.import_writer()
         relabel(e)
         if not force:
-            set_aside_if_changed(e)
+            set_aside_if_changed(e, alone)
         if not force and (record := done(e)):
-            _warn_if_outdated(e, record)
+            _warn_if_outdated(e, record, alone)
+            _add_missing_events(e, record)
         else:
             take(lock)
             record = None if force else done(e)  # another process may have held the lock, and finished
         if record:
             return {"record": record, "row": read_last(e.folder / "trace.csv")}
-        checkpoint = _checkpoint(e, force, resume, verify)
-        return {"path": str(checkpoint.path)} if checkpoint else {}
+        checkpoint = _checkpoint(e, force, resume, accept_changes, alone, verify)
+        return {"path": str(checkpoint.path), "accepts": checkpoint.accepts_changes} if checkpoint else {}
 
     plan = share_verifying(ranks, decide)
     if record := plan.get("record"):
@@ -63,7 +70,9 @@ def starting_point(e: Experiment, ranks: Ranks, lock: Lock, force: bool, resume:
         path, content = Path(plan["path"]), None
         if ranks.sum(np.array([float(not path.exists())]))[0]:  # the hosts do not share the run folder
             content = ranks.share(lambda: {"file": np.fromfile(path, np.uint8)})["file"].tobytes()
-        return ranks.together(lambda: checkpoint or Checkpoint.load(path, check=False, content=content))
+        start = ranks.together(lambda: checkpoint or Checkpoint.load(path, check=False, content=content))
+        start.accepts_changes = plan["accepts"]
+        return start
     return None
 
 
@@ -79,7 +88,7 @@ def take(lock: Lock) -> dict[str, Any]:
     return {}
 
 
-def set_aside_if_changed(e: Experiment) -> None:
+def set_aside_if_changed(e: Experiment, alone: bool = True) -> None:
     """Move a finished run whose inputs have changed into the folder `OUTDATED` beside it."""
     record = done(e)
     if not record:
@@ -87,7 +96,7 @@ def set_aside_if_changed(e: Experiment) -> None:
     if unverifiable := e.kind.unverifiable(e):
         what = f"{unverifiable} may have"
     else:
-        what = inputs.changed(e, record)
+        what = inputs.changed(e, record, alone)
     if not what:
         return
     lock = Lock(e.folder)
@@ -121,7 +130,20 @@ def done(e: Experiment) -> dict[str, Any] | None:
     return record if record["status"] == "diverged" or last >= record.get("rounds_run", 0) else None
 
 
-def _warn_if_outdated(e: Experiment, record: dict[str, Any]) -> None:
+def _add_missing_events(e: Experiment, record: dict[str, Any]) -> None:
+    """Write the events of a stored run that was computed without record.tensorboard."""
+    if e.record.tensorboard and not (e.folder / events.FOLDER).exists():
+        try:
+            events.Events(e.folder, read_rows(e.folder / "trace.csv", record.get("rounds_run", 0))).close()
+        except OSError as error:
+            log.warning(str(unwritable(e.folder, error)))
+
+
+def _warn_if_outdated(e: Experiment, record: dict[str, Any], alone: bool) -> None:
+    for change in record.get("changes", []):
+        log.warning(f"{change['what'][0]} changed at round {change['round']} of this stored run: {RERUN}")
+    if not alone and inputs.sites_of(record):
+        log.warning(f"on ranks, the agents' own Datasets are not compared with a stored run. If they changed, {RERUN}")
     if died := [agent for loss in record.get("lost", []) if loss["ranks"] for agent in loss["agents"]]:
         log.warning(f"{several('agent', died, 'was', 'were')} lost in this stored run: {RERUN} with all agents")
     if record["status"] != "diverged" and not (e.folder / "final.npz").exists():
@@ -139,29 +161,55 @@ def _warn_if_outdated(e: Experiment, record: dict[str, Any]) -> None:
             log.warning(f"what {name} reads may have changed since this run: {RERUN}")
 
 
-def _checkpoint(e: Experiment, force: bool, resume: bool, verify: Verify) -> Checkpoint | None:
-    """Return the checkpoint to continue from, or None. Raise ConfigError if one exists and neither option was given."""
+def _checkpoint(
+    e: Experiment, force: bool, resume: bool, accept_changes: bool, alone: bool, verify: Verify
+) -> Checkpoint | None:
+    """Return the checkpoint to continue from, or None. Raise ConfigError if one exists and no option says what to do."""
     if force and resume:
         log.warning("--force overrides --resume: the run starts at round 0")
         return None
-    status = (read_record(e.folder) or {}).get("status")
-    force |= status in DONE  # it ended on fallback data
-    if checkpoints(e.folder) and not resume and not force:
+    record = read_record(e.folder) or {}
+    if force or record.get("status") in DONE:  # The latter ended on fallback data.
+        return None
+    if checkpoints(e.folder) and not resume:
         raise ConfigError(f"{e.folder} was stopped before its end: continue with --resume, or start over with --force")
-    checkpoint = latest(e, verify) if resume and not force else None
+    checkpoint = None
+    if resume:
+        checkpoint = latest(e, verify)
     if checkpoint is not None:
-        folder = checkpoint.path.parents[1]
-        if what := inputs.changed(e, read_record(folder) or {}):
-            if folder == e.folder:
-                raise ConfigError(f"{what} changed since {folder} was stopped: undo that, or start over with --force")
-            log.warning(f"{what} changed since {folder} ran, so it is not continued: starting at round 0")
-            return None
-        if checkpoint.path.parents[1] != e.folder:
-            log.info(f"continuing from round {checkpoint.round} of {checkpoint.path.parents[1]}")
-        if other := formats.other_version({"version": checkpoint.version}):
-            log.info(f"the checkpoint was written by {other}; the run keeps its step sizes")
+        checkpoint.accepts_changes = accept_changes
+        return _if_unchanged(e, checkpoint, alone)
+
+    has_accepted = accept_changes or "changes" in record
+    if (has_accepted or not record) and (twin := stopped_twin(e, verify)):
+        stopped = (
+            f"{twin.path.parents[1]} was stopped after round {twin.round}, and a file or task that it names has changed"
+        )
+        if resume and has_accepted:
+            twin.accepts_changes = True
+            return twin
+        if resume:
+            raise ConfigError(f"{stopped}: undo that, {ACCEPT}, or start at round 0 with --force")
+        log.warning(f"{stopped}. This run starts at round 0; to {ACCEPT}, stop it and remove {e.folder}")
     elif resume:
         log.info(f"nothing to resume in {e.folder}: starting at round 0")
-    elif status in ("running", "interrupted") and not force:
+    elif record.get("status") in ("running", "interrupted"):
         log.info(f"{e.folder} was stopped before its first checkpoint: starting over")
+    return None
+
+
+def _if_unchanged(e: Experiment, checkpoint: Checkpoint, alone: bool) -> Checkpoint | None:
+    """Return the checkpoint unless the inputs of its run have changed. Raise ConfigError if that run was stopped."""
+    folder = checkpoint.path.parents[1]
+    if not checkpoint.accepts_changes and (what := inputs.changed(e, read_record(folder) or {}, alone)):
+        if folder == e.folder:
+            raise ConfigError(
+                f"{what} changed since {folder} was stopped: undo that, {ACCEPT}, or start over with --force"
+            )
+        log.warning(f"{what} changed since {folder} ran, so it is not continued: starting at round 0")
+        return None
+    if folder != e.folder:
+        log.info(f"continuing from round {checkpoint.round} of {folder}")
+    if other := formats.other_version({"version": checkpoint.version}):
+        log.info(f"the checkpoint was written by {other}; the run keeps its step sizes")
     return checkpoint

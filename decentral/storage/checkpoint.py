@@ -103,6 +103,7 @@ class Checkpoint(Struct, eq=False):
         reader: The value of data.reader with which the data file was read, or "".
         times: The modelled time of each agent, if the run has a `Clock`.
         overhead_bytes: The value of `Overhead.sent`, summed over the ranks.
+        accepts_changes: Whether the user lets the run continue although its inputs have changed. It is not stored.
     """
 
     round: int
@@ -138,6 +139,7 @@ class Checkpoint(Struct, eq=False):
     reader: str = ""
     times: list[float] = field(default_factory=list)
     overhead_bytes: dict[str, int] = field(default_factory=dict)
+    accepts_changes: bool = False
 
     def save(self, path: Path) -> None:
         """Write the file of rank 0. The `parts` of the other ranks must already exist."""

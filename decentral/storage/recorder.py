@@ -1,4 +1,4 @@
-"""The one writer of run folders: config.toml, run.json, trace.csv, checkpoint/ and final.npz.
+"""The one writer of run folders: config.toml, run.json, trace.csv, checkpoint/, best.npz and final.npz.
 
 Only rank 0 makes a `Recorder`; a rank that fails by itself notes why in run.json. Files are replaced whole, so that a
 reader never sees half of one; trace.csv alone is appended to, and after a kill at most its last line is incomplete.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -21,9 +22,9 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ConfigError, unknown
 from decentral.state import Array
-from decentral.storage.folder import Lock, now, remove_parts, save_arrays, write_text
+from decentral.storage.folder import Lock, now, remove_parts, replaced, save_arrays, write_text
 from decentral.storage.npz import Stream
-from decentral.storage.records import COLUMNS
+from decentral.storage.records import BEST, COLUMNS, read_best
 
 if TYPE_CHECKING:
     from decentral.storage.checkpoint import Checkpoint
@@ -76,6 +77,7 @@ class Recorder:
         self._kept = [begun] if begun is not None and begun.parents[1] == self.folder else []  # checkpoints
         try:
             remove_parts(self.folder)
+            self._inherit_best(begun)
             self.update(status="running")
             (self.folder / "final.npz").unlink(missing_ok=True)
             if begun is None:
@@ -85,6 +87,29 @@ class Recorder:
             self._open(head.encode() + b"".join(map(self._line, rows)))
         except OSError as error:
             raise unwritable(self.folder, error) from None
+
+    def _inherit_best(self, begun: Path | None) -> None:
+        """Keep the best model of the run that this one continues, and no other."""
+        path = self.folder / BEST
+        if begun is None:
+            path.unlink(missing_ok=True)
+            return
+        best = read_best(begun.parents[1])
+        if best is None:
+            return
+        if begun.parents[1] != self.folder:
+            with replaced(path) as file, (begun.parents[1] / BEST).open("rb") as source:
+                shutil.copyfileobj(source, file)
+        self.record["best"] = best
+
+    def best(self, arrays: Mapping[str, Array], facts: dict[str, Any]) -> None:
+        """Replace best.npz. `facts` has the "metric", "round" and "value" of the model."""
+
+        def write() -> None:
+            save_arrays(self.folder / BEST, {**arrays, **{name: np.array(value) for name, value in facts.items()}})
+            self.update(best=facts)
+
+        self._write(write)
 
     def _open(self, trace: bytes) -> None:
         """Write config.toml and the trace so far."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 import json
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import IO, Any
@@ -25,13 +25,22 @@ COUNTS = ("round", "wire_bytes", "vectors")
 """Columns of integers."""
 DONE = ("finished", "target", "diverged")
 """Final statuses: running the same configuration again would give the same result."""
+BEST = "best.npz"
 Row = dict[str, float]
 """A row of the trace, by column name."""
 
 
-def reached(row: Row, target: dict[str, float]) -> bool:
-    """Whether a row meets every level of the target; an empty target is never met."""
-    return bool(target) and all(row.get(name, np.inf) <= level for name, level in target.items())
+def reached(row: Row, target: dict[str, float], maximized: Collection[str] = ()) -> bool:
+    """Whether a row meets every level of the target, from below for the `maximized` columns. An empty target is never met."""
+    for name, level in target.items():
+        value = row.get(name, np.nan)
+        if name in maximized:
+            is_met = value >= level
+        else:
+            is_met = value <= level
+        if not is_met:
+            return False
+    return bool(target)
 
 
 def load_record(folder: Path) -> dict[str, Any]:
@@ -115,6 +124,12 @@ def read_last(path: Path) -> dict[str, float]:
 def read_final(path: Path) -> Array | None:
     """Return the models (N, d) in final.npz, or None if there are none. Raises ConfigError for a damaged file."""
     return read_arrays(path).get("x")
+
+
+def read_best(folder: Path) -> dict[str, Any] | None:
+    """Return the "metric", "round" and "value" of the model in best.npz, or None. Raises ConfigError."""
+    arrays = read_arrays(folder / BEST, without=("x", "statistics"))
+    return {name: value.item() for name, value in arrays.items()} or None
 
 
 def final_rows(path: Path, name: str) -> Iterator[Array]:

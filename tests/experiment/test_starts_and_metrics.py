@@ -120,7 +120,7 @@ def test_a_minimizer_that_is_not_unique_is_reported(tmp_path, column, warns, l1)
 @pytest.mark.mpi
 @pytest.mark.parametrize("name", ["grad_norm_sq_worst", "gap_worst"])
 def test_the_worst_of_many_agents_is_rarely_evaluated(tmp_path, monkeypatch, name):
-    monkeypatch.setattr("decentral.runner.attempt.FEW_AGENTS", 2)
+    monkeypatch.setattr("decentral.preparation.trace.FEW_AGENTS", 2)
     ranks = Ranks.start()
     out = ranks.all_gather(str(tmp_path))[0]
     keys = {"graph": "grid:30", "data": (X, Y), "step_size": 0.05, "target": {name: 1e-7}}

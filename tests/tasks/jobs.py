@@ -11,6 +11,7 @@ from torch.utils.checkpoint import checkpoint
 from torch.utils.data import Dataset, TensorDataset
 
 import decentral
+from decentral.runner import Silent
 from decentral.torch import Task
 
 
@@ -187,3 +188,85 @@ def wide():
     """Four million parameters."""
     model = mlp(nn.Linear(7, 2000), nn.Linear(2000, 2000), nn.Linear(2000, 7))
     return Task(model, points(512), test=points(4), loss=cross_entropy)
+
+
+class Language(nn.Module):
+    """It computes its loss as Transformers' models do, for the next token if it `shifts`."""
+
+    def __init__(self, shifts):
+        super().__init__()
+        self.shifts = shifts
+        self.embedding = nn.Embedding(9, 6)
+        self.hidden = nn.Linear(6, 6)
+        self.head = nn.Linear(6, 9)
+
+    def forward(self, input_ids, labels):
+        logits = self.head(self.hidden(self.embedding(input_ids)).tanh())
+        if self.shifts:
+            logits, labels = logits[:, :-1], labels[:, 1:]
+        return {"loss": F.cross_entropy(logits.mT, labels)}
+
+
+def texts(lengths):
+    """Short texts consist of other tokens than long ones, and so have another loss."""
+    samples = []
+    for i, length in enumerate(lengths):
+        tokens = (torch.arange(12) + i) % 7 if length > 3 else 7 + torch.arange(12) % 2
+        samples.append({"input_ids": tokens, "labels": tokens.masked_fill(torch.arange(12) >= length, -100)})
+    return samples
+
+
+def language(shifts=True):
+    model = Language(shifts)
+    model.head.bias.data[7:] = -2
+    return Task(model, texts([1 + 7 * i % 12 for i in range(40)]), test=texts([2] * 10 + [0] + [12] * 9))
+
+
+def recipe():
+    task = language()
+    model = task.model
+    model.spare = nn.Parameter(torch.ones(3))
+    groups = [
+        {"params": [model.hidden.bias, model.spare], "weight_decay": 0.3},
+        {"params": model.head.parameters(), "lr_scale": 5, "weight_decay": 0},
+    ]
+    return Task(model, task.train, test=task.test, param_groups=groups)
+
+
+def scored():
+    from sklearn.metrics import f1_score, roc_auc_score
+
+    train = points(90)
+    return Task(
+        mlp(),
+        train,
+        test=points(50),
+        loss=cross_entropy,
+        labels=train.tensors[1],
+        predict=lambda model, batch: (model(batch[0]).softmax(1), batch[1]),
+        scores={
+            "f1": lambda chances, targets: f1_score(targets, chances.argmax(1), average="macro"),
+            "auc": lambda chances, targets: roc_auc_score(targets, chances, multi_class="ovr"),
+        },
+        maximize=["f1"],
+    )
+
+
+def site_tests():
+    tests = [points(3 + 4 * agent) for agent in range(9)]
+    return Task(mlp(), points(40), test=lambda agent: tests[agent], loss=cross_entropy, metrics=accuracy)
+
+
+def site_files():
+    return Task(mlp(), lambda agent: TensorDataset(*torch.load(f"site{agent}.pt")), loss=cross_entropy)
+
+
+def normed(features, outputs):
+    return nn.Sequential(nn.BatchNorm1d(features), nn.Linear(features, outputs))
+
+
+class Start(Silent):
+    """A watch that notes the round at which the run begins."""
+
+    def start(self, record, first, rounds):
+        self.first = first

@@ -61,7 +61,7 @@ def parse(arguments: Sequence[str], ranks: int | None = None) -> Request:
                 restarts = _count(name, value)
             else:
                 hosts = ("--host" if name == "-H" else name, value)
-        elif name in ("--set", "--force", "--resume"):
+        elif name in ("--set", "--force", "--resume", "--accept-changes"):
             raise ConfigError(f"{name} is an option of the run: put it after the configuration file")
         elif name.startswith(("--restart", "--dry")):
             raise ConfigError(f"unknown option {name}{nearest(name, ['--restarts', '--dry-run'])}. Usage: {USAGE}")

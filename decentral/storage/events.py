@@ -1,0 +1,52 @@
+"""The rows of the trace as TensorBoard events, in FOLDER/tensorboard."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+from decentral.errors import ConfigError, install_command
+
+FOLDER = "tensorboard"
+
+
+def import_writer() -> Any:
+    """Return TensorBoard's writer of event files. Raises ConfigError."""
+    try:
+        from tensorboard.summary.writer.event_file_writer import EventFileWriter
+    except ImportError:
+        raise ConfigError(f"record.tensorboard needs TensorBoard: {install_command('tensorboard')}") from None
+    return EventFileWriter
+
+
+class Events:
+    """Writes a scalar for each column, with the round as its step. All methods raise OSError."""
+
+    def __init__(self, run_folder: Path, earlier: Iterable[Mapping[str, float]]):
+        """Replace the folder's events by the `earlier` rows, so that no round of a resumed run appears twice."""
+        folder = run_folder / FOLDER
+        old_files = list(folder.glob("events.out.tfevents.*"))
+        self._writer = import_writer()(str(folder.absolute()))
+        self._last = -1
+        self.add(earlier)
+        for file in old_files:
+            file.unlink()
+
+    def add(self, rows: Iterable[Mapping[str, float]]) -> None:
+        from tensorboard.compat.proto.event_pb2 import Event
+
+        for row in rows:
+            if row["round"] <= self._last:
+                continue
+            self._last = int(row["round"])
+            event = Event(wall_time=time.time(), step=self._last)
+            for name, value in row.items():
+                if name != "round":
+                    event.summary.value.add(tag=name, simple_value=value)
+            self._writer.add_event(event)
+        self._writer.flush()
+
+    def close(self) -> None:
+        self._writer.close()

@@ -1,0 +1,80 @@
+"""The models that a run folder holds: the final ones, those of the last checkpoint, and the best."""
+
+from __future__ import annotations
+
+import zipfile
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from decentral import logs
+from decentral.errors import ConfigError, FormatError
+from decentral.state import Array
+from decentral.storage.checkpoint import Checkpoint, checkpoints
+from decentral.storage.records import BEST, final_rows, read_best
+
+log = logs.Logger(__name__)
+
+
+@dataclass(frozen=True)
+class Models:
+    """Stored models, of which one row is in memory at a time.
+
+    Attributes:
+        agents: The id of each row's agent.
+        rows: A function that yields the rows of "x" or of "statistics".
+    """
+
+    agents: list[int]
+    rows: Callable[[str], Iterator[Array]]
+
+
+def latest_models(folder: Path, record: dict[str, Any]) -> Models:
+    """Return the final models, or else those of the last intact checkpoint. Raises ConfigError."""
+    agents = sorted(agent for own in record["placement"] for agent in own)
+    if (folder / "final.npz").exists():
+        return Models(agents, partial(final_rows, folder / "final.npz"))
+    for path in checkpoints(folder):
+        try:
+            checkpoint = Checkpoint.load(path)
+        except FormatError:
+            raise
+        except ConfigError as error:
+            log.warning(str(error))
+            continue
+        log.warning(
+            f"{folder} has no final model ({record['status']}): these are the weights of round {checkpoint.round}"
+        )
+        lost_later = _lost(record.get("lost", [])) - _lost(checkpoint.lost)
+        return Models(sorted({*agents, *lost_later}), partial(_checkpoint_rows, checkpoint))
+    raise ConfigError(
+        f"{folder} has no final model and no checkpoint ({record['status']}): give the folder of another run"
+    )
+
+
+def best_model(folder: Path) -> Models:
+    """Return the mean model that record.best has kept. Raises ConfigError."""
+    best = read_best(folder)
+    if best is None:
+        raise ConfigError(f'{folder} has no best model: run with record.best, e.g. "test_loss", or leave out --best')
+    log.info(f"the best model is that of round {best['round']}, with {best['metric']} = {best['value']:.6g}")
+    return Models([], partial(final_rows, folder / BEST))
+
+
+def _lost(losses: list[dict[str, Any]]) -> set[int]:
+    return {agent for loss in losses for agent in loss["agents"]}
+
+
+def _checkpoint_rows(checkpoint: Checkpoint, wanted: str) -> Iterator[Array]:
+    for name in checkpoint.kinds:
+        if name == wanted or (wanted == "statistics" and name.endswith(".statistics")):
+            try:
+                for row in range(len(checkpoint.sizes)):
+                    yield checkpoint.read(name, np.array([row]), None)[0]
+            except (OSError, zipfile.BadZipFile):
+                raise ConfigError(f"the run has replaced {checkpoint.path} meanwhile: export again") from None
+            return
