@@ -27,7 +27,7 @@ class Dataset(Struct, frozen=True, eq=False):
     """Samples with their labels. The arrays are read-only, and X may be a memory-mapped file that processes share.
 
     X has shape (rows, features) and is a C-contiguous float64 array, or a `scipy.sparse.csr_array` for sparse data.
-    Large sets are kept as uint8, and `partition` divides them by `unit`. y has shape (rows,). It holds float64 values
+    Images and large sets keep a smaller type, and `partition` divides them by `unit`. y has shape (rows,). It holds float64 values
     -1 and +1 for two classes, int64 values 0 to C-1 for more, and float64 targets for regression. `classes` lists the
     original labels in the order of these values, and is empty for regression.
 

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from decentral.data import decoding, doubts, frames, lazy, libsvm, limits, npz
+from decentral.data import decoding, doubts, frames, lazy, libsvm, limits, npz, pixels
 from decentral.data.columns import Roles, samples
 from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
@@ -206,8 +206,12 @@ class _Files:
         ignored = self.keys.given()
         if regression:
             ignored.append("data.regression")
-        raw = _joined([pictures(path, size, self.on_demand and not site) for path in self.paths], self.paths)
-        return replace(raw, notes=tuple(f"{key} has no effect on a folder of images" for key in ignored))
+        parts = [pictures(path, size, self.on_demand and not site) for path in self.paths]
+        unit = pixels.common_unit(part.unit for part in parts)
+        raw = _joined([pixels.in_unit(part, unit) for part in parts], self.paths)
+        notes = [note for part in parts for note in part.notes]
+        notes += [f"{key} has no effect on a folder of images" for key in ignored]
+        return replace(raw, notes=tuple(notes))
 
     def tables(self, kinds: list[str], regression: bool, nodes: Nodes | None, site: bool) -> Raw:
         """Read and encode tables."""

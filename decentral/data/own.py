@@ -13,15 +13,15 @@ A function of Hugging Face's `datasets` also works if DECENTRAL_TRUST lists that
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from decentral import logs
-from decentral.data import lazy, limits, scratch, sparse
+from decentral.data import lazy, limits, pixels, scratch, sparse
 from decentral.data.dataset import USE_TASK, Raw
 from decentral.errors import DataError, install_command
 from decentral.registry import own_function
@@ -105,7 +105,8 @@ def splits(data: Any) -> tuple[tuple[Array, Array], ...]:
                 )
             if type(part.features[name]).__name__ == "Image":
                 column = np.moveaxis(column, 3, 1) if column.ndim == 4 else column
-                column = column / np.float32(255)
+                white = {"uint8": 255, "uint16": 65535}.get(column.dtype.name, 1)
+                column = column / np.float32(white)
             columns.append(column.reshape(len(part), -1))
         found.append((np.concatenate(columns, axis=1), content["label"]))
     return tuple(found)
@@ -192,21 +193,39 @@ def pictures(folder: Path, size: int = 32, on_demand: bool = False) -> Raw:
     if not files:
         raise DataError(f"{folder} has no images: it must hold a folder for each class, with its images")
 
+    @contextmanager
+    def opened(file: Path) -> Iterator[Any]:
+        try:
+            with Image.open(file) as picture:
+                yield picture
+        except (OSError, ValueError, Image.DecompressionBombError) as error:
+            raise DataError(f"{file} cannot be read: {error}") from error
+
+    unit = pixels.EIGHT_BITS
+    examples: dict[str, Path] = {}
+    for file in files:
+        if file.suffix.lower() not in (".jpg", ".jpeg"):  # These have 8 bits, and a large set is slow to open.
+            with opened(file) as picture:
+                unit = pixels.common_unit([unit, pixels.unit_of(picture)])
+                examples.setdefault(pixels.caution(picture), file)
+    notes = tuple(f"images such as {file} {caution}" for caution, file in examples.items() if caution)
+
     def read(index: Array) -> Array:
-        X = np.empty((len(index), 3, size, size), np.uint8)
+        X = np.empty((len(index), 3, size, size), pixels.TYPES[unit])
         for place, file in zip(X, (files[i] for i in index), strict=True):
-            try:
-                with Image.open(file) as picture:
-                    place[:] = np.asarray(picture.convert("RGB").resize((size, size))).transpose(2, 0, 1)
-            except (OSError, Image.DecompressionBombError) as error:
-                raise DataError(f"{file} cannot be read: {error}") from error
+            with opened(file) as picture:
+                own_unit = pixels.unit_of(picture)
+                if pixels.common_unit([unit, own_unit]) != unit:
+                    raise ValueError(f"it is a {picture.format} file with more than 8 bits: correct its suffix")
+                place[:] = pixels.converted(pixels.resized(picture, size), own_unit, unit)
         return X.reshape(len(X), 3 * size**2)
 
     labels = np.array([file.parent.name for file in files])
-    if on_demand and 3 * len(files) * size**2 > lazy.SMALL:
-        limits.require(3 * size**2, f"{folder}: an image of {size} x {size} pixels", "Give a smaller data.size")
+    image_bytes = 3 * size**2 * np.dtype(pixels.TYPES[unit]).itemsize
+    if on_demand and len(files) * image_bytes > lazy.SMALL:
+        limits.require(image_bytes, f"{folder}: an image of {size} x {size} pixels", "Give a smaller data.size")
         rows: Any = lazy.Rows(len(files), read, lazy.Origin.DECODED)
-        return Raw(rows, labels, unit=255.0)
+        return Raw(rows, labels, unit=unit, notes=notes)
     what = f"{folder}: an array of {len(files):,} images of {size} x {size} pixels"
-    limits.require(3 * len(files) * size**2, what, "Give a smaller data.size")
-    return Raw(read(np.arange(len(files))), labels, unit=255.0)
+    limits.require(len(files) * image_bytes, what, "Give a smaller data.size")
+    return Raw(read(np.arange(len(files))), labels, unit=unit, notes=notes)

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 from msgspec.structs import replace
 
-from decentral.data import agreement, doubts, lazy, limits, scratch, sparse
+from decentral.data import agreement, doubts, lazy, limits, pixels, scratch, sparse
 from decentral.data.agreement import Summary, spelled
 from decentral.data.columns import TRUTH
 from decentral.data.dataset import SCALES, Dataset, Raw, _encode, _held_out, _scaled, divided, stored, with_ones
@@ -130,7 +130,10 @@ def load(
         needs_dense = needs_dense or 'data.scale = "standard", which centers the columns,'
     is_sparse = _is_sparse(files, width, table.get("sparse"), needs_dense, notes)
 
+    common_unit = pixels.common_unit(file["unit"] for file in files)
+
     def encode(site: Site) -> Summary:
+        site.raw = pixels.in_unit(site.raw, common_unit)
         site.align(inputs, first, width, is_sparse, needs_dense)
         return site.choose(classes, seed)
 
@@ -319,7 +322,7 @@ class Site:
             "layout": layout, "rows": len(raw.labels) - raw.held, "width": raw.X.shape[1], "label kind": kind,
             "inputs": [] if is_sparse else [c | {"forced": self._forced(c)} for c in self.inputs],
             "entries": int(X.nnz) if is_sparse else 0, "from zero": raw.indexed and bool((X.indices == 0).any()),
-            "notes": list(raw.notes),
+            "notes": list(raw.notes), "unit": raw.unit,
         }  # fmt: skip
 
     def respell(self, truth: tuple[Any, Any]) -> None:
