@@ -15,7 +15,7 @@ from torch import Tensor, nn
 from decentral.errors import ProblemError
 from decentral.networks.keys import CONVENTION
 from decentral.networks.losses import cross_entropy, cross_entropy_alone
-from decentral.networks.modules import dry_run, takes_integers
+from decentral.networks.modules import dry_run, evaluation_mode, takes_integers
 from decentral.networks.tensors import weights_first
 from decentral.networks.training_mode import TrainingMode
 
@@ -58,9 +58,11 @@ class ArrayModel:
     Attributes:
         start: The initial parameters as a row, whose memory the module's own parameters share.
         max_samples: The activations of at most this many samples are held at once.
+        can_evaluate: Whether the loss accepts the module's outputs in evaluation mode.
     """
 
     training_mode: TrainingMode | None = None
+    can_evaluate = True
     use_vmap = False
     bytes_per_sample: int
     max_samples: int
@@ -116,6 +118,17 @@ class ArrayModel:
 
     def inputs(self, X: Tensor) -> Tensor:
         return X.long() if self._takes_integers else X
+
+    @contextmanager
+    def evaluating(self) -> Iterator[None]:
+        """Call the module and the loss in evaluation mode, without gradients."""
+        modules = []
+        if self.can_evaluate and not self.training_mode:  # Otherwise `outputs` sets the mode.
+            modules.append(self.module)
+        if self.can_evaluate and isinstance(self.loss, nn.Module):
+            modules.append(self.loss)
+        with torch.no_grad(), evaluation_mode(*modules):
+            yield
 
     def outputs(self, weights: Weights, X: Tensor) -> Tensor:
         if mode := self.training_mode:

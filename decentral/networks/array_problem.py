@@ -438,13 +438,14 @@ class TorchModule(Network):
     def loss_sums(self, points: Array) -> Array:
         model = self._metrics_model
         losses = self._penalties(points)
-        with import_torch().no_grad():
+        with model.evaluating():
             for k, point in enumerate(points):
                 for term in self._loss_terms(self._weights(point, model), model):
                     losses[k] += term.item()
         return losses
 
     def evaluate(self, points: Array) -> tuple[Array, Array]:
+        """Return the losses in evaluation mode. Without a `TrainingMode`, the gradients are those of training."""
         losses = self._penalties(points)
         gradients = self.n * self.l2 * points[:, : self.d]
         for k, point in enumerate(points):
@@ -452,15 +453,15 @@ class TorchModule(Network):
             for term in self._loss_terms(weights, self.model):
                 self.model.backward(term, weights.parameters, tensor_of(gradients[k]), 1.0)
                 losses[k] += term.item()
+        if self._may_branch:
+            losses = self.loss_sums(points)
         return losses, gradients
 
     def error_rate(self, points: Array) -> Array:
-        import torch
-
         assert self.readout is not None
         model = self._metrics_model
         wrong = np.empty((len(points), len(self.y)))
-        with torch.no_grad():
+        with model.evaluating():
             for k, point in enumerate(points):
                 weights = self._weights(point, model)
                 for a in range(0, len(self.y), self.model.max_samples):
@@ -470,15 +471,13 @@ class TorchModule(Network):
         return wrong @ np.repeat(1.0 / self.sizes, self.sizes)
 
     def judge(self, points: Array, X: Array, y: Array) -> Array:
-        import torch
-
         if self.y.dtype.kind == "i":
             y = (y > 0 if y.dtype.kind == "f" else y).astype(np.int64)  # Binary labels are stored as ±1.
         model = self._metrics_model
         samples = tensor_of(X).to(model.device)
         targets = tensor_of(y.astype(self.y.dtype, copy=False)).to(model.device)
         totals = np.zeros((len(points), 2))
-        with torch.no_grad():
+        with model.evaluating():
             for k, point in enumerate(points):
                 weights = self._weights(point, model)
                 for inputs, b in zip(
@@ -493,7 +492,7 @@ class TorchModule(Network):
     def outputs(self, x: Agents, X: Array) -> Array:
         import torch
 
-        with torch.no_grad():
+        with self.model.evaluating():
             logits = [
                 torch.cat([self.model.outputs(weights, batch) for batch in tensor_of(X).split(self.model.max_samples)])
                 for weights in map(self.model.weights, tensor_of(x))
@@ -521,7 +520,7 @@ class TorchModule(Network):
     def _check(self) -> None:
         """Check the module and the loss on a few samples, and find out how to call them."""
         from decentral.networks import checks
-        from decentral.networks.readout import readout_of
+        from decentral.networks.readout import Readout, readout_of
         from decentral.networks.training_mode import TrainingMode
 
         mode = TrainingMode(self.module, self.X, self.crop, self.flip)
@@ -536,8 +535,12 @@ class TorchModule(Network):
         self._is_plain_mean = found.is_plain_mean
         self.model.bytes_per_sample = found.bytes_per_sample
         self.model.max_samples = int(np.clip(HELD // found.bytes_per_sample, 1, SAMPLES))
+        self._may_branch = checks.may_branch(self.model)
+        evaluated = checks.evaluation_outputs(self.model, self._X[:3], y, found.outputs)
         if self.classes:
             self.readout = readout_of(self.loss, found.outputs, y, self.classes)
+        if self.readout == Readout(threshold=0.0) and evaluated.equal(found.outputs.sigmoid()):
+            self.readout = Readout(threshold=0.5)  # It trains on logits, and evaluates to probabilities.
         if found.outputs.shape != (*y.shape, self.classes) or not self.readout:
             self.classes = 0  # Distillation needs a score for each class.
         self._try_vmap()

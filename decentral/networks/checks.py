@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from math import isclose
 
@@ -109,6 +110,29 @@ def probe(model: ArrayModel, X: Tensor, y: Tensor, classes: int) -> Probe:
     except (RuntimeError, IndexError) as error:
         raise ProblemError(f"the loss fails on some targets: {in_words(error)}. {CONVENTION}") from error
     return Probe(outputs.detach(), max(1, (held[-1] - held[0]) // max(1, len(y) - 1)), is_plain)
+
+
+def may_branch(model: ArrayModel) -> bool:
+    """Whether a user's code is called, which may read `self.training`."""
+    if isinstance(model.loss, nn.Module):
+        return True
+    return any(not type(layer).__module__.startswith(("torch.nn.", "decentral.")) for layer in model.module.modules())
+
+
+def evaluation_outputs(model: ArrayModel, X: Tensor, y: Tensor, probed: Tensor) -> Tensor:
+    """Return the outputs that metrics will get for X. Those of `probe` remain if evaluation mode gives unusable ones."""
+    if model.training_mode:
+        return probed
+    with suppress(Exception), model.evaluating():  # User code may raise anything.
+        outputs = model.outputs(model.weights(model.start), X)
+        if outputs.shape == probed.shape and model.loss(outputs, y).ndim == 0:
+            return outputs
+    model.can_evaluate = False
+    log.warning(
+        "in evaluation mode the module fails, or its outputs do not fit the loss, so metrics and predictions use "
+        f"training mode. To evaluate in your own way, {USE_TASK}"
+    )
+    return probed
 
 
 def check_buffers(module: nn.Module, before: dict[str, Tensor]) -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from hashlib import sha256
 from typing import Any
 
@@ -37,20 +37,28 @@ def module_digest(module: nn.Module) -> str:
     return digest.hexdigest()
 
 
+@contextmanager
+def evaluation_mode(*modules: nn.Module) -> Iterator[None]:
+    """Put all layers into evaluation mode, and give each its own mode back afterwards."""
+    training = [layer for module in modules for layer in module.modules() if layer.training]
+    for layer in training:
+        layer.training = False
+    try:
+        yield
+    finally:
+        for layer in training:
+            layer.training = True
+
+
 def dry_run(module: nn.Module, X: Tensor) -> bool:
     """Call the module in evaluation mode, and return whether it accepts X.
 
     This initializes lazy layers, and renews the weights that hooks compute, such as that of `weight_norm`.
     """
-    modes = {layer: layer.training for layer in module.modules()}
-    for layer in modes:
-        layer.training = False
     accepted = False
-    with suppress(Exception), torch.no_grad():  # The checks of the problem report it.
+    with evaluation_mode(module), suppress(Exception), torch.no_grad():  # The checks of the problem report it.
         module(X.clone())
         accepted = True
-    for layer, training in modes.items():
-        layer.training = training
     return accepted
 
 

@@ -326,7 +326,8 @@ def look(model: torch.nn.Module, loader: Iterable[Any], ranks: Ranks, skip: Sequ
         return add
 
     hooks = [part.register_forward_hook(hook(name)) for name, part in layers.items()]
-    training, device = model.training, next(model.parameters()).device
+    modes = {part: part.training for part in model.modules()}
+    device = next(model.parameters()).device
     model.eval()
     try:
         with torch.no_grad():
@@ -336,7 +337,8 @@ def look(model: torch.nn.Module, loader: Iterable[Any], ranks: Ranks, skip: Sequ
                 else:
                     model((batch[0] if isinstance(batch, tuple | list) else batch).to(device))
     finally:
-        model.train(training)
+        for part, training in modes.items():  # Parents come first, so a frozen layer stays frozen.
+            part.train(training)
         for each in hooks:
             each.remove()
     total, found = ranks.sum(np.concatenate([np.zeros(0), *sums.values()])), {}
