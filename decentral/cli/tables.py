@@ -19,8 +19,8 @@ from decentral.experiment import marks, shell
 from decentral.logs import byte_text
 from decentral.report.compare import WIDTH, number
 from decentral.report.groups import in_words
-from decentral.report.runs import Run
-from decentral.report.targets import target_text
+from decentral.report.runs import Run, is_of_task
+from decentral.report.targets import looser, target_text
 from decentral.runner.resume import done
 from decentral.study.grid import Estimate, Planned, estimates
 from decentral.study.trials import Tuning
@@ -88,6 +88,7 @@ def print_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str],
     words = {
         "target": "reached the target",
         "finished": "ran all rounds",
+        "stopped early": "stopped early",
         "diverged": "diverged",
         "failed": "failed",
         "refused": "refused",
@@ -137,13 +138,19 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
         for note in _tuning_notes(tuning):
             print(f"{label}: {note}")
     print(f"files     {tunings[0].folder}/best-*.toml: the best configuration of each method")
-    until = f"to reach {target_text(tunings[0].base.target)}" if goal in COSTS else "after the last round"
-    print(f"Each method had {tunings[0].trials} trials to minimize {goal} {until}.")
+    maximize = tunings[0].best.get("maximize", [])
+    until = f"to reach {target_text(tunings[0].base.target, maximize)}" if goal in COSTS else "after the last round"
+    verb = "minimize"
+    if goal in maximize:
+        verb = "maximize"
+    print(f"Each method had {tunings[0].trials} trials to {verb} {goal} {until}.")
     if not any(tuning.varied for tuning in tunings):
         print("Only step sizes were tuned. To tune other keys, add e.g. --vary algorithm.local_steps=1,2,5")
     print("The best trial may be overfitted to its seed. Compare tuned and untuned runs on five other seeds:")
-    level = max(tuning.best["value"] for tuning in tunings)  # all methods reached it with this seed
-    options = ["--to", f"{goal}={1.05 * level:.3g}"] if goal not in COSTS and level > 0 else []
+    weakest = max((tuning.best for tuning in tunings), key=lambda trial: (trial["reached"], trial["cost"]))
+    options = []
+    if goal not in COSTS and weakest["reached"] and (weakest["value"] > 0 or is_of_task(goal)):
+        options = ["--to", f"{goal}={looser(weakest['value'], 0.05, goal in maximize):.3g}"]
     if goal in COSTS[1:]:
         options += ["--sort", goal]
     print(f"next      {shell.command('study', study_file)}")

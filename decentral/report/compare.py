@@ -13,6 +13,7 @@ from decentral.logs import byte_text, short_number
 from decentral.report.extras import need
 from decentral.report.notes import cautions, footnotes, sentences, untold
 from decentral.report.rows import SORTS, Row, table
+from decentral.report.runs import maximized
 from decentral.report.targets import target_text
 from decentral.report.uneven import uneven
 from decentral.report.verdict import summary
@@ -43,7 +44,13 @@ def chosen_columns(names: Sequence[str]) -> list[str]:
 
 def cells_of(row: Row) -> dict[str, str]:
     """The text of each of the `COLUMNS`. A second line has the quartiles."""
-    return dict(zip(COLUMNS, [*row_cells(row), scientific(row.best)], strict=True))
+    return dict(zip(COLUMNS, [*row_cells(row), best_text(row)], strict=True))
+
+
+def best_text(row: Row) -> str:
+    if row.best_is_largest:  # Scores such as accuracies differ in their third digit.
+        return number(row.best)
+    return scientific(row.best)
 
 
 def cell_value(row: Row, column: str) -> float | None:
@@ -94,7 +101,7 @@ def show(
 def _grid(rows: Sequence[Row], to: Mapping[str, float], width: int, columns: Sequence[str], kept: str) -> Any:
     """The table as an object of rich."""
     text = need("rich.text", "the table").Text
-    title = f"to reach {target_text(to)}"
+    title = f"to reach {target_text(to, maximized(row.group.middle for row in rows))}"
     if any(len(row.costs) > 1 for row in rows):
         title += "; medians, with quartiles below; ratios paired by seed"
     grid = need("rich.table", "the table").Table(

@@ -31,6 +31,7 @@ from decentral.report.figures import (
 from decentral.report.groups import SETTING, TUNED, Group, medians, problem_text, settings_text, value_in_words
 from decentral.report.notes import untold
 from decentral.report.rows import Row
+from decentral.report.targets import relation
 from decentral.report.tidy import GRAPH
 
 if TYPE_CHECKING:
@@ -120,7 +121,7 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
         drawn.align_xlabels(panels[:, 1])
         omitted = f" ({len(shown)} of {len(sets)} settings)" if len(shown) < len(sets) else ""
         drawn.suptitle(
-            f"to reach {_target_label(to)}{_round_limit(rows)}{omitted}\n{caption(rows)}{_setting_lines(rows, width)}",
+            f"to reach {_target_label(rows, to)}{_round_limit(rows)}{omitted}\n{caption(rows)}{_setting_lines(rows, width)}",
             fontsize=7,
         )
         legend(drawn, [panels[0, 0].plot([], [], **look)[0] for look in looks.values()], width, handlelength=1.0)
@@ -150,7 +151,7 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
             _draw_over_gap(panel, rows, looks, cost)
             panel.yaxis.set_label_coords(-0.2, 0.45)  # "not reached" would push it to the other panel
         drawn.suptitle(
-            f"to reach {_target_label(to)}{_round_limit(rows)}, on {graphs} graphs{_setting_lines(rows, PAGE)}",
+            f"to reach {_target_label(rows, to)}{_round_limit(rows)}, on {graphs} graphs{_setting_lines(rows, PAGE)}",
             fontsize=7,
         )
         legend(drawn, panels[1].lines, PAGE, handlelength=1.0)
@@ -275,7 +276,7 @@ def panels_of(rows: Sequence[Row], cost: str, by_gap: bool) -> list[Panel]:
 
 def heading(rows: Sequence[Row], to: Mapping[str, float], width: float) -> str:
     """The title of a figure of costs: the target, what a point stands for, and what all runs share."""
-    return f"to reach {_target_label(to)}{_round_limit(rows)}\n{caption(rows)}{_setting_lines(rows, width)}"
+    return f"to reach {_target_label(rows, to)}{_round_limit(rows)}\n{caption(rows)}{_setting_lines(rows, width)}"
 
 
 def _merged_ticks(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[list[float], list[str]]:
@@ -325,9 +326,15 @@ def _round_limit(rows: Sequence[Row]) -> str:
     return f" within {limits.pop():,} rounds" if len(limits) == 1 else ""
 
 
-def _target_label(to: Mapping[str, float]) -> str:
+def _target_label(rows: Sequence[Row], to: Mapping[str, float]) -> str:
     power = need("matplotlib.ticker", "a figure").ScalarFormatter(useMathText=True).format_data
-    return ", ".join(f"{metric_label(metric)} ≤ ${power(level)}$" for metric, level in to.items())
+    parts = []
+    for metric, level in to.items():
+        number = "0"  # `power` takes a logarithm.
+        if level:
+            number = power(level)
+        parts.append(f"{metric_label(metric)} {relation(metric, rows[0].group.middle.maximize)} ${number}$")
+    return ", ".join(parts)
 
 
 def _arranged(rows: Sequence[Row], subject: str) -> tuple[dict[str, dict[str, dict[str, Row]]], list[Group]]:

@@ -14,8 +14,8 @@ from decentral.report import compare, notes, page_data
 from decentral.report.extras import need
 from decentral.report.figures import COLORS, MARK, looks_of
 from decentral.report.groups import Group, groups, listed, method_titles, problem_text, value_in_words
-from decentral.report.runs import COSTS, Run, find_runs, flat
-from decentral.report.targets import common_target, shared_target, target_text
+from decentral.report.runs import COSTS, Run, find_runs, flat, maximized
+from decentral.report.targets import common_target, looser, shared_target, target_text
 from decentral.report.uneven import uneven
 from decentral.storage.records import without_old_advice
 
@@ -56,7 +56,8 @@ def page(runs: Sequence[Run], images: Sequence[tuple[str, str, bytes]], to: Mapp
         uneven=uneven(together, to),
         summary=_summary(runs, names),
         facts=_facts(runs),
-        target=target_text(to),
+        target=target_text(to, maximized(runs)),
+        best_is_largest=rows[0].best_is_largest,
         several=several,
         repeated=len(together) < len(runs),
         rows=_table(rows),
@@ -190,7 +191,7 @@ def _table(rows: Sequence[compare.Row]) -> list[dict[str, Any]]:
         for row, known in zip(place, values, strict=True):
             texts = [text.split("\n") for text in compare.row_cells(row)]
             bold = [several and value is not None and value == low for value, low in zip(known, least, strict=True)]
-            cells = [*zip(texts, known, bold, strict=True), ([compare.scientific(row.best)], row.best, False)]
+            cells = [*zip(texts, known, bold, strict=True), ([compare.best_text(row)], row.best, False)]
             lines.append({"label": row.label, "where": where, "cells": cells})
     return lines
 
@@ -241,9 +242,12 @@ def _next_commands(runs: Sequence[Run], to: Mapping[str, float]) -> list[tuple[s
     )  # no other runs are there
     folders = parents if use_parents else [run.folder for run in runs]
     metric, level = next(iter(to.items()))
+    other_level = f"{3 * level:.1g}"
+    if metric in maximized(runs) or level < 0:
+        other_level = f"{looser(level, 0.1, metric in maximized(runs)):.3g}"
     commands = [
         ("compare at another target, sorted by bytes",
-         shell.command("compare", *folders, "--to", f"{metric}={3 * level:.1g}", "--sort", "bytes")),
+         shell.command("compare", *folders, "--to", f"{metric}={other_level}", "--sort", "bytes")),
         ("model the time on a network", shell.command("report", *folders, "--network", "200mbit,1ms")),
         ("repeat the first run on another graph", _run_command(runs[0], "--set", "graph.topology=complete")),
     ]  # fmt: skip

@@ -12,6 +12,7 @@ from decentral.report.compare import COLUMNS, cell_value, cells_of, chosen_colum
 from decentral.report.escaping import for_latex
 from decentral.report.notes import cautions, footnotes, sentences, untold
 from decentral.report.rows import Row
+from decentral.report.runs import maximized
 from decentral.report.targets import target_text
 from decentral.report.uneven import uneven
 
@@ -79,7 +80,7 @@ def latex(
     sheets = list(_sheets(rows, costs, "quartiles" in columns, methods, limit))
     sheet = min(sheets, key=lambda sheet: (max(_height(sheet, limit), TALLEST), len(_parts(sheet, limit))))
     together = [row.group for row in rows]
-    comments = ["\\usepackage{booktabs}", f"to reach {target_text(to)}"]
+    comments = ["\\usepackage{booktabs}", f"to reach {target_text(to, maximized(row.group.middle for row in rows))}"]
     if _height(sheet, limit) > TALLEST:
         comments.append("This table is taller than a page: choose fewer --columns or runs, or --width page.")
     elif len(_parts(sheet, limit)) > 1:
@@ -260,5 +261,8 @@ def _reading_aid(rows: Sequence[Row], sheet: Sheet) -> list[str]:
     if any(row.median("rounds") is None and not row.refused for row in rows):
         parts.append("A dash: the target was not reached.")
     if any(column.heading == COLUMNS["best"] for column in sheet.numbers):
-        parts.append("Best: the smallest recorded error.")
+        if rows[0].best_is_largest:
+            parts.append("Best: the largest recorded value.")
+        else:
+            parts.append("Best: the smallest recorded error.")
     return [" ".join(parts)] if parts else []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
@@ -11,7 +10,7 @@ from decentral.experiment import marks
 from decentral.report.groups import Group, listed
 from decentral.report.rows import Row
 from decentral.report.runs import Run
-from decentral.report.targets import finite, grown, stays, why_not
+from decentral.report.targets import direction_notes, finite, grown, stays, why_not
 from decentral.report.twins import twins
 
 FEW = 12  # most labels that get separate notes on missed targets
@@ -34,18 +33,20 @@ def footnotes(together: Sequence[Group]) -> list[str]:
 
 
 def cautions(rows: Sequence[Row], reasons: bool = True) -> list[str]:
-    """Return notes on results that could mislead: coinciding methods, silent runs, refusals, crashes and wrong starts.
+    """Return notes on results that could mislead: coinciding methods, silent runs, refusals, crashes, wrong starts and directions.
 
     Args:
         rows: The rows of the table or figure.
         reasons: Whether to quote the error of a refusal or a crash.
     """
+    runs = [run for row in rows for run in row.group.runs]
     return [
         *twins([row.group for row in rows]),
         *_silent(rows),
         *_refusals(rows, reasons),
         *_crashes(rows, reasons),
         *_spoiled(rows),
+        *direction_notes(runs, sorted({metric for row in rows for metric in row.metrics})),
     ]
 
 
@@ -144,7 +145,8 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
     notes = []
     for (name, partly), (row, *others) in found.items():
         runs = [run for run, spent in zip(row.group.runs, row.costs, strict=True) if not spent]
-        runs.sort(key=lambda run: finite(run, next(iter(to))).min(initial=np.inf))
+        first = next(iter(to))
+        runs.sort(key=lambda run: (run.sign(first) * finite(run, first)).min(initial=np.inf))
         run = runs[len(runs) // 2]  # the median, as in the table
         place = f"on {row.group.where}" if row.group.where else ""
         text = f"{place}: " if place else ""
@@ -194,5 +196,5 @@ def _after_the_target(rows: Sequence[Row], to: Mapping[str, float]) -> list[tupl
 def _chose_for_stricter_target(run: Run, to: Mapping[str, float]) -> bool:
     """Whether a method with an error floor chose its step sizes for a stricter target, and so smaller than `to` needs."""
     own = run.fact("target", default=None) or {}
-    closer = any(float(own.get(metric, math.inf)) < level for metric, level in to.items())
+    closer = any(run.sign(metric) * (own[metric] - level) < 0 for metric, level in to.items() if metric in own)
     return run.fact("exact") is False and bool(run.fact("expected_rounds", default=None)) and closer

@@ -13,7 +13,7 @@ from decentral.report import cost_plots, notes, plots, setting_plots, size_plots
 from decentral.report.figures import Panel, words_above
 from decentral.report.groups import groups
 from decentral.report.rows import Row, table
-from decentral.report.runs import COSTS, Run, Source, as_runs
+from decentral.report.runs import COSTS, Run, Source, as_runs, maximized
 from decentral.report.targets import chosen, shared_target, target_text
 from decentral.report.verdict import in_the_verdict
 
@@ -109,7 +109,8 @@ def _curves(figure: str, runs: Sequence[Run], rows: Sequence[Row], metric: str, 
 
 def _cost_panels(figure: str, rows: Sequence[Row], cost: str, to: Mapping[str, float]) -> list[Panel]:
     if all(row.median(cost) is None for row in rows):
-        raise ConfigError(f"no method reached {target_text(to)}, so there is no cost to draw: give a looser target")
+        target = target_text(to, maximized(row.group.middle for row in rows))
+        raise ConfigError(f"no method reached {target}, so there is no cost to draw: give a looser target")
     if figure == "agents":
         lines = size_plots.lines_of(rows)
         panels = [Panel("", lambda panel: size_plots.draw(panel, lines, cost))] if lines else []

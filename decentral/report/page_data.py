@@ -45,7 +45,7 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
     metric = next(iter(to))
     varied = cost_plots.numbers(rows)
     content = {
-        "target": dict(to),
+        "target": {name: level if level and level > 0 else None for name, level in to.items()},  # on a logarithmic axis
         "axes": AXES,
         "metrics": {name: LETTERS.get(name, name) for name in metrics},
         "expected": EXPECTED,

@@ -37,8 +37,8 @@ from decentral.report.figures import (
 from decentral.report.groups import SMALLEST, TUNED, Group, groups, medians
 from decentral.report.modelled_time import in_words
 from decentral.report.rows import Row, table
-from decentral.report.runs import FloatArray, Run
-from decentral.report.targets import chosen, first_row, target_text
+from decentral.report.runs import FloatArray, Run, as_runs, maximized
+from decentral.report.targets import chosen, first_row, is_linear, target_text
 from decentral.report.verdict import in_the_verdict
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ def pictures(
     Raises:
         ConfigError: If no run has recorded a round.
     """
-    runs = list(runs)
+    runs = as_runs(runs)
     if not any(run.rows for run in runs):
         raise ConfigError("nothing to draw: no run has recorded a round yet")
     target, all_groups = dict(to or {}), groups(runs)
@@ -151,7 +151,7 @@ def _panels_note(places: int) -> str:
 def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], target: Mapping[str, float]) -> list[Picture]:
     """Draw the cost to reach the target against the settings that vary."""
     drawings = []
-    cost = f"Cost to reach {target_text(target)}"
+    cost = f"Cost to reach {target_text(target, maximized(row.group.middle for row in rows))}"
     if (drawn := size_plots.figure(rows, target)) is not None:
         drawings.append(Picture("agents", drawn, f"{cost} against the number of agents: {cost_plots.caption(rows)}."))
     if (drawn := cost_plots.over_gap(rows, looks, target)) is not None:
@@ -354,6 +354,7 @@ def _draw(
     logarithmic |= wide
     scale = scale or [y[1] for _, y in found]
     linear = _is_linear(metric, np.concatenate(scale))
+    linear |= any(is_linear(group.middle, metric, to.get(metric, 1.0)) for group in together)
     panel.set_yscale("linear" if linear else "log")
     if logarithmic:
         panel.set_xscale("log")
@@ -396,7 +397,7 @@ def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], level: float | Non
         if level:  # room for a word below the line
             bottom = min(bottom, level * min(level / start, 1e-2) ** 0.17)
         panel.set_ylim(bottom, max(4 * top, 100 * bottom))
-    if level and shown:
+    if level is not None and shown:
         panel.axhline(level, color="0.35", linewidth=0.7, dashes=(4, 3), zorder=1)
         panel.annotate(f"target {level:g}", (1, level), (-1, -2.5), xycoords=("axes fraction", "data"),
                        textcoords="offset points", ha="right", va="top", fontsize=6.5, color="0.35", zorder=2.4,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
@@ -13,7 +13,7 @@ import numpy as np
 from decentral.errors import ConfigError, unknown
 from decentral.report.groups import Group, groups
 from decentral.report.runs import COSTS, Run, Source, as_runs
-from decentral.report.targets import chosen, finite
+from decentral.report.targets import best_value, chosen
 from decentral.report.tidy import spent
 
 SORTS = (*COSTS, "bytes", "best", "study")
@@ -27,15 +27,21 @@ class Row:
     Attributes:
         group: The runs.
         costs: For each run, its costs by name, such as "rounds" and "bytes_per_agent". It is empty if the run missed the target.
-        best: The median over the runs of the smallest recorded value of the target's first metric, or None.
+        best: The median over the runs of the best recorded value of the target's first metric, or None.
         ratio: The bytes relative to the cheapest row with the same `Group.place`, as a median over the seeds. It is None if
             the row sent nothing, or missed the target with at least half of the seeds for which any row reached it.
+        metrics: The metrics of the target.
     """
 
     group: Group
     costs: tuple[dict[str, Any], ...]
     best: float | None
     ratio: float | None = None
+    metrics: tuple[str, ...] = ()
+
+    @property
+    def best_is_largest(self) -> bool:
+        return any(metric in self.group.middle.maximize for metric in self.metrics[:1])
 
     @property
     def reached(self) -> int:
@@ -97,16 +103,17 @@ def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None
         raise ConfigError(unknown("sort", sort, SORTS))
     runs = as_runs(runs)
     cost, target = {"bytes": "bytes_per_agent"}.get(sort, sort), chosen(runs, to)
+    metric = next(iter(target))
     rows = []
     for group in groups(runs):
-        best = [values.min() for run in group.runs if (values := finite(run, next(iter(target)))).size]
+        best = [value for run in group.runs if (value := best_value(run, metric)) is not None]
         spendings = tuple(spent(run, target) for run in group.runs)
-        rows.append(Row(group, spendings, float(np.median(best)) if best else None))
+        rows.append(Row(group, spendings, float(np.median(best)) if best else None, metrics=tuple(target)))
 
     def order(row: Row) -> tuple[bool, float, float]:
         if sort == "study":
             return False, row.group.position, 0.0
-        needed, best = row.median("rounds"), np.inf if row.best is None else row.best
+        needed, best = row.median("rounds"), np.inf if row.best is None else runs[0].sign(metric) * row.best
         value = best if needed is None or cost == "best" else row.median(cost)
         return needed is None, best if value is None else value, best
 
@@ -117,7 +124,7 @@ def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None
         cheapest = min(spending, key=lambda label: np.median([*spending[label].values()]), default="")
         for row in place:
             ratio = cost_ratio(spending[row.group.label], spending[cheapest]) if row.group.label in spending else None
-            found.append(Row(row.group, row.costs, row.best, ratio))
+            found.append(replace(row, ratio=ratio))
     return found
 
 

@@ -10,7 +10,7 @@ import tomllib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -184,8 +184,19 @@ class Run:
     @property
     def own_metrics(self) -> list[str]:
         """The columns of the trace that a user's functions computed."""
-        of_task = [name for name in self.trace if name.startswith("test_") and name not in METRICS]
+        of_task = filter(is_of_task, self.trace)
         return list(dict.fromkeys([*own_metrics.by_column(self.settings.get("record.metrics", ())), *of_task]))
+
+    @property
+    def maximize(self) -> list[str]:
+        """The columns of the trace for which higher is better."""
+        return list(self.fact("maximize", default=[]))
+
+    def sign(self, metric: str) -> int:
+        """Return the factor, 1 or -1, with which lower values of a metric are better."""
+        if metric in self.maximize:
+            return -1
+        return 1
 
     @property
     def schedule(self) -> dict[str, Any]:
@@ -250,7 +261,35 @@ def as_runs(given: Source | Iterable[Source]) -> list[Run]:
         if not isinstance(source, Run | str | os.PathLike):
             raise ConfigError(f"got {type(source).__name__} as a run: give results of decentral.run, or run folders")
         runs += [source] if isinstance(source, Run) else read_runs(source)
-    return runs
+    return _with_common_directions(runs)
+
+
+def is_of_task(metric: str) -> bool:
+    """Whether this is the name of a task's own metric, which may have any sign."""
+    return metric.startswith("test_") and metric not in METRICS
+
+
+def maximized(runs: Iterable[Run]) -> set[str]:
+    """Return the metrics for which higher is better."""
+    return {metric for run in runs for metric in run.maximize}
+
+
+def _with_common_directions(runs: Sequence[Run]) -> list[Run]:
+    """Return the runs, so that all maximize a metric if one does. The others may be older than `Task(maximize=...)`."""
+    metrics = maximized(runs)
+    found = []
+    for run in runs:
+        if metrics != set(run.maximize):
+            run = replace(run, record=run.record | {"maximize": sorted(metrics)})
+        found.append(run)
+    return found
+
+
+def stopped_early(record: Mapping[str, Any]) -> bool:
+    """Whether early stopping ended the run with this run.json before its last round."""
+    if record.get("status") != "finished" or not record.get("best"):
+        return False
+    return bool(record["rounds_run"] < record["rounds"])
 
 
 def title_of(runs: Sequence[Run]) -> str:
@@ -289,7 +328,7 @@ def read_runs(*places: str | os.PathLike[str]) -> list[Run]:
             runs.setdefault(run.folder.resolve(), run)
     if places and not runs:
         raise ConfigError(_no_run_folder(Path(places[0])))
-    return _without_duplicates(runs)
+    return _with_common_directions(_without_duplicates(runs))
 
 
 def _without_duplicates(runs: Mapping[Path, Run]) -> list[Run]:

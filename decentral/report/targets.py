@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import numpy as np
 
 from decentral.errors import ConfigError, unknown
 from decentral.metrics.names import METRICS, WORST
-from decentral.report.runs import FloatArray, Run
+from decentral.report.runs import FloatArray, Run, is_of_task, maximized, stopped_early
 from decentral.storage.records import without_old_advice
 
 DEFAULT_TARGET = {"grad_norm_sq": 1e-10}
@@ -21,7 +21,7 @@ def parse_target(text: str) -> dict[str, float]:
     """Parse a target such as "grad_norm_sq=1e-10" or "gap=1e-6,consensus=1e-8" into the level of each metric.
 
     Raises:
-        ConfigError: If a part is not METRIC=LEVEL with a finite, positive level.
+        ConfigError: If a part is not METRIC=LEVEL with a finite level. It must be positive, except for a task's metric.
     """
     target: dict[str, float] = {}
     for part in text.split(","):
@@ -30,7 +30,10 @@ def parse_target(text: str) -> dict[str, float]:
             target[metric.strip()] = float(level)
         except ValueError:
             equals = ""
-        if not equals or not metric.strip() or not 0 < target[metric.strip()] < np.inf:
+        lowest = 0.0
+        if is_of_task(metric.strip()):
+            lowest = -np.inf
+        if not equals or not metric.strip() or not lowest < target[metric.strip()] < np.inf:
             raise ConfigError(f'target "{part}" is not METRIC=LEVEL with a level above 0; e.g. grad_norm_sq=1e-10')
     return target
 
@@ -66,11 +69,21 @@ def shared_target(runs: Sequence[Run]) -> dict[str, float]:
     """Return the target that the runs were given, or {} if they share none."""
     targets = [target for run in runs if (target := run.fact("target"))]
     metrics = [metric for metric in targets[0] if all(metric in target for target in targets)] if targets else []
-    return {metric: max(float(target[metric]) for target in targets) for metric in metrics}
+    loosest = {metric: max(float(target[metric]) for target in targets) for metric in metrics}
+    for metric in maximized(runs).intersection(metrics):
+        loosest[metric] = min(float(target[metric]) for target in targets)
+    return loosest
+
+
+def looser(level: float, share: float, is_maximized: bool) -> float:
+    """Return a level that is easier to reach by this share of its magnitude."""
+    if is_maximized:
+        return level - share * abs(level)
+    return level + share * abs(level)
 
 
 def _reached_by_all(runs: Sequence[Run]) -> dict[str, float]:
-    own = [metric for run in runs[:1] for metric in run.own_metrics]
+    own = [metric for run in runs[:1] for metric in run.own_metrics if metric not in run.maximize]
     for metric in (*DEFAULT_TARGET, *OTHER_METRICS, *own):
         found = [values[values > 0] for values in (finite(run, metric) for run in runs)]
         if metric in DEFAULT_TARGET and any(map(len, found)):
@@ -84,18 +97,25 @@ def _reached_by_all(runs: Sequence[Run]) -> dict[str, float]:
     return dict(DEFAULT_TARGET)
 
 
-def target_text(to: Mapping[str, float]) -> str:
-    return ", ".join(f"{metric} ≤ {level:g}" for metric, level in to.items())
+def relation(metric: str, maximize: Collection[str]) -> str:
+    if metric in maximize:
+        return "≥"
+    return "≤"
+
+
+def target_text(to: Mapping[str, float], maximize: Collection[str] = ()) -> str:
+    return ", ".join(f"{metric} {relation(metric, maximize)} {level:g}" for metric, level in to.items())
 
 
 def first_row(run: Run, target: Mapping[str, float]) -> int | None:
-    """Index of the first recorded row in which every metric of the target is at most its level, else None.
+    """Index of the first recorded row in which every metric of the target is at its level or better, else None.
 
     A metric that the run did not record is not reached; an empty target is reached by any row.
     """
     reached = np.ones(run.rows, dtype=bool)
     for metric, level in target.items():
-        reached &= run.trace.get(metric, np.full(run.rows, np.nan)) <= level  # NaN is not reached
+        values = run.trace.get(metric, np.full(run.rows, np.nan))
+        reached &= run.sign(metric) * (values - level) <= 0  # NaN is not reached
     return int(np.argmax(reached)) if reached.any() else None
 
 
@@ -103,11 +123,17 @@ def stays(run: Run, target: Mapping[str, float]) -> bool:
     """Whether a run reached the target and stayed near it.
 
     A metric may rise again to ten times its level, or halfway back to its earlier maximum on a logarithmic scale.
+    One that `is_linear` may go halfway back to its worst earlier value.
     """
     row = first_row(run, target)
     if run.status == "diverged" or row is None:
         return False
     for metric, level in target.items():
+        if is_linear(run, metric, level):
+            excess = np.maximum(run.sign(metric) * (run.trace[metric] - level), 0)
+            if np.nanmax(excess[row:]) > np.nanmax(excess[: row + 1]) / 2:
+                return False
+            continue
         digits = np.log10(np.maximum(run.trace[metric], level))  # rounding may take a gap to 0 and below
         before, later = np.nanmax(digits[: row + 1]), np.nanmax(digits[row:])
         if later > max((before + np.log10(level)) / 2, np.log10(level) + 1):
@@ -121,10 +147,55 @@ def finite(run: Run, metric: str) -> FloatArray:
     return values[np.isfinite(values)]
 
 
+def best_value(run: Run, metric: str) -> float | None:
+    """Return the smallest finite value of a metric, or the largest if it is maximized. None if it has none."""
+    values = finite(run, metric)
+    if not values.size:
+        return None
+    sign = run.sign(metric)
+    return sign * float((sign * values).min())
+
+
+def is_linear(run: Run, metric: str, level: float = 1.0) -> bool:
+    """Whether progress is measured in differences, because the metric is no positive error that falls by factors."""
+    is_signed = is_of_task(metric) and bool((finite(run, metric) < 0).any())
+    return metric in run.maximize or is_signed or level <= 0
+
+
+def direction_notes(runs: Sequence[Run], metrics: Collection[str]) -> list[str]:
+    """Warn of each of these metrics of a task that is minimized, although it rose in most runs while test_loss fell."""
+    notes = []
+    for metric in metrics:
+        if not is_of_task(metric) or metric in maximized(runs):
+            continue
+        if sum(np.sign(_change_while_learning(run, metric)) for run in runs) > 0:
+            name = metric.removeprefix("test_").removesuffix("_agents").removesuffix("_worst")
+            notes.append(
+                f"{metric} rose while test_loss fell, but lower values count as better. "
+                f'If higher ones are, give Task(maximize=["{name}"]).'
+            )
+    return notes
+
+
+def _change_while_learning(run: Run, metric: str) -> float:
+    """Return how much a metric changed between the start and the lowest test_loss, in the rows that have both."""
+    if metric not in run.trace or "test_loss" not in run.trace:
+        return 0.0
+    known = np.isfinite(run.trace[metric]) & np.isfinite(run.trace["test_loss"])
+    if not known.any():
+        return 0.0
+    values = run.trace[metric][known]
+    return float(values[run.trace["test_loss"][known].argmin()] - values[0])
+
+
 def why_not(run: Run, target: Mapping[str, float]) -> str:
     """Explain why a run did not reach the target. Of several metrics, it names the one that ends farthest from its level."""
-    last = {metric: float(finite(run, metric)[-1:].min(initial=np.inf)) for metric in target}
-    worst = max(target, key=lambda metric: last[metric] / max(target[metric], 1e-200))
+
+    def shortfall(metric: str) -> float:
+        excess = run.sign(metric) * (finite(run, metric)[-1:] - target[metric])
+        return float(excess.min(initial=np.inf)) / max(abs(target[metric]), 1e-200)
+
+    worst = max(target, key=shortfall)
     values = finite(run, worst)
     named = f" of {worst}" if len(target) > 1 else ""
     missing = [metric for metric in target if metric not in run.trace]
@@ -135,7 +206,10 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
     if not values.size:
         return "no round recorded" if not run.rows else f"{worst} was never finite"
     # with several metrics the minimum misleads: consensus is best in round 0 if all agents start alike
-    best = f"{worst} ends at {values[-1]:.2g}" if named else f"best {values.min():.2g}"
+    digits = 2
+    if is_linear(run, worst):
+        digits = 4
+    best = f"{worst} ends at {values[-1]:.{digits}g}" if named else f"best {best_value(run, worst):.{digits}g}"
     rounds = "1 round" if run.rounds == 1 else f"{run.rounds:,} rounds"
     match run.status:
         case "diverged" | "failed":
@@ -147,11 +221,13 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
         case "interrupted":
             return f"interrupted after {rounds}: {best}"
         case "target":
-            own = target_text(run.fact("target", default={}))
+            own = target_text(run.fact("target", default={}), run.maximize)
             return f"not reached: stopped after {rounds} at its own target, {own}"
+    if stopped_early(run.record):
+        return f"not reached: stopped early after {rounds}: {best}"
     if grown(run, worst):
         return f"not reached in {rounds}: {worst} rose again to {values[-1]:.2g}"
-    if run.fact("exact") is False:
+    if run.fact("exact") is False and not is_linear(run, worst):
         floor, before = _last_tenths(values)
         if floor > 0.95 * before:  # the error has stopped falling
             return f"not reached: error floor {floor:.2g}{named}"
@@ -164,6 +240,8 @@ def grown(run: Run, metric: str) -> bool:
 
     Medians are used because a metric dips briefly when the average model passes the optimum.
     """
+    if is_linear(run, metric):
+        return False
     values = finite(run, metric)
     tenths = [float(np.median(part)) for part in np.array_split(values, 10)] if len(values) >= 30 else [0.0]
     return tenths[-1] > GROWN * max(min(tenths), 1e-12 * float(values[0] if len(values) else 0.0))

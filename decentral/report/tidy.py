@@ -14,7 +14,7 @@ import numpy as np
 from decentral.errors import ConfigError, RunWarning
 from decentral.report.escaping import for_spreadsheet
 from decentral.report.runs import COMPRESSOR, COSTS, SIZES, Run, other_versions, read_runs
-from decentral.report.targets import chosen, finite, first_row, why_not
+from decentral.report.targets import best_value, chosen, direction_notes, first_row, why_not
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -41,7 +41,7 @@ def tidy(runs: Sequence[Run], to: Mapping[str, float] | None = None) -> dict[str
     - One for each configuration key that varies, such as graph.agents.
     - status, why, reached: how the run ended, why it missed the target, and whether it reached it.
     - Those of `COSTS`: the costs to reach the target, as in `Run.along`.
-    - best: the smallest value of the target's first metric.
+    - best: the smallest value of the target's first metric, or the largest if it is maximized.
     - expected_rounds: the predicted rounds for the error to fall by a factor of 1e10.
     - chosen.FIELD: the value that "auto" chose for a field of the method, such as chosen.step_size.
     - Those of `GRAPH`: properties of the graph. Its "gap" is named spectral_gap.
@@ -63,13 +63,12 @@ def tidy(runs: Sequence[Run], to: Mapping[str, float] | None = None) -> dict[str
 def _outcome_columns(runs: Sequence[Run], target: Mapping[str, float]) -> dict[str, list[Any]]:
     """Return the columns that say how each run ended, and what it cost to reach the target."""
     costs = [spent(run, target) for run in runs]
-    errors = [finite(run, next(iter(target))) for run in runs]
     return {
         "status": [run.status for run in runs],
         "why": [_why(run, target, reached=bool(cost)) for run, cost in zip(runs, costs, strict=True)],
         "reached": [bool(cost) for cost in costs],
         **{name: [cost.get(name) for cost in costs] for name in COSTS},
-        "best": [float(values.min()) if values.size else None for values in errors],
+        "best": [best_value(run, next(iter(target))) for run in runs],
     }
 
 
@@ -176,6 +175,6 @@ def results(*places: str | os.PathLike[str], to: Mapping[str, float] | None = No
         raise ConfigError("decentral.results requires pandas: pip install pandas, or read study.csv instead") from None
     runs = read_runs(*places)
     spoiled = dict.fromkeys(f"{run.label}: {run.spoiled}" for run in runs if run.spoiled)
-    for note in [*other_versions(runs), *spoiled]:
+    for note in [*other_versions(runs), *spoiled, *direction_notes(runs, chosen(runs, to))]:
         warnings.warn(note, RunWarning, stacklevel=2)
     return DataFrame(tidy(runs, to))

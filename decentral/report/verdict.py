@@ -54,7 +54,10 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     """
     tuned = [row for row in rows if _tuned(row)]
     if to and (other := [own for row in tuned for run in row.group.runs if (own := run.fact("target")) and own != to]):
-        return f"Step sizes were tuned for {target_text(other[0])}, so this table does not rank the methods: tune them for this target."
+        target = target_text(other[0], tuned[0].group.middle.maximize)
+        return (
+            f"Step sizes were tuned for {target}, so this table does not rank the methods: tune them for this target."
+        )
     ended = all(_has_ended(row, to or {}) for row in rows)
     stopped = {row.group.label for row in rows if _stopped_early(row)}
     rows = [row for row in rows if row.group.label not in stopped]

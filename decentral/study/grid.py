@@ -121,7 +121,7 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
     given = {key: values[0] for key, values in _leaves(study.vary) if isinstance(values, list) and values}
     given |= dict(_leaves(study.cases[0])) if study.cases else {}
     missing = given.keys() - dict(_leaves(base)).keys()
-    needed = [(key, given[key]) for key in ("rounds", "algorithm", "algorithm.name") if key in missing]
+    needed = [(key, given[key]) for key in ("rounds", "epochs", "algorithm", "algorithm.name") if key in missing]
     first = parse(base, [*needed, *file_overrides, ("name", study.name or tables.get("name") or path.stem), *overrides])
     if isinstance(study.seeds, int) and study.seeds < 1 or not study.seeds:
         raise ConfigError(f"study.seeds = {study.seeds}: give a count of at least 1, or a list of seeds")
@@ -345,18 +345,19 @@ def _estimate(e: Experiment, tried: float) -> Estimate:
     begin = time.process_time()  # CPU time, which other processes do not distort
     try:
         prepared = setup(e, ranks=Ranks(), formulas=True)
+        last = prepared.rounds or e.rounds  # With epochs, only the set-up knows it.
         start, sent = time.process_time(), [0, 0]  # bytes after each round
-        for ran, _ in rounds(prepared, e.rounds):
+        for ran, _ in rounds(prepared, last):
             if ran == 1:  # the first round includes one-time costs
                 start = time.process_time()
             sent.append(prepared.hood.wire_bytes)
-            if ran == e.rounds or ran > 1 and time.process_time() > start + tried:
+            if ran == last or ran > 1 and time.process_time() > start + tried:
                 break
     except Exception as error:  # including errors in a user's method
         return Estimate(0, 0, str(error) if isinstance(error, DecentralError) else import_failure(error, ""))
-    seconds = start - begin + (time.process_time() - start) * (e.rounds - 1) / max(ran - 1, 1)
+    seconds = start - begin + (time.process_time() - start) * (last - 1) / max(ran - 1, 1)
     prepared.method = e.method()[0]  # with "auto" still unresolved
     if prepared.facts and not step_sizes.why_not(prepared, prepared.facts, e.target):
         seconds += step_sizes.seconds(prepared.facts.agents) * (1 + 2 * len(open_choices(prepared.method)))
     # the first message of some methods is longer than the others
-    return Estimate(seconds, sent[-1] + (sent[-1] - sent[-2]) * (e.rounds - ran))
+    return Estimate(seconds, sent[-1] + (sent[-1] - sent[-2]) * (last - ran))

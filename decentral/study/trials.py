@@ -36,7 +36,7 @@ from decentral.preparation import inputs
 from decentral.preparation.prepare import setup
 from decentral.report.extras import need
 from decentral.report.runs import Run, flat
-from decentral.report.targets import DEFAULT_TARGET, first_row, stays
+from decentral.report.targets import DEFAULT_TARGET, finite, first_row, is_linear, stays
 from decentral.storage import wrong_start
 from decentral.storage.folder import Lock, busy
 from decentral.storage.recorder import unwritable
@@ -61,7 +61,7 @@ Trial = dict[str, Any]
 
 "set" has its overrides by key, "rounds" its limit of rounds, and "trial" Optuna's number if Optuna proposed it. A finished trial
 also has "folder", "cost", "reached", "value" (the last value of the metric) and "steps" (the step sizes used, by key), and
-"rounds" is then the number that it needed.
+"rounds" is then the number that it needed. "maximize" is that of its run, if it has any. The cost of such a metric is its negative.
 """
 
 
@@ -99,6 +99,8 @@ class Tuning:
         if not alone:  # each trial gets one core
             table["transport"] |= {"threads": 1}
         self.base = parse(table, [f"algorithm.name={json.dumps(method)}"])
+        self.has_epochs = bool(table.get("epochs"))
+        """Whether only the set-up of a trial knows its rounds. Such trials are never cut short."""
         self.varied: dict[str, str] = {}
         self.lacks: list[str] = []
         """Keys that were varied for other methods, and that this one does not have."""
@@ -118,7 +120,7 @@ class Tuning:
         path, _, values = text.partition("=")
         if not values:
             return "give PATH=VALUES, e.g. algorithm.local_steps=1,2,5 or algorithm.estimator.batch=8..128"
-        if (key := path.strip().partition(".")[0]) in ("name", "out", "seed", "rounds", "target"):
+        if (key := path.strip().partition(".")[0]) in ("name", "out", "seed", "rounds", "epochs", "target"):
             return f"{key} must be the same for all trials so that they can be compared"
         if path.strip() == "algorithm.local_steps":
             path = local_steps_key(self.base) or path
@@ -260,15 +262,16 @@ class Tuning:
         def unstable(trial: Trial) -> bool:
             e = self.configured({"set": trial["set"] | trial["steps"]})  # "auto" may have others without the target
             record = replace(e.record, metrics=list(dict.fromkeys([*e.record.metrics, *e.target])))
-            rounds = min(self.base.rounds, max(BEYOND * trial["rounds"], LEAST))
-            run = ran(replace(e, target={}, record=record, rounds=rounds))
+            keys: dict[str, Any] = {"target": {}, "record": record}
+            if not self.has_epochs:
+                keys["rounds"] = min(self.base.rounds, max(BEYOND * trial["rounds"], LEAST))
+            run = ran(replace(e, **keys))
             return not stays(run, self.base.target)
 
         def worse(trial: Trial, untuned: Trial) -> bool:
             extra_cost = 0.0
             for k in OTHER_SEEDS:
-                keys: dict[str, Any] = {"rounds": self.base.rounds, "seed": self.base.seed + k}
-                runs = [ran(replace(self.configured(one), **keys)) for one in (trial, untuned)]
+                runs = [ran(replace(self.configured(one), seed=self.base.seed + k)) for one in (trial, untuned)]
                 mine, other = (judged(run, self.goal, self.base.target) for run in runs)
                 if other["reached"] and not mine["reached"]:
                     return True
@@ -301,7 +304,7 @@ class Tuning:
 
     def _cut_short(self, trial: Trial) -> bool:
         """Whether a trial was stopped before the target, at the number of rounds that an earlier trial had needed."""
-        unfinished = not (trial["reached"] or "whole" in trial)
+        unfinished = not (trial["reached"] or "whole" in trial or self.has_epochs)
         return unfinished and trial["rounds"] < self.base.rounds and trial["cost"] < DIVERGED
 
     @property
@@ -383,7 +386,9 @@ class Tuning:
                 turn.release()
             if "cost" in trial:  # another process has just finished it
                 return True
-            e = replace(self.configured(trial), rounds=trial["rounds"])
+            e = self.configured(trial)
+            if not self.has_epochs:
+                e = replace(e, rounds=trial["rounds"])
             try:
                 run = ran(e)
             except ConfigError:
@@ -475,21 +480,36 @@ def ran(e: Experiment) -> Run:
 def judged(run: Run, goal: str, target: Mapping[str, float]) -> Trial:
     """Return the result of a run as the fields of a `Trial`.
 
-    If the run missed the target, its cost is extrapolated from its progress on a logarithmic scale.
+    If the run missed the target, its cost is extrapolated from its progress. An undefined goal counts as divergence.
     """
     metric = next(iter(target)) if goal in COSTS else goal
     trial = {"folder": str(run.folder), "rounds": run.rounds, "reached": False, "value": float(run.trace[metric][-1])}
-    if run.status == "diverged":
+    if run.maximize:
+        trial["maximize"] = run.maximize
+    if run.status == "diverged" or (goal not in COSTS and not math.isfinite(run.trace[metric][-1])):
         return trial | {"cost": DIVERGED}
     if goal not in COSTS:
-        return trial | {"cost": trial["value"], "reached": True}
+        return trial | {"cost": run.sign(goal) * float(run.trace[goal][-1]), "reached": True}
     spent = run.along("bytes_per_agent" if goal == "bytes" else goal)
     if (row := first_row(run, target)) is not None:
         return trial | {"cost": float(spent[row]), "reached": True, "rounds": int(run.trace["round"][row])}
-    ends = [(run.trace[metric].max(), run.trace[metric][-1], level) for metric, level in target.items()]
-    # the fraction of the required digits that the run has gained
-    share = min(math.log(most / last) / math.log(most / level) for most, last, level in ends if last > level)
+    share = min(_progress(run, metric, level) for metric, level in target.items())
     return trial | {"cost": float(spent[-1]) / max(share, 1e-3)}
+
+
+def _progress(run: Run, metric: str, level: float) -> float:
+    """Return the share of the way from its worst value to a level that a metric has gone, for an error in digits."""
+    values = run.sign(metric) * finite(run, metric)
+    limit = run.sign(metric) * level
+    if not values.size:
+        return 0.0
+    worst = float(values.max())
+    last = float(values[-1])
+    if last <= limit:
+        return 1.0
+    if is_linear(run, metric, level):
+        return (worst - last) / (worst - limit)
+    return math.log(worst / last) / math.log(worst / limit)
 
 
 def _reciprocals(text: str) -> str:

@@ -25,10 +25,12 @@ from decentral.metrics.names import METRICS, TEST_GROUPS
 from decentral.neighborhood.ranks import Ranks, kernel_threads
 from decentral.report.compare import number
 from decentral.report.groups import TUNED
+from decentral.report.runs import Run, is_of_task
+from decentral.report.targets import direction_notes
 from decentral.storage.folder import write_text
 from decentral.study.grid import MOST_RUNS
 from decentral.study.trials import COSTS, Trial, Tuning
-from decentral.study.workers import take_turn, worker
+from decentral.study.workers import take_turn, warn_of_reuse, worker
 
 log = logs.Logger(__name__)
 
@@ -54,14 +56,14 @@ def tune(
     printer: Progress | None = None,
     samples_per_round: int = 0,
 ) -> list[Tuning]:
-    """Run the unfinished trials of each method, to find the step sizes that minimize the goal.
+    """Run the unfinished trials of each method, to find the step sizes that are best for the goal.
 
     Args:
         experiment: The configuration that all trials start from.
         methods: Names of methods, or "file.py:Class". The default is the method of the experiment.
         trials: The number of trials per method. The first uses the configured step sizes.
         goal: What to minimize: "rounds", "gradients", "bytes", "modelled" or "seconds" to the target, or the final
-            value of a metric.
+            value of a metric. A metric in a task's `maximize` is maximized.
         vary: Other keys to tune, such as "algorithm.local_steps=1,2,5" or "algorithm.estimator.batch=8..128".
         workers: The number of processes on this machine. 0 uses one per core (at most 16), or a single one under a
             launcher, on a GPU, or if the goal is "seconds".
@@ -102,6 +104,9 @@ def tune(
         if tuning.other_version and not join:
             with logs.listening(listener):
                 log.warning(tuning.other_version)
+    if experiment.kind.reuse_warning and not join and any(tuning.done() for tuning in tunings):
+        with logs.listening(listener):
+            warn_of_reuse(experiment, tunings[0].folder)
     processes = min(workers, trials * len(names))
     helpers = [worker(_work, tunings, trials, True, None, place=(w, workers)) for w in range(1, processes)]
     try:
@@ -124,7 +129,19 @@ def tune(
         for helper in helpers:
             helper.terminate()  # an interrupted run writes a checkpoint
             helper.join()
+    if not join:
+        with logs.listening(listener):
+            _warn_of_direction(tunings)
     return tunings
+
+
+def _warn_of_direction(tunings: Sequence[Tuning]) -> None:
+    """Warn if the trials minimized a metric for which higher seems to be better."""
+    metrics = list(filter(is_of_task, [tunings[0].goal, *tunings[0].base.target]))
+    folders = [Path(trial["folder"]) for tuning in tunings for trial in tuning.done().values()]
+    runs = [Run.read(folder) for folder in folders if metrics and folder.is_dir()]
+    for note in direction_notes(runs, metrics):
+        log.warning(note)
 
 
 def _default_workers(experiment: Experiment, goal: str) -> int:
@@ -180,6 +197,8 @@ def spent(tuning: Tuning, trial: Trial) -> str:
     """The cost of a trial as text, in the unit of the goal."""
     if not trial["reached"]:
         return f"not reached: {trial['value']:.3g}"
+    if tuning.goal not in COSTS:
+        return f"{number(trial['value'])} {tuning.goal}"
     return byte_text(trial["cost"]) if tuning.goal == "bytes" else f"{number(trial['cost'])} {tuning.goal}"
 
 

@@ -23,7 +23,7 @@ from typing import Any
 import tomli_w
 from msgspec.structs import replace
 
-from decentral import runner
+from decentral import logs, runner
 from decentral.errors import ConfigError, DecentralError, import_failure
 from decentral.experiment import Experiment
 from decentral.formats import FORMATS
@@ -31,12 +31,14 @@ from decentral.kernels import devices
 from decentral.launcher import RANK, SIZE, local_rank
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
+from decentral.report.runs import stopped_early
 from decentral.runner.resume import done, set_aside_if_changed
 from decentral.storage.checkpoint import checkpoints
 from decentral.storage.folder import Lock, busy, now, write_text
 from decentral.storage.recorder import write_record
 from decentral.storage.records import DONE, read_record
 
+log = logs.Logger(__name__, stderr=True)
 LOOK = 0.25
 """Seconds between two checks for finished runs."""
 LEFT = -1
@@ -61,7 +63,8 @@ def work_off(
     Returns:
         The signal that stopped the work, or 0, and the final counts by status.
     """
-    _set_aside_changed(runs)
+    with logs.listening(mute=part[0] > 0):
+        _set_aside_changed(runs)
     begun = now()
     workers = min(workers, len(runs))
     current_run = multiprocessing.get_context("fork").Array("i", workers, lock=False)
@@ -107,11 +110,17 @@ def work_off(
             signal.signal(number, handler)
 
 
+def warn_of_reuse(e: Experiment, folder: Path) -> None:
+    log.warning(f"for each result in {folder}, {e.kind.reuse_warning}. If others changed, remove that folder")
+
+
 def _set_aside_changed(runs: Sequence[Experiment]) -> None:
     """Set aside the stored runs whose inputs have changed. A child does it, because a user's code may not survive a fork."""
     if stored := [e for e in runs if inputs.references(e) and done(e)]:
         with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
             list(child.map(set_aside_if_changed, stored))
+    if reused := [e for e in stored if e.kind.reuse_warning and done(e)]:
+        warn_of_reuse(reused[0], reused[0].folder.parent)
 
 
 def _death(status: int) -> str:
@@ -123,7 +132,7 @@ def _death(status: int) -> str:
 
 
 def over(e: Experiment, begun: str) -> str:
-    """Return the final status of a run, "refused", or "" if it must be executed.
+    """Return the final status of a run, "refused", "stopped early", or "" if it must be executed.
 
     A run must be executed if it has not ended, or if it ended before the time `begun` and had failed, used fallback data, or
     has damaged files.
@@ -133,7 +142,11 @@ def over(e: Experiment, begun: str) -> str:
     ended_since = str(record.get("end") or "") >= begun
     if status == "failed" and ended_since:
         return "refused" if record.get("refused") else status
-    return status if status in DONE and (ended_since or done(e)) else ""
+    if status not in DONE or not (ended_since or done(e)):
+        return ""
+    if stopped_early(record):
+        return "stopped early"
+    return status
 
 
 def fail(e: Experiment, why: str, refused: bool = False) -> None:

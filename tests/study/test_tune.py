@@ -9,7 +9,6 @@ import time
 import tomllib
 from dataclasses import replace as replace_outcome
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -182,10 +181,9 @@ def test_steps_hold_where_the_metric_of_the_target_is_not_recorded_otherwise(con
     ],
 )  # fmt: skip
 def test_whether_a_run_stays_at_the_target(gap: list[float], consensus: list[float], stays: bool) -> None:
-    run = SimpleNamespace(
-        trace={"gap": np.array(gap), "consensus": np.array(consensus)}, status="finished", rows=len(gap)
-    )
-    assert trials.stays(run, {"gap": 1e-8, "consensus": 1e-8}) == stays  # type: ignore[arg-type]
+    trace = {"round": np.arange(len(gap)), "gap": np.array(gap), "consensus": np.array(consensus)}
+    run = trials.Run(Path(), "", {"status": "finished"}, trace)
+    assert trials.stays(run, {"gap": 1e-8, "consensus": 1e-8}) == stays
 
 
 def test_an_interrupted_validation_rejects_no_trial(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
