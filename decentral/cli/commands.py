@@ -277,11 +277,12 @@ def _print_csv(runs: list[Run], targets: list[dict[str, float]]) -> None:
     from decentral.report.compare import table
     from decentral.report.groups import groups
     from decentral.report.notes import cautions
+    from decentral.report.runs import maximized
     from decentral.report.targets import target_text
     from decentral.report.tidy import tidy, to_csv
     from decentral.report.uneven import uneven
 
-    parts = [{"target": [target_text(to)] * len(runs)} | tidy(runs, to) for to in targets]
+    parts = [{"target": [target_text(to, maximized(runs))] * len(runs)} | tidy(runs, to) for to in targets]
     names = [name for name in parts[0] if name != "target" or len(parts) > 1]
     print(to_csv({name: [cell for part in parts for cell in part[name]] for name in names}), end="")
     for reason in dict.fromkeys(reason for to in targets for reason in uneven(groups(runs), to)):

@@ -226,7 +226,6 @@ def test_other_sources_are_in_one_temporary_file_per_host(table, disk, tmp_path,
     has_disk = disk != "none on rank 0" or ranks.rank > 0
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path if has_disk else tmp_path / "absent"))
     monkeypatch.setattr("decentral.storage.npz.PIECE", 99)
-    monkeypatch.setattr("decentral.preparation.common_data.SHARED", 0)
     if disk == "two hosts":
         monkeypatch.setattr(Ranks, "hosts", lambda self: [str(rank % 2) for rank in range(self.size)])
     said = []

@@ -160,3 +160,9 @@ def test_bad_input_is_refused_before_a_folder_is_made(changes, keys, message, tm
 def test_a_failing_score_names_itself():
     with pytest.raises(ProblemError, match='the score "f1" failed.*ZeroDivisionError'):
         jobs.run(replace(jobs.scored(), scores={"f1": lambda *_: 1 / 0}))
+
+
+def test_tuning_and_comparisons_prefer_the_higher_score():
+    e = jobs.configured("scored", ["rounds=", "algorithm.step_size=auto"], epochs=2)
+    [tuning] = decentral.tune(e, trials=3, goal="test_f1", vary=["algorithm.step_size=0.001,0.3"], workers=1)
+    assert tuning.tuned.algorithm["step_size"] == 0.3
