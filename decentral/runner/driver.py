@@ -161,7 +161,8 @@ class Driver:
                 result = ranks.surviving(self._guarded_attempt, self.survives, lambda: self.attempt is not None)
                 if isinstance(result, Outcome):
                     self.output = self.attempt = None  # trials need the memory
-                    host.release_freed_memory()  # So does an export, or the script's next run.
+                    if self.experiment.kind.has_module:
+                        host.release_freed_memory()  # So does an export, or the script's next run.
                     if ranks.rank == 0:
                         self._advise(result)
                     return result

@@ -156,8 +156,8 @@ def test_a_few_rows_of_an_error_that_swings_end_no_run(tmp_path, monkeypatch) ->
     monkeypatch.setattr(steps, "choose", lambda *args: ({"step_size": 0.01}, 1e5, None))
     flush = metrics.Metrics.flush
 
-    def dipping(self: metrics.Metrics) -> list:
-        return [row | {"grad_norm_sq": 1e-9} if row["round"] == 100 else row for row in flush(self)]
+    def dipping(self: metrics.Metrics, limit: float) -> list:
+        return [row | {"grad_norm_sq": 1e-9} if row["round"] == 100 else row for row in flush(self, limit)]
 
     monkeypatch.setattr(metrics.Metrics, "flush", dipping)
     e = parsed(algorithm={"name": "nids"}, rounds=400, record={"every": 100}, out=str(tmp_path), **LOGISTIC)
@@ -217,7 +217,7 @@ def test_a_watch_is_stopped_once_for_each_start(tmp_path):
 
 
 def test_an_error_before_the_first_round_is_recorded(tmp_path, monkeypatch):
-    monkeypatch.setattr(metrics.Metrics, "__init__", lambda *_: 1 / 0)
+    monkeypatch.setattr(health.Health, "__init__", lambda *_: 1 / 0)
     e = parsed(**QUADRATIC, algorithm={"name": "nids", "step_size": 0.4}, graph="ring:4", out=str(tmp_path))
     with pytest.raises(ZeroDivisionError):
         decentral.run(e)

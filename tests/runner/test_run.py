@@ -397,8 +397,8 @@ def test_thousand_records_are_cheap(config: Path, monkeypatch: pytest.MonkeyPatc
     """Records are evaluated and written in batches, not one at a time."""
     batches, flush = list[int](), metrics.Metrics.flush
 
-    def counted(self: metrics.Metrics) -> list[metrics.Row]:
-        rows = flush(self)
+    def counted(self: metrics.Metrics, limit: float) -> list[metrics.Row]:
+        rows = flush(self, limit)
         batches.append(len(rows))
         return rows
 

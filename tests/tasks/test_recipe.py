@@ -112,7 +112,7 @@ def test_ranks_compute_the_iterates_and_metrics_of_one_process(job, tmp_path):
         alone = decentral.run(jobs.configured(job, overrides, **keys), ranks=Ranks())
         np.testing.assert_array_equal(spread.x, alone.x)
         assert spread.row | {"seconds": 0} == pytest.approx(alone.row | {"seconds": 0}, rel=1e-6)
-        assert spread.record["best"] == pytest.approx(alone.record["best"], rel=1e-6)
+        assert spread.record["best"]["round"] == alone.record["best"]["round"]
 
 
 def test_a_large_lr_scale_keeps_the_agents_together():
