@@ -30,6 +30,10 @@ class FormatError(ConfigError):
     """Files written by a newer release, which this one neither reads nor overwrites."""
 
 
+class InputsChangedError(ConfigError):
+    """A checkpoint of a run whose code, data or model were others."""
+
+
 class GraphError(DecentralError):
     """An invalid graph or mixing matrix."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -145,7 +146,22 @@ def single_threaded() -> Iterator[None]:
     if all(os.environ.get(name) == "1" for name in THREADS):
         yield
         return
-    from threadpoolctl import threadpool_limits  # the import takes 6 ms
+    from threadpoolctl import ThreadpoolController  # the import takes 6 ms
 
-    with threadpool_limits(1, user_api="blas"):
+    with ThreadpoolController().select(user_api="blas").limit(limits=1):  # It restores only what is selected.
         yield
+
+
+@contextmanager
+def torch_threads(count: int | None = None) -> Iterator[None]:
+    """Restore the number of PyTorch's threads afterwards, and set it meanwhile if it is given. This imports nothing."""
+    torch = sys.modules.get("torch")
+    if torch is None:
+        yield
+        return
+    before = torch.get_num_threads()
+    torch.set_num_threads(count or before)
+    try:
+        yield
+    finally:
+        torch.set_num_threads(before)

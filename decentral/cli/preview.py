@@ -22,6 +22,7 @@ from decentral.experiment import Experiment, TransportTable, epochs, marks, pars
 from decentral.experiment.assembly import build_graph, build_mixing, describe
 from decentral.experiment.graphs import topologies
 from decentral.experiment.memory import available_memory, is_in_file, private_data, takes
+from decentral.experiment.spacing import row_spacing
 from decentral.graph.summary import MIXINGS, card, compared
 from decentral.graph.weights import MixingMatrix
 from decentral.logs import byte_text
@@ -254,7 +255,7 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
             e.kind.maximized(problem),
         ),
         _memory_text(memory),
-        *costs.lines(e, averages_start=False),
+        *costs.lines(e, row_spacing(e, short.method, problem.d, short.hood.dtype, weights), averages_start=False),
         "",
         card(graph, [weights]),
         "",
@@ -300,7 +301,7 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
         *_plan(experiment, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
         *_cost_lines(experiment, prepared, cost),
         _memory_line(experiment, prepared, costs, placement),
-        *costs.lines(experiment, averages_start=True),
+        *costs.lines(experiment, experiment.record.every, averages_start=True),
         *(f"warning    {text}" for text in warnings),
     ]
     return "\n".join([*summary, "", *lines, f"folder     {experiment.folder}"])

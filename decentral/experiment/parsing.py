@@ -148,6 +148,8 @@ def parse(
     outer = construct(TopKeys, top, "")
     defaults = kind.record_defaults(outer, built["record"].metrics)
     missing = {key: value for key, value in defaults.items() if key not in content.get("record", {})}
+    if "every" in missing and "adaptive" not in content.get("record", {}):
+        missing["adaptive"] = True
     if outer.epochs and "every" in missing:  # It depends on the rounds; see `epochs.with_rounds`.
         missing["every"] = 0
     built["record"] = replace(built["record"], **missing)

@@ -60,6 +60,8 @@ class RecordTable(Struct, frozen=True):
         best: The metric by which the mean model of the best row is kept, or "".
         early_stopping: If it is not 0, the run ends after this many rows without a better value of `best`.
         tensorboard: Whether the rows are also written as TensorBoard events.
+        final: Whether final.npz has the models of all agents, or only their mean.
+        adaptive: Whether a large model may have fewer rows than `every` gives. It is set if `every` is a default.
     """
 
     every: int = 1
@@ -68,6 +70,11 @@ class RecordTable(Struct, frozen=True):
     best: str = ""
     early_stopping: int = 0
     tensorboard: bool = False
+    final: Literal["agents", "mean"] = "agents"
+    adaptive: bool = False
+
+
+RECORD_OUTSIDE_DIGEST = ("checkpoint", "tensorboard", "final", "adaptive")
 
 
 class TransportTable(Struct, frozen=True):
@@ -306,8 +313,7 @@ class Experiment(Top, frozen=True, dict=True):
         table["device"] = table["device"].partition(":")[0]
         if table["device"] == "cpu":  # keeps the digests of releases without this key
             del table["device"]
-        del table["record"]["checkpoint"]
-        table["record"].pop("tensorboard", None)
+        table["record"] = {key: value for key, value in table["record"].items() if key not in RECORD_OUTSIDE_DIGEST}
         if self.label is not None:
             del table["algorithm"]["label"]
         if per_agent := sites.is_per_agent(self.data):

@@ -50,7 +50,9 @@ class ArrayKind(ModuleKind):
     def digests(
         self, e: Configuration, model_sizes: list[int] | None, problem: Any = None, sites: Iterable[int] = ()
     ) -> Iterator[tuple[str, str]]:
-        if model_sizes and is_reference(e.problem.get("model", "")):
+        if problem is not None and problem.model_digest:
+            yield "the initial model", problem.model_digest
+        elif model_sizes and is_reference(e.problem.get("model", "")):
             from decentral.networks.modules import build_module, module_digest  # imports PyTorch
 
             module = build_module(e.problem["model"], model_sizes, e.problem["params"], e.seed)

@@ -47,6 +47,7 @@ from decentral.problems.base import OwnData, samples_of, sizes_of
 from decentral.problems.network import Network
 from decentral.random import Key, minibatches, sample_batches
 from decentral.registry.seeding import call_seeded
+from decentral.registry.sources import is_reference
 from decentral.state import ALIGNMENT, Agents, Array, Samples
 
 if TYPE_CHECKING:
@@ -129,6 +130,7 @@ class TorchModule(Network):
         self._dtype = self.start.dtype
         self.readout: Readout | None = None
         self.model_sizes: list[int] | None = None
+        self.model_digest = ""  # of what a function of the user has returned
         torch.set_num_threads(kernels.threads if self.n * self.d >= LARGE else 1)
         self._check()
         self._groups = list(self._equal_sizes())
@@ -142,7 +144,7 @@ class TorchModule(Network):
             ProblemError: If the module is not supported.
         """
         torch = import_torch()
-        from decentral.networks.modules import build_module
+        from decentral.networks.modules import build_module, module_digest
         from decentral.networks.readout import Readout
 
         X, y, classes = own.X, own.y, own.classes
@@ -165,6 +167,7 @@ class TorchModule(Network):
                 raise ConfigError(f'problem.loss = "{table.loss}" is a class: name an instance of it, or a function')
         sizes = [X.shape[1], classes or prod(y.shape[1:])]
         module = build_module(table.model, sizes, table.params, own.seed)
+        digest = module_digest(module) if is_reference(table.model) else ""
         if classes == 2:
             y = y > 0  # Binary labels are stored as ±1.
         targets = y.astype(np.int64 if classes else X.dtype)
@@ -174,6 +177,7 @@ class TorchModule(Network):
         create = partial(cls, X, targets, own.ptr, module, loss, table.l2, classes, crop=table.crop, flip=table.flip)
         problem = call_seeded(own.seed + 1, create)  # Lazy layers draw their weights here.
         problem.model_sizes = sizes
+        problem.model_digest = digest
         if loss is mse and own.classes:
             problem.readout = Readout(threshold=0.0)
         return problem

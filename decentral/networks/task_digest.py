@@ -11,10 +11,11 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import islice
 from types import CodeType, FunctionType
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
 
+from decentral import host
 from decentral.networks.task import Task, users_code
 from decentral.networks.tensors import import_torch
 from decentral.registry.seeding import seeded
@@ -22,6 +23,8 @@ from decentral.registry.seeding import seeded
 T = TypeVar("T")
 PROBES = 4
 """The number of samples of a Dataset that are read for its digest."""
+READS = 3
+"""They are read this often, to see whether they repeat."""
 MAX_ENTRIES = 1 << 25
 MAX_ITEMS = 10_000
 """Of a longer array or list, only the beginning and the length count."""
@@ -37,7 +40,25 @@ def of_fixed_parts(module: Any) -> str:
     return _digest({name: p.shape if p.requires_grad else p for name, p in module.named_parameters()})
 
 
-def of_data(task: Task, probes: int = PROBES, has_workers: bool = False) -> str:
+class DataDigest(NamedTuple):
+    """The digests of some Datasets.
+
+    Attributes:
+        shallow: That of what they show without a read.
+        probed: That with a few samples. It is "" if reads differ, as with a generator that the seed does not fix.
+    """
+
+    shallow: str
+    probed: str
+
+    def described(self, data: str) -> tuple[str, str]:
+        """Return the entry of `ProblemKind.digests`. The two kinds have other descriptions, so they are never compared."""
+        if self.probed:
+            return data, self.probed
+        return f"the size of {data}", self.shallow
+
+
+def of_data(task: Task, has_workers: bool = False) -> DataDigest:
     """The digest of the data that all agents can read. With `has_workers`, this process reads no sample."""
     datasets = []
     if not task.has_sites:
@@ -45,19 +66,28 @@ def of_data(task: Task, probes: int = PROBES, has_workers: bool = False) -> str:
     if task.test is not None and not task.has_site_tests:
         datasets.append(task.test)
     labels = None if task.labels is None else np.asarray(task.labels)
-    return of_datasets(datasets, probes, has_workers, labels)
+    return of_datasets(datasets, has_workers, labels)
 
 
-def of_datasets(datasets: list[Any], probes: int = PROBES, has_workers: bool = False, labels: Any = None) -> str:
-    def digest() -> str:
+def of_datasets(datasets: list[Any], has_workers: bool = False, labels: Any = None) -> DataDigest:
+    def probed(dataset: Any) -> list[Any]:
+        with seeded(0), host.torch_threads(1), users_code("reading a sample"):
+            return [dataset[len(dataset) * i // PROBES] for i in range(PROBES)]
+
+    def digest() -> DataDigest:
+        shallow = [labels]
         parts = [labels]
+        repeats = True
         for dataset in datasets:
-            with seeded(0), users_code("reading a sample"):
-                samples = [dataset[len(dataset) * i // probes] for i in range(probes)]
-            parts += [len(dataset), dataset, samples]
-        return _digest(parts)
+            reads = [probed(dataset) for _ in range(READS)]
+            repeats &= len(set(map(_digest, reads))) == 1
+            shallow += [len(dataset), dataset]
+            parts += [len(dataset), dataset, reads[0]]
+        if repeats:
+            return DataDigest(_digest(shallow), _digest(parts))
+        return DataDigest(_digest(shallow), "")
 
-    if probes and has_workers:
+    if has_workers:
         return apart_from_workers(datasets, digest)
     return digest()
 
@@ -77,13 +107,8 @@ def of_object(task: Task) -> str:
     layers = [(type(layer).__name__, _floats(vars(layer))) for layer in task.model.modules()]
     trained = [parameter.requires_grad for parameter in task.model.parameters()]
     functions = [task.loss, task.metrics, task.collate_fn, type(task.model).forward, task.has_sites and task.train]
-    parts: list[Any] = [
-        of_model(task),
-        of_data(task, has_workers=True),
-        layers,
-        trained,
-        [_code(one) for one in functions],
-    ]
+    data = of_data(task, has_workers=True)
+    parts: list[Any] = [of_model(task), data.probed or data.shallow, layers, trained, [_code(one) for one in functions]]
     # What a task does not use adds nothing, so that the names of stored runs stay.
     for function in (task.weight, task.predict, task.has_site_tests and task.test):
         if function:

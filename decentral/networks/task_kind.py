@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from decentral import kernels, logs
 from decentral.data import Dataset
 from decentral.errors import ConfigError, ProblemError, unknown
 from decentral.metrics.names import TEST_GROUPS
@@ -15,7 +17,7 @@ from decentral.networks.array_kind import ModuleKind
 from decentral.networks.task import Task
 from decentral.networks.task_evaluator import TaskEvaluator
 from decentral.networks.task_loading import is_object, load_task
-from decentral.networks.task_problem import TaskProblem
+from decentral.networks.task_problem import INITIAL_MODEL, TaskProblem
 from decentral.networks.task_shares import Share, labels_of, site_share, test_source
 from decentral.networks.task_trial import try_task
 from decentral.networks.tensors import import_torch
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
     from decentral.neighborhood import Neighborhood
     from decentral.neighborhood.ranks import Ranks
 
+log = logs.Logger(__name__)
 LEAST_INTERVAL = 16
 """The least default of record.every. Averaging the models costs as many bytes as 16 rounds at 2 bits."""
 
@@ -68,18 +71,7 @@ class TaskKind(ModuleKind):
     # --- set-up ---
 
     def load(self, e: Configuration, ranks: Ranks) -> Task:
-        """Return the task, after checking that all ranks have the same. COLLECTIVE."""
-        task = ranks.together(lambda: load_task(e.problem, e.seed))
-        if ranks.size == 1:
-            return task
-        digests = {"initial weights": task_digest.of_model(task), "data": task_digest.of_data(task, probes=0)}
-        for what, digest in digests.items():
-            if len(set(ranks.all_gather(digest))) > 1:
-                raise ConfigError(
-                    f"the task has different {what} on different ranks: give each random generator the same seed on "
-                    "all ranks. If each agent has its own data, let `train` be a function of the agent"
-                )
-        return task
+        return ranks.together(lambda: load_task(e.problem, e.seed))
 
     def dtype(self, e: Configuration, source: Task) -> str:
         """Half precision gets master weights in float32."""
@@ -91,8 +83,8 @@ class TaskKind(ModuleKind):
 
     def prepare(self, problem: TaskProblem, e: Configuration, ranks: Ranks, device: Device | None) -> None:
         """Evaluate one batch on the run's device, and collect the sizes of all agents' shares. COLLECTIVE."""
-        # Rounding depends on the number of threads, so by default that must not depend on the number of ranks.
-        import_torch().set_num_threads(e.transport.threads or 1)
+        import_torch().set_num_threads(_threads(e))
+        _check_same_task(problem, ranks)
 
         def try_on_device() -> None:
             if device is not None:
@@ -106,8 +98,8 @@ class TaskKind(ModuleKind):
         problem.metric_names = tuple(names[0])
         problem.data_facts = _data_facts(e, problem.task, ranks.gather(lambda: _holdings(problem)))
         if problem.task.has_sites or problem.task.has_site_tests:
-            sites = ranks.gather(lambda: {share.agent: _site_entry(problem, share) for share in problem.shares})
-            problem.site_digests = {str(site["agent"]): site["digest"] for site in sites}
+            for site in ranks.gather(lambda: {share.agent: _site_entry(problem, share) for share in problem.shares}):
+                problem.digests |= site
         super().prepare(problem, e, ranks, device)
 
     def initializes_by_seed(self, e: Configuration) -> bool:
@@ -123,23 +115,20 @@ class TaskKind(ModuleKind):
     def digests(
         self, e: Configuration, model_sizes: list[int] | None, problem: Any = None, sites: Iterable[int] = ()
     ) -> Iterator[tuple[str, str]]:
-        if problem is None:
-            task = load_task(e.problem, e.seed)
-        else:
-            task = problem.task
-        has_workers = e.problem["workers"] > 0
-        yield "the data", task_digest.of_data(task, has_workers=has_workers)
-        yield "the initial model", task_digest.of_model(task)
         if problem is not None:
-            for agent, digest in problem.site_digests.items():
-                yield SITE.format(agent), digest
+            yield from problem.digests.items()
+            return
+        task = load_task(e.problem, e.seed)
+        has_workers = e.problem["workers"] > 0
+        yield task_digest.of_data(task, has_workers).described("the data")
+        yield INITIAL_MODEL, task_digest.of_model(task)
         for agent in sites:
             datasets = []
             if task.has_sites:
                 datasets.append(site_share(task.train, "train", agent).dataset)
             if task.has_site_tests:
                 datasets.append(site_share(task.test, "test", agent).dataset)
-            yield SITE.format(agent), task_digest.of_datasets(datasets, has_workers=has_workers)
+            yield task_digest.of_datasets(datasets, has_workers).described(SITE.format(agent))
 
     def stored_buffers(self, problem: TaskProblem) -> list[Any]:
         return [problem.module.get_buffer(name) for name in problem.training_mode.places]
@@ -182,13 +171,40 @@ class TaskKind(ModuleKind):
         raise ConfigError(f"{folder} is a run of a task: load the weights of decentral.export, and call your module")
 
 
+def _threads(e: Configuration) -> int:
+    """Return the threads of a step. Rounding depends on their number, so it is 1 unless the user has chosen it."""
+    if e.transport.threads or os.environ.get("DECENTRAL_THREADS") or os.environ.get("SLURM_CPUS_PER_TASK"):
+        return kernels.threads
+    if kernels.threads > 1 and e.device == "cpu":
+        log.info(
+            f"PyTorch uses one of this rank's {kernels.threads} cores: set transport.threads = {kernels.threads} for all"
+        )
+    return 1
+
+
+def _check_same_task(problem: TaskProblem, ranks: Ranks) -> None:
+    """Add the digest of the common data to the problem's, and raise ConfigError unless all ranks have the same. COLLECTIVE."""
+    data = ranks.together(lambda: task_digest.of_data(problem.task, problem.keys.workers > 0))
+    of_data = ranks.all_gather(data.probed)
+    if not all(of_data):
+        data = data._replace(probed="")
+        of_data = ranks.all_gather(data.shallow)
+    for what, digests in {"initial weights": ranks.all_gather(problem.digests[INITIAL_MODEL]), "data": of_data}.items():
+        if len(set(digests)) > 1:
+            raise ConfigError(
+                f"the task has different {what} on different ranks: give each random generator the same seed on all "
+                "ranks, and sort lists of files. If each agent has its own data, let `train` be a function of the agent"
+            )
+    problem.digests = dict([data.described("the data")]) | problem.digests
+
+
 def _site_entry(problem: TaskProblem, share: Share) -> dict[str, Any]:
     datasets = []
     if problem.task.has_sites:
         datasets.append(share.dataset)
     if problem.task.has_site_tests:
         datasets.append(problem.test_sets[test_source(share.agent)])
-    return {"agent": share.agent, "digest": task_digest.of_datasets(datasets, has_workers=problem.keys.workers > 0)}
+    return dict([task_digest.of_datasets(datasets, problem.keys.workers > 0).described(SITE.format(share.agent))])
 
 
 def _holdings(problem: TaskProblem) -> dict[int, dict[str, Any]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from decentral import host
 from decentral.errors import ConfigError
 from decentral.networks import task_digest
 from decentral.networks.task import Task, users_code
@@ -44,7 +45,8 @@ def load_task(table: Mapping[str, Any], seed: int) -> Task:
         return _objects[name]
     with seeded(seed):
         make = own_function(name, what)
-    with seeded(seed), users_code(what):  # An import draws only the first time, so it must not shift these draws.
+    # An import draws only the first time, so it must not shift these draws. Rounding depends on the number of threads.
+    with seeded(seed), host.torch_threads(1), users_code(what):
         task = make(**table["params"])
     if not isinstance(task, Task):
         raise ConfigError(f"{what} returned a {type(task).__name__}: return a decentral.torch.Task")

@@ -14,6 +14,7 @@ import numpy as np
 
 from decentral import kernels
 from decentral.errors import ConfigError, ProblemError
+from decentral.networks import task_digest
 from decentral.networks.task import Task
 from decentral.networks.task_groups import Groups
 from decentral.networks.task_loading import is_object
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
     from decentral.kernels.devices import Device
     from decentral.networks.task_buffers import Buffers
     from decentral.networks.task_model import Term
+
+INITIAL_MODEL = "the initial model"
 
 
 @dataclass(frozen=True)
@@ -68,7 +71,7 @@ class TaskProblem(Network):
         test_sets: The test samples that this rank can read, by their `Request.source`.
         metric_names: "loss" and the names of the task's metrics, or nothing if it has no test set.
         eval_batch: The batch size for metrics.
-        site_digests: The digest of each agent's own Datasets, if it has any.
+        digests: The result of `ProblemKind.digests`.
         data_facts: The entry "data" of run.json.
     """
 
@@ -101,7 +104,7 @@ class TaskProblem(Network):
             layer = self.training_mode.norms[0]
             raise ConfigError(f'problem.micro_batch = 1, but layer "{layer}" takes batch statistics: give at least 2')
         self.metric_names: tuple[str, ...] = ()
-        self.site_digests: dict[str, str] = {}
+        self.digests: dict[str, str] = {}
         self.data_facts: dict[str, Any] = {}
         self._last_batches: dict[int, tuple[Request, Any]] = {}  # SVRG uses each one twice.
         self._steps_per_round = 1
@@ -112,6 +115,7 @@ class TaskProblem(Network):
         task = own.source
         shares = shares_of(task, own.agents.tolist(), own.everybody, own.seed, named(own.split or {}, "data.split"))
         problem = cls(task, table, shares, own.dtype, own.seed)
+        problem.digests[INITIAL_MODEL] = task_digest.of_model(task)  # before the run's type rounds it
         if not is_object(table.task):  # This frees a copy. A module that the user still holds keeps its memory.
             problem.model.point_at(problem.model.start)
         return problem

@@ -7,15 +7,18 @@ into one temporary file per host.
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
+from zlib import crc32
 
 import numpy as np
 
-from decentral import host
+from decentral import host, logs
 from decentral.data import lazy, scratch
+from decentral.data.nodes import listed
 from decentral.data.site_paths import FILE_KEYS
 from decentral.experiment import Experiment, memory
 from decentral.experiment.assembly import Data
@@ -24,6 +27,11 @@ from decentral.neighborhood import collectives
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 from decentral.storage import npz
+
+log = logs.Logger(__name__)
+BLOCK = 1 << 18
+BLOCKS = 64
+"""Copies of a file are compared in this many blocks of `BLOCK` bytes."""
 
 
 def load(e: Experiment, ranks: Ranks, graph: Graph, first_reader: bool) -> Data:
@@ -61,16 +69,32 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, first_reader: bool) -> Data:
 
 
 def _see_same_files(e: Experiment, ranks: Ranks) -> bool:
-    """Whether the data files have the same sizes and dates on all ranks. COLLECTIVE."""
+    """Whether the data files have the same sizes and sampled content on all ranks. COLLECTIVE."""
     if "path" not in e.data or ranks.size == 1:
         return True
     stamps = []
     for key in FILE_KEYS:
         with suppress(KeyError, TypeError, ValueError, OSError):  # The key names no file here.
-            status = Path(e.data[key]).expanduser().stat()
-            stamps.append([status.st_size, int(status.st_mtime)])
+            stamps.append(_stamp(Path(e.data[key]).expanduser()))
     differs = stamps != ranks.share(lambda: {"stamps": stamps})["stamps"]
     return not ranks.sum(np.array([float(differs)]))[0]
+
+
+def _stamp(path: Path) -> list[int]:
+    """Return the size and a checksum of evenly spaced blocks of a file. For a folder of images they cover its listing."""
+    checksum = 0
+    if path.is_dir():
+        files = sorted(path.glob("*/*"))
+        checksum = crc32(os.fsencode("\n".join(str(file.relative_to(path)) for file in files)))
+        for file in filter(Path.is_file, files[:: max(1, len(files) // BLOCKS)]):
+            checksum = crc32(file.read_bytes(), checksum)
+        return [len(files), checksum]
+    size = path.stat().st_size
+    with path.open("rb") as opened:
+        for first in (*range(0, size, max(BLOCK, size // BLOCKS)), max(0, size - BLOCK)):
+            opened.seek(first)
+            checksum = crc32(opened.read(BLOCK), checksum)
+    return [size, checksum]
 
 
 def _has_rows(value: Any) -> bool:
@@ -117,6 +141,14 @@ def _shared_empty(shape: tuple[int, ...], dtype: str, ranks: Ranks) -> tuple[Arr
             with suppress(OSError):  # Each rank may be in a container of its own.
                 array = np.memmap(path, dtype, "r", shape=shape)
         ranks.comm.Barrier()
+    must_write = is_first or array is None
     if array is None:
-        return scratch.zeros(shape, dtype), True
-    return np.asarray(array), is_first
+        array = scratch.zeros(shape, dtype)
+    is_in_memory = ranks.all_gather(array.nbytes > lazy.SMALL and scratch.map_of(array) is None)
+    cramped = sorted({name for name, flag in zip(hosts, is_in_memory, strict=True) if flag})
+    if cramped and not is_in_memory[0]:  # Only rank 0 is heard, and it has warned of its own memory.
+        log.warning(
+            f"{logs.byte_text(array.nbytes)} of data stay in memory on {listed(cramped)}, because no temporary file can "
+            "hold them: set TMPDIR to a folder with twice that space"
+        )
+    return np.asarray(array), must_write

@@ -6,8 +6,10 @@ run.json and tuning journals keep their digests under "inputs".
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+import re
+from collections.abc import Iterator
 from hashlib import sha256
+from itertools import chain
 from typing import Any
 
 import numpy as np
@@ -17,26 +19,13 @@ from decentral.data import Dataset, lazy, scratch, sparse
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, build_graph
 from decentral.loop import Setup
-from decentral.problems import Problem
+from decentral.neighborhood.ranks import Ranks
 from decentral.problems.kind import SITE
 from decentral.registry.sources import code_digest, is_reference
 
 
-def fingerprint(
-    e: Experiment,
-    model_sizes: list[int] | None,
-    data: Data | None = None,
-    problem: Problem | None = None,
-    sites: Iterable[int] = (),
-) -> Iterator[tuple[str, str]]:
-    """Yield a description and the digest of each input, the cheapest first. It is not collective.
-
-    Args:
-        model_sizes: The features and outputs with which a user's `problem.model` is called, if there is one.
-        data: The data of the run, if they are loaded already.
-        problem: Its losses, likewise.
-        sites: Without these, the agents whose own data are read.
-    """
+def _cheap_digests(e: Experiment) -> Iterator[tuple[str, str]]:
+    """Yield a description and the digest of the user's code and graph, for which no data or model is loaded."""
     named = references(e)
     for key, name in named.items():
         if key != "data.name":
@@ -46,10 +35,13 @@ def fingerprint(
         content = [graph.edges, graph.names, graph.edge_attributes, graph.node_attributes]
         text = json.dumps(content, default=lambda value: np.asarray(value, str).tolist())
         yield "the graph", sha256(text.encode()).hexdigest()
-    if "data.name" in named:
+
+
+def _data_digests(e: Experiment, data: Data | None = None) -> Iterator[tuple[str, str]]:
+    """Yield the digest of what a data function returns. It is called unless the `data` are given."""
+    if "data.name" in references(e):
         data = data or Data.load(e, build_graph(e).n_agents + len(e.gone))
         yield "the data", _data_digest(data.dataset)
-    yield from e.kind.digests(e, model_sizes, problem, sites)
 
 
 def references(e: Experiment) -> dict[str, str]:
@@ -71,34 +63,57 @@ def references(e: Experiment) -> dict[str, str]:
 def described(e: Experiment, setup: Setup) -> dict[str, Any]:
     """Return the entry "inputs" of a record, or no entry if the run has no code of the user."""
     sizes = getattr(setup.problem, "model_sizes", None)
-    digests = dict(fingerprint(e, sizes, setup.data, setup.problem))
+    digests = dict(chain(_cheap_digests(e), _data_digests(e, setup.data), e.kind.digests(e, sizes, setup.problem)))
     return {"inputs": {"digests": digests, "model_sizes": sizes}} if digests else {}
 
 
 def sites_of(record: dict[str, Any]) -> list[int]:
     """Return the agents of whose own data a record has digests."""
     digests = record.get("inputs", {}).get("digests", {})
-    prefix = SITE.format("")
-    return [int(what.removeprefix(prefix)) for what in digests if what.startswith(prefix)]
+    matches = (re.search(SITE.format(r"(\d+)"), what) for what in digests)
+    return [int(match[1]) for match in matches if match]
 
 
-def changed(e: Experiment, record: dict[str, Any], alone: bool = True) -> str:
-    """Describe the first input that differs from the record's, or return "". Records before 0.5.0 have only the graph.
+def changed_code(e: Experiment, record: dict[str, Any]) -> str:
+    """Describe the first of the `_cheap_digests` that differs from the record's, or return "".
 
-    Only a process that runs `alone` may read the data of all agents.
+    Records before 0.5.0 have only the graph.
     """
-    if stored := record.get("inputs"):
-        sites = []
-        if alone:
-            sites = sites_of(record)
-        with logs.listening(mute=True):
-            for what, digest in fingerprint(e, stored["model_sizes"], sites=sites):
-                if stored["digests"].get(what, digest) != digest:
-                    return what
-    elif "graph.topology" in references(e) and record.get("graph") and not record.get("lost"):
+    if record.get("inputs"):
+        return _first_difference(_cheap_digests(e), record)
+    if "graph.topology" in references(e) and record.get("graph") and not record.get("lost"):
         edges = build_graph(e).edges.tolist()
         if record["graph"]["edges"] != len(edges) or record["graph"].get("arcs", edges) != edges:
             return "the graph"
+    return ""
+
+
+def changed(e: Experiment, record: dict[str, Any], ranks: Ranks | None = None) -> str:
+    """Describe the first input that differs from the record's, or return "". COLLECTIVE on the given ranks.
+
+    Each function of the user is called where a run calls it: a rank that loads alone may look dead to the others.
+    """
+    ranks = ranks or Ranks()
+    what = ranks.share(lambda: {"what": changed_code(e, record) or _first_difference(_data_digests(e), record)})["what"]
+    if what or not record.get("inputs"):
+        return str(what)
+    sites = sites_of(record)
+    if ranks.size > 1:
+        own = []
+        if record["ranks"] == ranks.size:
+            own = record["placement"][ranks.rank]
+        sites = [agent for agent in sites if agent in own]
+    digests = e.kind.digests(e, record["inputs"]["model_sizes"], sites=sites)
+    differences = ranks.all_gather(ranks.together(lambda: _first_difference(digests, record)))
+    return next(filter(None, differences), "")
+
+
+def _first_difference(digests: Iterator[tuple[str, str]], record: dict[str, Any]) -> str:
+    if stored := record.get("inputs"):
+        with logs.listening(mute=True):
+            for what, digest in digests:
+                if stored["digests"].get(what, digest) != digest:
+                    return what
     return ""
 
 

@@ -16,7 +16,7 @@ from decentral.algorithms.facts import Facts
 from decentral.autotune.resolve import resolve
 from decentral.autotune.restarts import Searches
 from decentral.data import sparse
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, InputsChangedError
 from decentral.estimators import Oracle
 from decentral.experiment import Experiment, epochs, memory, starts
 from decentral.experiment.assembly import Data, build_graph
@@ -267,7 +267,9 @@ def _check_same_samples(checkpoint: Checkpoint, local: Losses, hood: Neighborhoo
 
     def check_lengths() -> None:
         if not np.array_equal(checkpoint.sizes[hood.agents], local.problem.sizes):
-            raise checkpoint.unusable("was computed on Datasets of other lengths")
+            if checkpoint.accepts_changes:
+                raise checkpoint.unusable("has a table of samples, and was computed on data of other lengths")
+            raise InputsChangedError("the lengths of the Datasets changed")
 
     if checkpoint.accepts_changes and "samples" not in checkpoint.kinds.values():
         return

@@ -99,6 +99,7 @@ class Attempt:
         self._last_beat = Moment(self.k, self.seconds)
         self._next_beat = self.k + 1
         self._stragglers = Patience(experiment.transport.patience, self.ranks.rank, self.ranks.size, self.k)
+        self._later_rows: list[Row] = []
         self._first_peak = 0.0  # the largest entry of the starting points
         self._flushed_at = 0.0  # by `perf_counter`, like the next
         self._save_at = np.inf
@@ -299,12 +300,20 @@ class Attempt:
         """Take the models behind row `index` as the final ones. The state is that of the last `later` row. COLLECTIVE."""
         self.x = self.metrics.snapshot(index).astype(self.hood.dtype, copy=False)
         if can_continue and not any(self.metrics.beyond) and all(map(finite, later)):
-            self._save(keep=1, later=later)  # a run with a lower target can continue from it
+            if later:
+                self._later_rows = later
+            else:
+                self._save(keep=1)  # a run with a lower target can continue from it
         self.output.statistics = self.metrics.statistics.snapshot(index)
         if self.output.best.ends_run:
             self._note_training_losses()
         else:
             self._note_worst_agent(index)
+
+    def save_later_state(self) -> None:
+        """Write the checkpoint of a state beyond the ending, once that is stored: no resume could go back. COLLECTIVE."""
+        if self._later_rows:
+            self._save(keep=1, later=self._later_rows)
 
     def _note_worst_agent(self, index: int) -> None:
         """If the target concerns the average model, record how far the worst agent is at that row. COLLECTIVE."""

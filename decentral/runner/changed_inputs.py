@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from decentral import logs
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, InputsChangedError
 from decentral.experiment import Experiment
 from decentral.experiment.parsing import read
+from decentral.experiment.schema import RECORD_OUTSIDE_DIGEST
 from decentral.networks.task_loading import OBJECT
 from decentral.runner.checkpoint_choice import origin
 from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints
@@ -22,7 +23,7 @@ log = logs.Logger(__name__)
 ACCEPT = "continue with --accept-changes (accept_changes=True)"
 FREE_KEYS = {
     "": ("rounds", "epochs", "target", "device", "transport", "out"),
-    "record": ("every", "checkpoint", "tensorboard"),
+    "record": ("every", *RECORD_OUTSIDE_DIGEST),
     "problem": ("workers", "micro_batch", "eval_batch"),
 }
 """The keys, by table, in which the stopped run may differ."""
@@ -76,9 +77,7 @@ def changes(e: Experiment, start: Checkpoint, record: dict[str, Any], layout: La
     if not changed:
         return earlier
     if not start.accepts_changes:
-        raise ConfigError(
-            f"{changed[0]} changed since {folder} was stopped: undo that, {ACCEPT}, or start over with --force"
-        )
+        raise InputsChangedError(f"{changed[0]} changed")
 
     stored_layout = Layout.read(folder)
     if layout is not None and stored_layout is not None and (difference := layout.difference(stored_layout)):

@@ -16,8 +16,9 @@ from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.epochs import rounds_for
 from decentral.experiment.shell import command
+from decentral.runner.outcome import Reason
 from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints, intact, kept, round_of
-from decentral.storage.records import reached, read_record, read_rows
+from decentral.storage.records import DONE, reached, read_record, read_rows
 
 log = logs.Logger(__name__)
 UNSEARCHED = ("torch", "task")
@@ -82,17 +83,35 @@ def latest(e: Experiment, verify: Verify = intact) -> Checkpoint | None:
             if not beside and str(error) not in refused:
                 refused.append(str(error))
             continue
-        before = read_rows(path.parents[1] / "trace.csv", found.round) if e.target else ()
-        maximized = record.get("maximize", ())
-        if not any(
-            reached(row, e.target, maximized) or not e.target.keys() <= row.keys() for row in chain(before, found.rows)
-        ):
-            for message in refused:
-                log.warning(message)
-            return found
+        if found.restart < next_restart(record) or _has_met_target(e, found, record):
+            continue
+        for message in refused:
+            log.warning(message)
+        return found
     if refused:
         raise ConfigError(f"{refused[0]}, so there is nothing to resume from. {kept(e.folder / 'checkpoint')}")
     return None
+
+
+def next_restart(record: dict[str, Any]) -> int:
+    """Return the restart with which a stopped run goes on. Earlier ones have failed, and their checkpoints are void."""
+    if record.get("status") in DONE or not record.get("attempts"):
+        return 0
+    last = record["attempts"][-1]
+    has_failed = record["status"] == "interrupted" and last["reason"] and Reason(last["reason"]).blames_step_sizes
+    return int(last["restart"]) + bool(has_failed)
+
+
+def _has_met_target(e: Experiment, checkpoint: Checkpoint, record: dict[str, Any]) -> bool:
+    """Whether the run may have ended before the round of the checkpoint. It evaluates that round again."""
+    if not e.target:
+        return False
+    rows = [*read_rows(checkpoint.path.parents[1] / "trace.csv", checkpoint.round), *checkpoint.rows]
+    earlier = [row for row in rows if row["round"] < checkpoint.round]
+    has_gaps = any(not e.target.keys() <= row.keys() for row in earlier)
+    if has_gaps and record.get("target") != e.target:  # With the same target, the run has checked these rows.
+        return True
+    return any(reached(row, e.target, record.get("maximize", ())) for row in earlier)
 
 
 def _last_round(e: Experiment, record: dict[str, Any]) -> float:

@@ -23,10 +23,12 @@ from msgspec.structs import replace
 from decentral import host, kernels, logs
 from decentral.autotune import restarts
 from decentral.data.sites import is_per_agent
-from decentral.errors import ConfigError, DecentralError, DivergedError
+from decentral.errors import ConfigError, DecentralError, DivergedError, InputsChangedError
 from decentral.experiment import Experiment, load
 from decentral.experiment.epochs import with_rounds
+from decentral.launcher import launched
 from decentral.loop import Setup
+from decentral.neighborhood import watchdog
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import sites
 from decentral.preparation.prepare import build
@@ -37,7 +39,7 @@ from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.output import Output, data_name, note_failure
 from decentral.runner.progress import Silent, Watch
 from decentral.runner.recovery import Left, several
-from decentral.runner.resume import RERUN, starting_point, take
+from decentral.runner.resume import RERUN, earlier_restarts, refuse_or_warn, starting_point, take
 from decentral.runner.signals import Interrupts
 from decentral.storage import wrong_start
 from decentral.storage.checkpoint import Checkpoint
@@ -86,6 +88,8 @@ def run(
         experiment = load(experiment)
     listener = logs.to_callback(watch.say if watch else None) or logs.to_warnings
     with logs.listening(logs.without_repeats(listener)):  # each attempt repeats the set-up
+        if launched() > 1:
+            watchdog.watch.limit = experiment.transport.timeout
         ranks = ranks or Ranks.start()
         hashed = None if "path" in experiment.data or is_per_agent(experiment.data) else experiment
         while hashed is None:  # ranks can die here too
@@ -194,7 +198,12 @@ class Driver:
     def _guarded_attempt(self) -> Outcome | Ending:
         """`_attempt`, and the handling of errors that only this rank may see."""
         ranks, threads = self.ranks, kernels.threads
-        with logs.listening(mute=ranks.rank > 0), host.single_threaded(), np.errstate(over="ignore", invalid="ignore"):
+        with (
+            logs.listening(mute=ranks.rank > 0),
+            host.single_threaded(),
+            host.torch_threads(),
+            np.errstate(over="ignore", invalid="ignore"),
+        ):
             try:
                 return self._attempt()
             except BaseException as error:
@@ -233,6 +242,9 @@ class Driver:
                     log.info(f"the run reads its data as version {start.reader} did, with which it began")
                     self.older_data = copy(e.data)  # a SiteTable keeps its attributes
                     self.older_data["reader"] = start.reader
+            elif self.resume and not self.force:
+                earlier = ranks.share(lambda: earlier_restarts(e))
+                self.restart, self.history = earlier["restart"], earlier["history"]
             remaining = recovery.remaining(e, start, ranks)
             remaining = e if remaining is e else sites.staying(remaining, ranks)
         else:
@@ -241,18 +253,42 @@ class Driver:
             loss = recovery.describe(start.lost[-1], len(left.ids))
             self.history[-1] |= Ending(Reason.AGENTS_LOST, start.round, loss)._asdict()
             log.info(loss)
+        try:
+            attempt = self._begin(remaining, start)
+        except InputsChangedError as error:
+            assert start is not None
+            refuse_or_warn(e, start, str(error))
+            self._forget_checkpoint()
+            return self._attempt()
+        with self.interrupts:  # during the set-up, a signal ends the process at once
+            ending = attempt.run()
+            attempt.output.attempts[-1] |= ending._asdict()
+            result = ending if ending.reason is Reason.AGENTS_LOST else self._finish(attempt, ending)
+        attempt.setup.close()
+        return result
+
+    def _begin(self, remaining: Experiment, start: Checkpoint | None) -> Attempt:
+        """Set an attempt up, and open the run folder for it. COLLECTIVE."""
         setup = self._setup(remaining, start)
         entry = {"restart": self.restart, "reason": None, "round": None, "detail": None, "parameters": setup.parameters}
         remaining = with_rounds(remaining, setup.rounds)
-        metrics = metrics_of(remaining, setup, ranks)
-        self.output = output = Output(e, setup, metrics, ranks, self.lock, start, [*self.history, entry])
-        self.attempt = attempt = Attempt(remaining, output, self.watch, self.interrupts)
-        with self.interrupts:  # during the set-up, a signal ends the process at once
-            ending = attempt.run()
-            entry |= ending._asdict()
-            result = ending if ending.reason is Reason.AGENTS_LOST else self._finish(attempt, ending)
-        setup.close()
-        return result
+        metrics = metrics_of(remaining, setup, self.ranks)
+        try:
+            self.output = Output(self.experiment, setup, metrics, self.ranks, self.lock, start, [*self.history, entry])
+        except InputsChangedError:
+            setup.close()
+            raise
+        self.attempt = Attempt(remaining, self.output, self.watch, self.interrupts)
+        return self.attempt
+
+    def _forget_checkpoint(self) -> None:
+        """Let the next attempt be the first, from round 0."""
+        self.force = True
+        self.resume = self.has_continued = self.first_reader = False
+        self.restart = 0
+        self.history = []
+        self.older_data = None
+        self._searches = {}
 
     def _setup(self, remaining: Experiment, start: Checkpoint | None) -> Setup:
         """The set-up of the remaining agents, with the step sizes of the checkpoint or of this restart. COLLECTIVE."""
@@ -286,6 +322,9 @@ class Driver:
         why = ending.detail
         seconds = attempt.last_row.get("seconds", attempt.seconds)
         error = output.finish(status, ending, attempt.x, attempt.k, seconds, attempt.warnings(ending))
+        if not error:
+            attempt.save_later_state()
+        output.close()
         number = attempt.agreed_signal() if status == "interrupted" else 0
         if error:
             status, why = "failed", error

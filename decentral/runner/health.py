@@ -44,7 +44,7 @@ class Health:
     def __init__(self, experiment: Experiment, setup: Setup, metrics: Metrics, checkpoint: Checkpoint | None):
         self.experiment, self.setup, self.metrics = experiment, setup, metrics
         self.maximized = experiment.kind.maximized(setup.problem)
-        self.resumed = checkpoint is not None
+        self.has_lost_agents = checkpoint is not None and bool(checkpoint.lost)
         self.watched = _watched(experiment)
         self.spans = {b: (least, most) for b, least, most in (checkpoint.errors if checkpoint else ())}
         self.set_scale(checkpoint.scale if checkpoint else 1.0)
@@ -73,8 +73,10 @@ class Health:
 
     def growth(self, first: Row, last: Row) -> tuple[str, float]:
         """A metric that should fall, and the ratio of its last to its first value; ("", 0) if there is none."""
+        if self.has_lost_agents or first.get("round") != 0:
+            return "", 0.0
         for metric in ("grad_norm_sq", "gap", "loss", "test_loss", "grad_norm_sq_worst", "gap_worst", "distance_sq"):
-            if not self.resumed and metric in last and first.get(metric, 0.0) > 1e-12:
+            if metric in last and first.get(metric, 0.0) > 1e-12:
                 return metric, last[metric] / first[metric]
         return "", 0.0
 

@@ -11,6 +11,9 @@ from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 
+SLOW_ROUND = 0.2
+"""After a round of more seconds the ranks meet, because a scheduler may not allow another round after its signal."""
+
 
 class News(NamedTuple):
     """What a rank tells the others. The ranks agree on the largest value of each field.
@@ -56,7 +59,7 @@ class Heartbeat:
             had_news, self.pace = self._pending().tolist()
             self._pending = None
         # `survive` holds for one process, and under fault tolerance, where a pending request could abort the survivors.
-        if had_news or anyway or self.pace is None or self.ranks.survive:
+        if had_news or anyway or self.pace is None or self.pace > SLOW_ROUND or self.ranks.survive:
             return True
         self._pending = self.ranks.comm.start_max(np.array([own.is_urgent, own.pace], np.float64))
         return False

@@ -53,8 +53,6 @@ def export(
     record = read_record(folder)
     if record is None:
         raise ConfigError(f"{folder} has no final model and no run.json: give the folder of a run")
-    if best and agent is not None:
-        raise ConfigError("record.best keeps only the mean model: leave out --agent or --best")
     row = None
     if best:
         models = best_model(folder)
@@ -62,6 +60,8 @@ def export(
     else:
         models = latest_models(folder, record)
         name = "model"
+    if agent is not None and not models.agents:
+        raise ConfigError('record.best and record.final = "mean" keep only the mean model: leave out --agent')
     if agent is not None:
         row = models.agents.index(_agent_id(models.agents, record, agent))
         name = f"agent-{models.agents[row]}"

@@ -88,6 +88,7 @@ class Outcome:
         rounds: The round at which the run ended.
         row: The last row of the trace, by column name.
         x: The final models of the agents that have not crashed or been removed, one row each in the order of their ids.
+            With record.final = "mean" it has only their mean.
             It is None on all ranks but rank 0. Large models are read from final.npz on first use.
         record: The content of run.json, on rank 0. Its entry "attempts" lists the restarts with other step sizes.
         again: Whether the run had ended earlier, so that this result was read from its folder.
@@ -138,6 +139,8 @@ class Outcome:
 
         It is None if the nodes are called 0 … N−1, or if the run stored no names.
         """
+        if self.record.get("final") == "mean":
+            return None
         return agent_names(self.record)
 
     @cached_property

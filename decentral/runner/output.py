@@ -12,10 +12,13 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import formats, logs
+from decentral.estimators.training import mode_of
 from decentral.experiment.epochs import with_rounds
 from decentral.experiment.schema import Experiment
+from decentral.experiment.spacing import row_spacing
 from decentral.loop import Setup
 from decentral.metrics.rows import Metrics
+from decentral.metrics.running_statistics import pooled
 from decentral.neighborhood.overhead import PURPOSES, Overhead
 from decentral.neighborhood.ranks import Ranks, version
 from decentral.runner import site_tables
@@ -79,6 +82,9 @@ class Output:
         self.setup, self.ranks, self.start, self.attempts = setup, ranks, start, attempts
         self._config = experiment.table()
         self._events: Events | None = None
+        self._spacing = row_spacing(self.experiment, setup.method, setup.problem.d, setup.hood.dtype, setup.weights)
+        if self._spacing > self.experiment.record.every:
+            log.info(f"metrics every {self._spacing} rounds, since each row averages a large model: see record.every")
         self.recorder: Recorder | None = None
         self.statistics: Array | None = None
         self.x: Any = None
@@ -101,8 +107,9 @@ class Output:
             if start.kinds and (begun_by := start.begun_by or start.version or formats.UNNAMED) != version():
                 record["begun_by"] = begun_by
             stored = chain(read_rows(start.path.parents[1] / "trace.csv", start.round), start.rows)
-            earlier = [row for row in stored if self.records(int(row["round"]))]
-            if not start.lost and len(earlier) <= start.round // e.record.every:
+            last = self.setup.first + e.rounds
+            earlier = [row for row in stored if row["round"] % e.record.every == 0 or row["round"] == last]
+            if not start.lost and len(earlier) <= start.round // self._spacing:
                 log.warning(
                     f"the trace lacks rows of the first {start.round} rounds, so `decentral compare` is unreliable for those rounds"
                 )
@@ -168,7 +175,7 @@ class Output:
 
     def records(self, k: int) -> bool:
         """Whether the trace has a row for round k."""
-        return k % self.experiment.record.every == 0 or k == self.setup.first + self.experiment.rounds
+        return k % self._spacing == 0 or k == self.setup.first + self.experiment.rounds
 
     def traffic(self) -> Traffic:
         """Sum the traffic counters over all ranks. COLLECTIVE."""
@@ -256,8 +263,11 @@ class Output:
             more: Further warnings of the attempt.
         """
         hood = self.setup.hood
-        models = self._gathered(x)
-        statistics = self._gathered(self.statistics)
+        if x is not None and self.experiment.record.final == "mean":
+            models, statistics = self._mean_model(x)
+        else:
+            models = self._gathered(x)
+            statistics = self._gathered(self.statistics)
         facts = {}
         if x is not None and status == "target":
             with self.overhead.counting("storage"):
@@ -280,13 +290,24 @@ class Output:
                 transport_bytes=traffic.transport_bytes, down_bytes=traffic.down_bytes, saturated=traffic.saturated,
                 warnings=self.setup.warnings + warnings, overhead_bytes=traffic.overhead_bytes, **facts,
             )  # fmt: skip
-            self.close()
             self.x = final.stored_models(self.recorder.folder) if isinstance(models, npz.Stream) else models
         for stream in (models, statistics):
             if isinstance(stream, npz.Stream):
                 for _ in stream.pieces:  # The other ranks send here, and rank 0 discards what it could not write.
                     pass
         return str(self.ranks.share(lambda: {"why": self.recorder.trouble if self.recorder else ""})["why"])
+
+    def _mean_model(self, x: Array) -> tuple[Any, Any]:
+        """Return the mean (1, d) of the final models and its statistics on rank 0. COLLECTIVE."""
+        hood = self.setup.hood
+        statistics = None
+        with self.overhead.counting("storage"):
+            mean = final.mean_of(x, hood)
+            if self.statistics is not None:
+                statistics = pooled(mode_of(self.setup.problem), self.statistics, hood.sum)[None].astype(x.dtype)
+        if self.recorder:
+            self.recorder.record["final"] = "mean"
+        return mean, statistics
 
     def _gathered(self, rows: Array | None) -> Array | npz.Stream | None:
         """Return `final.gathered` of these rows, and count its bytes. COLLECTIVE."""
@@ -302,14 +323,13 @@ class Output:
         overhead = traffic.overhead_bytes["metrics"] + traffic.overhead_bytes["control"]
         if overhead <= max(traffic.transport_bytes, NOTABLE * self.ranks.size):
             return
-        e = self.experiment
         evaluator = self.metrics.evaluator
         scalar = "loss_agents"
         if evaluator and not evaluator.moves_models and any(name.startswith("test_") for name in self.metrics.names):
             scalar = "test_loss_agents"
         yield (
             f"the ranks sent {overhead / 1e6:,.1f} MB for metrics and control, and {traffic.transport_bytes / 1e6:,.1f} MB "
-            f"for the method: raise record.every (now {e.record.every}), or record and target only metrics that "
+            f"for the method: raise record.every (now {self._spacing}), or record and target only metrics that "
             f'exchange scalars, as with record.metrics = ["{scalar}"]'
         )
 

@@ -16,7 +16,7 @@ from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
 from decentral.runner.changed_inputs import ACCEPT, stopped_twin
-from decentral.runner.checkpoint_choice import latest
+from decentral.runner.checkpoint_choice import latest, next_restart
 from decentral.runner.outcome import Outcome
 from decentral.runner.recovery import several
 from decentral.runner.relabel import relabel
@@ -40,24 +40,26 @@ def starting_point(
     Unless there is a stored result, rank 0 holds the lock afterwards.
     """
     checkpoint: Checkpoint | None = None
-    alone = ranks.size == 1
+    what = None
+    if not force and (stored := ranks.share(lambda: {"record": done(e)})["record"]):
+        what = _changed_since(e, stored, ranks)
 
     def decide(verify: Verify) -> dict[str, Any]:
         nonlocal checkpoint
         if e.record.tensorboard:
             events.import_writer()
         relabel(e)
-        if not force:
-            set_aside_if_changed(e, alone)
+        if what:
+            _set_aside(e, what)
         if not force and (record := done(e)):
-            _warn_if_outdated(e, record, alone)
+            _warn_if_outdated(e, record, ranks)
             _add_missing_events(e, record)
         else:
             take(lock)
             record = None if force else done(e)  # another process may have held the lock, and finished
         if record:
             return {"record": record, "row": read_last(e.folder / "trace.csv")}
-        checkpoint = _checkpoint(e, force, resume, accept_changes, alone, verify)
+        checkpoint = _checkpoint(e, force, resume, accept_changes, verify)
         return {"path": str(checkpoint.path), "accepts": checkpoint.accepts_changes} if checkpoint else {}
 
     plan = share_verifying(ranks, decide)
@@ -76,6 +78,15 @@ def starting_point(
     return None
 
 
+def earlier_restarts(e: Experiment) -> dict[str, Any]:
+    """Return the number and the history of the restarts of a run that was stopped without a usable checkpoint."""
+    record = read_record(e.folder) or {}
+    restart = next_restart(record)
+    if not restart or formats.other_version(record) or inputs.changed_code(e, record):
+        return {"restart": 0, "history": []}
+    return {"restart": restart, "history": [entry for entry in record["attempts"] if entry["restart"] < restart]}
+
+
 def take(lock: Lock) -> dict[str, Any]:
     """Lock the run folder, or raise ConfigError. The result is empty; it suits `Ranks.share`."""
     try:
@@ -88,21 +99,25 @@ def take(lock: Lock) -> dict[str, Any]:
     return {}
 
 
-def set_aside_if_changed(e: Experiment, alone: bool = True) -> None:
+def set_aside_if_changed(e: Experiment) -> None:
     """Move a finished run whose inputs have changed into the folder `OUTDATED` beside it."""
-    record = done(e)
-    if not record:
-        return
+    if (record := done(e)) and (what := _changed_since(e, record, Ranks())):
+        _set_aside(e, what)
+
+
+def _changed_since(e: Experiment, record: dict[str, Any], ranks: Ranks) -> str:
+    """Return the subject of the verb "changed", or "". COLLECTIVE."""
     if unverifiable := e.kind.unverifiable(e):
-        what = f"{unverifiable} may have"
-    else:
-        what = inputs.changed(e, record, alone)
-    if not what:
-        return
+        return f"{unverifiable} may have"
+    return inputs.changed(e, record, ranks)
+
+
+def _set_aside(e: Experiment, what: str) -> None:
+    record = done(e)
     lock = Lock(e.folder)
     take(lock)
     try:
-        if done(e) == record:  # else another process was first
+        if record and done(e) == record:  # else another process was first
             place = e.folder.parent / OUTDATED / e.folder.name
             place.mkdir(parents=True, exist_ok=True)
             place /= next(str(n) for n in count(1) if not (place / str(n)).exists())
@@ -139,11 +154,13 @@ def _add_missing_events(e: Experiment, record: dict[str, Any]) -> None:
             log.warning(str(unwritable(e.folder, error)))
 
 
-def _warn_if_outdated(e: Experiment, record: dict[str, Any], alone: bool) -> None:
+def _warn_if_outdated(e: Experiment, record: dict[str, Any], ranks: Ranks) -> None:
     for change in record.get("changes", []):
         log.warning(f"{change['what'][0]} changed at round {change['round']} of this stored run: {RERUN}")
-    if not alone and inputs.sites_of(record):
-        log.warning(f"on ranks, the agents' own Datasets are not compared with a stored run. If they changed, {RERUN}")
+    if ranks.size not in (1, record.get("ranks")) and inputs.sites_of(record):
+        log.warning(
+            f"on other ranks, the agents' own Datasets are not compared with a stored run. If they changed, {RERUN}"
+        )
     if died := [agent for loss in record.get("lost", []) if loss["ranks"] for agent in loss["agents"]]:
         log.warning(f"{several('agent', died, 'was', 'were')} lost in this stored run: {RERUN} with all agents")
     if record["status"] != "diverged" and not (e.folder / "final.npz").exists():
@@ -161,9 +178,7 @@ def _warn_if_outdated(e: Experiment, record: dict[str, Any], alone: bool) -> Non
             log.warning(f"what {name} reads may have changed since this run: {RERUN}")
 
 
-def _checkpoint(
-    e: Experiment, force: bool, resume: bool, accept_changes: bool, alone: bool, verify: Verify
-) -> Checkpoint | None:
+def _checkpoint(e: Experiment, force: bool, resume: bool, accept_changes: bool, verify: Verify) -> Checkpoint | None:
     """Return the checkpoint to continue from, or None. Raise ConfigError if one exists and no option says what to do."""
     if force and resume:
         log.warning("--force overrides --resume: the run starts at round 0")
@@ -178,7 +193,7 @@ def _checkpoint(
         checkpoint = latest(e, verify)
     if checkpoint is not None:
         checkpoint.accepts_changes = accept_changes
-        return _if_unchanged(e, checkpoint, alone)
+        return _if_unchanged(e, checkpoint)
 
     has_accepted = accept_changes or "changes" in record
     if (has_accepted or not record) and (twin := stopped_twin(e, verify)):
@@ -198,15 +213,19 @@ def _checkpoint(
     return None
 
 
-def _if_unchanged(e: Experiment, checkpoint: Checkpoint, alone: bool) -> Checkpoint | None:
-    """Return the checkpoint unless the inputs of its run have changed. Raise ConfigError if that run was stopped."""
+def refuse_or_warn(e: Experiment, checkpoint: Checkpoint, change: str) -> None:
+    """React to a change of the inputs: refuse the run's own checkpoint, and say that another run's is not used."""
     folder = checkpoint.path.parents[1]
-    if not checkpoint.accepts_changes and (what := inputs.changed(e, read_record(folder) or {}, alone)):
-        if folder == e.folder:
-            raise ConfigError(
-                f"{what} changed since {folder} was stopped: undo that, {ACCEPT}, or start over with --force"
-            )
-        log.warning(f"{what} changed since {folder} ran, so it is not continued: starting at round 0")
+    if folder == e.folder:
+        raise ConfigError(f"{change} since {folder} was stopped: undo that, {ACCEPT}, or start over with --force")
+    log.warning(f"{change} since {folder} ran, so it is not continued: starting at round 0")
+
+
+def _if_unchanged(e: Experiment, checkpoint: Checkpoint) -> Checkpoint | None:
+    """Return the checkpoint unless the user's code has changed. The data and the model are compared after the set-up."""
+    folder = checkpoint.path.parents[1]
+    if not checkpoint.accepts_changes and (what := inputs.changed_code(e, read_record(folder) or {})):
+        refuse_or_warn(e, checkpoint, f"{what} changed")
         return None
     if folder != e.folder:
         log.info(f"continuing from round {checkpoint.round} of {folder}")

@@ -44,6 +44,15 @@ def _pieces(rows: Agents, hood: Neighborhood, comm: Any) -> Iterator[Array]:
             yield piece
 
 
+def mean_of(x: Agents, hood: Neighborhood) -> Array:
+    """Return the mean (1, d) of all agents' rows in their type. It is summed in float64, piece by piece. COLLECTIVE."""
+    mean = np.empty_like(x[:1])
+    for at in range(0, x.shape[1], npz.PIECE):
+        piece = slice(at, at + npz.PIECE)
+        mean[0, piece] = hood.sum(x[:, piece].sum(axis=0, dtype=np.float64)) / hood.graph.n_agents
+    return mean
+
+
 def norm_of_mean(x: Agents, hood: Neighborhood) -> float:
     """Return ‖x̄‖, which says how large a consensus error is. COLLECTIVE."""
     sums = (hood.sum(x[:, at : at + npz.PIECE].sum(axis=0)) for at in range(0, x.shape[1], npz.PIECE))

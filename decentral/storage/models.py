@@ -25,7 +25,7 @@ class Models:
     """Stored models, of which one row is in memory at a time.
 
     Attributes:
-        agents: The id of each row's agent.
+        agents: The id of each row's agent. It is empty if the only row is the mean model.
         rows: A function that yields the rows of "x" or of "statistics".
     """
 
@@ -37,6 +37,8 @@ def latest_models(folder: Path, record: dict[str, Any]) -> Models:
     """Return the final models, or else those of the last intact checkpoint. Raises ConfigError."""
     agents = sorted(agent for own in record["placement"] for agent in own)
     if (folder / "final.npz").exists():
+        if record.get("final") == "mean":
+            agents = []
         return Models(agents, partial(final_rows, folder / "final.npz"))
     for path in checkpoints(folder):
         try:

@@ -15,19 +15,17 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from decentral import logs
 from decentral.errors import ConfigError, unknown
 from decentral.state import Array
+from decentral.storage.checkpoint import Checkpoint, round_of
 from decentral.storage.folder import Lock, now, remove_parts, replaced, save_arrays, write_text
 from decentral.storage.npz import Stream
 from decentral.storage.records import BEST, COLUMNS, read_best
-
-if TYPE_CHECKING:
-    from decentral.storage.checkpoint import Checkpoint
 
 log = logs.Logger(__name__)
 
@@ -77,28 +75,30 @@ class Recorder:
         self._kept = [begun] if begun is not None and begun.parents[1] == self.folder else []  # checkpoints
         try:
             remove_parts(self.folder)
-            self._inherit_best(begun)
+            if begun is not None:
+                self._inherit_best(begun)
             self.update(status="running")
             (self.folder / "final.npz").unlink(missing_ok=True)
             if begun is None:
-                for old in (self.folder / "checkpoint").glob("*"):
+                for old in self._checkpoint_files():
                     old.unlink()
+                (self.folder / BEST).unlink(missing_ok=True)
             head = ",".join(self.columns) + "\n"
             self._open(head.encode() + b"".join(map(self._line, rows)))
         except OSError as error:
             raise unwritable(self.folder, error) from None
 
-    def _inherit_best(self, begun: Path | None) -> None:
-        """Keep the best model of the run that this one continues, and no other."""
-        path = self.folder / BEST
-        if begun is None:
-            path.unlink(missing_ok=True)
-            return
+    def _checkpoint_files(self) -> list[Path]:
+        """Return the files in an order of deletion after whose every step each remaining checkpoint has all its parts."""
+        return sorted((self.folder / "checkpoint").glob("*"), key=lambda path: (path.suffix != ".npz", round_of(path)))
+
+    def _inherit_best(self, begun: Path) -> None:
+        """Keep the best model of the run that this one continues."""
         best = read_best(begun.parents[1])
         if best is None:
             return
         if begun.parents[1] != self.folder:
-            with replaced(path) as file, (begun.parents[1] / BEST).open("rb") as source:
+            with replaced(self.folder / BEST) as file, (begun.parents[1] / BEST).open("rb") as source:
                 shutil.copyfileobj(source, file)
         self.record["best"] = best
 
@@ -174,7 +174,7 @@ class Recorder:
             checkpoint.save(path)
             self._kept = [*(old for old in self._kept if old != path), path][-keep:]
             new, older = (path.name, *checkpoint.parts), [old.stem for old in self._kept if old != path]
-            for old in path.parent.glob("*"):
+            for old in self._checkpoint_files():
                 if old.name not in new and old.name.partition(".")[0] not in older:
                     with suppress(OSError):
                         old.unlink()
@@ -202,7 +202,6 @@ class Recorder:
                 attempt |= {"reason": "failed", "detail": self.trouble}
             with suppress(OSError):
                 self.update(status="failed", why=self.trouble)
-        self.close()
 
     def close(self) -> None:
         self._trace.close()
