@@ -214,7 +214,7 @@ def _restore(state: Any, checkpoint: Checkpoint, hood: Neighborhood) -> None:
         if hood.device is not None or any(np.may_share_memory(spare, other) for other in restored):
             spare = None
         setattr(owner, last, None)  # A device frees the old array before it gets the new one.
-        restored.append(hood.give(checkpoint.read(name, index[kind], spare)))
+        restored.append(checkpoint.read(name, index[kind], spare, hood.device))
         setattr(owner, last, restored[-1])
     if checkpoint.arrays:  # Without them the method restarts, and what its `init` has sent counts.
         hood.count_from()

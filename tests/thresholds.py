@@ -32,6 +32,7 @@ THRESHOLDS = [
     ("graph.graph", "DENSE", 3),
     ("graph.spectrum", "DENSE", 3),
     ("kernels", "MOST_CLASSES", 0),
+    ("kernels.columns", "DEVICE_ENTRIES", 0),
     ("kernels.columns", "ENTRIES", 0),
     ("kernels.columns", "NARROWEST", 256),  # a multiple of the kernels' block
     ("metrics.held_out", "PIECE", 50),

@@ -65,13 +65,33 @@ def _forget_peak() -> None:
         Path("/proc/self/clear_refs").write_text("5")
 
 
-def plain_memory(problem: Any, estimator: Any) -> float:
-    """Return the peak bytes of this process after a step on the CPU, without the gradient."""
+def _peak() -> float:
+    return 1024.0 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+
+
+@dataclass(frozen=True)
+class PlainMemory:
+    """The peak bytes of a step on the CPU, without the gradient.
+
+    Attributes:
+        total: Those of this process.
+        activations: What the step has added.
+    """
+
+    total: float
+    activations: float
+
+
+def plain_memory(problem: Any, estimator: Any) -> PlainMemory:
+    """Measure one step."""
     Oracle(problem, estimator, np.arange(1))  # It refuses what the run would refuse.
     oracle = Oracle(problem, SGD(getattr(estimator, "batch", int(problem.sizes[0]))), np.arange(1))
     x = problem.start[None]
+    earlier_peak = _peak()
+    _forget_peak()
+    before = _peak()
     oracle(oracle.init(x), x, 0)
-    return float(1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - x.nbytes)
+    return PlainMemory(max(earlier_peak, _peak()) - x.nbytes, max(0.0, _peak() - before - x.nbytes))
 
 
 @dataclass

@@ -158,9 +158,13 @@ def _memory_line(experiment: Experiment, prepared: Setup, costs: RankCosts, plac
     sparse = dataset is not None and is_sparse(dataset.X)
     read = dataset if sparse or not data.size(experiment.data, graph.n_agents)[0] else None
     parts = takes(experiment, graph.n_agents, graph.n_arcs, costs.ranks, dataset=read)
-    parts["state"] = costs.state().max()
-    other_models = costs.agents + 2  # the starting points, the mean model and its gradient
-    parts["temporaries"] = (costs.temporaries() + other_models * costs.footprint.model).max()
+    if experiment.device == "cpu":
+        parts["state"] = costs.state().max()
+        other_models = costs.agents + 2  # the starting points, the mean model and its gradient
+        parts["temporaries"] = (costs.temporaries() + other_models * costs.footprint.model).max()
+    else:
+        del parts["state"]
+        parts |= costs.beside_gpu()
     parts["libraries"] = LIBRARIES + (PYTORCH if experiment.kind.has_module else 0)
     if dataset is None:
         return _memory_text(parts)
@@ -177,10 +181,20 @@ def _memory_line(experiment: Experiment, prepared: Setup, costs: RankCosts, plac
     return f"{_memory_text(parts)}\n           {shared}"
 
 
-def _memory_text(parts: Mapping[str, float]) -> str:
+def _per_rank(parts: Mapping[str, float]) -> str:
     listed = ", ".join(f"{part} {byte_text(count)}" for part, count in parts.items())
-    total, available = byte_text(sum(parts.values())), byte_text(available_memory())
-    return f"memory     about {total} per rank ({listed}); this machine has {available}"
+    return f"about {byte_text(sum(parts.values()))} per rank ({listed})"
+
+
+def _memory_text(parts: Mapping[str, float]) -> str:
+    return f"memory     {_per_rank(parts)}; this machine has {byte_text(available_memory())}"
+
+
+def _gpu_lines(e: Experiment, costs: RankCosts, problem: Any, **more: float) -> list[str]:
+    if e.device == "cpu":
+        return []
+    parts = costs.on_gpu(problem) | more
+    return [f"GPU memory {_per_rank(parts)}, not counting CUDA's context and libraries"]
 
 
 def _data_lines(prepared: Setup, facts: Mapping[str, Any]) -> list[str]:
@@ -246,7 +260,12 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
     state = state_bytes(cost.state, problem.d / short.problem.d)
     footprint = Footprint(problem.start.nbytes, state, scale * cost.sent_per_unit)
     costs = RankCosts(short.method, footprint, graph, weights, placement)
-    memory = {"PyTorch, model and data": plain, "state": costs.state().max(), "temporaries": costs.temporaries().max()}
+    memory = {"PyTorch, model and data": plain.total}
+    if e.device == "cpu":
+        memory |= {"state": costs.state().max(), "temporaries": costs.temporaries().max()}
+    else:
+        memory["PyTorch, model and data"] -= plain.activations
+        memory |= costs.beside_gpu()
     lines = [
         *_plan(
             e,
@@ -255,6 +274,7 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
             e.kind.maximized(problem),
         ),
         _memory_text(memory),
+        *_gpu_lines(e, costs, problem, activations=plain.activations),
         *costs.lines(e, row_spacing(e, short.method, problem.d, short.hood.dtype, weights), averages_start=False),
         "",
         card(graph, [weights]),
@@ -271,16 +291,18 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
 def preview(experiment: Experiment, ranks: int = 1) -> str:
     """Describe a run: first what it will do and cost, then its graph, data, values chosen for "auto" and placement.
 
-    Rounds are computed until one communicates. Nothing is written.
+    Rounds are computed until one communicates. That needs no GPU, and nothing is written.
     """
     with logs.listening(mute=True):
         problem = network_preview.first_agent(experiment)
     if problem is not None:
         return _network_preview(experiment, problem, ranks)
     here = Ranks()
-    alone = replace(experiment, transport=TransportTable())  # the placement may be for `ranks` ranks
+    alone = replace(experiment, transport=TransportTable(), device="cpu")  # the placement may be for `ranks` ranks
     with logs.listening(mute=True):
         prepared = setup(alone, ranks=here, optimum=False)
+        if experiment.device != "cpu":
+            checks.check_problem(experiment, prepared.method, prepared.problem, prepared.data, prepared.hood)
     experiment = epochs.with_rounds(experiment, prepared.rounds)
     warnings, forecast, compressor_report = prepared.warnings, prepared.forecast, prepared.compressor_report
     prepared = dataclasses.replace(prepared, method=_typical(prepared.method))
@@ -301,6 +323,7 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
         *_plan(experiment, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
         *_cost_lines(experiment, prepared, cost),
         _memory_line(experiment, prepared, costs, placement),
+        *_gpu_lines(experiment, costs, prepared.problem),
         *costs.lines(experiment, experiment.record.every, averages_start=True),
         *(f"warning    {text}" for text in warnings),
     ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from dataclasses import dataclass
 from typing import Any
@@ -9,8 +10,10 @@ from typing import Any
 import numpy as np
 
 from decentral.algorithms.base import compressor_of
+from decentral.data import sparse
 from decentral.experiment import Experiment
 from decentral.graph import Graph, MixingMatrix
+from decentral.kernels import columns
 from decentral.logs import byte_text
 from decentral.metrics.names import OF_MEAN
 from decentral.neighborhood.collectives import SMALL_MEAN
@@ -78,8 +81,33 @@ class RankCosts:
             vectors = vectors + self.arcs
         if compressor_of(self.method).name == "eden":  # A single agent decodes in pieces.
             vectors = vectors + np.where(self.agents > 1, self.agents + self.halo, 0)
+        return vectors * self.footprint.model + self._message_buffers()
+
+    def _message_buffers(self) -> Array:
         messages = self.agents if self.method.common else self.messages
-        return vectors * self.footprint.model + 2 * messages * self.footprint.message
+        return 2 * messages * self.footprint.message
+
+    def on_gpu(self, problem: Any) -> dict[str, float]:
+        """Return the bytes on the GPU of the rank that needs most, by their purpose, without activations."""
+        agents = self.agents.max()
+        temporaries = self.temporaries()
+        if self.method.name in ("primal-dual", "lt-admm-cc-inner"):
+            # A pull has three arrays with a row per arc. It works on a range of columns, and after the gradient.
+            share = np.minimum(1, columns.DEVICE_ENTRIES / (self.agents * problem.d))
+            pull = (3 * self.arcs + self.agents) * share * self.footprint.model
+            temporaries = np.maximum(temporaries, pull + self._message_buffers())
+        fixed = sum(sparse.nbytes(getattr(problem, name)) for name in problem.arrays) * agents / problem.n
+        if (module := getattr(problem, "module", None)) is not None:
+            fixed += sum(tensor.nbytes for tensor in (*module.parameters(), *module.buffers()))
+        return {"model and data": fixed, "state": self.state().max(), "temporaries": temporaries.max()}
+
+    def beside_gpu(self) -> dict[str, float]:
+        """Return the bytes that such a rank needs on the host in place of the state and the temporaries.
+
+        The models of two rows of the trace are pinned at once, and CuPy rounds each block up to a power of two.
+        """
+        block = 2 ** math.ceil(math.log2(self.agents.max() * self.footprint.model))
+        return {"mean model": 2 * self.footprint.model, "pinned": 2 * block + self._message_buffers().max()}
 
     def traffic(self) -> Array:
         """The bytes that leave the rank in a round."""

@@ -10,16 +10,19 @@ from decentral.kernels.primal_dual import BLOCK
 
 ENTRIES = 1 << 15
 """The entries of a range, over all rows."""
+DEVICE_ENTRIES = 1 << 24
+"""The same on a GPU, where each operation is a launch."""
 NARROWEST = 16 * BLOCK
 """NumPy is slow on many short rows that are not contiguous."""
 
 
 def column_ranges(x: Any) -> list[slice]:
-    """Divide the columns of x (n, d) at multiples of `BLOCK`. On a GPU each operation is a launch, so there is one range."""
+    """Divide the columns of x (n, d) at multiples of `BLOCK`."""
     rows, d = x.shape
+    entries = ENTRIES
     if not isinstance(x, np.ndarray):
-        return [slice(0, d)]
-    width = max(NARROWEST, ENTRIES // max(rows, 1) // BLOCK * BLOCK)
+        entries = DEVICE_ENTRIES
+    width = max(NARROWEST, entries // max(rows, 1) // BLOCK * BLOCK)
     return [slice(start, min(start + width, d)) for start in range(0, d, width)]
 
 

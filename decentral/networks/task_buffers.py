@@ -16,6 +16,7 @@ class Buffers:
         places: The columns of each buffer. One whose values the run's type cannot hold, such as a table of hashes, is
             left out, and so is shared by the agents of a rank.
         start: The initial row, shape (s,).
+        start_row: The same as a tensor, on the run's device.
         norms: The names of the layers that compute statistics over a batch.
     """
 
@@ -30,9 +31,9 @@ class Buffers:
             if name in persistent and _fits(buffer, dtype):
                 self.places[name] = slice(end, end + buffer.numel())
                 end += buffer.numel()
-        start = torch.empty(end, dtype=dtype)
-        self.save(start)
-        self.start: Array = start.numpy()
+        self.start_row = torch.empty(end, dtype=dtype)
+        self.save(self.start_row)
+        self.start: Array = self.start_row.numpy()
         layers = dict(module.named_modules())
         self.norms = [name for name, layer in layers.items() if isinstance(layer, nn.modules.batchnorm._BatchNorm)]
         self._variances = [

@@ -71,7 +71,7 @@ class TaskKind(ModuleKind):
     # --- set-up ---
 
     def load(self, e: Configuration, ranks: Ranks) -> Task:
-        return ranks.together(lambda: load_task(e.problem, e.seed))
+        return ranks.together(lambda: load_task(e))
 
     def dtype(self, e: Configuration, source: Task) -> str:
         """Half precision gets master weights in float32."""
@@ -118,7 +118,7 @@ class TaskKind(ModuleKind):
         if problem is not None:
             yield from problem.digests.items()
             return
-        task = load_task(e.problem, e.seed)
+        task = load_task(e)
         has_workers = e.problem["workers"] > 0
         yield task_digest.of_data(task, has_workers).described("the data")
         yield INITIAL_MODEL, task_digest.of_model(task)

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from decentral import host
+from decentral import host, kernels
 from decentral.errors import ConfigError
 from decentral.networks import task_digest
 from decentral.networks.task import Task, users_code
-from decentral.networks.tensors import import_torch
+from decentral.networks.tensors import import_torch, torch_device
 from decentral.registry import own_function
 from decentral.registry.seeding import seeded
+
+if TYPE_CHECKING:
+    from decentral.problems.kind import Configuration
 
 OBJECT = "object-"
 """With a digest after it, this is the value of `problem.task` for a Task that was given from Python."""
@@ -30,9 +32,11 @@ def is_object(name: str) -> bool:
     return name.startswith(OBJECT) and ":" not in name
 
 
-def load_task(table: Mapping[str, Any], seed: int) -> Task:
-    """Return the task of a table [problem]. The seed fixes what its function draws, such as initial weights."""
+def load_task(e: Configuration) -> Task:
+    """Return the configured task. The seed fixes what its function draws, such as initial weights, also on the run's GPU."""
     import_torch()
+    table = e.problem
+    seed = e.seed
     name = table["task"]
     what = f'problem.task = "{name}"'
     if is_object(name):
@@ -43,10 +47,13 @@ def load_task(table: Mapping[str, Any], seed: int) -> Task:
         if table["params"]:
             raise ConfigError("problem.params are the arguments of a function, but problem.task is a Task object")
         return _objects[name]
-    with seeded(seed):
+    gpu = None
+    if e.device != "cpu" and kernels.device is not None:
+        gpu = torch_device(kernels.device)
+    with seeded(seed, gpu):
         make = own_function(name, what)
     # An import draws only the first time, so it must not shift these draws. Rounding depends on the number of threads.
-    with seeded(seed), host.torch_threads(1), users_code(what):
+    with seeded(seed, gpu), host.torch_threads(1), users_code(what):
         task = make(**table["params"])
     if not isinstance(task, Task):
         raise ConfigError(f"{what} returned a {type(task).__name__}: return a decentral.torch.Task")

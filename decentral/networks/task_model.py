@@ -62,6 +62,11 @@ class TaskModel:
     def device(self) -> torch.device:
         return next(iter(self.parameters.values())).device
 
+    def move(self, device: torch.device) -> None:
+        """Move the module, and the initial buffers that it gets back after each step."""
+        self.module.to(device)
+        self.buffers.start_row = self.buffers.start_row.to(device)
+
     def _parts(self, row: Tensor) -> Iterator[tuple[nn.Parameter, Tensor]]:
         for parameter, part in zip(self.parameters.values(), row.split(self._lengths), strict=True):
             yield parameter, part.view(parameter.shape)
@@ -90,7 +95,7 @@ class TaskModel:
             for parameter, data in zip(self.parameters.values(), before, strict=True):
                 parameter.data = data
                 parameter.grad = None
-            self.buffers.load(torch.from_numpy(self.buffers.start))
+            self.buffers.load(self.buffers.start_row)
 
     def weight(self, batch: Any, samples: int) -> float:
         """Return the number of items that the loss averages over in a batch of this many samples."""

@@ -150,7 +150,7 @@ class TaskProblem(Network):
         moved.device = device
         moved.empty = device.empty
         moved._counts = device.give(self.counts(self.start))
-        self.task.model.to(torch_device(device))
+        self.model.move(torch_device(device))
         return moved
 
     def estimate(self, x: Agents, *_: Any, **__: Any) -> Agents:

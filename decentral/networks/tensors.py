@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral.errors import ConfigError, install_command
+from decentral.kernels import gpu
 from decentral.state import Array
 
 if TYPE_CHECKING:
@@ -55,6 +56,29 @@ def torch_device(device: Device) -> torch.device:
     if not wants_tf32:
         torch.backends.cudnn.allow_tf32 = False
     return place
+
+
+def share_with_torch(device: Device) -> None:
+    """Make a run's GPU the current device of PyTorch, and let CuPy allocate from PyTorch's pool.
+
+    With two pools, the temporaries of a round and the activations of a step could not reuse each other's memory.
+    """
+    cuda = import_torch().cuda
+    cuda.set_device(torch_device(device))
+
+    def allocate(size: int, number: int) -> int:
+        try:
+            return int(cuda.caching_allocator_alloc(size, number))
+        except cuda.OutOfMemoryError as error:  # CuPy's own allocator raises a MemoryError too.
+            raise MemoryError(str(error)) from None
+
+    delete = cuda.caching_allocator_delete  # Arrays may outlive the module's attributes when Python exits.
+
+    def free(pointer: int, number: int) -> None:
+        delete(pointer)
+
+    cupy = gpu.cupy()
+    cupy.cuda.set_allocator(cupy.cuda.PythonFunctionAllocator(allocate, free).malloc)
 
 
 @cache

@@ -18,6 +18,7 @@ from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.meter import Meter
 from decentral.neighborhood.ranks import Ranks
 from decentral.neighborhood.unreliable import Unreliable
+from decentral.networks.tensors import share_with_torch
 from decentral.preparation import checks
 from decentral.preparation.rates import Rates
 
@@ -85,11 +86,10 @@ def log_graph_file(e: Experiment, graph: Graph) -> None:
         )
 
 
-def neighborhood(e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatrix, cublas: bool) -> Neighborhood:
-    """Place the agents on the ranks, and return the neighborhood of this rank on its device. COLLECTIVE.
-
-    `cublas` says whether the chosen GPU also needs cuBLAS, which the built-in losses use to multiply matrices.
-    """
+def neighborhood(
+    e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatrix, device: Device | None
+) -> Neighborhood:
+    """Place the agents on the ranks, and return the neighborhood of this rank on its device. COLLECTIVE."""
     network = e.network
     meter = None
     if e.time.is_per_agent:
@@ -107,10 +107,23 @@ def neighborhood(e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatri
     checks.check_faults(e, graph, placement, ranks.size)
     hood = ranks.neighborhood(graph, weights, placement, e)
     hood.meter = meter
-    if e.device != "cpu":
-        local_rank = ranks.local_rank()
-        hood.to_device(ranks.together(lambda: _choose_gpu(e.device, local_rank, ranks.rank, cublas)))
+    if device is not None:
+        hood.to_device(device)
     return hood
+
+
+def choose_device(e: Experiment, ranks: Ranks, for_problem: bool) -> Device | None:
+    """Select this rank's GPU, or return None for a run on the CPU. COLLECTIVE.
+
+    `for_problem` says whether the configured problem computes there. It needs cuBLAS, and PyTorch if it has a module.
+    """
+    if e.device == "cpu":
+        return None
+    local_rank = ranks.local_rank()
+    device = ranks.together(lambda: _choose_gpu(e.device, local_rank, ranks.rank, cublas=for_problem))
+    if for_problem and e.kind.has_module:
+        ranks.together(lambda: share_with_torch(device))
+    return device
 
 
 def _check_time(e: Experiment) -> None:

@@ -133,16 +133,17 @@ def build(
         network.log_graph_file(e, graph)
         method, estimator = _checked_method(e, graph)
 
-        # The connections to the neighbors, and the local losses.
+        # The connections to the neighbors, and the local losses. The user's code must find the rank's GPU selected.
+        device = network.choose_device(e, ranks, for_problem=losses is None)
         if losses is None:
             source = e.kind.load(e, ranks)
             e = with_dtype(e, e.kind.dtype(e, source))
-            hood = network.neighborhood(e, ranks, graph, weights, cublas=True)
+            hood = network.neighborhood(e, ranks, graph, weights, device)
             if trouble := ranks.trouble():
                 log.warning(trouble)
             local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, first_reader))
         else:
-            hood = network.neighborhood(e, ranks, graph, weights, cublas=False)
+            hood = network.neighborhood(e, ranks, graph, weights, device)
             local = Losses(None, losses)
         problem = local.problem
         if checkpoint is not None and checkpoint.kinds:

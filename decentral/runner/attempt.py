@@ -355,7 +355,7 @@ class Attempt:
         if ending := self.health.check_end(self.first_row, self.last_row, k):
             return ending
         self._save(keep=1)  # a run with more rounds can continue from it
-        self.x = self.hood.take(self.state.x)
+        self.x = self.state.x
         self.output.statistics = self.metrics.statistics.snapshot(-1)
         if self.output.recorder and self.metrics.final_losses:
             self.output.recorder.record["final_losses"] = self.metrics.final_losses

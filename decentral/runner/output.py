@@ -191,6 +191,8 @@ class Output:
         `facts` are the fields of `Checkpoint` that only the attempt knows.
         """
         e, setup, hood, ranks = self.experiment, self.setup, self.setup.hood, self.ranks
+        if hood.device is not None:
+            hood.fetch()  # It raises the deferred errors of the kernels before a file is begun.
         tables = self._site_tables(state)
         shared = nbytes(state) - sum(table.nbytes for table in tables.values())
         in_parts = ranks.size > 1 and hood.sum(np.array([shared], np.float64))[0] >= LARGE
@@ -239,17 +241,18 @@ class Output:
             return {}
         return {name: hood.take(array) for name, kind, array in rows(state) if kind == "samples"}
 
-    def _arrays(self, state: Any, tokens: dict[str, Array], in_parts: bool) -> dict[str, Array]:
+    def _arrays(self, state: Any, tokens: dict[str, Array], in_parts: bool) -> dict[str, Array | npz.Stream]:
         """The arrays that this rank writes: its own rows if `in_parts`, and otherwise all rows on rank 0. COLLECTIVE.
 
         `tokens` has what is stored in place of each site table.
         """
-        hood, arrays = self.setup.hood, {}
+        hood = self.setup.hood
+        arrays: dict[str, Array | npz.Stream] = {}
         for name, kind, array in rows(state):
             if name in tokens:
                 arrays[name] = tokens[name]
-            elif in_parts:
-                arrays[name] = hood.take(hood.own(array) if kind == "known" else array)
+            elif in_parts or self.ranks.size == 1:
+                arrays[name] = npz.streamed(hood.own(array) if kind == "known" else array, hood.take)
             elif (whole := hood.collect(kind, array, self.setup.problem.sizes)) is not None:
                 arrays[name] = whole
         return arrays
@@ -258,7 +261,7 @@ class Output:
         """Write final.npz and the last run.json, and return why that failed, or "". COLLECTIVE.
 
         Args:
-            x: The final models of this rank's agents, if the attempt has any.
+            x: The final models of this rank's agents, if the attempt has any. They may be on the device.
             k: The number of rounds that were run, which may exceed the round of the ending.
             more: Further warnings of the attempt.
         """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ from decentral.errors import ConfigError
 from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
-from decentral.preparation import inputs
+from decentral.preparation import inputs, network
 from decentral.runner.changed_inputs import ACCEPT, stopped_twin
 from decentral.runner.checkpoint_choice import latest, next_restart
 from decentral.runner.outcome import Outcome
@@ -109,6 +110,9 @@ def _changed_since(e: Experiment, record: dict[str, Any], ranks: Ranks) -> str:
     """Return the subject of the verb "changed", or "". COLLECTIVE."""
     if unverifiable := e.kind.unverifiable(e):
         return f"{unverifiable} may have"
+    if e.kind.has_module:
+        with suppress(ConfigError):  # A stored result opens without a GPU.
+            network.choose_device(e, ranks, for_problem=True)
     return inputs.changed(e, record, ranks)
 
 

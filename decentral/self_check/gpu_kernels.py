@@ -28,7 +28,7 @@ from decentral.self_check.gpu_samples import Case
 log = logs.Logger(__name__, stderr=True)
 TO_ROUNDING = ("correct", "gain")
 """These functions sum in another order on the CPU, so they agree only up to rounding. All others must agree bitwise."""
-SEND = "Please send us the output of `decentral check --gpu`"
+SEND = "`decentral check --gpu` tests all kernels"
 
 
 @dataclass(frozen=True)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import io
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from msgspec import Struct, field
@@ -19,6 +19,9 @@ from decentral.state import Array, aligned_empty
 from decentral.storage import npz
 from decentral.storage.folder import save_arrays
 from decentral.storage.records import Row, read_record
+
+if TYPE_CHECKING:
+    from decentral.kernels.devices import Device
 
 Verify = Callable[[list[Path], list[str]], bool]
 """A function that does the work of `intact`."""
@@ -44,8 +47,16 @@ class Stored(Struct, frozen=True, eq=False):
             return self.files[0][self.name][numbers]  # type: ignore[no-any-return]
         return self.read(numbers)
 
-    def read(self, numbers: Array, out: Array | None = None) -> Array:
-        """Read these rows in pieces: into `out` if it has their shape and type, and otherwise into a new array."""
+    def read(self, numbers: Array, out: Array | None = None, device: Device | None = None) -> Array:
+        """Read these rows in pieces: into `out` if it has their shape and type, and otherwise into a new array.
+
+        That array is on `device`, if one is given.
+        """
+        empty: Callable[..., Array] = aligned_empty
+        give: Callable[[Array], Array] = np.asarray
+        if device is not None:
+            empty = device.empty
+            give = device.give
         owners, rows = self._locate(numbers)
         for rank in sorted(set(owners.tolist())) or [0]:
             file = self.files[rank]
@@ -53,10 +64,10 @@ class Stored(Struct, frozen=True, eq=False):
                 reader = npz.Reader(member)
                 shape = (len(numbers), *reader.shape[1:])
                 if out is None or out.shape != shape or out.dtype != reader.dtype:
-                    out = aligned_empty(shape, reader.dtype)
+                    out = empty(shape, reader.dtype)
                 places = np.flatnonzero(owners == rank)
                 places = places[np.argsort(rows[places])]
-                reader.copy_rows(rows[places], out, places)
+                reader.copy_rows(rows[places], out, places, give)
         assert out is not None
         return out
 
@@ -80,7 +91,7 @@ class Checkpoint(Struct, eq=False):
         parameters: The method's parameters, including the values chosen for "auto".
         kinds: The kind of each state array by name: "agents", "known", "arcs" or "samples".
         arrays: The rows of each state array, or a `Stored` that reads them. When saving with `parts`, only those of
-            rank 0.
+            rank 0. For saving, they may be an `npz.Stream`.
         evaluations: The sample gradients that each agent has evaluated, shape (N,).
         sizes, degrees, ranks: The number of samples, the number of arcs and the rank of each agent, shape (N,).
         saturated: The number of entries of messages that were clipped.
@@ -152,16 +163,19 @@ class Checkpoint(Struct, eq=False):
         arrays = {"facts": np.array(json.dumps(facts)), **{name: getattr(self, name) for name in OF_AGENTS}}
         save_arrays(path, arrays | {f"state.{name}": rows for name, rows in self.arrays.items()})
 
-    def read(self, name: str, numbers: Array, spare: Array | None) -> Array:
-        """Return these rows of a state array. They may overwrite `spare` if that is large.
+    def read(self, name: str, numbers: Array, spare: Array | None, device: Device | None = None) -> Array:
+        """Return these rows of a state array, on `device` if one is given. They may overwrite `spare` if that is large.
 
         A small array of an initial state may be a constant that is used elsewhere, such as the degrees of the agents.
         """
         stored = self.arrays[name]
         if not isinstance(stored, Stored):
-            return np.ascontiguousarray(stored[numbers])
+            rows = np.ascontiguousarray(stored[numbers])
+            if device is not None:
+                return device.give(rows)
+            return rows
         is_usable = spare is not None and spare.size > npz.PIECE and spare.flags.carray
-        return stored.read(numbers, spare if is_usable else None)
+        return stored.read(numbers, spare if is_usable else None, device)
 
     def unusable(self, why: str) -> ConfigError:
         """The error for a run that cannot continue from this checkpoint."""
@@ -241,7 +255,7 @@ def intact(files: list[Path], names: list[str]) -> bool:
     return True
 
 
-def save_part(folder: Path, k: int, arrays: dict[str, Array]) -> tuple[str, str]:
+def save_part(folder: Path, k: int, arrays: Mapping[str, Array | npz.Stream]) -> tuple[str, str]:
     """Write the rows of a rank other than 0 after round k. Return (unique file name, ""), or ("", error) on failure."""
     path = folder / "checkpoint" / f"round-{k}.{os.urandom(4).hex()}"
     try:

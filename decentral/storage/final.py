@@ -22,8 +22,10 @@ SMALL = 1 << 23
 def gathered(rows: Agents, hood: Neighborhood, comm: Any) -> Array | npz.Stream | None:
     """Return the rows of all agents on rank 0, or if they are large, a stream that all ranks must exhaust. COLLECTIVE."""
     agents = int(hood.graph.n_agents)
-    if comm is None or agents * rows[0].nbytes <= SMALL:
+    if agents * rows[0].nbytes <= SMALL:
         return hood.collect("agents", rows)
+    if comm is None:
+        return npz.streamed(rows, hood.take)
     return npz.Stream((agents, rows.shape[1]), rows.dtype, _pieces(rows, hood, comm))
 
 
@@ -32,30 +34,31 @@ def _pieces(rows: Agents, hood: Neighborhood, comm: Any) -> Iterator[Array]:
     if hood.rank:
         for row in rows:
             for piece in npz.pieces_of(row):
-                comm.Ssend(piece, 0, Tag.LARGE_COLLECTIVE)
+                comm.Ssend(hood.take(piece), 0, Tag.LARGE_COLLECTIVE)
         return
     own = iter(rows)
     for rank in hood.placement.tolist():
         if rank == 0:
-            yield from npz.pieces_of(next(own))
+            yield from map(hood.take, npz.pieces_of(next(own)))
             continue
-        for piece in map(np.empty_like, npz.pieces_of(rows[0])):
+        for like in npz.pieces_of(rows[0]):
+            piece = np.empty(like.shape, like.dtype)
             comm.Recv(piece, rank, Tag.LARGE_COLLECTIVE)
             yield piece
 
 
 def mean_of(x: Agents, hood: Neighborhood) -> Array:
     """Return the mean (1, d) of all agents' rows in their type. It is summed in float64, piece by piece. COLLECTIVE."""
-    mean = np.empty_like(x[:1])
+    mean = np.empty((1, x.shape[1]), x.dtype)
     for at in range(0, x.shape[1], npz.PIECE):
         piece = slice(at, at + npz.PIECE)
-        mean[0, piece] = hood.sum(x[:, piece].sum(axis=0, dtype=np.float64)) / hood.graph.n_agents
+        mean[0, piece] = hood.sum(hood.take(x[:, piece]).sum(axis=0, dtype=np.float64)) / hood.graph.n_agents
     return mean
 
 
 def norm_of_mean(x: Agents, hood: Neighborhood) -> float:
     """Return ‖x̄‖, which says how large a consensus error is. COLLECTIVE."""
-    sums = (hood.sum(x[:, at : at + npz.PIECE].sum(axis=0)) for at in range(0, x.shape[1], npz.PIECE))
+    sums = (hood.sum(hood.take(x[:, at : at + npz.PIECE]).sum(axis=0)) for at in range(0, x.shape[1], npz.PIECE))
     return float(np.linalg.norm([np.linalg.norm(total / hood.graph.n_agents) for total in sums]))
 
 

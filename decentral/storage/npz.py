@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import IO, Any
 
@@ -25,10 +25,21 @@ class Stream:
 
 
 def pieces_of(array: Array) -> Iterator[Array]:
-    """Yield the entries of an array in C order, as vectors."""
-    flat = array.reshape(-1) if array.flags.c_contiguous else array.flat
+    """Yield the entries of an array in C order, as vectors. Those of a device array stay on the device."""
+    flat: Any
+    if isinstance(array, np.ndarray) and not array.flags.c_contiguous:
+        flat = array.flat
+    else:
+        flat = array.reshape(-1)
     for at in range(0, array.size, PIECE):
         yield flat[at : at + PIECE]
+
+
+def streamed(array: Array, take: Callable[[Array], Array]) -> Array | Stream:
+    """Return a host array as it is, and a device array as a stream whose pieces `take` copies to the host."""
+    if isinstance(array, np.ndarray):
+        return array
+    return Stream(array.shape, array.dtype, map(take, pieces_of(array)))
 
 
 def write(file: IO[bytes], arrays: Mapping[str, Array | Stream]) -> None:
@@ -57,12 +68,16 @@ class Reader:
         np.lib.format.read_magic(member)
         self.shape, self.by_columns, self.dtype = np.lib.format.read_array_header_1_0(member)
 
-    def copy_rows(self, rows: Array, out: Array, places: Array) -> None:
-        """Set ``out[places] = array[rows]``, for ascending `rows` and a contiguous `out`."""
+    def copy_rows(self, rows: Array, out: Array, places: Array, give: Callable[[Array], Array] = np.asarray) -> None:
+        """Set ``out[places] = array[rows]``, for ascending `rows` and a contiguous `out`.
+
+        If `out` is on a device, `give` copies a host array there.
+        """
         if len(rows) and rows[-1] >= self.shape[0]:
             raise IndexError(f"row {rows[-1]} was requested from an array of shape {self.shape}")
         if self.by_columns:
-            out[places] = np.frombuffer(self.member.read(), self.dtype).reshape(self.shape, order="F")[rows]
+            array = np.frombuffer(self.member.read(), self.dtype).reshape(self.shape, order="F")
+            out[give(places)] = give(array[rows])
             return
         width = math.prod(self.shape[1:])
         matrix = out.reshape(len(out), width)
@@ -73,4 +88,5 @@ class Reader:
                 shape = min(height, self.shape[0] - top), min(PIECE, width - left)
                 content = self.member.read(math.prod(shape) * self.dtype.itemsize)
                 piece = np.frombuffer(content, self.dtype).reshape(shape)
-                matrix[places[wanted], left : left + PIECE] = piece[rows[wanted] - top]
+                if wanted.start < wanted.stop:
+                    matrix[give(places[wanted]), left : left + PIECE] = give(piece[rows[wanted] - top])

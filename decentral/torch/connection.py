@@ -48,7 +48,8 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
         graph, weights = network.graph_and_weights(experiment, ranks, memory.check_graph)
         network.log_graph_file(experiment, graph)
         method = _checked_method(experiment, graph, d)
-        hood = network.neighborhood(experiment, ranks, graph, weights, cublas=False)
+        device = network.choose_device(experiment, ranks, for_problem=False)
+        hood = network.neighborhood(experiment, ranks, graph, weights, device)
         graph_facts = ranks.share(lambda: network.graph_facts(hood))
         # Nothing is known of the script's loss, and the script draws the samples.
         facts = Facts(

@@ -24,6 +24,7 @@ import numpy as np
 from numpy.lib.mixins import NDArrayOperatorsMixin
 
 ARGUMENTS = {
+    np.broadcast_to: (2, set()),
     np.concatenate: (1, {"axis"}),
     np.copyto: (2, {"where"}),
     np.empty_like: (1, {"order", "shape"}),

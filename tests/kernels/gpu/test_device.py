@@ -268,17 +268,6 @@ def test_gradients(cuda, est, given, even, kind):
     np.testing.assert_array_equal(one.oracle.evaluations, other.oracle.evaluations)
 
 
-@pytest.mark.parametrize("key", ["estimator.name=sgd", "estimator.name=svrg", "step_size=auto"])
-def test_a_task_trains_as_on_the_cpu(cuda, tmp_path, key):
-    from tests.tasks import jobs
-
-    overrides = [f"algorithm.{key}", "problem.clip_norm=1"]
-    on_cpu, on_gpu = (jobs.run("noisy", overrides, graph="path:2", device=d, out=tmp_path) for d in ("cpu", "cuda"))
-    assert on_gpu.record["device"] != "cpu"
-    np.testing.assert_allclose(on_gpu.x, on_cpu.x, atol=1e-5)
-    assert on_gpu.row["test_loss"] == pytest.approx(on_cpu.row["test_loss"], rel=1e-5)
-
-
 def test_rows_of_a_torch_module_stay_where_they_are(cuda):
     X, y, ptr = logistic_data(samples=12)
     problem = network(X, y, ptr).to_device(cuda)
@@ -465,13 +454,14 @@ def test_a_run(cuda, tmp_path):
         np.testing.assert_allclose(other.row[metric], one.row[metric], rtol=1e-9, atol=1e-18)
 
 
-def test_a_preview(cuda, tmp_path):
-    """But for the folder, and the memory that is free at that moment."""
-    shown = [preview(experiment(tmp_path, device=d)).splitlines() for d in ("cuda", "cpu")]
-    assert (
-        len(shown[0]) > 10
-        and [a for a, b in zip(*shown, strict=True) if a != b and not a.startswith(("folder", "memory"))] == []
-    )
+def test_a_preview_needs_no_gpu(tmp_path, monkeypatch):
+    monkeypatch.setattr(gpu, "cupy", lambda: 1 / 0)
+    on_gpu, on_cpu = (preview(experiment(tmp_path, device=d)).splitlines() for d in ("cuda", "cpu"))
+    assert [line.split()[0] for line in on_gpu if line not in on_cpu] == ["memory", "GPU", "folder"]
+    method = {"name": "fedavg", "compressor": {"name": "hard-threshold", "threshold": 0.1}}
+    refused = experiment(tmp_path, device="cuda", algorithm=method)
+    with pytest.raises(ConfigError, match="CPU only"):
+        preview(refused)
 
 
 @pytest.mark.mpi

@@ -6,7 +6,7 @@ Tests use it through the fixture `on_gpu`:
         model.to("cuda:1")
 
 The current device is 0. Any work of CuPy is refused unless it is on GPU 1, on PyTorch's current stream, and with
-PyTorch's allocator. Only decentral/torch/gpus.py sees this `torch.cuda`.
+PyTorch's allocator. Only decentral/torch/gpus.py sees this `torch.cuda`, unless the test calls `configured`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import weakref
 from collections import Counter, defaultdict
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -146,6 +147,38 @@ def installed(cupy):
         finally:
             gc.collect()  # Arrays return their memory to the stand-in.
             gpu.kernel.cache_clear()
+
+
+@contextmanager
+def configured(cuda):
+    """Provide what a run with device = "cuda:1" uses of `torch.cuda`, and yield the seed of each GPU's generator.
+
+    CuPy starts with its own pool. Random layers draw from the CPU's generator.
+    """
+    seeds = [None, None]
+    fork_rng = torch.random.fork_rng
+
+    @contextmanager
+    def fork(devices=(), **options):
+        before = {number: seeds[number] for number in devices}
+        with fork_rng(devices=[], **options):
+            yield
+        for number, seed in before.items():
+            seeds[number] = seed
+
+    cuda.cupy_allocator = lambda array: array
+    cuda.cupy.cuda.set_allocator = partial(setattr, cuda, "cupy_allocator")
+    attributes = {
+        "set_device": lambda device: setattr(cuda, "current", device.index),
+        "caching_allocator_alloc": cuda.caching_allocator_alloc,
+        "caching_allocator_delete": cuda.caching_allocator_delete,
+        "default_generators": [SimpleNamespace(manual_seed=partial(seeds.__setitem__, number)) for number in (0, 1)],
+    }
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(torch.random, "fork_rng", fork)
+        for name, value in attributes.items():
+            patch.setattr(torch.cuda, name, value)
+        yield seeds
 
 
 def _connect(cupy, monkeypatch):

@@ -1,0 +1,147 @@
+"""Configured runs of tasks, on stand-ins that refuse a tensor on the wrong device."""
+
+from contextlib import contextmanager
+from dataclasses import replace
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+import decentral
+from decentral.cli.preview import preview
+
+torch = pytest.importorskip("torch", reason="PyTorch is not installed")
+from tests.kernels.gpu import torch_cuda  # noqa: E402
+from tests.tasks import jobs  # noqa: E402
+
+
+@pytest.fixture
+def gpu(on_gpu, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    @contextmanager
+    def provided():
+        with on_gpu() as cuda, torch_cuda.configured(cuda) as seeds:
+            yield SimpleNamespace(cuda=cuda, seeds=seeds)
+
+    return provided
+
+
+def weighted():
+    return replace(jobs.noisy(), weight=lambda batch: 1 + batch[1].numpy().sum())
+
+
+def method(name, **keys):
+    return {"algorithm": {"name": name, "step_size": 0.02, "estimator": {"batch": 5}, **keys}}
+
+
+MICRO = ["problem.micro_batch=2"]
+LOCAL = {"name": "adamw", "steps": 2, "batch": 4, "step_size": 0.02}
+CASES = {
+    "clipping": ("noisy", ["problem.clip_norm=1"], {}),
+    "svrg": ("noisy", ["algorithm.estimator.name=svrg", "problem.clip_norm=1"], {}),
+    "search": ("noisy", ["algorithm.step_size=auto"], {}),
+    "groups in SGD": ("recipe", MICRO, {}),
+    "groups in the inner optimizer": ("recipe", MICRO, method("lt-admm-cc-inner", compressor="identity")),
+    "groups in all-reduce": ("recipe", MICRO, method("all-reduce", weight_decay=0.1)),
+    "groups in SGD of all-reduce": ("recipe", MICRO, method("all-reduce", optimizer="sgd", weight_decay=0.1)),
+    "groups in a local optimizer": ("recipe", MICRO, {"algorithm": {"name": "d-psgd", "estimator": LOCAL}}),
+    "epochs and weight": (weighted, [*MICRO, "rounds="], {"epochs": 0.5}),
+    "scores": ("scored", [], {"record": {"best": "test_f1", "every": 1}}),
+    "best and mean with buffers": ("noisy", [], {"record": {"best": "test_loss", "every": 1, "final": "mean"}}),
+}  # fmt: skip
+
+
+def assert_same_result(on_gpu, on_cpu):
+    assert on_gpu.status == "finished" and on_gpu.record["device"].startswith("cuda:1")
+    assert on_gpu.rounds == on_cpu.rounds
+    assert on_gpu.row | {"seconds": 0} == pytest.approx(on_cpu.row | {"seconds": 0}, rel=1e-5)
+    for path in on_cpu.folder.glob("[bf]*.npz"):  # best and final
+        with np.load(path) as expected, np.load(on_gpu.folder / path.name) as found:
+            assert found.files == expected.files
+            for name in {"x", "statistics"} & set(expected):
+                np.testing.assert_allclose(found[name], expected[name], atol=1e-5)
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_task_trains_as_on_the_cpu(gpu, case):
+    job, overrides, keys = CASES[case]
+    keys = keys | {"graph": "path:2"}
+    if callable(job):
+        keys["problem"] = {"task": f"{__file__}:{job.__name__}"}
+    on_cpu = jobs.run(job, overrides, out="cpu", **keys)
+    with gpu():
+        on_gpu = jobs.run(job, overrides, device="cuda:1", **keys)
+    assert_same_result(on_gpu, on_cpu)
+
+
+def test_a_task_starts_from_safetensors_and_resumes(gpu):
+    keys = {"graph": "path:2", "x0": str(decentral.export(jobs.run(graph="path:2", rounds=1)))}
+    on_cpu = jobs.run(out="cpu", **keys)
+    watch = jobs.Start()
+    with gpu():
+        jobs.run(device="cuda:1", rounds=2, **keys)
+        on_gpu = decentral.run(jobs.configured(device="cuda:1", **keys), resume=True, watch=watch)
+    assert watch.first == 2
+    assert_same_result(on_gpu, on_cpu)
+
+
+def test_the_function_of_a_task_finds_the_gpu_selected_and_seeded(gpu, monkeypatch):
+    """It also runs to compare a stored result, which opens without a GPU too."""
+    seen = []
+
+    def make():
+        seen.append((now.cuda.current, list(now.seeds)))
+        task = jobs.noisy()
+        task.model.to(f"cuda:{now.cuda.current}")
+        return task
+
+    keys = {"graph": "path:2", "rounds": 1, "device": "cuda:1"}
+    with monkeypatch.context() as patch:
+        patch.setattr("decentral.networks.task_loading.own_function", lambda *_: make)
+        for is_stored in (False, True):
+            with gpu() as now:
+                assert jobs.run(**keys).again == is_stored
+    assert seen == [(1, [None, 3])] * 2
+    monkeypatch.setattr("decentral.kernels.gpu.cupy", lambda: __import__("cupy_is_missing"))
+    assert jobs.run(**keys).again
+
+
+def test_a_step_copies_only_its_batch_and_cupy_allocates_from_pytorch(gpu):
+    with gpu() as now, pytest.MonkeyPatch.context() as patch:
+        setup = decentral.setup(jobs.configured(graph="path:2", device="cuda:1"))
+        states = decentral.rounds(setup)
+        next(states)
+        copied = []
+        to = torch.Tensor.to
+
+        def watched(tensor, *arguments, **options):
+            result = to(tensor, *arguments, **options)
+            if result.is_cuda and not tensor.is_cuda:
+                copied.append(tuple(tensor.shape))
+            return result
+
+        patch.setattr(torch.Tensor, "to", watched)
+        before = now.cuda.counts["allocations"]
+        next(states)
+        setup.close()
+        assert now.cuda.counts["allocations"] > before
+    assert set(copied) == {(4, 5), (4,)}
+
+
+def test_a_full_gpu_is_a_memory_error(gpu):
+    def full(size, number):
+        raise torch.cuda.OutOfMemoryError("CUDA out of memory")
+
+    with gpu(), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(torch.cuda, "caching_allocator_alloc", full)
+        with pytest.raises(MemoryError, match="out of memory"):
+            decentral.setup(jobs.configured(graph="path:2", device="cuda:1"))
+
+
+def test_show_puts_the_state_of_a_task_on_the_gpu():
+    lines = preview(jobs.configured("wide", device="cuda"), ranks=4).splitlines()
+    [host] = [line for line in lines if line.startswith("memory")]
+    [device] = [line for line in lines if line.startswith("GPU memory")]
+    assert "pinned" in host and "state" not in host
+    assert "model and data 16.1 MB, state" in device and "activations" in device
