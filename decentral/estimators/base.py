@@ -67,6 +67,16 @@ class Estimator(Protocol):
         """Return the expected number of per-sample gradients per round for an agent with `sizes` samples."""
 
 
+def has_replacement(estimator: Any) -> bool:
+    """Whether an estimator has the built-in key `replacement`. That of a user's own class means something else."""
+    owners = [base for base in type(estimator).__mro__ if "replacement" in vars(base)]
+    return bool(owners) and owners[0].__module__.startswith("decentral.")
+
+
+def draws_in_epochs(estimator: Any) -> bool:
+    return not getattr(estimator, "replacement", True) and has_replacement(estimator)
+
+
 def check_batch(batch: int) -> None:
     if batch < 1:
         raise ConfigError(f"estimator.batch = {batch}: give an integer, at least 1")

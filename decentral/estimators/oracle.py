@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from decentral.errors import ConfigError
-from decentral.estimators.base import Estimator, Memory
+from decentral.estimators.base import Estimator, Memory, draws_in_epochs
 from decentral.estimators.sgd import SGD
 from decentral.estimators.svrg import SVRG
 from decentral.estimators.training import Training, check_estimator, mode_of
@@ -140,7 +140,7 @@ class Oracle:
         return g
 
     def _batch_key(self, k: int, t: int) -> Key:
-        if getattr(self.estimator, "replacement", True):
+        if not draws_in_epochs(self.estimator):
             return Key(self.seed, Purpose.BATCH, k, self.agents, t)
         return Key(self.seed, Purpose.BATCH, k, self.agents, t, self.steps_per_round)
 

@@ -9,13 +9,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from decentral.errors import ConfigError
+from decentral.estimators.base import draws_in_epochs
 from decentral.experiment.samples import has_random_steps, samples_per_round
 from decentral.experiment.schema import Experiment, copy_digest
 
 
 def check_order(method: Any, estimator: Any) -> None:
     """Raise ConfigError if the samples should come in epochs, but the agents' steps per round are not fixed."""
-    if getattr(estimator, "replacement", True):
+    if not draws_in_epochs(estimator):
         return
     given = "epochs and estimator.replacement = false need the same steps in every round"
     if has_random_steps(method):

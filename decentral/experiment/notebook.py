@@ -92,7 +92,10 @@ def configure(**keys: Any) -> Experiment:
     elif hasattr(table.get("x0"), "shape"):
         table["x0"] = _save_start(_array(table["x0"]), out)
     short = homes(table.get("algorithm"), table.get("problem"))
-    for key in [key for key in table if key not in Experiment.__struct_fields__]:
+    top_keys = set(Experiment.__struct_fields__)
+    if "epochs" in short:  # It stays the key of a user's method or problem that has it.
+        top_keys.remove("epochs")
+    for key in [key for key in table if key not in top_keys]:
         if key not in short:
             _refuse(key, table, {*Experiment.__struct_fields__, *short})
         if len(short[key]) == 1 and isinstance(home := table.setdefault(short[key][0], {}), dict):

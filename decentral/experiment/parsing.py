@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from decentral import algorithms, compressors, data, logs, problems
 from decentral.data import decoding
 from decentral.errors import ConfigError, DataError, nearest, unknown
+from decentral.estimators.base import has_replacement
 from decentral.experiment.graphs import topologies
 from decentral.experiment.published import paper_values
 from decentral.experiment.schema import TABLES, Experiment, Fault, TopKeys, toml_values
@@ -213,6 +214,8 @@ def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
     newer = {"network": keys.pop("network"), "schedule": keys.pop("schedule"), "problem": problems.nonsmooth.KEYS}
     newer["time"] = keys["time"]
     keys["time"] = ["t_g", "t_c", "t_server"]
+    newer["record"] = keys["record"]
+    keys["record"] = ["every", "metrics", "checkpoint"]
     for table, added in newer.items():
         unclaimed = [key for key in added if not any(key in others for others in keys.values())]
         keys[table] = [*keys.get(table, ()), *unclaimed]
@@ -265,7 +268,7 @@ def _in_epochs(estimator: Any, given: Any) -> Any:
     """Return the estimator with replacement = false, which the key `epochs` implies."""
     if isinstance(given, dict) and given.get("replacement"):
         raise ConfigError("epochs draws each sample once per epoch: leave out estimator.replacement, or give rounds")
-    if hasattr(estimator, "replacement"):
+    if has_replacement(estimator):
         return dataclasses.replace(estimator, replacement=False)
     if estimator.name != "full":
         raise ConfigError(f'estimator "{estimator.name}" does not draw in epochs: use "sgd" or "svrg", or give rounds')

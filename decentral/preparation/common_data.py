@@ -128,7 +128,7 @@ def _shared_empty(shape: tuple[int, ...], dtype: str, ranks: Ranks) -> tuple[Arr
     hosts = ranks.hosts()
     first_here = hosts.index(hosts[ranks.rank])
     is_first = ranks.rank == first_here
-    array = None
+    array: Any = None
     path = ""
     with ExitStack() as cleanup:
         if is_first:

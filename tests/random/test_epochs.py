@@ -5,9 +5,23 @@ import pytest
 from scipy.stats import chisquare
 
 import decentral
+from decentral.estimators.base import draws_in_epochs
 from decentral.random import Key, Purpose, sample_batches
 
 pytestmark = pytest.mark.core
+OWN = """
+from dataclasses import dataclass
+from decentral.algorithms import load
+from decentral.estimators import SAGA
+
+@dataclass(frozen=True)
+class Method(load("d-psgd")):
+    epochs: int = 1
+
+@dataclass(frozen=True)
+class Estimator(SAGA):
+    replacement: bool = False
+"""
 
 
 def drawn(sizes, batch, steps, ids=None):
@@ -75,3 +89,11 @@ def test_random_reshuffling_has_a_lower_noise_floor(tmp_path):
 def test_bad_input(estimator, method, keys, message, tmp_path):
     with pytest.raises(decentral.DecentralError, match=message):
         decentral.run(configured(tmp_path, estimator, method, **keys))
+
+
+def test_the_keys_of_a_users_own_classes_keep_their_meaning(tmp_path):
+    (tmp_path / "own.py").write_text(OWN)
+    keys = {"algorithm": f"{tmp_path}/own.py:Method", "problem": "quadratic", "graph": "ring:3"}
+    e = decentral.configure(epochs=2, estimator=f"{tmp_path}/own.py:Estimator", **keys)
+    assert (e.epochs, e.algorithm["epochs"]) == (0, 2)
+    assert not draws_in_epochs(e.method()[1])
