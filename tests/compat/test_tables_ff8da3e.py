@@ -8,8 +8,7 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.runner import attempt
-from decentral.storage import checkpoint
+from decentral.runner import attempt, checkpoint_choice
 from tests.compat.stored_examples import StopAfter, Stopped
 from tests.runner.test_folders import Watch
 from tests.runner.test_ranks import MPIRUN, mpirun
@@ -49,7 +48,7 @@ def test_the_rows_stay_after_a_second_stop(name: str, monkeypatch: pytest.Monkey
     experiment = decentral.load(f"{name}.toml", ["record.checkpoint=10"])
     with pytest.raises(Stopped):
         decentral.run(experiment, resume=True, watch=StopAfter(31))
-    assert checkpoint.latest(experiment).round == 30
+    assert checkpoint_choice.latest(experiment).round == 30
     assert_ends_as_uninterrupted(decentral.run(experiment, resume=True, watch=Watch()).x, name)
 
 

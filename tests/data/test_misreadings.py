@@ -14,8 +14,7 @@ import pytest
 import decentral
 from decentral.data import load, new_rows
 from decentral.errors import DataError
-from decentral.runner import attempt
-from decentral.storage import checkpoint
+from decentral.runner import attempt, checkpoint_choice
 from tests.compat.stored_examples import StopAfter, Stopped
 
 pytestmark = pytest.mark.core
@@ -250,15 +249,15 @@ def test_a_run_of_the_second_release_keeps_its_features(path, monkeypatch):
     older = decentral.parse(table | {"data": data | {"reader": "0.2.0"}, "out": "older"})
     with pytest.raises(Stopped):
         decentral.run(older, watch=StopAfter(11))
-    arrays = dict(np.load(checkpoint.latest(older).path))
-    facts = json.loads(str(arrays["facts"])) | {"version": "0.2.0", "origin": checkpoint.origin(experiment)}
+    arrays = dict(np.load(checkpoint_choice.latest(older).path))
+    facts = json.loads(str(arrays["facts"])) | {"version": "0.2.0", "origin": checkpoint_choice.origin(experiment)}
     del facts["reader"], facts["first_reader"]
     (experiment.folder / "checkpoint").mkdir(parents=True)
     np.savez(experiment.folder / "checkpoint" / "round-10.npz", **arrays | {"facts": json.dumps(facts)})
 
     with pytest.raises(Stopped):
         decentral.run(experiment, resume=True, watch=StopAfter(21))
-    assert checkpoint.latest(experiment).round == 20
+    assert checkpoint_choice.latest(experiment).round == 20
     resumed = decentral.run(experiment, resume=True)
     assert resumed.record["data"]["columns"] == ["", "noise"]
     assert resumed.x.tolist() == decentral.run(older, force=True).x.tolist()

@@ -163,6 +163,6 @@ def test_a_failing_score_names_itself():
 
 
 def test_tuning_and_comparisons_prefer_the_higher_score():
-    e = jobs.configured("scored", ["rounds=", "algorithm.step_size=auto"], epochs=2)
+    e = jobs.configured("scored", ["rounds=", "algorithm.step_size=0.001"], epochs=2)
     [tuning] = decentral.tune(e, trials=3, goal="test_f1", vary=["algorithm.step_size=0.001,0.3"], workers=1)
     assert tuning.tuned.algorithm["step_size"] == 0.3
