@@ -122,6 +122,7 @@ PACKAGES = ("cli", "experiment", "graph", "metrics", "runner", "study", "testing
 """Former modules whose name is now that of a package, which uses `former_name`."""
 RENAMED: dict[str, str] = {
     "cli:_parser": "cli.parser:build_parser",
+    "experiment.tasks:load": "networks.task_loading:load_task",
     "memory:size": "logs:byte_text",
     "memory:there_is": "experiment.memory:available_memory",
     "printing:plan": "cli.tables:print_plan",

@@ -71,7 +71,7 @@ def own_loop(model: str, way: str, out: str, ranks: Ranks) -> float:
     import torch
 
     e = configured(model, way, out)
-    task = load_task(e.problem, e.seed)
+    task = load_task(e)
     module = task.model.train()
     if way == "DDP":
         torch.distributed.init_process_group("gloo", f"file://{out}/store", rank=ranks.rank, world_size=ranks.size)

@@ -49,7 +49,7 @@ def error_on_test_set(task: Any, comm: Any) -> float:
 def own_loop(way: str, comm: Any) -> float:
     """Train on as many samples as the example, with its evaluations. Return the last test error."""
     e = decentral.load(EXAMPLE)
-    task = load_task(e.problem, e.seed)
+    task = load_task(e)
     accumulated = BATCHES_PER_STEP[way]
     module: Any = task.model
     if way != ALONE:
