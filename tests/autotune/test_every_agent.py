@@ -12,8 +12,6 @@ from decentral.runner import Reason
 from decentral.runner.health import Health
 from tests.cases import p100
 
-pytestmark = pytest.mark.core
-
 RING = {"graph": "ring:24", "problem": {"name": "quadratic", "d": 6, "mu": 0.2, "L": 1.0}, "rounds": 3000}
 
 

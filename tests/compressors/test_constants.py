@@ -7,8 +7,6 @@ from decentral.compressors import QSGD, CompK, MixK, NormSign, Quantize, RandK, 
 from decentral.testing.components import DRAWS, draws
 from tests.compressors.conftest import settings
 
-pytestmark = pytest.mark.core
-
 WIDTHS = [1, 2, 40, 300]
 
 

@@ -10,7 +10,7 @@ from decentral.data import lazy, scratch
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import common_data
 
-pytestmark = [pytest.mark.mpi, pytest.mark.core]
+pytestmark = pytest.mark.mpi
 
 
 @pytest.mark.parametrize("differs", [False, True])

@@ -25,8 +25,6 @@ from decentral.loop import Setup
 from decentral.problems import NonconvexLogistic
 from tests.cases import facts_of, hood_of, p100, run
 
-pytestmark = pytest.mark.core
-
 Q = {b: compressor({"name": "quantize", "bits": b, "symbols": "paper"}) for b in (2, 4, 8)}
 NEAREST = compressor({"name": "quantize", "bits": 4, "rounding": "nearest"})
 INT8 = compressor({"name": "absolute", "bits": 8})
@@ -105,6 +103,7 @@ def ids(value: Any) -> str | None:
     return value if isinstance(value, str) else None
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(("count", "name", "estimator", "p"), WITHIN_3_PERCENT, ids=ids)
 def test_round_counts(count: int, name: str, estimator: Any, p: dict[str, Any]) -> None:
     assert abs(rounds(name, estimator, p, 2 * count) - count) <= max(3, 0.03 * count)

@@ -8,7 +8,6 @@ import decentral
 from decentral.estimators.base import draws_in_epochs
 from decentral.random import Key, Purpose, sample_batches
 
-pytestmark = pytest.mark.core
 OWN = """
 from dataclasses import dataclass
 from decentral.algorithms import load
@@ -30,6 +29,7 @@ def drawn(sizes, batch, steps, ids=None):
     return np.hstack([sample_batches(key, np.array(sizes), batch) for key in keys])
 
 
+@pytest.mark.core
 def test_each_epoch_is_a_new_permutation():
     sizes = [4, 5, 9, 16, 17, 101]
     for size, order in zip(sizes, drawn(sizes, 4, 101), strict=True):
@@ -61,6 +61,7 @@ def configured(tmp_path, estimator, method=None, **keys):
     return decentral.parse(table | {"algorithm": algorithm | {"estimator": estimator}} | keys)
 
 
+@pytest.mark.core
 def test_epochs_count_the_samples_of_all_agents(tmp_path):
     outcome = decentral.run(configured(tmp_path, {"name": "sgd", "batch": 4}, epochs=3))
     assert outcome.rounds == outcome.record["rounds"] == np.ceil(3 * 178 / (5 * 2 * 4))

@@ -23,8 +23,6 @@ from decentral.report.latex import latex
 from decentral.report.modelled_time import timed
 from decentral.report.tidy import tidy, to_csv
 
-pytestmark = pytest.mark.core
-
 TO = {"grad_norm_sq": 1e-3}
 NAME = "_a$10_$20"
 

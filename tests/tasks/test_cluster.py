@@ -19,7 +19,6 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.torch import Task
 from tests.tasks import jobs
 
-pytestmark = pytest.mark.core
 JOB = """
 import os, numpy as np, torch
 from decentral.torch import Task

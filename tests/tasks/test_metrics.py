@@ -16,7 +16,6 @@ from decentral.errors import ProblemError, RunWarning
 from decentral.torch import Task
 from tests.tasks import jobs
 
-pytestmark = pytest.mark.core
 ALL = {"metrics": ["test", "test_agents", "test_worst"]}
 
 
@@ -26,6 +25,7 @@ def trained(task, outcome, **options):
     return model
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("eval_batch", [1, 7, 100])
 @pytest.mark.parametrize("shifts", [True, False])
 def test_the_default_loss_is_a_mean_over_all_counted_labels(shifts, eval_batch):
@@ -50,6 +50,7 @@ def test_a_mean_over_other_items_needs_a_weight_and_says_so():
     assert outcome.row["test_loss"] == pytest.approx(loss, rel=1e-5)
 
 
+@pytest.mark.core
 def test_a_batch_without_labels_is_no_divergence_and_warns_once():
     test = jobs.points(33)
     test.tensors[1][-1] = -100
@@ -67,6 +68,7 @@ def test_a_test_loss_that_is_never_a_number_leaves_its_cells_empty():
     assert "test_loss" not in outcome.row
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("eval_batch", [3, 32])
 def test_scores_are_those_of_scikit_learn_and_the_worst_is_the_lowest(eval_batch):
     task = jobs.scored()

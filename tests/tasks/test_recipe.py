@@ -14,7 +14,6 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.torch import Task
 from tests.tasks import jobs
 
-pytestmark = pytest.mark.core
 RATE = 0.02
 ADAMW = {"betas": (0.9, 0.95), "weight_decay": 0.1}
 LOOPS = {
@@ -60,6 +59,7 @@ def compare_with_plain_loop(method, options):
     torch.testing.assert_close(load_file(decentral.export(outcome)), dict(model.state_dict()))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", LOOPS)
 def test_one_agent_is_a_plain_loop(name):
     keys, options = LOOPS[name]
@@ -128,6 +128,7 @@ def test_a_large_lr_scale_keeps_the_agents_together():
     assert scaled == pytest.approx(consensus(1, 0.016), rel=1e-3)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", ["lt-admm-cc-inner", "all-reduce"])
 def test_weight_decay_leaves_a_parameter_without_a_gradient_alone(name):
     outcome = jobs.run("tied_frozen_masked", algorithm={"name": name, "step_size": 0.03, "weight_decay": 0.5})

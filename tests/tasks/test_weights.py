@@ -15,7 +15,6 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.runner import output
 from tests.tasks import jobs
 
-pytestmark = pytest.mark.core
 SCRIPT = """
 import itertools, torch
 from decentral.torch import Task
@@ -52,6 +51,7 @@ def exported(run, **options):
     return load_file(decentral.export(run, "weights.safetensors", **options))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("agent", [None, 2])
 def test_a_failed_run_exports_its_last_checkpoint(agent):
     folder, last = crashed()
@@ -130,6 +130,7 @@ def test_a_final_file_of_another_model_with_as_many_parameters_is_refused():
 STOPPING = {"every": 1, "best": "test_f1", "early_stopping": 3}
 
 
+@pytest.mark.core
 def test_early_stopping_keeps_the_best_model_also_through_a_resume():
     outcome = jobs.run("scored", rounds=200, record=STOPPING)
     f1 = outcome.trace["test_f1"]
@@ -155,6 +156,7 @@ def test_there_is_no_best_model_without_the_key():
         decentral.export(jobs.run(rounds=0), best=True)
 
 
+@pytest.mark.core
 def test_a_repaired_script_goes_on_if_the_user_says_so():
     folder, last = crashed()
     repaired = script()
