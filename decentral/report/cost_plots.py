@@ -333,7 +333,7 @@ def _target_label(rows: Sequence[Row], to: Mapping[str, float]) -> str:
         number = "0"  # `power` takes a logarithm.
         if level:
             number = power(level)
-        parts.append(f"{metric_label(metric)} {relation(metric, rows[0].group.middle.maximize)} ${number}$")
+        parts.append(f"{metric_label(metric)} {relation(metric, rows[0].group.runs[0].maximize)} ${number}$")
     return ", ".join(parts)
 
 

@@ -8,6 +8,7 @@ import pytest
 
 import decentral
 from decentral.neighborhood.ranks import Ranks
+from decentral.networks import task_digest
 from decentral.networks.task_shares import shares_of
 from tests.tasks import jobs
 
@@ -20,6 +21,8 @@ ESTIMATORS = [
 
 def reads(workers, rounds, estimator=ESTIMATORS[0]):
     setup = decentral.setup(jobs.configured("huge", [("problem.workers", workers), ("algorithm.estimator", estimator)]))
+    assert len(np.loadtxt("reads")) == task_digest.READS * task_digest.PROBES
+    os.remove("reads")
     list(decentral.rounds(setup, rounds))
     setup.close()
     return np.loadtxt("reads", np.int64).T
