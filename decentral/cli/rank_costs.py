@@ -93,7 +93,8 @@ class RankCosts:
         temporaries = self.temporaries()
         if self.method.name in ("primal-dual", "lt-admm-cc-inner"):
             # A pull has three arrays with a row per arc. It works on a range of columns, and after the gradient.
-            share = np.minimum(1, columns.DEVICE_ENTRIES / (self.agents * problem.d))
+            entries = int(agents) * problem.d
+            share = min(1, columns.device_entries(entries) / entries)
             pull = (3 * self.arcs + self.agents) * share * self.footprint.model
             temporaries = np.maximum(temporaries, pull + self._message_buffers())
         fixed = sum(sparse.nbytes(getattr(problem, name)) for name in problem.arrays) * agents / problem.n

@@ -71,7 +71,12 @@ class TaskKind(ModuleKind):
     # --- set-up ---
 
     def load(self, e: Configuration, ranks: Ranks) -> Task:
-        return ranks.together(lambda: load_task(e))
+        task = ranks.together(lambda: load_task(e))
+        if is_object(e.problem["task"]) and len(set(ranks.all_gather(e.problem["task"]))) > 1:
+            # The name of an object is its digest, which would otherwise be reported as another configuration.
+            _require_equal("initial weights", ranks.all_gather(task_digest.of_model(task)))
+            _require_equal("data", ranks.all_gather(task_digest.of_data(task, has_workers=True).probed))
+        return task
 
     def dtype(self, e: Configuration, source: Task) -> str:
         """Half precision gets master weights in float32."""
@@ -182,6 +187,14 @@ def _threads(e: Configuration) -> int:
     return 1
 
 
+def _require_equal(what: str, digests: list[str]) -> None:
+    if len(set(digests)) > 1:
+        raise ConfigError(
+            f"the task has different {what} on different ranks: give each random generator the same seed on all ranks, "
+            "and sort lists of files. If each agent has its own data, let `train` be a function of the agent"
+        )
+
+
 def _check_same_task(problem: TaskProblem, ranks: Ranks) -> None:
     """Add the digest of the common data to the problem's, and raise ConfigError unless all ranks have the same. COLLECTIVE."""
     data = ranks.together(lambda: task_digest.of_data(problem.task, problem.keys.workers > 0))
@@ -189,12 +202,8 @@ def _check_same_task(problem: TaskProblem, ranks: Ranks) -> None:
     if not all(of_data):
         data = data._replace(probed="")
         of_data = ranks.all_gather(data.shallow)
-    for what, digests in {"initial weights": ranks.all_gather(problem.digests[INITIAL_MODEL]), "data": of_data}.items():
-        if len(set(digests)) > 1:
-            raise ConfigError(
-                f"the task has different {what} on different ranks: give each random generator the same seed on all "
-                "ranks, and sort lists of files. If each agent has its own data, let `train` be a function of the agent"
-            )
+    _require_equal("initial weights", ranks.all_gather(problem.digests[INITIAL_MODEL]))
+    _require_equal("data", of_data)
     problem.digests = dict([data.described("the data")]) | problem.digests
 
 
