@@ -193,7 +193,9 @@ def _check_top_level(content: dict[str, Any]) -> None:
                 raise ConfigError(f'"{key}" is not a top-level key; did you mean {guesses}?')
             raise ConfigError(unknown("top-level key", key, Experiment.__struct_fields__))
     if content.get("epochs") and "rounds" in content:
-        raise ConfigError("rounds and epochs both set the length of the run: leave one out, as with --set rounds=")
+        raise ConfigError(
+            "rounds and epochs both set the length of the run: remove one, with --set epochs= or --set rounds="
+        )
     for section in SHORT | TABLES:
         if not isinstance(content.get(section, {}), dict):
             allowed = "a name or a table" if section in SHORT else "a table"
