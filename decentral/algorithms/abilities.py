@@ -1,4 +1,4 @@
-"""What a method does to follow a schedule and to handle a nonsmooth term, and the refusals of those that cannot."""
+"""How a method follows a schedule, a nonsmooth term and the mixing weights, and the messages about those that cannot."""
 
 from __future__ import annotations
 
@@ -9,6 +9,11 @@ from decentral.errors import ConfigError
 from decentral.neighborhood import Neighborhood
 from decentral.problems.nonsmooth import Nonsmooth
 from decentral.state import Agents
+
+EDGES_ONLY = ("lt-admm", "lt-admm-cc", "pairs", "relay-sgd", "dpdc", "dpdc2", "dpdc3")
+"""The built-in methods that use the edges of the graph, but by default not their weights."""
+NOT_CHOSEN = ("metropolis", "its own", "uniform")
+"""The names of mixing matrices that a method may ignore without a warning."""
 
 
 def declared(method: Any, name: str) -> Any:
@@ -38,6 +43,27 @@ def follow_step(method: Any, state: Any, ratio: float, hood: Neighborhood) -> No
             array *= ratio
     if hasattr(method, "rescale"):
         method.rescale(state, ratio, hood)
+
+
+def uses_weights(method: Any) -> bool:
+    """Whether a method's iterates depend on the mixing weights. That is assumed of a method with a user's `round`."""
+    if not method.round.__module__.startswith("decentral.algorithms."):
+        return True
+    if method.name in EDGES_ONLY:
+        return getattr(method, "weighted", False)
+    return not method.common
+
+
+def warn_unused_weights(method: Any, matrix_name: str) -> list[str]:
+    """Return a warning if the user chose mixing weights, and the method does not use them."""
+    if matrix_name in NOT_CHOSEN or uses_weights(method):
+        return []
+    instead = "it uses only the edges of the graph"
+    if method.common:
+        instead = "it averages over all agents"
+    if hasattr(method, "weighted"):
+        instead += ". For the weighted Laplacian I - W, set algorithm.weighted = true"
+    return [f'{method.label} ignores the mixing weights ("{matrix_name}"): {instead}']
 
 
 def nonsmooth_of(oracle: Any) -> Nonsmooth | None:

@@ -11,6 +11,7 @@ Algorithm 3   x̂_j ← x̂_j + s_k Q((x_j − x̂_j)/s_k), s_k = s₀ wᵏ, Lx�
 Symbols    x (n, d) iterate;  v (n, d) dual, Σ_i v_i = 0;  a (n + g, d) references;  e (n, d) compression error
 Parameters step_size: η.  penalty: α.  dual_step: β.  reference_step: ψ.  error_decay: σ (algorithm 2).
            scale: s₀, scale_decay: w (algorithm 3).  compressor: C.
+           weighted: Lap is I − W, as in the authors' experiments, and not the Laplacian with unit weights. The paper covers both.
 Start      a_i = x_i. With zero_references or `published`, a_i = 0 as in the authors' code: the first message is then
            the whole model, and its compression error moves the agents.
 Per round  one gradient; one compressed vector to all neighbors (algorithm 2: two).
@@ -27,6 +28,7 @@ References
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import ClassVar, TypeVar
 
@@ -52,6 +54,13 @@ class State:
     memory: Memory | None
 
 
+def for_laplacian(method: DPDC, facts: Facts) -> Facts:
+    """Return the facts in which l_u is the largest eigenvalue of the method's Laplacian."""
+    if method.weighted:
+        return replace(facts, l_u=facts.beta_w)
+    return facts
+
+
 def largest_dual_step(eta: float, penalty: float, facts: Facts) -> float:
     """Return the default dual step β = min(1.5 α, 0.8/(η √l_u)), which leaves a margin below the stability limit."""
     return min(1.5 * penalty, 0.8 / (eta * facts.l_u**0.5))
@@ -59,6 +68,7 @@ def largest_dual_step(eta: float, penalty: float, facts: Facts) -> float:
 
 def check_product(method: DPDC, facts: Facts) -> list[str]:
     """Return a warning if the step sizes are beyond the stability limit η (α l_u + L) ≤ 2, with l_u and L as in `Facts`."""
+    facts = for_laplacian(method, facts)
     product = method.step_size * (method.penalty * facts.l_u + facts.L)
     if product > 2:
         return [
@@ -78,6 +88,7 @@ class DPDC(Algorithm):
     reference_step: Number = AUTO
     compressor: Codec = PLAIN
     zero_references: bool = field(default=False, kw_only=True)
+    weighted: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = "dpdc"
     label: ClassVar[str] = "DPDC"
     origin: ClassVar[str] = "paper"
@@ -88,6 +99,7 @@ class DPDC(Algorithm):
         check_positive(self, "step_size", "penalty", "dual_step", "reference_step")
 
     def tuned(self: Self, facts: Facts) -> Self:
+        facts = for_laplacian(self, facts)
         omega = self.compressor.omega(facts.d)
         noise = 1 + omega if omega is not None else 1 / (self.compressor.delta(facts.d) or 1 / facts.d)
         eta = auto(self.step_size, facts.step)
@@ -109,8 +121,13 @@ class DPDC(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         q = hood.to_neighbors(self.compressor, s.x, k, minus=s.a)
-        Lxh = hood.exchange(q, onto=s.a, step=self.reference_step, then=hood.laplacian)  # (1) of a + q, and (3)
+        Lxh = hood.exchange(q, onto=s.a, step=self.reference_step, then=self._laplacian(hood))  # (1) of a + q, and (3)
         return self._step(s, k, Lxh, oracle)
+
+    def _laplacian(self, hood: Neighborhood) -> Callable[[Known], Agents]:
+        if self.weighted:
+            return hood.disagreement
+        return hood.laplacian
 
     def _step(self, s: State, k: int, Lxh: Agents, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
@@ -148,7 +165,7 @@ class DPDC2(DPDC):
             hood.to_neighbors(self.compressor, w, k),  # the same draws: with σ = 0 both payloads are equal
         )
         s.e = w - hood.own(qh)
-        Lxh = hood.laplacian(s.a + qh)
+        Lxh = self._laplacian(hood)(s.a + qh)
         s.a += self.reference_step * q
         return self._step(s, k, Lxh, oracle)
 
@@ -169,6 +186,7 @@ class DPDC3(DPDC):
         check_scale(self)
 
     def tuned(self, facts: Facts) -> DPDC3:
+        facts = for_laplacian(self, facts)
         eta = auto(self.step_size, facts.step)
         penalty = auto(self.penalty, 0.9 / (eta * facts.l_u))
         return replace(
@@ -187,4 +205,4 @@ class DPDC3(DPDC):
         scale = scale_at(self, k, s.x.dtype)
         q = hood.exchange(hood.to_neighbors(self.compressor, (s.x - hood.own(s.a)) / scale, k))
         s.a += scale * q
-        return self._step(s, k, hood.laplacian(s.a), oracle)
+        return self._step(s, k, self._laplacian(hood)(s.a), oracle)

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 
 from decentral import compressors, logs
+from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices, with_defaults
 from decentral.algorithms.cohorts import vector_price
 from decentral.algorithms.facts import Facts
@@ -66,6 +67,7 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     method: Any = _with(searches, **stored_numbers).setup.method
     numbers = ranks.share(lambda: _formulas(method, searches.facts, str(searches.setup.hood.dtype)))
     warnings = _theory_warnings(replace(method, **numbers), searches.facts)  # searched values are not checked
+    warnings += warn_unused_weights(method, searches.setup.hood.mixing.name)
     if hasattr(method, "check_mixing"):
         warnings += method.check_mixing(searches.setup.hood.mixing)
     chosen, first = FORMULAS, None

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from decentral import host, kernels, logs
+from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.facts import Facts
 from decentral.autotune.resolve import by_formulas
 from decentral.errors import ConfigError
@@ -56,6 +57,7 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
             L=math.nan, mu=math.nan, L_max=math.nan, d=d, samples=1.0, published=experiment.published, **graph_facts
         )
         method, warnings = by_formulas(method, facts, ranks, experiment.dtype)
+        warnings += warn_unused_weights(method, hood.mixing.name)
         if hasattr(method, "check_mixing"):
             warnings += method.check_mixing(hood.mixing)
     for warning in warnings:
