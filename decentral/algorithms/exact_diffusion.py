@@ -10,6 +10,8 @@ NIDS also takes a nonsmooth term h. It sends y + e_i, where e_i is the last disp
 Symbols    x (n, d) iterate;  dual (n, d) d_i, Σ_i d_i = 0, d_i → −η ∇f_i(x*)
 Parameters step_size in (0, 2/L): η, whatever the graph. D² needs λ_min(W) > −1/3.
            mixing_step > 0: γ, which puts I − γ(I − W) in the place of W. 1 as published and by default; "auto" searches it.
+           warm_start (NIDS): first x ← prox_ηh(x − η g(x)) without an exchange, as its paper does. `published` implies it.
+           The papers of exact diffusion and D² mix their first step too.
 Per round  one gradient, one vector to all neighbors.
 Converges  linearly to the optimum with full or variance-reduced gradients.
 Reduces    LEAD and COLD with identity and the same γ; ProxSkip with p = β = χ = 1 (tests/reductions).
@@ -24,7 +26,7 @@ References
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
 import numpy as np
@@ -95,13 +97,28 @@ class ExactDiffusion(Algorithm):
 
 @dataclass(frozen=True)
 class NIDS(ExactDiffusion):
-    """The same iteration under its other name, with equal step sizes."""
+    """The same iteration under its other name, with equal step sizes. Its paper begins with a plain gradient step."""
 
+    warm_start: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = "nids"
     label: ClassVar[str] = "NIDS"
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("nids",)
     proximal: ClassVar[str] = "NIDS"
+
+    def tuned(self, facts: Facts) -> ExactDiffusion:
+        return ExactDiffusion.tuned(replace(self, warm_start=self.warm_start or facts.published), facts)
+
+    def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
+        s = super().init(x, hood, oracle)
+        if self.warm_start:
+            oracle.begin(s.memory, x, 0)
+            x -= self.step_size * oracle(s.memory, x, 0)
+            if s.shift is not None:
+                before = x.copy()
+                proximal_step(oracle, x, self.step_size)
+                s.shift = x - before
+        return s
 
 
 @dataclass(frozen=True)

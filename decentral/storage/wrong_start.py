@@ -1,6 +1,7 @@
 """Recognize stored results that a fault of an earlier release has harmed.
 
-Up to 0.4.0, "lt-admm-cc-inner" did not mix the models outside the optimizer.
+Up to 0.4.0, "lt-admm-cc-inner" did not mix the models outside the optimizer. Up to 0.5.0, "nids" with `published`
+lacked the first step of its paper.
 
 Releases 0.1.0 to 0.3.0 set edge variables and references to zero wherever the models started. That is right only for models
 that start at zero, and so neither for a neural network nor for the restart after a loss of agents.
@@ -15,6 +16,7 @@ from decentral import formats
 
 RELEASES = ("0.1.0", "0.2.0", "0.3.0")
 WITHOUT_MIXING = (*RELEASES, "0.4.0")
+WITHOUT_FIRST_STEP = (*WITHOUT_MIXING, "0.5.0")
 WITH_EDGE_VARIABLES = ("lt-admm", "lt-admm-cc")
 PUBLISHED_FROM_ZERO = ("choco-sgd", "beer", "dpdc", "dpdc2", "dpdc3")
 WITH_REFERENCES = ("lead", "cedas", "cold", "dyna-cold", *PUBLISHED_FROM_ZERO)
@@ -30,6 +32,9 @@ def notice(config: Mapping[str, Any], record: Mapping[str, Any]) -> str:
     version = record.get("begun_by") or formats.version_of(record)
     if version in WITHOUT_MIXING and _lacks_mixing(config, record):
         return f"decentral {version} ran this method with mixing_step = 0, which can leave agents with different data far apart"
+    is_published_nids = config.get("published") and config.get("algorithm", {}).get("name") == "nids"
+    if version in WITHOUT_FIRST_STEP and is_published_nids:
+        return f"decentral {version} ran this method without the plain gradient step with which its paper begins"
     harm = _harm(config)
     if version not in RELEASES or not harm:
         return ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import fields
 
+import numpy as np
 import pytest
 
 import decentral
@@ -12,6 +13,7 @@ from decentral.autotune import constants
 from decentral.errors import ConfigError
 from decentral.experiment import parse
 from decentral.experiment.samples import open_freedoms
+from decentral.storage import wrong_start
 from decentral.study.trials import Tuning
 
 RING = {"graph": "ring:12", "problem": {"name": "quadratic", "d": 4}, "target": {"grad_norm_sq_worst": 1e-8}}
@@ -93,3 +95,50 @@ def test_tuning_varies_local_steps_only_where_the_paper_has_them():
     lead, admm = (Tuning(published("lead"), name, 4, "rounds", True) for name in ("lead", "lt-admm-cc"))
     assert "beyond its paper (5 local steps)" in lead.vary("algorithm.local_steps=1,5") and not lead.varied
     assert admm.vary("algorithm.local_steps=1,5") == "" and admm.varied
+
+
+@pytest.mark.parametrize(("name", "l1"), [("nids", 0), ("nids", 0.3), ("exact-diffusion", 0), ("d2", 0), ("extra", 0)])
+def test_first_steps_are_those_of_the_papers(name, l1, tmp_path):
+    random, step = np.random.default_rng(0), 0.1
+    A, b, start = random.normal(size=(4, 6, 3)), random.normal(size=(4, 6)), random.normal(size=(4, 3))
+    W = (np.eye(4) + np.roll(np.eye(4), 1, 0) + np.roll(np.eye(4), -1, 0)) / 3
+    lazy = (np.eye(4) + W) / 2
+
+    def descent(x):
+        return step * np.einsum("nsd,ns->nd", A, np.einsum("nsd,nd->ns", A, x) - b) / 6
+
+    def prox(z):
+        return np.sign(z) * np.maximum(abs(z) - step * l1, 0)
+
+    plain = start - descent(start)
+    z = {"nids": plain, "exact-diffusion": lazy @ plain, "d2": W @ plain, "extra": W @ start - descent(start)}[name]
+    before, x = start, prox(z)
+    for _ in range(5):
+        change = descent(x) - descent(before)
+        if name == "extra":
+            z = lazy @ (2 * x - before) - change
+        elif name == "d2":
+            z = W @ (2 * x - before - change)
+        else:
+            z = z - x + lazy @ (2 * x - before - change)
+        before, x = x, prox(z)
+    experiment = decentral.configure(
+        published=True,
+        graph="ring:4",
+        x0=start,
+        out=str(tmp_path),
+        problem={"name": "least-squares", "l2": 0, "l1": l1},
+        data=(A.reshape(24, 3), b.ravel(), np.repeat(np.arange(4), 6)),
+        algorithm={"name": name, "step_size": step},
+    )
+    rounds = 6 - (name == "nids")  # its first step sends nothing, and is no round
+    *_, (_, state) = decentral.rounds(decentral.setup(experiment, optimum=False), rounds)
+    np.testing.assert_allclose(state.x, x, atol=1e-14)
+
+
+def test_stored_runs_of_nids_without_the_first_step_are_recognized():
+    table = published("nids").table()
+    assert "warm_start" not in table["algorithm"]  # so the run keeps its folder
+    assert "plain gradient step" in wrong_start.notice(table, {"begun_by": "0.5.0"})
+    assert not wrong_start.notice(table, {"begun_by": "0.6.0"})
+    assert not wrong_start.notice(table | {"published": False}, {"begun_by": "0.5.0"})
