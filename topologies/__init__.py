@@ -63,6 +63,20 @@ CHANGING: dict[str, Callable[..., Graph]] = {
 }
 
 
+def base_of(name: str) -> int | None:
+    """Return b if the name is "base-b" for a whole number b ≥ 2, and otherwise None."""
+    if match := re.fullmatch(r"base-([2-9]|[1-9][0-9]{1,8})", name):
+        return int(match[1])
+    return None
+
+
+def family_of(name: str) -> Callable[..., Any] | None:
+    """Return the function of a built-in family, or None if there is no such family."""
+    if (base := base_of(name)) and name not in CHANGING:
+        return changing.base_family(base)
+    return FAMILIES.get(name) or CHANGING.get(name)
+
+
 def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any) -> Graph:
     """Build a graph from a family, a file or a function.
 
@@ -101,7 +115,7 @@ def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any)
     active = params.pop("active", None)
     if name.startswith("file:"):
         graph, label = from_file.read(name.removeprefix("file:"), **params), name
-    elif family := FAMILIES.get(name) or CHANGING.get(name):
+    elif family := family_of(name):
         if agents is None:
             raise GraphError(
                 f'topology "{name}" needs a number of agents. Set graph.topology = "{name}:16", or graph.agents = 16'
@@ -125,8 +139,8 @@ def build(name: str, agents: int | None = None, seed: int = 0, /, **params: Any)
 def refuse_unknown(spec: str) -> None:
     """Raise GraphError if `spec` names neither a family, nor a file, nor a function."""
     name, _, _ = parse(spec)
-    if name not in FAMILIES | CHANGING and "." not in name and ":" not in name.lstrip(":"):
-        see = 'decentral list topologies; also "file:PATH" and "package.module:function"'
+    if not family_of(name) and "." not in name and ":" not in name.lstrip(":"):
+        see = 'decentral list topologies; also "base-B" for any B from 2, "file:PATH" and "package.module:function"'
         raise GraphError(unknown("topology", name, FAMILIES | CHANGING, see))
 
 
@@ -135,7 +149,7 @@ def size(name: str, agents: int | None = None, params: dict[str, Any] | None = N
     name, spec_agents, spec_params = parse(name)
     n = agents or spec_agents
     given = spec_params | (params or {})
-    if name not in FAMILIES | CHANGING or not n:
+    if not family_of(name) or not n:
         return None
     with suppress(ArithmeticError, TypeError, ValueError):  # `build` says what is wrong with the parameters
         clique = given.get("clique", n // 2)
@@ -144,9 +158,10 @@ def size(name: str, agents: int | None = None, params: dict[str, Any] | None = N
             "exponential": 2 * math.log2(n), "regular": given.get("degree", 4), "watts-strogatz": given.get("neighbors", 4),
             "barabasi-albert": 2 * given.get("attach", 2), "erdos-renyi": n * given.get("p", 2 * math.log(n) / n),
             "geometric": n * math.pi * given["radius"] ** 2 if "radius" in given else 2 * math.log(n),
-            "matchings": n, "base-2": 2 * math.log2(n), "base-3": 4 * math.log2(n), "base-5": 8 * math.log2(n),
-            "one-peer": math.ceil(math.log2(n)), "one-peer-exponential": math.log2(n),
+            "matchings": n, "one-peer": math.ceil(math.log2(n)), "one-peer-exponential": math.log2(n),
         }.get(name, 4)  # fmt: skip
+        if base := base_of(name):
+            degree = 2 * (base - 1) * math.log2(n)
         return n, float(n * min(n, degree))
     return None
 

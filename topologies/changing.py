@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain, combinations, zip_longest
 
 import numpy as np
 
 from decentral.errors import GraphError
-from decentral.graph import Graph
+from decentral.graph import Graph, mixing
 from decentral.graph.time_varying import Active, Matchings, Repeated
 
 from . import fixed
@@ -59,6 +59,11 @@ def base_5(agents: int) -> Graph:
     return _base(agents, 5)
 
 
+def base_family(base: int) -> Callable[[int], Graph]:
+    """Return the family "base-b" for b = `base`. From b = N on, its graph is the complete one."""
+    return lambda agents: _base(agents, min(base, max(agents, 2)))
+
+
 def matchings(agents: int, seed: int = 0) -> Graph:
     """In each round the agents average in pairs, which form a new random matching."""
     graph = fixed.complete.graph(agents)
@@ -78,8 +83,12 @@ def activated(graph: Graph, p: float, seed: int) -> Graph:
 
 
 def given(rounds: Sequence[Sequence[Sequence[float]]]) -> Graph:
-    """Return the periodic graph whose rounds have the edges (i, j) or (i, j, w_ij). The default weights are Metropolis weights."""
+    """Return the periodic graph whose rounds have the edges (i, j) or (i, j, w_ij). The default weights are Metropolis weights.
+
+    A round's matrix may have negative entries, as MATCHA's do, if the rounds together lead to consensus.
+    """
     agents, found = 1 + max((int(i) for edge in chain(*rounds) for i in edge[:2]), default=0), []
+    has_negative_entry = False
     for k, edges in enumerate(rounds):
         i, j = np.array([edge[:2] for edge in edges], np.int64).reshape(-1, 2).T
         graph = Graph(agents, np.append(i, j), np.append(j, i), f"round {k}", connected=False)
@@ -87,24 +96,32 @@ def given(rounds: Sequence[Sequence[Sequence[float]]]) -> Graph:
         weights = [
             float(edge[2]) if len(edge) > 2 else own for edge, own in zip(edges, metropolis.tolist(), strict=True)
         ]
+        if not np.isfinite(weights).all():
+            raise GraphError(f"round {k} has a weight that is not a finite number")
         totals = np.bincount(np.append(i, j), weights * 2, minlength=agents)
-        if not (totals.max() <= 1 + 1e-9 and min(weights, default=0) >= 0):
-            agent, total = totals.argmax(), totals.max()
-            raise GraphError(
-                f"round {k}: the weights of agent {agent} sum to {total:.9g}; each weight must be at least 0, and their sum at most 1"
-            )
+        if totals.max() > 1 + 1e-9 or min(weights, default=0) < 0:
+            has_negative_entry = True
         found.append(list(zip(i.tolist(), j.tolist(), weights, strict=True)))
-    return repeated(agents, found)
+    if not any(len(edge) > 2 for edge in chain(*rounds)):
+        return repeated(agents, found)
+    graph = repeated(agents, found, "given")
+    with np.errstate(over="ignore", invalid="ignore"):
+        if has_negative_entry and not mixing(graph).spectral_gap > 1e-12:  # also true for NaN
+            raise GraphError(
+                "the weights of these rounds do not lead to consensus: give positive weights whose sum at each agent "
+                "is below 1 in each round"
+            )
+    return graph
 
 
-def repeated(agents: int, rounds: Rounds) -> Graph:
-    """Return the time-varying graph that cycles through `rounds`."""
+def repeated(agents: int, rounds: Rounds, name: str = "its own") -> Graph:
+    """Return the time-varying graph that cycles through `rounds`. `name` is that of its mixing matrix."""
     graph = fixed.graph_of(agents, ((i, j) for i, j, _ in chain(*rounds)))
     given = [
         (np.array([edge[:2] for edge in one], np.int64).reshape(-1, 2), np.array([edge[2] for edge in one]))
         for one in rounds or [[]]
     ]
-    graph.changes = partial(Repeated, given=given)
+    graph.changes = partial(Repeated, given=given, name=name)
     return graph
 
 

@@ -384,7 +384,7 @@ def check(options: Namespace) -> int:
 
     if options.config:
         _load(options.config, options.set)
-    if options.graph and options.graph not in topologies.FAMILIES | topologies.CHANGING:
+    if options.graph and not topologies.family_of(options.graph):
         topologies.build(options.graph)  # refuses a wrong one before a job waits in a queue
     passed = installation.check()
     words = [str(options.config)] if options.config else []

@@ -62,7 +62,7 @@ class Changing(MixingMatrix):
 class Repeated(Changing):
     """A periodic sequence of rounds, each with its own edges and weights."""
 
-    def __init__(self, weights: MixingMatrix, given: Sequence[Edges]) -> None:
+    def __init__(self, weights: MixingMatrix, given: Sequence[Edges], name: str = "its own") -> None:
         graph, n = weights.graph, weights.graph.n_agents
         _check_default_weights(weights)
         period = len(given)
@@ -70,7 +70,7 @@ class Repeated(Changing):
         low, high = np.sort(pairs, axis=1).T
         arcs = np.searchsorted(graph.tail * n + graph.head, low * n + high)
         mean = np.bincount(arcs, w / period, minlength=graph.n_arcs)
-        super().__init__(graph, mean + mean[graph.reverse], "its own")
+        super().__init__(graph, mean + mean[graph.reverse], name)
         self.given, self.period, self.sent = given, period, 2 * len(pairs) / period
         self.most = max(int(np.bincount(edges.ravel(), minlength=1).max()) for edges, _ in given)
 

@@ -73,7 +73,7 @@ def cache_for(e: Experiment, ranks: Ranks) -> Cache:
     if "prox" in e.problem or not e.kind.is_reusable:
         return Cache()
     topology, problem = e.graph.topology, e.problem["name"]
-    built_in_graph = topology in topologies.FAMILIES | topologies.CHANGING or topology.startswith("file:")
+    built_in_graph = topologies.family_of(topology) or topology.startswith("file:")
     if not built_in_graph or problem not in problems.NAMES or ":" in str(e.data.get("name")):
         return Cache()
     if _last.setting != e.setting:

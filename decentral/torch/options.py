@@ -225,7 +225,8 @@ class Options:
         if self.defaults in (Defaults.CURRENT, Defaults.V0_4):
             with suppress(ConfigError):
                 e = self._parsed("pairs")
-                if not self._names_graph(e) or e.graph.topology.partition(":")[0] in topologies.CHANGING:
+                family = e.graph.topology.partition(":")[0]
+                if not self._names_graph(e) or family in topologies.CHANGING or topologies.base_of(family):
                     return e
         return None
 

@@ -64,7 +64,7 @@ def test_one_peer_exponential_agrees_after_log2_rounds(agents: int) -> None:
     assert w.exact == w.period == math.log2(agents)
 
 
-@pytest.mark.parametrize("base", [2, 3, 5])
+@pytest.mark.parametrize("base", [2, 3, 4, 5, 6, 11, 10**8])
 def test_base_graphs_agree_for_any_number(base: int) -> None:
     for agents in (*range(1, 33), 100):
         w, x = weights_of(f"base-{base}:{agents}"), np.eye(agents)
@@ -141,17 +141,38 @@ def test_thousands_of_agents_agree(tmp_path: Path) -> None:
     assert outcome.trace["consensus"][0] == pytest.approx(10, rel=0.05)
 
 
+@pytest.mark.parametrize("as_matrices", [False, True])
+def test_rounds_may_have_negative_entries(as_matrices: bool, tmp_path: Path) -> None:
+    """Agent 0 has the own weight −0.2 in the first round, as in MATCHA. The last round has a negative edge."""
+    rounds = [[(0, 1, 0.4), (0, 2, 0.4), (0, 3, 0.4)], [(1, 2, 0.4), (3, 4, 0.4)], [(2, 4, -0.05)]]
+    matrices = [np.eye(5) for _ in rounds]
+    for matrix, edges in zip(matrices, rounds, strict=True):
+        for i, j, weight in edges:
+            matrix[[i, j, i, j], [j, i, i, j]] += [weight, weight, -weight, -weight]
+    graph: Any = rounds
+    if as_matrices:
+        graph = matrices
+    start = np.random.default_rng(0).normal(size=(5, 10))
+    keys = {"problem": "consensus", "algorithm": "d-psgd", "x0": start, "rounds": 6, "out": str(tmp_path)}
+    outcome = decentral.run(decentral.configure(graph=graph, **keys))
+    np.testing.assert_allclose(outcome.x, np.linalg.multi_dot([*matrices[::-1] * 2, start]), atol=1e-14)
+
+
 def test_what_does_not_fit_is_refused() -> None:
     for spec, rule, message in (
         ("one-peer-exponential:12", "metropolis", "8 and 16 are nearest"),
         ("ring:8,active=0", "metropolis", "a probability above 0"),
         ("base-2:8,active=0.5", "metropolis", "already changes from round to round"),
+        ("base-1:8", "metropolis", "for any B from 2"),
         ("base-2:8", "lazy", "leave out graph.weights"),
     ):
         with pytest.raises(GraphError, match=message):
             weights_of(spec, rule)
     for rounds, message in (
-        ([[(0, 1, 0.7), (0, 2, 0.7)]], "agent 0 sum to 1.4"),
+        ([[(0, 1, 0.7), (0, 2, 0.7)]], "do not lead to consensus"),
+        ([[(0, 1, 1e200)], [(1, 2, 1e200)]], "do not lead to consensus"),
+        ([[(0, 1, 0.5)], [(1, 2, -0.1)]], "do not lead to consensus"),
+        ([[(0, 1, 0.5)], [(1, 2, math.nan)]], "round 1 has a weight that is not a finite number"),
         ([[(0, 1)], [(2, 3)]], "not connected"),
     ):
         with pytest.raises(GraphError, match=message):
