@@ -35,6 +35,8 @@ log = logs.Logger(__name__)
 
 Override = str | tuple[str, Any]
 """Either "a.b=value", where the value is TOML or a bare string and an empty one removes the key, or (path, value)."""
+MAX_DEPTH = 100
+TOO_DEEP = f"nests lists or tables too deeply: at most {MAX_DEPTH} levels are allowed"
 
 
 def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | None = None) -> Experiment:
@@ -71,9 +73,25 @@ def read(path: str | Path) -> dict[str, Any]:
     for note in notes:
         log.warning(note)
     try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+        table = tomllib.loads(text)
+    except ValueError as error:  # also an integer with thousands of digits
         raise ConfigError(f"{path} is not valid TOML: {error}{_cause(text, str(error))}") from None
+    except RecursionError:
+        raise ConfigError(f"{path} {TOO_DEEP}") from None
+    check_depth(table, str(path))
+    return table
+
+
+def check_depth(value: Any, what: str, depth: int = 0) -> None:
+    """Refuse lists and tables that are nested too deeply for the recursive code that copies, hashes and writes them."""
+    if isinstance(value, Mapping):
+        value = list(value.values())
+    if not isinstance(value, list | tuple):
+        return
+    if depth > MAX_DEPTH:
+        raise ConfigError(f"{what} {TOO_DEEP}")
+    for inner in value:
+        check_depth(inner, what, depth + 1)
 
 
 SLIPS = {
@@ -163,6 +181,7 @@ def parse(
 
 def as_plain_data(table: Mapping[str, Any]) -> dict[str, Any]:
     """Return a deep copy that has only values which a configuration file can hold."""
+    check_depth(table, "the configuration")
     return dict(json.loads(json.dumps(table, default=_as_json)))
 
 
@@ -315,6 +334,7 @@ def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator
     for one in overrides:
         path, value = _split_override(one) if isinstance(one, str) else one
         keys, table = path.split("."), content
+        check_depth([value], f"the override of {path[:40]}", len(keys) - 1)
         for key in keys[:-1]:
             inner = table.setdefault(key, {})
             if isinstance(inner, str):  # `estimator = "saga"` is short for a table with a name
@@ -356,8 +376,10 @@ def value_of(text: str) -> Any:
     """Parse a command-line value as TOML, or else as a bare string."""
     try:
         return tomllib.loads(f"value = {text.strip()}")["value"]
-    except tomllib.TOMLDecodeError:
+    except ValueError:
         return text.strip()
+    except RecursionError:
+        raise ConfigError(f'the value "{text[:20]}…" {TOO_DEEP}') from None
 
 
 def _dropped_keys(

@@ -177,7 +177,7 @@ def _guess(given: Any, hint: Any) -> str:
     words = [word for option in (hint, *get_args(hint)) if get_origin(option) is Literal for word in get_args(option)]
     if not isinstance(given, str):
         return f' (did you mean "{given}", with quotes?)' if str(given) in words else ""
-    with suppress(tomllib.TOMLDecodeError):
+    with suppress(ValueError, RecursionError):
         bare = given.strip().lower()
         if _fits(tomllib.loads(f"value = {bare}")["value"], hint):
             return f" (did you mean {bare}?)"

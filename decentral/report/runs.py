@@ -87,7 +87,7 @@ class Run:
         try:
             files = {f"{table}.file": digest for table, digest in self.fact("files", default={}).items()}
             return flat(tomllib.loads(self.config)) | files
-        except tomllib.TOMLDecodeError:
+        except (ValueError, RecursionError):
             return {}
 
     @property
@@ -107,7 +107,7 @@ class Run:
         """The built-in method with the recorded parameters, or None. It supplies what older releases did not record."""
         try:
             table = tomllib.loads(self.config).get("algorithm", {})
-        except tomllib.TOMLDecodeError:
+        except (ValueError, RecursionError):
             table = {}
         return marks.rebuilt(table | self.fact("parameters", default={}))
 

@@ -45,7 +45,10 @@ def reached(row: Row, target: dict[str, float], maximized: Collection[str] = ())
 
 def load_record(folder: Path) -> dict[str, Any]:
     """Read run.json. Raises OSError or ValueError if it is unreadable, and FormatError if a newer release wrote it."""
-    record = json.loads((folder / "run.json").read_text(encoding="utf-8"))
+    try:
+        record = json.loads((folder / "run.json").read_text(encoding="utf-8"))
+    except RecursionError:
+        raise ValueError("run.json is nested too deeply") from None
     if not isinstance(record, dict):
         raise ValueError("run.json is not a JSON object")
     return settled(folder, record)
