@@ -27,8 +27,10 @@ CELL_BYTES = 64
 """The typical memory of a cell as a string."""
 MISSING = {"", "na", "n/a", "nan", "null", "?", "<na>", "#n/a", "#nv", "#div/0!", "#value!", "#ref!", "#num!", "#name?"}
 TRUTH = {"false": 0.0, "true": 1.0}
-NUMERIC = re.compile(r"(?!\d+ ?[-–] ?\d+$|\d+(st|nd|rd|th)\b)([-+−–(<>=~'$€£¥\s]*[.,]?\d|[-+]?inf(inity)?$)", re.I)
-"""The start of a cell that is meant as a number or a date. Ranges such as 20-29 and ordinals are categories."""
+NUMERIC = re.compile(
+    r"(?!'?\d+ ?[-–] ?\d+'?$|'?\d+(st|nd|rd|th)\b)([-+−–(<>=~'$€£¥\s]*[.,]?\d|[-+]?inf(inity)?$)", re.I
+)
+"""The start of a cell that is meant as a number or a date. Ranges such as 20-29 and ordinals are categories, also in single quotes."""
 THOUSANDS = {mark: re.compile(rf"[-+−]?[1-9]\d{{0,2}}[{mark}]\d{{3}}") for mark in ",."}
 """Numbers whose comma or point may be a thousands separator."""
 PADDED = re.compile(r"\n *(0\d+) *\n")
@@ -38,6 +40,7 @@ KINDS = {
         r"\d{1,4}([-/.])\w{1,3}\1\d{1,4}\b|\d{4}[-/ ]?[QW]\d|\d{4}[-/]\d\d$|\d\d?:\d\d|\d\d? [A-Z][a-z]+ \d{4}"
     ),
     "a range": re.compile(r"[<>≤≥]|[(\[].*[,;].*[)\]]$|[$€£]?[\d.,]+k? ?(\+|[-–] ?[$€£]?\d|(to|or|and) )"),
+    "in single quotes, which make it text": re.compile(r"'.*'$"),
     "a numbered category": re.compile(r"\d+ ?[-.:)=] ?[^\W\d]"),
 }
 """Patterns for cells that start like numbers but are not, keyed by their description in error messages."""
@@ -367,7 +370,8 @@ def _faults(columns: Columns, column: int, target: bool, is_string: bool) -> Ite
             what += ": write a number"
             if NUMERIC.match(cell):
                 what += " without units or thousands separators"
-        if columns.lines[wrong[0]] == columns.table.line and not columns.table.header:
+        is_only_first_row = len(wrong) == 1 and columns.lines[wrong[0]] == columns.table.line
+        if is_only_first_row and not columns.table.header:
             what += ", or set data.header = true"
         yield f'{columns.where(wrong[0], column)}: "{cell}" {what}'
     elif sum(present) > min(MOST_VALUES, max(20, rows // 2)):

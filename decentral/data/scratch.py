@@ -22,7 +22,12 @@ log = logs.Logger(__name__)
 def require_space(size: int) -> None:
     """Raise OSError if `size` bytes are more than half of the free space for temporary files."""
     if 2 * size > shutil.disk_usage(tempfile.gettempdir()).free:
-        raise OSError("too little free space")
+        raise OSError(f"too little free space in {tempfile.gettempdir()}")
+
+
+def remedy(size: int) -> str:
+    """Advise on space for an array of `size` bytes. Reading it takes several files, beside those that exist already."""
+    return f"set TMPDIR to a folder with {logs.byte_text(10 * size)} more free space"
 
 
 def new_file(size: int, cleanup: ExitStack) -> IO[bytes]:
@@ -49,7 +54,7 @@ def zeros(shape: tuple[int, ...], dtype: Any) -> Array:
         except OSError as error:
             log.warning(
                 f"{logs.byte_text(size)} of data stay in memory, because no temporary file can hold them "
-                f"({error}): set TMPDIR to a folder with twice that space"
+                f"({error}): {remedy(size)}"
             )
     return np.zeros(shape, dtype)
 

@@ -149,6 +149,6 @@ def _shared_empty(shape: tuple[int, ...], dtype: str, ranks: Ranks) -> tuple[Arr
     if cramped and not is_in_memory[0]:  # Only rank 0 is heard, and it has warned of its own memory.
         log.warning(
             f"{logs.byte_text(array.nbytes)} of data stay in memory on {listed(cramped)}, because no temporary file can "
-            "hold them: set TMPDIR to a folder with twice that space"
+            f"hold them: {scratch.remedy(array.nbytes)}"
         )
     return np.asarray(array), must_write
