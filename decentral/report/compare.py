@@ -66,6 +66,7 @@ def show(
     console: Console | None = None,
     first: str = "bytes",
     columns: Sequence[str] = (),
+    remarks: bool = True,
 ) -> None:
     """Print the table, its notes, and the summary.
 
@@ -75,6 +76,7 @@ def show(
         console: Where to print. By default it is standard output, with 80 columns unless that is a terminal.
         first: The cost that the summary starts with, or another column that must not be left out.
         columns: The columns to show. By default they are those that fit.
+        remarks: Whether to print the footnotes, the notes and the summary below the table.
     """
     text = need("rich.text", "the table").Text
     if console is None:
@@ -82,6 +84,8 @@ def show(
         if not console.is_terminal:
             console.width = WIDTH
     console.print(_grid(rows, to, console.width, chosen_columns(columns), first))
+    if not remarks:
+        return
     for line in footnotes([row.group for row in rows]):
         console.print(text(line))
     notes = [*untold(rows), *sentences(rows, to)]
