@@ -24,7 +24,7 @@ def relabel(e: Experiment) -> None:
         return
     try:
         config = tomllib.loads((e.folder / "config.toml").read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+    except (OSError, ValueError, RecursionError):
         return
     if "algorithm" not in config or config["algorithm"].get("label") == e.label or read_record(e.folder) is None:
         return
