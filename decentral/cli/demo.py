@@ -69,23 +69,39 @@ def demo(options: Namespace) -> int:
     published = [name for name in names if PUBLISHED in METHODS[name].overrides]
     variants = [name for name in names if name not in published]
     folders: list[str] = []
-    for heading, stage in (("The published methods", published), ("Variants, and all methods together", variants)):
+    for heading, stage in (("The published methods", published), ("Variants", variants)):
         if not stage:
             continue
         print(f"\n{heading}")
         if status := _run_methods(stage, data, out, ranks, options, folders):
             return status
-        print(flush=True)
-        compared = [str(out / folder) for folder in folders]
-        if status := subprocess.run([*own_command(), "compare", *compared]).returncode:
-            return status
     # Tables and reports read these runs, and no older ones in the folder.
     (out / "runs.txt").write_text("".join(f"{folder}\n" for folder in folders), encoding="utf-8")
+    _print_table([out / folder for folder in folders])
     status = _report(out)
     if status == 0:
-        print("Next, write a configuration of your own and run it:\n  decentral init")
-        print(f"  decentral {f'launch -n {ranks}' if ranks > 1 else 'run'} config.toml --set graph=torus:8")
+        command = "run"
+        if ranks > 1:
+            command = f"launch -n {ranks}"
+        print(f"For a run of your own: decentral init && decentral {command} config.toml")
     return status
+
+
+def _print_table(folders: list[Path]) -> None:
+    """Print the comparison with at most two lines of remarks. The report has all of them."""
+    from decentral.report.compare import show, table
+    from decentral.report.runs import read_runs
+    from decentral.report.targets import chosen
+    from decentral.report.uneven import uneven
+
+    runs = read_runs(*folders)
+    target = chosen(runs, None)
+    rows = table(runs, target, sort="rounds")
+    print()
+    show(rows, target, remarks=False)
+    print("* variant of a published method; † reconstructed without its paper's full text")
+    if uneven([row.group for row in rows], target):
+        print("The comparison is uneven, and the report says in which ways.", flush=True)
 
 
 def _method_names(given: str | None) -> list[str]:
@@ -201,12 +217,11 @@ def _report(out: Path) -> int:
     """Write the report if its libraries are installed, and return the exit status."""
     arguments = ["report", str(out), "--out", str(out)]
     if missing := [package for package in ("matplotlib", "jinja2") if not find_spec(package)]:
-        print(f"\nThe report needs {' and '.join(missing)}:\n  {install_command(*missing)}")
-        print(f"  {shlex.join(['decentral', *arguments])}")
+        print(f"For the report: {install_command(*missing)} && {shlex.join(['decentral', *arguments])}")
         return 0
     status, _ = _logged(arguments, out / "report.log")
     if status:
         print((out / "report.log").read_text(encoding="utf-8", errors="replace"), end="", file=sys.stderr)
     else:
-        print(f"\nThe report is {out / 'report.html'}.")
+        print(f"The report is {out / 'report.html'}.")
     return status

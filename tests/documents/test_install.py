@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -74,7 +75,10 @@ def test_a_wheel_is_enough(tmp_path: Path) -> None:
     )
     shown = decentral("demo", "-n", "2", "--data", "synthetic", "--methods", "lt-admm-cc,lead", "--out", "demo")
     assert shown.count("reached its target") == 2 and "The report is demo/report.html" in shown
-    assert "uPlot" in (work / "demo" / "report.html").read_text(encoding="utf-8")
+    _, below_heading = re.split("─+", shown)  # one table
+    assert len([line for line in below_heading.splitlines() if line.strip()]) <= 2 + 4  # demo.sh adds a fifth remark
+    page = (work / "demo" / "report.html").read_text(encoding="utf-8")
+    assert "uPlot" in page and "used local steps" in page and "uneven" in below_heading
     assert f"{prefix}/lib/" in (work / "demo" / "lead.log").read_text()  # the packaged configuration
     for name in (work / "demo" / "runs.txt").read_text().split():
         assert json.loads((work / "demo" / name / "run.json").read_text())["ranks"] == (2 if has_mpi else 1)
