@@ -146,6 +146,8 @@ class Page:
             if re.fullmatch(r"(launch|tests|docs|topologies)/[\w./-]+|results/[\w./-]+/[\w-]+\.(py|toml)", word):
                 written = "-tune/" in word
                 assert written or (ROOT / word).exists(), f"{word} is not in the repository."
+        if words[:2] == ["mpirun", "-n"]:
+            words = words[3:]
         if "decentral" in words and words[words.index("decentral") - 1] == "-m" or words[0] == "decentral":
             self.decentral(words[words.index("decentral") + 1 :], run)
         elif run and words[:2] == ["python", "-c"]:

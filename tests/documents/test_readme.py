@@ -85,6 +85,12 @@ def test_pages_named_in_the_source_exist() -> None:
         assert not anchor or anchor in anchors(ROOT / page), f"{page} has no heading #{anchor}."
 
 
+def test_readme_shows_the_file_that_its_first_run_reads() -> None:
+    example = "launch/examples/ring.toml"
+    assert f"```toml\n{read(example)}```" in read("README.md")
+    assert f"decentral run {example}" in read("README.md")
+
+
 def test_table_of_contents_has_every_page() -> None:
     linked = {target for target, _ in links(ROOT / "README.md")}
     assert not {page.resolve() for page in MANUAL if page.name != "index.md"} - linked
