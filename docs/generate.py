@@ -123,7 +123,11 @@ class Description(NamedTuple):
     def item(self, owner: str = "") -> str:
         """Return an item of a list. It omits a type that the default shows."""
         has_value = re.fullmatch(r"`[^`]*`", self.default)
-        notes = [] if has_value and self.kind in TYPES.values() else [self.kind]
+        notes = [self.kind]
+        if has_value and self.kind in TYPES.values():
+            notes = []
+        if self.default == '`"auto"`' and self.kind == 'number or `"auto"`':
+            notes = []
         if self.default == "required":
             notes.append("required")
         elif not has_value and self.default != "none":
@@ -156,16 +160,25 @@ def shared_keys(components: Iterable[list[Description]]) -> dict[str, Descriptio
     return dict(sorted(shared.items()))
 
 
-def component(introduction: str, keys: list[Description], shared: Mapping[str, Description]) -> Iterator[str]:
-    """Yield a paragraph that names a component's shared keys, and a list of its own."""
+def component(
+    introduction: str, keys: list[Description], shared: Mapping[str, Description], listed: Mapping[Description, str]
+) -> Iterator[str]:
+    """Yield a paragraph that names a component's shared keys, and a list of its own.
+
+    `listed` has the first component with each key. A key that an earlier one lists with the same words is only named.
+    """
     own = [key for key in keys if key.name not in shared or key.meaning != shared[key.name].meaning]
     mentions = [key.mention(shared[key.name]) for key in keys if key not in own]
     if mentions:
-        yield f"{introduction} Shared keys: {', '.join(mentions)}."
-    else:
-        yield introduction if keys else f"{introduction} It has no keys."
-    if own:
-        yield "\n".join(key.item() for key in own)
+        introduction += f" Shared keys: {', '.join(mentions)}."
+    if not keys:
+        introduction += " It has no keys."
+    for other in dict.fromkeys(listed[key] for key in own if key in listed):
+        names = [f"`{key.name}`" for key in own if listed.get(key) == other]
+        introduction += f" As for [{other}](#{other}): {', '.join(names)}."
+    yield introduction
+    if new := [key for key in own if key not in listed]:
+        yield "\n".join(key.item() for key in new)
 
 
 class Meanings:
@@ -208,12 +221,15 @@ class Meanings:
         shared = shared_keys(described.values())
         yield f"Several {section}s share these keys:"
         yield "\n".join(key.item() for key in shared.values())
+        listed: dict[Description, str] = {}
         for name, kind in kinds.items():
             yield f"### {name}"
             introduction = f"[Source]({source(kind)}){ORIGINS.get(origin_of(kind), '')}."
             if package is algorithms and (variant := default_variant(name)):
                 introduction += f" Its defaults are a variant: {variant}."
-            yield from component(introduction, described[name], shared)
+            yield from component(introduction, described[name], shared, listed)
+            for key in described[name]:
+                listed.setdefault(key, name)
 
     def functions(self, section: str, functions: Mapping[str, Callable[..., Any]], skip: Iterable[str]) -> str:
         """Return one list for the parameters of several functions."""
@@ -230,20 +246,11 @@ def problem_keys(kind: Any) -> list[Key]:
 
 
 CONFIGURATION = """\
-A configuration is a TOML file. Only `algorithm.name` and the graph's size are required. An unknown key is an error, and
-the message suggests the nearest known key.
-
-```toml
-rounds    = 500
-target    = { grad_norm_sq = 1e-8 }
-graph     = "ring:8"
-problem   = { name = "logistic", l2 = 0.1 }
-data      = { name = "breast-cancer", split = "sorted" }
-algorithm = { name = "lead", compressor = "quantize:8" }
-```
+A configuration is a TOML file, as in the [Quickstart](quickstart.md). Only `algorithm.name` and the graph's size are required.
+An unknown key is an error, and the message suggests the nearest known key.
 
 - A name can replace a table that has no other keys: `algorithm = "lead"`, `split = "sorted"`.
-- A value `"auto"` is [chosen when the run starts](step-sizes.md).
+- A value `"auto"` is [chosen when the run starts](step-sizes.md). It stands for a number unless another type is given.
 - Paths are relative to the working directory, except `study.base`.
 - [`decentral.configure`](python-api.md#decentralconfigure) takes the same keys in Python.
 
