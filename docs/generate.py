@@ -373,7 +373,7 @@ API = """\
 Each heading is the name to import, and `help(name)` describes its arguments, results and errors. All MPI ranks must make a
 call that it marks as collective. `decentral.torch` needs the `torch` extra, and each integration needs its framework.
 The package logs to the logger `"decentral"` of the standard `logging` module."""
-UTILITIES = ["data.fetch", "data.load", "launcher.local_rank", "report.draw"]
+UTILITIES = ["data.fetch", "data.load", "launcher.local_rank", "report.draw", "report.heat_map"]
 """The functions outside `decentral.__all__` that the guides use."""
 EXTENSION_POINTS = [
     "algorithms.build",

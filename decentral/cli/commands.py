@@ -105,6 +105,9 @@ def study(options: Namespace) -> int:
     count = options.workers or (1 if size > 1 else host.count())
     plan = grid.load(options.file, options.set)
     runs = grid.part(plan.runs, options.only)
+    if rank == 0:
+        for note in plan.dropped:
+            print(f"note      {note}")
     if options.list:
         if rank == 0:
             tables.print_plan(runs, count * size)

@@ -12,17 +12,19 @@ from decentral.report import figures, html, plots
 from decentral.report.compare import Row, show, summary, table
 from decentral.report.extras import need
 from decentral.report.groups import Group, groups
+from decentral.report.heat_maps import heat_map
 from decentral.report.own_axes import draw
 from decentral.report.runs import COSTS, Run, Source, as_runs, read_runs
 from decentral.report.targets import common_target, parse_target, shared_target
 from decentral.storage.folder import replaced
 
 __all__ = [
-    "Group", "Row", "Run", "common_target", "default_folder", "draw", "groups", "parse_target", "read_runs", "report", "show", "summary",
-    "table",
+    "Group", "Row", "Run", "common_target", "default_folder", "draw", "groups", "heat_map", "parse_target", "read_runs", "report",
+    "show", "summary", "table",
 ]  # fmt: skip
 
 CONTENTS = {
+    ("heatmap",): "methods against graphs",
     ("agents", "gap", "properties"): "cost to reach the target, by varied setting",
     ("overview", *COSTS): "error against each cost",
     ("consensus",): "consensus error against rounds",

@@ -30,7 +30,7 @@ from decentral.report.figures import (
 )
 from decentral.report.groups import SETTING, TUNED, Group, medians, problem_text, settings_text, value_in_words
 from decentral.report.notes import untold
-from decentral.report.rows import Row
+from decentral.report.rows import DIVERGED, NOT_REACHED, Row
 from decentral.report.targets import relation
 from decentral.report.tidy import GRAPH
 
@@ -44,6 +44,8 @@ Places = Mapping[str, Mapping[str, Row]]
 SPECTRAL = {"gap": "spectral gap", "effective_neighbors": "effective neighbors"}
 MOST = 24  # most categories on an x-axis; more graphs are drawn against their spectral gap
 NAMED = 8  # most graphs that are named along an axis of spectral gaps
+NESTED = 4  # most markers that can be told apart at one point
+LEFT_OUT = 12  # most things that a figure names as left out
 SLOW = 0.1  # spectral gap below which the graph, and not the problem, limits convergence
 ROOM = 40  # most markers side by side in a figure one column wide
 LONG = 36  # most characters of a label in such a figure
@@ -99,10 +101,13 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
     shown = [list(sets)[k * len(sets) // most] for k in range(most)] if len(sets) > most else list(sets)
     counts = [len(sets[title]) for title in shown]
     room = (width - 1.4) / (max(counts) if stacked else sum(counts))  # inches for each place on x
+    slanted = 0.0  # inches for the names on x
+    if stacked:
+        slanted = 0.04 * max(len(name) for title in shown for name in sets[title])
     for look in looks.values():
         look["markersize"] = float(np.clip(60 * room / len(looks) - 0.8, 1.5, 3.8))
     with styled():
-        drawn = blank(width, 0.9 + 3.0 * (len(shown) if stacked else 1) + 0.155 * legend_rows(looks, width))
+        drawn = blank(width, 0.9 + (3.0 + slanted) * (len(shown) if stacked else 1) + 0.155 * legend_rows(looks, width))
         if stacked:
             panels = drawn.subplots(2 * len(shown), 1).reshape(-1, 2)
         else:
@@ -119,11 +124,8 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
             upper.tick_params(labelbottom=False)
             upper.set_xlabel("")
         drawn.align_xlabels(panels[:, 1])
-        omitted = f" ({len(shown)} of {len(sets)} settings)" if len(shown) < len(sets) else ""
-        drawn.suptitle(
-            f"to reach {_target_label(rows, to)}{_round_limit(rows)}{omitted}\n{caption(rows)}{_setting_lines(rows, width)}",
-            fontsize=7,
-        )
+        omitted = [title for title in sets if title not in shown]
+        drawn.suptitle(heading(rows, to, width) + not_shown(omitted, width), fontsize=7)
         legend(drawn, [panels[0, 0].plot([], [], **look)[0] for look in looks.values()], width, handlelength=1.0)
     return drawn
 
@@ -143,18 +145,16 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
     placed = [(gap, row) for row in rows if (gap := row.group.gap)]
     if len({gap for gap, _ in placed}) <= MOST or all(row.median("rounds") is None for row in rows):
         return None
-    graphs = len({row.group.where for row in rows})
+    graphs = len({row.group.where for _, row in placed})
+    omitted = not_shown([row.group.where or row.group.label for row in rows if not row.group.gap], PAGE)
     with styled():
         drawn = blank(PAGE, 3.2 + 0.155 * legend_rows(looks, PAGE))
         panels = drawn.subplots(1, 2)
         for panel, cost in zip(panels, ("bytes_per_agent", "rounds"), strict=True):
-            _draw_over_gap(panel, rows, looks, cost)
+            handles = _draw_over_gap(panel, rows, looks, cost)
             panel.yaxis.set_label_coords(-0.2, 0.45)  # "not reached" would push it to the other panel
-        drawn.suptitle(
-            f"to reach {_target_label(rows, to)}{_round_limit(rows)}, on {graphs} graphs{_setting_lines(rows, PAGE)}",
-            fontsize=7,
-        )
-        legend(drawn, panels[1].lines, PAGE, handlelength=1.0)
+        drawn.suptitle(f"{aim(rows, to)}, on {graphs} graphs{setting_lines(rows, PAGE)}{omitted}", fontsize=7)
+        legend(drawn, handles, PAGE, handlelength=1.0)
     return drawn
 
 
@@ -163,11 +163,16 @@ def _draw_over_gap(panel: Axes, rows: Sequence[Row], looks: Mapping[str, dict[st
     missed = lanes(panel, rows, cost, [row.group.label for row in rows])
     handles = []
     for label, look in looks.items():
-        own = [(gap, row.median(cost)) for gap, row in placed if row.group.label == label]
+        of_label = [(gap, row) for gap, row in placed if row.group.label == label]
+        own = [(gap, row.median(cost)) for gap, row in of_label if not _diverged(row, cost)]
+        for gap, row in of_label:
+            if _diverged(row, cost):
+                draw_point(panel, gap, row, look, cost, missed[label])
         reached = [(gap, value) for gap, value in own if value is not None]
         power = exponent(*zip(*reached, strict=True)) if cost == "rounds" and reached else None
         name = look["label"] if power is None else f"{look['label']}: gap$^{{{-power:.2f}}}$"
-        x, y = zip(*((gap, missed[label] if value is None else max(value, 1)) for gap, value in own), strict=True)
+        x = [gap for gap, _ in own]
+        y = [missed[label] if value is None else max(value, 1) for _, value in own]
         handles += panel.plot(
             x, y, label=name, color=look["color"], marker=look["marker"], markersize=3.4, linestyle=""
         )
@@ -181,6 +186,7 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
     """Draw the bytes and rounds to reach the target against the spectral gap of a few graphs, which are named above the axes.
 
     Other settings get separate panels. The result is None unless there are at most three of them, each with 3 to `NAMED` graphs.
+    Of more than `NESTED` methods, some would hide others, so these stand side by side as in `figure`.
     """
     if _x_component(rows) != "graph" or all(row.median("rounds") is None for row in rows):
         return None
@@ -189,6 +195,8 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
     gaps = {title: _gaps(places) for title, places in sets.items()}
     if len(sets) > 3 or not all(3 <= len(x) <= NAMED and all(x) for x in gaps.values()):
         return None
+    if len({group.label for group in together}) > NESTED:
+        return figure(rows, looks, to)
     looks, width = _nested_looks(together), PAGE if len(sets) > 1 else COLUMN
     with styled():
         drawn = blank(width, 4.6 + 0.155 * legend_rows(looks, width))
@@ -276,7 +284,23 @@ def panels_of(rows: Sequence[Row], cost: str, by_gap: bool) -> list[Panel]:
 
 def heading(rows: Sequence[Row], to: Mapping[str, float], width: float) -> str:
     """The title of a figure of costs: the target, what a point stands for, and what all runs share."""
-    return f"to reach {_target_label(rows, to)}{_round_limit(rows)}\n{caption(rows)}{_setting_lines(rows, width)}"
+    return f"{aim(rows, to)}\n{caption(rows)}{setting_lines(rows, width)}"
+
+
+def aim(rows: Sequence[Row], to: Mapping[str, float]) -> str:
+    """The start of a title, such as "to reach test error ≤ 0.1 within 500 rounds"."""
+    return f"to reach {_target_label(rows, to)}{_round_limit(rows)}"
+
+
+def not_shown(names: Iterable[str], width: float) -> str:
+    """Return further lines for a title, `width` inches wide, that name what a figure leaves out, or ""."""
+    distinct = list(dict.fromkeys(names))
+    if not distinct:
+        return ""
+    text = f"not shown: {'; '.join(distinct[:LEFT_OUT])}"
+    if distinct[LEFT_OUT:]:
+        text += f"; and {len(distinct) - LEFT_OUT} more"
+    return "\n" + for_matplotlib(textwrap.fill(text, round(17 * width), break_on_hyphens=False))
 
 
 def _merged_ticks(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[list[float], list[str]]:
@@ -290,7 +314,7 @@ def _merged_ticks(gaps: Sequence[float], names: Sequence[str], share: float) -> 
     return ticks, [*map(for_matplotlib, texts)]
 
 
-def _setting_lines(rows: Sequence[Row], width: float) -> str:
+def setting_lines(rows: Sequence[Row], width: float) -> str:
     """Return the lines of a title, `width` inches wide, that name the problem and the settings of `untold`."""
     texts = [_problem_text(rows), "; ".join(f"{who} {what}" for who, what in untold(rows))]
     lines = (line for words in texts for line in textwrap.wrap(words, round(17 * width), break_on_hyphens=False))
@@ -341,17 +365,15 @@ def _arranged(rows: Sequence[Row], subject: str) -> tuple[dict[str, dict[str, di
     """Return the rows indexed by panel title, x-axis category and legend label, and their groups with these labels."""
     sets: dict[str, dict[str, dict[str, Row]]] = {}
     together = []
+    axis_keys = _axis_keys(rows, subject)
     for row in rows:
         settings = row.group.place | row.group.own
-        on_axis = {key: value for key, value in settings.items() if _component(key) == subject}
+        on_axis = {key: value for key, value in settings.items() if key in axis_keys}
         of_panel = {
             key: value for key, value in settings.items() if key not in on_axis and key.partition(".")[0] in SETTING
         }
         own = {key: value for key, value in row.group.own.items() if key not in on_axis | of_panel}
-        words = settings_text(own | {"folder.name": row.group.folder})
-        label = row.group.label
-        if own != row.group.own:
-            label = marks.short(row.group.method, shared_mark(rows, row, own), words)
+        label = label_with(rows, row, own)
         together.append(replace(row.group, label=label))
         place = settings_text(on_axis)
         if len(on_axis) == 1:  # the axis has its name
@@ -364,6 +386,32 @@ def _arranged(rows: Sequence[Row], subject: str) -> tuple[dict[str, dict[str, di
     for title, places in sets.items():
         sets[title] = dict(sorted(places.items(), key=lambda item: _order(item[1], subject)))
     return sets, together
+
+
+def _axis_keys(rows: Sequence[Row], subject: str) -> list[str]:
+    """Return the keys of a component, and those of graph, problem and data that are not crossed with them.
+
+    Panels for such a key would each have at most half of the categories, as with "ring:12" and "star:37".
+    """
+    settings = [row.group.place | row.group.own for row in rows]
+    values = {key: [setting.get(key) for setting in settings] for key in settings[0]}
+    keys = [key for key in values if _component(key) == subject]
+    categories = [repr([setting.get(key) for key in keys]) for setting in settings]
+    for key in values:
+        if key not in keys and key.partition(".")[0] in SETTING:
+            panels = [repr(value) for value in values[key]]
+            pairs = set(zip(categories, panels, strict=True))
+            if 2 * len(pairs) <= len(set(categories)) * len(set(panels)):
+                keys.append(key)
+    return keys
+
+
+def label_with(rows: Sequence[Row], row: Row, own: Mapping[str, Any]) -> str:
+    """Return the label of a row that names only these of its own settings. With all of them, it is the table's label."""
+    if own == row.group.own:
+        return row.group.label
+    words = settings_text({**own, "folder.name": row.group.folder})
+    return marks.short(row.group.method, shared_mark(rows, row, own), words)
 
 
 def shared_mark(rows: Sequence[Row], row: Row, own: Mapping[str, Any]) -> str:
@@ -426,10 +474,17 @@ def _scale(panel: Axes, rows: Sequence[Row], cost: str) -> float:
     panel.yaxis.set_minor_locator(ticker.NullLocator())
     if None in spent:
         panel.axhspan(10**high, top, color="0.95", linewidth=0, zorder=0.5)
-        ticks, texts = [*ticks, missed], [*texts, "not reached"]
+        band = NOT_REACHED
+        if any(_diverged(row, cost) for row in rows):
+            band = f"×: {DIVERGED}\n{band}\n"  # the empty line lifts the text off the next tick
+        ticks, texts = [*ticks, missed], [*texts, band]
     panel.set_yticks(ticks, texts)
     panel.set_ylim(10**low, top if None in spent else 10**high)
     return float(missed)
+
+
+def _diverged(row: Row, cost: str) -> bool:
+    return row.median(cost) is None and row.miss == DIVERGED
 
 
 def lanes(panel: Axes, rows: Sequence[Row], cost: str, labels: Sequence[str]) -> dict[str, float]:
@@ -454,7 +509,9 @@ def _draw(panel: Axes, places: Places, looks: Mapping[str, dict[str, Any]], cost
 
 
 def draw_point(panel: Axes, x: float, row: Row, look: Mapping[str, Any], cost: str, missed: float) -> None:
-    """A median with its quartiles; open where some runs reached the target and others did not."""
+    """A median with its quartiles; open where some runs reached the target and others did not, and a cross where they diverged."""
+    if _diverged(row, cost):
+        look = {**look, "marker": "x", "markersize": 4.5, "markeredgewidth": 1.1}
     low, middle, high = (missed if value is None else max(value, 1) for value in row.spread[cost])
     panel.plot([x, x], [low, high], color=look["color"], linewidth=0.9, zorder=2)
     alike = row.reached in (0, len(row.costs))
@@ -471,7 +528,7 @@ def _label_x_axis(panel: Axes, places: Places, subject: str, room: float) -> Non
     panel.set_xticks(range(len(names)), ["\n".join(name) for name in names])
     if max(len(word) for name in names for word in name) * 0.058 > room:
         panel.set_xticks(
-            range(len(names)), ["  ".join(name) for name in names], rotation=45, ha="right", rotation_mode="anchor"
+            range(len(names)), [": ".join(name) for name in names], rotation=45, ha="right", rotation_mode="anchor"
         )
     panel.set_xlim(-0.5, len(names) - 0.5)
     group = next(row.group for here in places.values() for row in here.values())

@@ -13,12 +13,10 @@ from zlib import crc32
 import numpy as np
 
 from decentral.experiment import marks
-from decentral.report.runs import COMPRESSOR, LISTED, FloatArray, Run, Source, as_runs
+from decentral.report.runs import COMPRESSOR, LISTED, SIZES, TUNED, FloatArray, Run, Source, as_runs
 from decentral.report.tidy import varying
 
-TUNED = "-tuned"
-"""The suffix of the name of a run whose step sizes come from `decentral tune`."""
-
+NAMED_VARIANTS = 3  # variants of one method that a footnote explains one by one
 SETTING = ("graph", "problem", "data", "network")  # the tables that define the setting of a comparison
 SMALLEST, LARGEST = 1e-34, 1e60  # range of plotted values; squared float64 rounding errors lie above SMALLEST
 
@@ -160,6 +158,9 @@ def groups(runs: Source | Iterable[Source]) -> list[Group]:
     own = [key for key in varied if key not in setting]
     while setting and _nothing_to_compare(_members(runs, varied, setting, own)):
         own.append(setting.pop(0))
+        moved = [varied[key] for key in own if key.partition(".")[0] in SETTING]
+        own += [key for key in setting if _follows(varied[key], moved)]
+        setting = [key for key in setting if key not in own]
     # the most informative keys come first
     own.sort(key=lambda key: (not key.startswith("algorithm."), key.partition(".")[0] not in SETTING))
     members = _split_by_folder(_members(runs, varied, setting, own), runs, seeds)
@@ -182,6 +183,12 @@ def groups(runs: Source | Iterable[Source]) -> list[Group]:
         )
         for key, same in sorted(members.items(), key=lambda item: item[0].place)
     ]
+
+
+def _follows(values: Sequence[object], others: Sequence[Sequence[object]]) -> bool:
+    """Whether other settings determine a setting, as the topology does the size in "ring:12" and "star:37"."""
+    causes = [repr(together) for together in zip(*others, strict=True)]
+    return len(set(zip(causes, map(repr, values), strict=True))) == len(set(causes))
 
 
 def _members(
@@ -287,13 +294,18 @@ def _labels(
         suffixes = _suffixes(namesakes, runs, {key: varied[key] for key in (*stated, *keys)}, place_keys)
         if len(set(suffixes.values())) < len(namesakes):
             suffixes = _with_folders(suffixes, namesakes, runs)
-        short, full = {}, {}
+        short, given, full = {}, {}, {}
         for curve, k in namesakes.items():
             details = suffixes[curve].removeprefix(", ")
             unstated = _without_stated(details, marked[curve], {key: varied[key][k] for key in stated})
             short[curve] = marks.short(method, marked[curve], unstated)
+            without_defaults = _without_stated(details, "", {key: varied[key][k] for key in stated})
+            given[curve] = marks.short(method, marked[curve], without_defaults)
             full[curve] = marks.short(method, marked[curve], details)
-        labels |= short if len(set(short.values())) == len(namesakes) else full
+        choices = [short, given]
+        if len({marked[curve] for curve in namesakes}) > NAMED_VARIANTS:  # their footnote does not tell them apart
+            choices = [given]
+        labels |= next((names for names in choices if len(set(names.values())) == len(namesakes)), full)
     return labels
 
 
@@ -302,18 +314,24 @@ def _suffixes(
 ) -> dict[_Curve, str]:
     """Return a suffix such as ", tuned, bits=8" for each curve of one method.
 
-    A setting is added if it distinguishes more curves than those before it. A single curve gets the `place_keys`.
+    It has the `place_keys` and each setting in which the curves differ. The word "tuned" stands for the settings that
+    tuning chose, so among tuned runs a setting is added only if it distinguishes more curves than those before it.
     """
     suffixes = {curve: ", tuned" if runs[k].name.endswith(TUNED) else "" for curve, k in namesakes.items()}
+    is_tuned = any(suffixes.values())
     if len(set(suffixes.values())) == 1:
         suffixes = dict.fromkeys(namesakes, "")
+    shown = set()
     for key, values in varied.items():
         words = {k: in_words(key, values[k]) for k in namesakes.values()}
         if key == COMPRESSOR and len({values[k] for k in namesakes.values()}) > 1:
             words = {k: str(runs[k].compressor or values[k]) for k in namesakes.values()}
         longer = {curve: f"{suffixes[curve]}, {words[k]}" for curve, k in namesakes.items()}
         distinguishes = len(set(longer.values())) > len(set(suffixes.values()))
-        if distinguishes or (len(namesakes) == 1 and key in place_keys):
+        differs = len({repr(values[k]) for k in namesakes.values()}) > 1
+        is_named = key in SIZES and COMPRESSOR in shown  # the words for a compressor have its size
+        if distinguishes or key in place_keys or (differs and not is_tuned and not is_named):
+            shown.add(key)
             with_key = {suffixes[curve] for curve, k in namesakes.items() if values[k] is not None}
             without_key = set(suffixes.values()) - with_key - {""}  # "identity" has no bits
             suffixes = {curve: text if text in without_key else longer[curve] for curve, text in suffixes.items()}

@@ -65,7 +65,8 @@ def page(runs: Sequence[Run], images: Sequence[tuple[str, str, bytes]], to: Mapp
         cautions=notes.cautions(rows),
         missed=[*notes.untold(rows), *notes.sentences(rows, to)],
         times=_times(runs),
-        figures=[figure for figure in figures if figure["name"] not in COSTS],
+        leading=[figure for figure in figures if figure["name"] == "heatmap"],
+        figures=[figure for figure in figures if figure["name"] not in (*COSTS, "heatmap")],
         folded=[figure for figure in figures if figure["name"] in COSTS],  # the overview shows most of them
         methods=[_method(group) for group in together[:SHOWN]],
         more=len(together[SHOWN:]),

@@ -7,14 +7,16 @@ from collections.abc import Iterator, Mapping, Sequence
 import numpy as np
 
 from decentral.experiment import marks
-from decentral.report.groups import Group, listed
+from decentral.report.groups import NAMED_VARIANTS, Group, in_words, listed
+from decentral.report.ignored import dropped_by_studies, ignored
 from decentral.report.rows import Row
-from decentral.report.runs import Run
+from decentral.report.runs import COMPRESSOR, SIZES, Run
 from decentral.report.targets import direction_notes, finite, grown, stays, why_not
 from decentral.report.twins import twins
 
 FEW = 12  # most labels that get separate notes on missed targets
-NAMED_VARIANTS = 3  # variants of one method that a footnote explains one by one
+COMMON = ("algorithm.estimator.", "algorithm.compressor.", "schedule.", "time.", "x0", "dtype", "published", "epochs")
+"""How the keys start that mean the same for all methods, and are not among those of graph, problem and data."""
 
 
 def footnotes(together: Sequence[Group]) -> list[str]:
@@ -33,7 +35,7 @@ def footnotes(together: Sequence[Group]) -> list[str]:
 
 
 def cautions(rows: Sequence[Row], reasons: bool = True) -> list[str]:
-    """Return notes on results that could mislead: coinciding methods, silent runs, refusals, crashes, wrong starts and directions.
+    """Return notes on results that could mislead: such as unused settings, coinciding methods, refusals and crashes.
 
     Args:
         rows: The rows of the table or figure.
@@ -41,6 +43,8 @@ def cautions(rows: Sequence[Row], reasons: bool = True) -> list[str]:
     """
     runs = [run for row in rows for run in row.group.runs]
     return [
+        *dict.fromkeys(dropped_by_studies(runs)),
+        *ignored([row.group for row in rows]),
         *twins([row.group for row in rows]),
         *_silent(rows),
         *_refusals(rows, reasons),
@@ -110,14 +114,18 @@ def advice(together: Sequence[Group]) -> list[tuple[str, str, int]]:
 
 
 def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
-    """Describe the compressors and local steps that no label shows, because they are the same in all runs of a method.
+    """Describe the compressors, local steps and differing `COMMON` keys that no label shows: they are constant for a method.
 
     Returns:
         Pairs such as ("LT-ADMM-CC", "takes 5 local steps per round").
     """
     methods_by_phrase: dict[tuple[str, str, str], list[str]] = {}
+    differing = _differing_keys([run for row in rows for run in row.group.runs])
     for method in dict.fromkeys(row.group.method for row in rows):
         runs = [run for row in rows if row.group.method == method for run in row.group.runs]
+        constant = [key for key in differing if len({repr(run.settings.get(key)) for run in runs}) == 1]
+        if words := [_key_in_words(key, runs[0].settings[key]) for key in constant if key in runs[0].settings]:
+            methods_by_phrase.setdefault(("has", "have", ", ".join(words)), []).append(method)
         compressors = {run.compressor for run in runs}
         steps = {run.fact("parameters", "local_steps", default=1) for run in runs}
         if len(compressors) == 1 and (compressor := compressors.pop()) not in ("", "auto"):
@@ -128,6 +136,20 @@ def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
         (listed(methods), f"{plural if methods[1:] else singular} {what}")
         for (singular, plural, what), methods in methods_by_phrase.items()
     ]
+
+
+def _differing_keys(runs: Sequence[Run]) -> list[str]:
+    """Return the `COMMON` keys that have several values, except those that `Run.compressor` states."""
+    values: dict[str, set[str]] = {}
+    for run in runs:
+        for key, value in run.settings.items():
+            if key.startswith(COMMON) and key not in (COMPRESSOR, *SIZES):
+                values.setdefault(key, set()).add(repr(value))
+    return [key for key, different in values.items() if len(different) > 1]
+
+
+def _key_in_words(key: str, value: object) -> str:
+    return in_words(key.removesuffix(".name"), value)
 
 
 def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, str]]:

@@ -12,7 +12,7 @@ from decentral.errors import ConfigError, unknown
 from decentral.report import cost_plots, notes, plots, setting_plots, size_plots
 from decentral.report.figures import Panel, words_above
 from decentral.report.groups import groups
-from decentral.report.rows import Row, table
+from decentral.report.rows import Row, table, without_costs
 from decentral.report.runs import COSTS, Run, Source, as_runs, maximized
 from decentral.report.targets import chosen, shared_target, target_text
 from decentral.report.verdict import in_the_verdict
@@ -39,7 +39,7 @@ def draw(
     """Draw a figure of the report onto your own axes, in your own matplotlib style.
 
     Args:
-        figure: The name of the figure's file in a report, such as "rounds", "bytes_per_agent" or "agents".
+        figure: The name of the figure's file in a report, such as "rounds" or "agents". For "heatmap", see `heat_map`.
         runs: Folders or glob patterns, or results of `decentral.run` or `read_runs`.
             "graph" and "split" show the first run.
         ax: The axes. A figure with several panels, such as the curves on several graphs, needs one for each.
@@ -72,7 +72,7 @@ def draw(
         if figure in OF_COSTS:
             panels = _cost_panels(figure, [row for row in rows if not row.refused], cost, target)
         else:
-            rows = rows if levels else plots.without_costs(rows)
+            rows = rows if levels else without_costs(rows)
             panels = _curves(figure, found, rows, metric or next(iter(target)), levels)
         caption_notes = [*notes.footnotes([row.group for row in rows]), *notes.cautions(rows, reasons=False)]
     if len(axes) != len(panels):

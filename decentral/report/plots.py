@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from decentral.errors import ConfigError, unknown
 from decentral.metrics.names import WORST
-from decentral.report import cost_plots, notes, setting_plots, size_plots
+from decentral.report import cost_plots, heat_maps, notes, setting_plots, size_plots
 from decentral.report.extras import need
 from decentral.report.figures import (
     AXES,
@@ -34,9 +34,9 @@ from decentral.report.figures import (
     styled,
     words_above,
 )
-from decentral.report.groups import SMALLEST, TUNED, Group, groups, medians
+from decentral.report.groups import SMALLEST, TUNED, Group, groups, listed, medians
 from decentral.report.modelled_time import in_words
-from decentral.report.rows import Row, table
+from decentral.report.rows import Row, table, without_costs
 from decentral.report.runs import FloatArray, Run, as_runs, maximized
 from decentral.report.targets import chosen, first_row, is_linear, target_text
 from decentral.report.verdict import in_the_verdict
@@ -58,7 +58,7 @@ WIDE = 12.0  # an axis of cost is logarithmic where the methods' needs differ by
 def pictures(
     runs: Sequence[Run], to: Mapping[str, float] | None = None, footnotes: bool = True, forecasts: bool = True
 ) -> list[Picture]:
-    """Draw every figure of a report: progress, cost to reach the target, consensus error, graphs and data partitions.
+    """Draw every figure of a report: heat map, progress, cost to reach the target, consensus error, graphs and partitions.
 
     Raises:
         ConfigError: If no run has recorded a round.
@@ -90,14 +90,19 @@ def pictures(
         )
     if footnotes:
         lines = [*notes.footnotes(together), *notes.cautions(noted, reasons=False)]
+        drawn_labels = {row.group.label for row in noted}
+        if costlier := [group.label for group in all_groups if group.label not in drawn_labels]:
+            lines.append(f"Not shown, as the same method costs less with other settings: {listed(costlier)}.")
+        settings = [f"{who} {what}." for who, what in notes.untold(rows)]
         for picture in drawings:
-            add_footnotes(picture.figure, lines)
+            if picture.figure.get_suptitle():  # a title has these settings
+                add_footnotes(picture.figure, lines)
+            else:
+                add_footnotes(picture.figure, [*lines, *settings])
+    if heat_maps.compares_graphs(noted):
+        figure = heat_maps.heat_map(runs, to=target, footnotes=footnotes)
+        drawings.insert(0, Picture("heatmap", figure, "Methods against graphs. The best of each row is framed."))
     return drawings + _setting_pictures(runs)
-
-
-def without_costs(rows: Sequence[Row]) -> list[Row]:
-    """The rows for curves without a target, whose labels and notes must not speak of reaching one."""
-    return [replace(row, costs=tuple({} for _ in row.costs)) for row in rows]
 
 
 def _tuning_needs_remark(all_groups: Sequence[Group], shown: Sequence[Group]) -> bool:
@@ -168,14 +173,16 @@ def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], target: Ma
 def _setting_pictures(runs: Sequence[Run]) -> list[Picture]:
     """Draw the distinct graphs and data partitions of the runs, each for one seed."""
     graphs = _examples([run for run in runs if setting_plots.graph_facts(run)], ("graph.",), "graph.topology")
-    splits = _examples([run for run in runs if setting_plots.split_facts(run)], ("data.",), "data.split")
+    splits = _examples([run for run in runs if setting_plots.has_partition(run)], ("data.",), "data.split")
     drawings = []
-    for name, examples, draw, describe in (
-        ("graph", graphs[:GRAPHS], setting_plots.graph, setting_plots.graph_caption),
-        ("split", splits[:SPLITS], setting_plots.split, setting_plots.split_caption),
+    for name, examples, most, draw, describe in (
+        ("graph", graphs, GRAPHS, setting_plots.graph, setting_plots.graph_caption),
+        ("split", splits, SPLITS, setting_plots.split, setting_plots.split_caption),
     ):
-        for k, run in enumerate(examples, start=1):
+        for k, run in enumerate(examples[:most], start=1):
             drawings.append(Picture(name if k == 1 else f"{name}-{k}", draw(run), describe(run)))
+        if omitted := [describe(run).removesuffix(".") for run in examples[most:]]:
+            add_footnotes(drawings[-1].figure, [cost_plots.not_shown(omitted, COLUMN).strip()])
     return drawings
 
 
@@ -215,6 +222,9 @@ def convergence(
     places = [list(found) for _, found in itertools.groupby(drawn, lambda group: group.where)]
     if len(places) > PANELS:  # an evenly spaced selection
         places = [places[k * len(places) // PANELS] for k in range(PANELS)]
+    shown = {place[0].where for place in places}
+    omitted = [group.where for group in together if group.where not in shown]
+    omitted += [group.label for group in together if group.label not in {one.label for one in drawn}]
     looks = looks_of(together)
     places, columns = _grid(places)
     rows, width = math.ceil(len(places) / columns), COLUMN if len(places) == 1 else PAGE
@@ -242,7 +252,8 @@ def convergence(
         else:
             frame.supxlabel(_cost_label(drawn, axis), fontsize=STYLE["axes.labelsize"])
             frame.supylabel(metric_label(metric), fontsize=STYLE["axes.labelsize"])
-        legend(figure, handles, width, title=_of_seeds(together))
+        title = (_of_seeds(together) or "") + cost_plots.not_shown(omitted, width)
+        legend(figure, handles, width, title=title.strip() or None)
     return figure
 
 

@@ -18,6 +18,7 @@ from decentral.report.tidy import spent
 
 SORTS = (*COSTS, "bytes", "best", "study")
 MORE = 1e200  # stands for the cost of a run that did not reach the target: more than that of any other
+DIVERGED, NOT_REACHED = "diverged", "not reached"
 
 
 @dataclass(frozen=True)
@@ -59,6 +60,17 @@ class Row:
         if 0 < self.reached < len(self.costs):
             return f"{self.group.label} ({self.reached}/{len(self.costs)})"
         return self.group.label
+
+    @property
+    def miss(self) -> str:
+        """What became of most of the runs that missed the target, such as "diverged" or "not reached"."""
+        if self.refused:
+            return "refused"
+        words = {"diverged": DIVERGED, "failed": "crashed"}
+        outcomes = [words.get(run.status, NOT_REACHED) for run, spent in self.told if not spent]
+        if outcomes:
+            return max(outcomes, key=outcomes.count)
+        return "no record" if self.reached else "unfinished"
 
     @property
     def told(self) -> list[tuple[Run, dict[str, Any]]]:
@@ -126,6 +138,11 @@ def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None
             ratio = cost_ratio(spending[row.group.label], spending[cheapest]) if row.group.label in spending else None
             found.append(replace(row, ratio=ratio))
     return found
+
+
+def without_costs(rows: Sequence[Row]) -> list[Row]:
+    """The rows for figures without a target, whose labels and notes must not speak of reaching one."""
+    return [replace(row, costs=tuple({} for _ in row.costs)) for row in rows]
 
 
 def paired_costs(rows: Sequence[Row], cost: str) -> dict[str, dict[Any, float]]:

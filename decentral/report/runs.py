@@ -19,6 +19,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from decentral import estimators, formats
+from decentral.algorithms.abilities import warn_unused_weights
+from decentral.algorithms.base import UNRELAXED
 from decentral.errors import BEGAN_AGAIN, ConfigError, nearest, unknown
 from decentral.experiment import marks, shell
 from decentral.experiment.samples import freedoms_of
@@ -34,8 +36,10 @@ SEARCH_DEPTH = 4  # folders below the one asked for in which runs are looked for
 COMPRESSOR = "algorithm.compressor.name"
 SIZES = tuple(f"algorithm.compressor.{key}" for key in ("bits", "levels", "k", "fraction"))
 """The keys that set how strongly a compressor compresses."""
+TUNED = "-tuned"
+"""The suffix of the name of a run whose step sizes come from `decentral tune`."""
 LISTED = "runs.txt"  # lists the current runs of a study in order; its folder may also hold runs of an earlier version
-STUDY = "study.json"  # beside it: the format of the study, and the version that last ran it
+STUDY = "study.json"  # beside it: the format of the study, the version that last ran it, and its dropped keys
 
 
 @dataclass(frozen=True, eq=False)
@@ -140,6 +144,35 @@ class Run:
             with suppress(ConfigError):
                 return freedoms_of(self._method, estimators.build(table))
         return self.record.get("freedoms")
+
+    @property
+    def uses_server(self) -> bool:
+        """Whether the method is a built-in one whose agents exchange messages only with a server."""
+        return getattr(self._method, "common", False) and not getattr(self._method, "gossip", False)
+
+    @property
+    def ignores_weights(self) -> bool:
+        """Whether the configuration chose mixing weights that a built-in method does not use."""
+        weights = self.fact("graph", "weights")
+        if self._method is None or weights is None or getattr(self._method, "gossip", False):
+            return False
+        return bool(warn_unused_weights(self._method, weights))
+
+    @property
+    def searched(self) -> set[str]:
+        """The `freedoms` that the configuration leaves to a search, whatever became of that search and of the run."""
+        found = set(self.fact("open_freedoms", default=()))
+        is_tuned = self.name.endswith(TUNED)
+        if "algorithm.dual_step" in self.settings and (is_tuned or self.settings["algorithm.dual_step"] == "auto"):
+            found.add("a longer dual step")
+        if self.search_failed or self.began_again or "open_freedoms" not in self.record:
+            auto = {key.removeprefix("algorithm.") for key, value in self.settings.items() if value == "auto"}
+            if "local_steps" in auto:
+                found.add("local steps")
+            may_relax = getattr(self._method, "relaxed", True) and not self.settings.get("published")
+            if may_relax and auto & UNRELAXED.keys():
+                found.add("over-relaxation")
+        return found
 
     @property
     def compressor(self) -> str:

@@ -134,6 +134,12 @@ def split_facts(run: Run) -> list[Any] | None:
     return run.fact("data", "agents") or None
 
 
+def has_partition(run: Run) -> bool:
+    """Whether `split` would show anything: classes, or agents with different numbers of samples."""
+    holdings = split_facts(run) or []
+    return any(holding.get("classes") for holding in holdings) or len({holding["samples"] for holding in holdings}) > 1
+
+
 def graph_caption(run: Run) -> str:
     edges, diameter = run.fact("graph", "edges"), run.fact("graph", "diameter")
     facts = [f"{run.fact('graph', 'agents')} agents", "1 edge" if edges == 1 else f"{edges} edges"]

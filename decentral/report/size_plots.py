@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.experiment import marks
 from decentral.report import cost_plots
 from decentral.report.escaping import for_matplotlib
 from decentral.report.extras import need
@@ -23,6 +22,7 @@ from decentral.report.figures import (
     legend_rows,
     looks_of,
     styled,
+    words_above,
 )
 from decentral.report.groups import SETTING, settings_text
 from decentral.report.rows import Row
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 MOST_TICKS = 8
+MOST_LINES = 12  # in one panel; with more, each family of graphs gets its own
+MOST_FAMILIES = 4  # that get their own panels; the heat map shows more
 
 
 @dataclass(frozen=True)
@@ -57,8 +59,7 @@ def lines_of(rows: Sequence[Row]) -> list[Line]:
         family = {key: value for key, value in settings.items() if key.partition(".")[0] in SETTING}
         own = {key: value for key, value in settings.items() if key not in family}
         family = {key: value for key, value in family.items() if (_topology(row), key) not in following}
-        words = settings_text(own | {"folder.name": row.group.folder})
-        method = marks.short(row.group.method, cost_plots.shared_mark(rows, row, own), words)
+        method = cost_plots.label_with(rows, row, own)
         found.setdefault((method, settings_text(family)), []).append(row)
     lines = [Line(method, family, same) for (method, family), same in found.items()]
     lines.sort(key=lambda line: min(row.group.position for row in line.rows))
@@ -109,13 +110,14 @@ def _looks(lines: Sequence[Line]) -> dict[str, dict[str, Any]]:
     return looks
 
 
-def draw(panel: Axes, lines: Sequence[Line], cost: str) -> list[Any]:
+def draw(panel: Axes, lines: Sequence[Line], cost: str, among: Sequence[Line] = ()) -> list[Any]:
     """Plot a cost to reach the target, such as "rounds", against the number of agents, and return the legend handles.
 
-    A line has a gap where the target was missed.
+    A line has a gap where the target was missed. `among` has the lines of all panels that share colors and axes.
     """
-    looks, rows = _looks(lines), [row for line in lines for row in line.rows]
-    missed = cost_plots.lanes(panel, rows, cost, [line.label for line in lines for _ in line.rows])
+    among = among or lines
+    looks, rows = _looks(among), [row for line in among for row in line.rows]
+    missed = cost_plots.lanes(panel, rows, cost, [line.label for line in among for _ in line.rows])
     handles = []
     for line in lines:
         look = looks[line.label]
@@ -143,10 +145,18 @@ def _legend_looks(lines: Sequence[Line]) -> dict[str, dict[str, Any]]:
 
 
 def figure(rows: Sequence[Row], to: Mapping[str, float]) -> Figure | None:
-    """Bytes and rounds against the number of agents. It is None if the size does not vary or no run reached the target."""
+    """Bytes and rounds against the number of agents.
+
+    It is None if the size does not vary, no run reached the target, or there are too many families to tell apart.
+    """
     lines, costs = lines_of(rows), ("bytes_per_agent", "rounds")
     if any(all(row.median(cost) is None for line in lines for row in line.rows) for cost in costs):
         return None
+    families = list(dict.fromkeys(line.family for line in lines))
+    if len(lines) > MOST_LINES and len(families) > MOST_FAMILIES:
+        return None
+    if len(lines) > MOST_LINES and len(families) > 1:
+        return _by_family(lines, families, cost_plots.heading(rows, to, PAGE))
     entries = _legend_looks(lines)
     with styled():
         drawn = blank(PAGE, 3.1 + 0.155 * legend_rows(entries, PAGE))
@@ -154,4 +164,22 @@ def figure(rows: Sequence[Row], to: Mapping[str, float]) -> Figure | None:
             draw(panel, lines, cost)
         drawn.suptitle(cost_plots.heading(rows, to, PAGE), fontsize=7)
         legend(drawn, [panel.plot([], [], **look)[0] for look in entries.values()], PAGE)
+    return drawn
+
+
+def _by_family(lines: Sequence[Line], families: Sequence[str], title: str) -> Figure:
+    """Bytes and rounds against the number of agents, with a column of panels for each family of graphs."""
+    methods = [replace(line, family="") for line in lines]
+    looks = _looks(methods)
+    with styled():
+        drawn = blank(PAGE, 4.6 + 0.155 * legend_rows(looks, PAGE))
+        panels = drawn.subplots(2, len(families), sharex="col", sharey="row")
+        for (upper, lower), family in zip(panels.T, families, strict=True):
+            shown = [method for method, line in zip(methods, lines, strict=True) if line.family == family]
+            for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
+                draw(panel, shown, cost, methods)
+                panel.label_outer()
+            upper.set_title(words_above(family or "default", PAGE / len(families)))
+        drawn.suptitle(title, fontsize=7)
+        legend(drawn, [panel.plot([], [], **look)[0] for look in looks.values()], PAGE)
     return drawn

@@ -95,10 +95,11 @@ def _on_auto(run: Run) -> dict[str, Any]:
 def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
     """Return the seed and each configuration key that varies, with its value in each run, or None where it is missing.
 
-    A key varies if it differs among runs with the same components: "bits", for example, among runs of one method and compressor.
-    A step size that only one method has therefore does not vary. The keys of `SIZES` also vary if the compressor does.
+    A key of the graph, the data or the network varies if any two runs differ in it. Any other key varies if it differs
+    among runs that have it, or among runs with the same components. Outside [problem], these must be runs of one method:
+    a step size that only one method has does not vary. The keys of `SIZES` also vary if the compressor does.
     """
-    settings = [run.settings for run in runs]
+    settings = _with_sizes(runs)
     if not all(settings):  # a configuration cannot be read
         return {"seed": [None] * len(runs)}
     found = {"seed": [setting.get("seed") for setting in settings]}
@@ -108,10 +109,26 @@ def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
             continue
         among: dict[Any, set[str]] = {}
         for run, setting, value in zip(runs, settings, values, strict=True):
-            among.setdefault(_names(key, run, setting), set()).add(repr(value))
+            method, *components = _names(key, run, setting)
+            among.setdefault((method, *components), set()).add(repr(value))
+            if value is not None or key.startswith(("graph.", "data.", "network.")):
+                among.setdefault(method, set()).add(repr(value))
         if any(len(different) > 1 for different in among.values()) or key in SIZES and COMPRESSOR in found:
             found[key] = values
     return found
+
+
+def _with_sizes(runs: Sequence[Run]) -> list[dict[str, Any]]:
+    """Return the settings of the runs, with the number of agents also where a file or a name such as "torus:4x4" sets it."""
+    sizes = {}
+    for run in runs:
+        if not run.settings.get("graph.agents") and not run.fact("lost") and run.fact("graph", "agents"):
+            sizes[run.settings.get("graph.topology")] = run.fact("graph", "agents")
+    settings = [dict(run.settings) for run in runs]
+    for setting in settings:
+        if setting.get("graph.agents") == 0:
+            setting["graph.agents"] = sizes.get(setting.get("graph.topology"))
+    return settings
 
 
 def _names(key: str, run: Run, setting: Mapping[str, Any]) -> tuple[str, ...]:

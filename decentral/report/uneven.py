@@ -1,6 +1,7 @@
 """Find what makes a comparison uneven, such as different samples per round, or momentum in only some methods.
 
 Each method is judged by all of its runs on one graph and problem, so a grid that gives each method the same choices is even.
+The configurations decide, so a run counts even if it diverged, crashed or missed the target.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ APART = 0.1
 """Distance of the agents from x̄, as a share of ‖x̄‖, that is worth a note."""
 CONDITIONS = ("x0", "dtype", "time", "faults")
 """The keys and tables that affect the costs, although they belong neither to the method nor to the `SETTING`."""
+STEP = "algorithm.step_size"
 
 Methods = Mapping[str, Sequence[Run]]
 
@@ -32,13 +34,14 @@ def uneven(together: Sequence[Group], to: Mapping[str, float]) -> list[str]:
     """Return a note for each reason, such as "only LEAD used momentum". The list is empty for an even comparison."""
     places: dict[str, dict[str, list[Run]]] = {}
     for group in together:
-        begun = [run for run in group.runs if run.rows]
+        begun = [run for run in group.runs if not run.refused]
         if begun:
             places.setdefault(group.where, {}).setdefault(group.method, []).extend(begun)
+    used = {freedom for group in together for run in group.runs if not run.refused for freedom in run.freedoms or ()}
     notes: dict[str, str] = {}
     for methods in places.values():
-        found = [*_samples(methods), *_freedoms(methods), *_estimators(methods), *_conditions(methods)]
-        for reason, text in (*found, *_compression(methods, to)):
+        found = [*_samples(methods), *_freedoms(methods, used), *_estimators(methods), *_conditions(methods)]
+        for reason, text in (*found, *_compression(methods)):
             notes.setdefault(reason, text)
     return [*_settings(together), *notes.values(), *_coarse_records(together, to), *_disagreement(together, to)]
 
@@ -72,7 +75,7 @@ def _unrecorded_share(run: Run, to: Mapping[str, float]) -> float | None:
 
 
 def _samples(methods: Methods) -> Iterator[tuple[str, str]]:
-    every = [run for runs in methods.values() for run in runs]
+    every = [run for runs in methods.values() for run in runs if run.fact("cost")]
     # older releases recorded only the gradients, which include the snapshots of variance reduction
     key = "samples_per_round" if all(run.fact("cost", "samples_per_round") for run in every) else "gradients_per_round"
     drawn = {name: sorted({run.fact("cost", key) or 0.0 for run in runs} - {0.0}) for name, runs in methods.items()}
@@ -134,33 +137,48 @@ def _only(methods: Methods, has: Callable[[Run], bool]) -> list[str]:
     return names if len(names) < len(methods) else []
 
 
-def _freedoms(methods: Methods) -> Iterator[tuple[str, str]]:
-    """Yield a topic and a note for each advantage that only some methods had, such as momentum or tuning."""
+def _freedoms(methods: Methods, used: set[str]) -> Iterator[tuple[str, str]]:
+    """Yield a topic and a note for each advantage that only some methods had, such as momentum or tuning.
+
+    `used` has the freedoms that any run of the comparison took. A method whose search declined one counts as having it.
+    """
     if scheduled := _only(methods, lambda run: bool(run.schedule)):
         yield "schedule", f"only {listed(scheduled)} used a step-size schedule"
-    known = {name: runs for name, runs in methods.items() if all(run.freedoms is not None for run in runs)}
-    used: dict[tuple[str, ...], list[str]] = {}
-    for freedom in sorted({one for runs in known.values() for run in runs for one in run.freedoms or ()}):
-        names = [name for name, runs in known.items() if any(freedom in (run.freedoms or ()) for run in runs)]
-        declined = {
-            run.label for runs in known.values() for run in runs if freedom in run.fact("open_freedoms", default=())
-        }
-        if known.keys() - {*names, *declined}:  # a method whose search declined the option counts as having it
-            used.setdefault(tuple(names), []).append(freedom)
-    for who, what in used.items():
-        yield repr(what), f"only {listed(who)} used {listed(what)}"
+    known = {name: runs for name, runs in methods.items() if any(run.freedoms is not None for run in runs)}
+    advantages: dict[str, list[str]] = {}
+    for freedom in sorted(used):
+        searching = [name for name, runs in known.items() if _searched(runs, freedom)]
+        using = [name for name, runs in known.items() if any(freedom in (run.freedoms or ()) for run in runs)]
+        names = [name for name in known if name in (*searching, *using)]
+        if 0 < len(names) < len(known):
+            verb = "used or searched" if searching else "used"
+            advantages.setdefault(f"only {listed(names)} {verb}", []).append(freedom)
+    for who, what in advantages.items():
+        yield repr(what), f"{who} {listed(what)}"
+    stepping = {name: runs for name, runs in methods.items() if all(STEP in run.settings for run in runs)}
+    is_tuned = any(run.name.endswith(TUNED) for runs in methods.values() for run in runs)
+    if not is_tuned and (names := _only(stepping, lambda run: run.settings[STEP] == "auto")):
+        fixed = listed(name for name in stepping if name not in names)
+        yield "auto", f'the step size was "auto" only for {listed(names)}, and given for {fixed}'
     if names := _only(methods, lambda run: run.name.endswith(TUNED)):
         yield "tuned", f"only {listed(names)} {'were' if names[1:] else 'was'} tuned"
 
 
-def _compression(methods: Methods, to: Mapping[str, float]) -> Iterator[tuple[str, str]]:
-    """Yield a topic and a note if the runs that reached the target were compressed differently."""
-    arrived = {name: [run for run in runs if first_row(run, to) is not None] for name, runs in methods.items()}
-    arrived = {name: runs for name, runs in arrived.items() if runs and all(run.settings for run in runs)}
-    if names := _only(arrived, lambda run: bool(run.compressor)):
-        plain = listed(name for name in arrived if name not in names)
+def _searched(runs: Sequence[Run], freedom: str) -> bool:
+    """Whether a freedom was open to the search of one of a method's runs, or the runs try several of its own dual steps."""
+    if any(freedom in run.searched for run in runs):
+        return True
+    dual_steps = {run.settings.get("algorithm.dual_step") for run in runs} - {None}
+    return freedom == "a longer dual step" and len(dual_steps) > 1
+
+
+def _compression(methods: Methods) -> Iterator[tuple[str, str]]:
+    """Yield a topic and a note if the methods were compressed differently."""
+    known = {name: runs for name, runs in methods.items() if all(run.settings for run in runs)}
+    if names := _only(known, lambda run: bool(run.compressor)):
+        plain = listed(name for name in known if name not in names)
         yield "compression", f"the bytes of {plain} are uncompressed, and those of {listed(names)} compressed"
-    elif len(used_by := {name: sorted({run.compressor for run in runs}) for name, runs in arrived.items()}) > 1:
+    elif len(used_by := {name: sorted({run.compressor for run in runs}) for name, runs in known.items()}) > 1:
         first, *others = used_by.values()
         if any(own != first for own in others):
             yield "compression", "the methods used different compressors, which affects their bytes"

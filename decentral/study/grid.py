@@ -23,6 +23,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
+from dataclasses import field as dataclass_field
 from pathlib import Path
 from typing import Any
 
@@ -35,7 +36,7 @@ from decentral.autotune import step_sizes
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest
 from decentral.experiment import Experiment, parse, shell
 from decentral.experiment.graphs import topologies
-from decentral.experiment.parsing import SHORT, Override, override, read
+from decentral.experiment.parsing import SHORT, Override, as_plain_data, override, read
 from decentral.experiment.samples import with_samples
 from decentral.loop import rounds
 from decentral.neighborhood.ranks import Ranks
@@ -48,6 +49,7 @@ from decentral.report.tidy import tidy, to_csv
 from decentral.runner.relabel import relabel
 from decentral.storage.folder import write_text
 from decentral.storage.records import read_record
+from decentral.study.dropped import Dropped, dropped_keys, notes_on
 
 MOST_RUNS = 100_000
 
@@ -85,10 +87,12 @@ class Study:
     Attributes:
         folder: The folder that contains the run folders.
         runs: The runs. Those that share graph, data and problem are consecutive.
+        dropped: Notes on the keys that some runs do not get, each with the names of these runs' folders.
     """
 
     folder: Path
     runs: list[Planned]
+    dropped: dict[str, list[str]] = dataclass_field(default_factory=dict)
 
     @property
     def folders(self) -> list[Path]:
@@ -128,9 +132,11 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
     seeds = list(range(first.seed, first.seed + study.seeds)) if isinstance(study.seeds, int) else study.seeds
     runs: dict[str, Planned] = {}
     combinations = _combinations(study, first)
-    _check_samples(study.samples_per_round, combinations)
-    for seed, varied in itertools.product(seeds, combinations):
-        varied = {"seed": seed, **varied}
+    _check_samples(study.samples_per_round, [taken for _, taken in combinations])
+    shared = _shared_tables(base, [*file_overrides, *overrides])
+    dropped: dict[Dropped, list[str]] = {}
+    for seed, (written, taken) in itertools.product(seeds, combinations):
+        varied = {"seed": seed, **taken}
         experiment = parse(base, [*file_overrides, *overrides, *varied.items()], first.name)
         if study.samples_per_round:
             experiment = with_samples(experiment, study.samples_per_round, "study.samples_per_round")
@@ -138,13 +144,25 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
         experiment = replace(experiment, name=name, out=str(first.folder.parent / first.name))
         # an uncompressed method is the same for all bits
         runs.setdefault(experiment.digest, Planned(varied, experiment, len(runs)))
+        for key in dropped_keys(shared, written, taken, experiment):
+            dropped.setdefault(key, []).append(runs[experiment.digest].experiment.folder.name)
     for run in runs.values():  # report a misspelled name before any run starts
         topologies.refuse_unknown(run.experiment.graph.topology)
         if name := run.experiment.data.get("name"):
             data.refuse_unknown(name)
     _check_labels([run.experiment for run in runs.values()])
     ordered = sorted(runs.values(), key=lambda run: run.experiment.setting)
-    return Study(first.folder.parent / first.name, ordered)
+    return Study(first.folder.parent / first.name, ordered, notes_on(dropped))
+
+
+def _shared_tables(base: Mapping[str, Any], overrides: Sequence[Override]) -> dict[str, Any]:
+    """Return the tables that are meant for all runs, as they were written, without defaults."""
+    tables = as_plain_data(base)
+    for section, key in SHORT.items():
+        if isinstance(tables.get(section), str):
+            tables[section] = {key: tables[section]}
+    list(override(tables, overrides))
+    return tables
 
 
 def _check_size(study: StudyTable) -> None:
@@ -210,8 +228,8 @@ def _check_samples(samples: int, combinations: Sequence[Mapping[str, Any]]) -> N
             )
 
 
-def _combinations(study: StudyTable, base: Experiment) -> list[dict[str, Any]]:
-    """Return the varied keys and values of each run of one seed. A key applies only to methods and compressors that have it."""
+def _combinations(study: StudyTable, base: Experiment) -> list[tuple[dict[str, Any], dict[str, Any]]]:
+    """Return for each run of one seed its varied keys with their values, and those that its method and compressor have."""
     vary = dict(_leaves(study.vary))
     combinations = []
     used: set[str] = set()
@@ -226,7 +244,7 @@ def _combinations(study: StudyTable, base: Experiment) -> list[dict[str, Any]]:
             varied = case | values
             taken = {key: value for key, value in varied.items() if _applies(key, varied, base)}
             used |= taken.keys()
-            combinations.append(taken)
+            combinations.append((varied, taken))
     for key in set(vary).union(*cases) - used:
         known = {"name", "estimator", "label"} | {f.name for f in fields(algorithms.load(str(base.algorithm["name"])))}
         raise ConfigError(f"{key}: no method of this study has such a key{nearest(key.split('.')[1], known)}")
@@ -280,7 +298,7 @@ def begin(study: Study) -> int:
         read_record(run.experiment.folder)  # refuses a newer format before any worker meets it
         relabel(run.experiment)
     names = [folder.name for folder in study.folders]
-    write_text(study.folder / STUDY, json.dumps(formats.stamp("study")) + "\n")
+    write_text(study.folder / STUDY, json.dumps(formats.stamp("study") | {"dropped": study.dropped}) + "\n")
     write_text(study.folder / LISTED, "\n".join(names) + "\n")
     return sum(path.parent.name not in names for path in study.folder.glob("*/run.json"))
 

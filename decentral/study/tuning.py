@@ -231,6 +231,7 @@ def write_results(tunings: Sequence[Tuning], command: str) -> tuple[Path, Path]:
     suffix = "-".join([tunings[0].goal, *varied])
     file, name = folder / f"other-seeds-{suffix}.toml", f"{given.name}-tuned-{suffix}"
     study = {"name": name, "seeds": [given.seed + k for k in range(1, 6)], "cases": cases}
-    text = tomli_w.dumps(winners[0].table() | {"out": given.out, "study": study})
+    shared = {key: value for key, value in winners[0].table().items() if key != "algorithm"}  # each case has its own
+    text = tomli_w.dumps(shared | {"out": given.out, "study": study})
     write_text(file, f"{header}# the best trial of each method, on seeds that were not used for tuning\n\n{text}")
     return file, given.folder.parent / name

@@ -54,7 +54,15 @@ def test_every_table_has_the_mark_and_the_label_stays(runs):
     assert columns["method"] == [run.record["label"] for run in runs] == [title.split(" (")[0] for title in TITLES]
     assert columns["origin"] == ["paper", "paper", "reading", "reading", "paper", "paper", "ours"]
     assert columns["variant"][:3] == [None, "5 local steps", None]
-    labels = ["LEAD", "LEAD*", "LT-ADMM-CC† (form=A)", "LT-ADMM-CC*", "SA-PEF†", "FedComLoc", "Primal-dual‡"]
+    labels = [
+        "LEAD",
+        "LEAD*",
+        "LT-ADMM-CC† (form=A, relaxation=0.5)",
+        "LT-ADMM-CC*",
+        "SA-PEF†",
+        "FedComLoc",
+        "Primal-dual‡",
+    ]
     assert [look["label"] for look in looks_of(groups(runs)).values()] == labels
     assert footnotes(groups(runs)) == [
         "* Variant of the published method. LEAD: 5 local steps. LT-ADMM-CC: form E, relaxation 1.",

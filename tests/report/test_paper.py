@@ -111,7 +111,8 @@ def test_a_table_in_a_pipe_has_80_columns_and_whole_numbers(command, write_run, 
 
 def test_each_method_and_family_has_a_line_over_the_agents(sizes):
     panel = Figure().add_subplot()
-    assert draw("agents", sizes, panel) == []
+    (note,) = draw("agents", sizes, panel)
+    assert "give the same curve" in note  # made-up runs
     labels = [text.get_text() for text in panel.get_legend().get_texts()]
     assert labels == ["LEAD, ring", "DPDC, ring", "LEAD, star", "DPDC, star"]
     lines = [line for line in panel.lines if line.get_label() in labels]

@@ -305,7 +305,7 @@ def test_tuned_steps_are_compared_for_their_own_target_with_tuned_ones(study: li
     rows = table([*study, *tuned], own)
     assert summary(rows, own).count("(tuned)") >= 2
     for runs, said in ((tuned, True), (study, False)):  # no label says "tuned" in either
-        assert ("were tuned" in pictures(runs)[0].figure.legends[0].get_title().get_text()) == said
+        assert ("were tuned" in pictures(runs)[1].figure.legends[0].get_title().get_text()) == said
     assert summary(rows, {"gap": 1e-2}).startswith("Step sizes were tuned for gap ≤ 0.001, so this table does not rank")
 
 

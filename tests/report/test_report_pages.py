@@ -147,7 +147,7 @@ def test_diverged_empty_and_incomplete_runs_are_drawn(write_run, tmp_path, monke
     record |= {"graph": {"agents": 1, "edges": 0, "arcs": []}, "data": {"agents": [{"samples": 9}]}}
     drawn = plots.pictures(runs, {"grad_norm_sq": 1e-10})
     monkeypatch.setattr(plots, "pictures", lambda *how: drawn)
-    assert [picture.name for picture in drawn] == [*NAMES[:8], "graph", "graph-2", "split", "split-2"]
+    assert [picture.name for picture in drawn] == [*NAMES[:8], "graph", "graph-2", "split"]  # one bar shows nothing
     panel = plots.convergence(groups(runs), to={"grad_norm_sq": 1e-10}).axes[0]
     low, high = panel.get_ylim()
     assert low == plots.SMALLEST and 1 < high < 1e6

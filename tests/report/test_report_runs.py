@@ -170,9 +170,15 @@ def test_what_the_method_is_tells_namesakes_apart_before_how_long_it_ran(write_r
     folders = [write_run(tmp_path / name, "LEAD") for name in "ab"]
     text = (folders[1] / "config.toml").read_text().replace("rounds = 1500", "rounds = 60")
     (folders[1] / "config.toml").write_text(text.replace('"quantize"', '"qsgd"') + '[data]\nsplit = "iid"\n')
-    assert labels([Run.read(folder) for folder in folders]) == ["LEAD (quantize, bits=8)", "LEAD (qsgd, bits=8)"]
+    assert labels([Run.read(folder) for folder in folders]) == [
+        "LEAD (quantize, bits=8, rounds=1500)",
+        "LEAD (qsgd, bits=8, split=iid, rounds=60)",
+    ]
     (folders[1] / "config.toml").write_text(text + '[data]\nsplit = "iid"\n')
-    assert labels([Run.read(folder) for folder in folders]) == ["LEAD (split=default)", "LEAD (split=iid)"]
+    assert labels([Run.read(folder) for folder in folders]) == [
+        "LEAD (split=default, rounds=1500)",
+        "LEAD (split=iid, rounds=60)",
+    ]
 
 
 def test_facts_that_are_null_are_missing(write_run, tmp_path):

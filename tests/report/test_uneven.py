@@ -118,10 +118,31 @@ def test_tuned_against_untuned(ran):
     assert not said(ran("lead", config=tuned), ran("cedas", config=tuned), ran("cedas", step_size=0.2))
 
 
-def test_compressed_against_uncompressed_where_both_have_bytes(ran):
+def test_compressed_against_uncompressed_whatever_the_outcome(ran):
     runs = ran("lead", compressor="quantize"), ran("cedas")
     assert said(*runs) == ["the bytes of CEDAS are uncompressed, and those of LEAD compressed"]
-    assert not said(*runs, to={"grad_norm_sq_worst": 1e-30})
+    assert said(*runs, to={"grad_norm_sq_worst": 1e-30}) == said(*runs)
+
+
+def test_a_run_that_crashed_at_its_start_counts(ran):
+    lead, cedas = ran("lead", momentum=0.5), ran("cedas")
+    crash = {"status": "failed", "refused": False, "label": "LEAD", "algorithm": "lead"}
+    crashed = replace(lead, record=crash, trace={name: column[:0] for name, column in lead.trace.items()})
+    assert said(crashed, cedas) == ["only LEAD used momentum"]
+
+
+@pytest.mark.parametrize("searches", [[{}], [{"dual_step": 0.01}, {"dual_step": 0.02}]])
+def test_a_searched_dual_step_counts_even_if_the_search_failed(ran, searches):
+    runs = [ran("lt-admm-cc", local_steps=1, form="A", **keys) for keys in searches]
+    runs = [replace(run, record=run.record | {"open_freedoms": [], "search_failed": True}) for run in runs]
+    runs.append(ran("lead", dual_step=2.0))
+    assert not said(*runs)
+    assert said(*runs, ran("cedas")) == ["only LT-ADMM-CC and LEAD used or searched a longer dual step"]
+
+
+def test_a_step_size_that_only_some_searched(ran):
+    (note,) = said(ran("lead"), ran("cedas", step_size="auto"))
+    assert note == 'the step size was "auto" only for CEDAS, and given for LEAD'
 
 
 @pytest.mark.parametrize("recorded", ["grad_norm_sq_worst", "consensus"])
