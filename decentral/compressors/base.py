@@ -137,6 +137,10 @@ class Compressor(Protocol):
         """
         ...
 
+    def typical_omega(self, d: int) -> float | None:
+        """Return the relative variance on typical vectors of length d, from which "auto" starts. The default is `omega`."""
+        return self.omega(d)
+
     def delta(self, d: int) -> float | None:
         """Return the contraction constant δ of the compressor C, for which E‖C(v) − v‖² ≤ (1 − δ)‖v‖².
 

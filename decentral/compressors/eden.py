@@ -18,7 +18,9 @@ from decentral.random import Key
 from decentral.state import Array
 
 OMEGA = {1: 0.66, 2: 0.14, 3: 0.043, 4: 0.012}
-"""Measured bounds on the variance, by bits. Normal entries have 0.571, 0.133, 0.036 and 0.0096; sparse rows more."""
+"""Measured bounds on the variance, by bits. Sparse rows come near them."""
+TYPICAL_OMEGA = {1: 0.571, 2: 0.133, 3: 0.036, 4: 0.0096}
+"""The variance for normal entries, which is what the rotation makes of most rows."""
 EXTRA_BITS = 3
 """With these additional bits, `quantize` stays below OMEGA on the rows that are too short to rotate."""
 
@@ -110,6 +112,11 @@ class Eden(Compressor):
 
     def omega(self, d: int) -> float | None:
         return self._short.omega(d) if d < rotated.SHORTEST else OMEGA[self.bits]
+
+    def typical_omega(self, d: int) -> float | None:
+        if d < rotated.SHORTEST:
+            return self._short.typical_omega(d)
+        return TYPICAL_OMEGA[self.bits]
 
     def delta(self, d: int) -> float | None:
         return self._short.delta(d) if d < rotated.SHORTEST else 1 - OMEGA[self.bits]

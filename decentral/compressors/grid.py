@@ -64,6 +64,8 @@ from decentral.random import LANES, Key
 from decentral.state import Array
 
 DEFAULT_BLOCK = 512
+QUANTILES = 4096
+"""The most entries over which `Grid.typical_error` averages."""
 
 
 @dataclass(frozen=True)
@@ -96,6 +98,26 @@ class Grid:
         """The number of bytes per row."""
         tiles, rest = divmod(self.d, TILE)
         return 4 * self.scales + tiles * stream_bytes(TILE, self.width) + stream_bytes(rest, self.width)
+
+    @cached_property
+    def typical_error(self) -> float:
+        """E‖C(v) − v‖²/‖v‖² for entries from a Laplace distribution, to three digits.
+
+        Normal entries have about half of it with the inf-norm. The worst case may be 30 times as large.
+        """
+        n = min(self.d, self.block)
+        count = min(n, QUANTILES)
+        magnitudes = -np.log((np.arange(count) + 0.5) / count)
+        scale = math.log(2 * n)  # the largest of n quantiles
+        if self.two_norm:
+            scale = math.sqrt(n * np.mean(magnitudes**2))
+        spacing = 2 * scale / self.top
+        above_level = (magnitudes / spacing + self.top / 2) % 1
+        if self.dithered:
+            errors = above_level * (1 - above_level)
+        else:
+            errors = np.minimum(above_level, 1 - above_level) ** 2
+        return float(f"{spacing**2 * errors.mean() / np.mean(magnitudes**2):.3g}")
 
     def encode(self, v: Array, key: Key, minus: Array | None) -> Array:
         """Return the payload of the rows `v`, or of `v - minus`."""
@@ -195,6 +217,12 @@ class OnGrid(Compressor):
     def gain(self, d: int) -> float:
         """Return the factor by which decoded rows of d entries are multiplied."""
         return 1.0
+
+    def typical_omega(self, d: int) -> float | None:
+        bound = self.omega(d)
+        if bound is None:
+            return None
+        return min(bound, self.grid(d).typical_error)
 
     def encode(self, v: Array, key: Key) -> Array:
         return self.grid(v.shape[1]).encode(v, key, None)
