@@ -40,9 +40,18 @@ def effective_neighbors(weights: Any, decays: Sequence[float] = DECAYS) -> Float
     return 1 / (1 - gamma) / variance
 
 
+def _roots(weights: Any) -> Floats:
+    """Return the square roots r of the masses. The matrix r_i w_ij / r_j is symmetric, and has the eigenvalues of W."""
+    if weights.masses is None:
+        return np.ones(weights.graph.n_agents)
+    roots: Floats = np.sqrt(weights.masses)
+    return roots
+
+
 def _exact(weights: Any) -> tuple[Floats, Floats]:
     """Return the eigenvalues of W, each with the weight 1/N."""
-    values: Floats = np.linalg.eigvalsh(weights.dense()).astype(np.float64)
+    roots = _roots(weights)
+    values: Floats = np.linalg.eigvalsh(roots[:, None] * weights.dense() / roots).astype(np.float64)
     return values, np.full(len(values), 1 / len(values))
 
 
@@ -53,14 +62,16 @@ def _sampled(weights: Any) -> tuple[Floats, Floats]:
 
     graph = weights.graph
     n = graph.n_agents
-    W = csr_array((weights.weights, graph.head, graph.ptr), shape=(n, n)) + diags_array(weights.self_weights)
+    roots = _roots(weights)
+    symmetric = roots[graph.tail] * weights.weights / roots[graph.head]
+    W = csr_array((symmetric, graph.head, graph.ptr), shape=(n, n)) + diags_array(weights.self_weights)
     probes = max(1, round(ENTRIES / n))
     stream = np.random.RandomState(0)  # this legacy generator is the same in all versions of NumPy
     values: list[Floats] = [np.ones(1)]
     shares: list[Floats] = [np.full(1, 1 / n)]  # consensus, which is left out below
     for _ in range(probes):
         x = stream.choice((-1.0, 1.0), n)
-        x -= x.mean()
+        x -= roots * (roots * x).mean()
         length, before, beta = x @ x, np.zeros(n), 0.0
         x /= np.sqrt(length)
         alphas, betas = [], []
@@ -68,7 +79,7 @@ def _sampled(weights: Any) -> tuple[Floats, Floats]:
             y = W @ x - beta * before
             alphas.append(x @ y)
             y -= alphas[-1] * x
-            y -= y.mean()
+            y -= roots * (roots * y).mean()
             beta = float(np.linalg.norm(y))
             if beta < 1e-9:
                 break

@@ -34,11 +34,17 @@ def sums(graph: GraphArcs, arcs: Floats) -> Floats:
     return np.bincount(graph.tail, arcs, minlength=graph.n_agents).astype(np.float64)
 
 
-def extremes(graph: GraphArcs, weights: Floats) -> tuple[float, float]:
-    """Extreme eigenvalues, on vectors of zero mean, of the Laplacian with arc weights (M,)."""
+def extremes(graph: GraphArcs, weights: Floats, masses: Floats | None = None) -> tuple[float, float]:
+    """Extreme eigenvalues, other than the 0 of the constant vector, of the Laplacian L with symmetric arc weights (M,).
+
+    With `masses` m of mean 1, they are those of M⁻¹L, which is similar to the symmetric matrix M^(−1/2) L M^(−1/2).
+    """
     if graph.n_agents == 1:
         return 0.0, 0.0
-    low, high = (_dense if graph.n_agents <= DENSE else _sparse)(graph, weights)
+    roots = np.ones(graph.n_agents)  # the eigenvector of 0 of the symmetric matrix
+    if masses is not None:
+        roots = np.sqrt(masses)
+    low, high = (_dense if graph.n_agents <= DENSE else _sparse)(graph, weights, roots)
     return rounded(low), rounded(high)
 
 
@@ -47,18 +53,18 @@ def rounded(value: float) -> float:
     return float(f"{value:.12g}")
 
 
-def _dense(graph: GraphArcs, weights: Floats) -> tuple[float, float]:
+def _dense(graph: GraphArcs, weights: Floats, roots: Floats) -> tuple[float, float]:
     n = graph.n_agents
-    diagonal = sums(graph, weights)
+    diagonal = sums(graph, weights) / roots**2
     # Moves the eigenvalue 0 of the constant vector to the mean of the others, between their extremes.
-    matrix = np.full((n, n), diagonal.sum() / (n - 1) / n)
-    matrix[graph.tail, graph.head] -= weights
+    matrix = diagonal.sum() / (n - 1) / n * np.outer(roots, roots)
+    matrix[graph.tail, graph.head] -= weights / (roots[graph.tail] * roots[graph.head])
     matrix[np.diag_indices(n)] += diagonal
     values = np.linalg.eigvalsh(matrix)
     return float(values[0]), float(values[-1])
 
 
-def _sparse(graph: GraphArcs, weights: Floats) -> tuple[float, float]:
+def _sparse(graph: GraphArcs, weights: Floats, roots: Floats) -> tuple[float, float]:
     """Compute the extreme eigenvalues by the Lanczos method.
 
     It converges slowly on graphs that mix badly, such as rings. These have small sparse factors, so it is then applied to the inverse.
@@ -67,9 +73,10 @@ def _sparse(graph: GraphArcs, weights: Floats) -> tuple[float, float]:
     from scipy.sparse.linalg import ArpackNoConvergence, LinearOperator, eigsh, splu
 
     n = graph.n_agents
-    diagonal = sums(graph, weights)
+    diagonal = sums(graph, weights) / roots**2
     middle = diagonal.sum() / (n - 1)  # the mean of the other eigenvalues, as in _dense
-    laplacian = diags_array(diagonal) - csr_array((weights, graph.head, graph.ptr), shape=(n, n))
+    off_diagonal = weights / (roots[graph.tail] * roots[graph.head])
+    laplacian = diags_array(diagonal) - csr_array((off_diagonal, graph.head, graph.ptr), shape=(n, n))
     start = np.random.RandomState(0).uniform(-1, 1, n)  # this legacy generator is the same in all versions of NumPy
 
     def extreme(function: Callable[[Floats], Floats], tol: float = 1e-10, **options: Any) -> tuple[float, Floats]:
@@ -77,8 +84,12 @@ def _sparse(graph: GraphArcs, weights: Floats) -> tuple[float, float]:
         values, vectors = eigsh(operator, k=1, v0=start, tol=tol, **options)
         return float(values[0]), vectors[:, 0]
 
+    def in_consensus(x: Floats) -> Floats:
+        projection: Floats = roots * (roots * x).mean()
+        return projection
+
     def shifted(x: Floats) -> Floats:
-        return laplacian @ x + middle * x.mean()
+        return laplacian @ x + middle * in_consensus(x)
 
     def factor(matrix: Any) -> SuperLU:
         return splu(matrix.tocsc(), "MMD_AT_PLUS_A", diag_pivot_thresh=0.0, options={"SymmetricMode": True})
@@ -107,10 +118,11 @@ def _sparse(graph: GraphArcs, weights: Floats) -> tuple[float, float]:
 
         def pseudoinverse(x: Floats) -> Floats:
             y = np.zeros(n)
-            y[rest] = factors.solve((x - x.mean())[rest])
-            return y - y.mean()
+            y[rest] = factors.solve((x - in_consensus(x))[rest])
+            return y - in_consensus(y)
 
         _, x = extreme(pseudoinverse, which="LA")
         # The Rayleigh quotient as a sum of squares has full relative accuracy, however small it is.
-        low = float(weights @ (x[graph.tail] - x[graph.head]) ** 2 / 2 / (x @ x))
+        values = x / roots
+        low = float(weights @ (values[graph.tail] - values[graph.head]) ** 2 / 2 / (x @ x))
     return low, high

@@ -3,6 +3,7 @@
 Legend
     W is a mixing matrix: symmetric, rows summing to one, w_ij nonzero only on edges and on the diagonal.
     I − W is the Laplacian with the edge weights w_ij, so that one eigensolver serves both.
+    With masses m_i of mean 1, it is m_i w_ij that is symmetric. Then W keeps the mean of x that is weighted by m.
     l_l and l_u are the extreme eigenvalues of the graph Laplacian on vectors of zero mean.
 """
 
@@ -34,15 +35,16 @@ FASTEST = 100
 
 
 class MixingMatrix:
-    """A symmetric matrix W whose rows sum to one, stored as weights w_ij on the arcs of a graph.
+    """A matrix W whose rows sum to one, stored as weights w_ij on the arcs of a graph. It is symmetric unless it has masses.
 
     Args:
         graph: The communication graph.
         weights: The weight w_ij of each arc i→j, shape (M,), in the order of the graph's arcs.
         name: The name of the rule that produced the weights.
+        masses: A mass m_i for each agent, of mean 1, for which m_i w_ij = m_j w_ji. None stands for equal masses.
 
     Attributes:
-        weights: The weights as float64, shape (M,). They are bitwise equal on the two arcs of an edge.
+        weights: The weights as float64, shape (M,). Without masses, they are bitwise equal on the two arcs of an edge.
         self_weights: The diagonal w_ii as float64, shape (N,).
         sent: The average number of messages in a round.
         most: The largest number of messages that one agent sends in a round.
@@ -57,14 +59,18 @@ class MixingMatrix:
     period = 1
     exact: int | None = None
 
-    def __init__(self, graph: Graph, weights: ArrayLike, name: str = "given") -> None:
+    def __init__(self, graph: Graph, weights: ArrayLike, name: str = "given", masses: Floats | None = None) -> None:
         w = np.array(weights, np.float64)
         if w.shape != (graph.n_arcs,):
             raise GraphError(
                 f'mixing matrix "{name}" has weights of shape {w.shape}, but {graph.name} has {graph.n_arcs} arcs: '
                 "give one weight per arc"
             )
-        wrong = ~(np.abs(w - w[graph.reverse]) <= 1e-9)  # true for NaN too
+        self.masses = masses
+        flows = w
+        if masses is not None:
+            flows = masses[graph.tail] * w
+        wrong = ~(np.abs(flows - flows[graph.reverse]) <= 1e-9)  # true for NaN too
         if wrong.any():
             arc = int(np.flatnonzero(wrong)[0])
             i, j = graph.tail[arc], graph.head[arc]
@@ -72,8 +78,11 @@ class MixingMatrix:
                 f'mixing matrix "{name}" must be finite and symmetric; w[{i}, {j}] = {w[arc]:.9g}, '
                 f"w[{j}, {i}] = {w[graph.reverse[arc]]:.9g}"
             )
-        # Exactly equal on both arcs, so that what an edge adds at one end it takes away at the other.
-        self.weights: Floats = 0.5 * (w + w[graph.reverse])
+        if (
+            masses is None
+        ):  # Exactly equal on both arcs, so that what an edge adds at one end it takes away at the other.
+            w = 0.5 * (w + w[graph.reverse])
+        self.weights: Floats = w
         self.self_weights: Floats = 1.0 - sums(graph, self.weights)
         self.graph, self.name = graph, name
         self.sent, self.most = float(graph.n_arcs), int(graph.degree.max())
@@ -86,7 +95,7 @@ class MixingMatrix:
         """Return the matrix that keeps only the edges between the agents in the boolean mask `who`, shape (N,)."""
         graph, both = self.graph, who[self.graph.tail] & who[self.graph.head]
         part = type(graph)(graph.n_agents, graph.tail[both], graph.head[both], graph.name, connected=False)
-        return MixingMatrix(part, self.weights[both], self.name)
+        return MixingMatrix(part, self.weights[both], self.name, self.masses)
 
     def apply(self, x: NDArray[Any]) -> NDArray[Any]:
         """Return W x for x of shape (N, d), computed as x_i + Σ_j w_ij (x_j − x_i) and summed in arc order.
@@ -114,10 +123,19 @@ class MixingMatrix:
         """(1 − λ₂, 1 − λ_min): the extreme eigenvalues of I − W on vectors of zero mean."""
         if not self.graph.n_arcs:
             return 1.0, 1.0
+        if self.masses is not None:
+            return extremes(self.graph, self.masses[self.graph.tail] * self.weights, self.masses)
         if (self.weights == self.weights[0]).all():
             l_l, l_u = self.graph.laplacian_extremes
             return rounded(self.weights[0] * l_l), rounded(self.weights[0] * l_u)
         return extremes(self.graph, self.weights)
+
+    @cached_property
+    def laplacian_extremes(self) -> tuple[float, float]:
+        """`Graph.laplacian_extremes`, after each agent's row of the Laplacian is divided by its mass."""
+        if self.masses is None:
+            return self.graph.laplacian_extremes
+        return extremes(self.graph, np.ones(self.graph.n_arcs), self.masses)
 
     @property
     def lambda_2(self) -> float:
@@ -162,14 +180,20 @@ def mixing(graph: Graph, name: str = "metropolis", /, **params: Any) -> MixingMa
 
     Args:
         graph: The communication graph.
-        name: The rule: "metropolis", "max-degree", "lazy", "best-constant", "fastest" or "given".
+        name: The rule: "metropolis", "uniform", "max-degree", "lazy", "best-constant", "fastest" or "given".
         **params: Parameters of the rule, such as ``matrix`` for "given".
 
     Raises:
         GraphError: If the rule or a parameter is unknown, or the result is not a valid mixing matrix.
     """
     matrix = _apply_rule(graph, name, params)
-    return matrix if graph.changes is None else graph.changes(matrix)
+    if graph.changes is None:
+        return matrix
+    if matrix.masses is not None:
+        raise GraphError(
+            f'graph.weights = "{matrix.name}" needs a static graph, and {graph.name} changes: leave it out'
+        )
+    return graph.changes(matrix)
 
 
 def _apply_rule(graph: Graph, name: str, params: dict[str, Any]) -> MixingMatrix:
@@ -192,6 +216,12 @@ def metropolis(graph: Graph) -> MixingMatrix:
     return MixingMatrix(graph, 1.0 / (1.0 + np.maximum(d[graph.tail], d[graph.head])), "metropolis")
 
 
+def uniform(graph: Graph) -> MixingMatrix:
+    """For hubs: w_ij = 1 / (1 + d_i). Methods stay exact by dividing agent i's steps by its mass, which is proportional to 1 + d_i."""
+    sizes = 1.0 + graph.degree
+    return MixingMatrix(graph, 1.0 / sizes[graph.tail], "uniform", sizes / sizes.mean())
+
+
 def max_degree(graph: Graph) -> MixingMatrix:
     """The same weight on every edge: w_ij = 1 / (1 + the largest degree)."""
     return MixingMatrix(graph, np.full(graph.n_arcs, 1.0 / (1.0 + graph.degree.max())), "max-degree")
@@ -200,7 +230,8 @@ def max_degree(graph: Graph) -> MixingMatrix:
 def lazy(graph: Graph, base: str = "metropolis") -> MixingMatrix:
     """(I + W) / 2 for another rule W: positive semidefinite, as several algorithms require."""
     name = "lazy" if base == "metropolis" else f"lazy {base}"
-    return MixingMatrix(graph, _apply_rule(graph, base, {}).weights / 2, name)
+    other = _apply_rule(graph, base, {})
+    return MixingMatrix(graph, other.weights / 2, name, other.masses)
 
 
 def best_constant(graph: Graph) -> MixingMatrix:
@@ -321,6 +352,7 @@ def _rounding_errors(dense: Floats) -> Floats:
 
 RULES: dict[str, Callable[..., MixingMatrix]] = {
     "metropolis": metropolis,
+    "uniform": uniform,
     "max-degree": max_degree,
     "lazy": lazy,
     "best-constant": best_constant,

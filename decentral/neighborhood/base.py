@@ -129,6 +129,7 @@ class Layout:
         ptr: Offsets such that the arcs of local row r are `ptr[r] : ptr[r + 1]`, shape (n + 1,).
         degree: The number of neighbors of each local agent, shape (n, 1).
         weights: The mixing weight w_ij of each arc, shape (m,).
+        masses: The mass of each local agent, shape (n, 1), or None if the mixing matrix is symmetric.
         now: The mixing matrix of the round.
         peers: The other ranks that own neighbors.
         sending: The number of messages that the local agents send in an exchange, including lost ones.
@@ -155,6 +156,9 @@ class Layout:
         self.failed: tuple[Array, Array] | None = None
         self.ptr, self.tail, self.head, self.reverse = give(ptr), give(tail), give(head), give(reverse)
         self.degree, self.weights = give(counts.astype(dtype)[:, None]), give(now.weights[self.arcs].astype(dtype))
+        self.masses: Array | None = None
+        if now.masses is not None:
+            self.masses = give(now.masses[self.agents, None].astype(dtype))
         self.peers, to = [], placement[graph.head[self.arcs]]  # `to` is each neighbor's rank.
         for other in np.flatnonzero(np.bincount(to)).tolist():
             if other != rank:
@@ -317,6 +321,7 @@ class Neighborhood(Layout):
         self.reverse = layout.reverse
         self.degree = layout.degree
         self.weights = layout.weights
+        self.masses = layout.masses
         self.peers = layout.peers
         self.sending = layout.sending
         self.sending_arcs = layout.sending_arcs
@@ -440,6 +445,12 @@ class Neighborhood(Layout):
     def heads(self, x: Known) -> Arcs:
         """Return x_j for each local arc i→j, shape (m, d)."""
         return np.take(x, self.head, axis=0)
+
+    def per_mass(self, x: Agents) -> Agents:
+        """Divide each row of x by its agent's mass in place, and return x. Without `masses`, x stays as it is."""
+        if self.masses is not None:
+            x /= self.masses
+        return x
 
     def total(self, z: Arcs) -> Agents:
         """Return Σ_j z_ij for each local agent i, shape (n, d). The order of summation does not depend on the ranks."""
