@@ -20,6 +20,7 @@ from decentral.metrics.names import METRICS, OF_MEAN, TOLD, WORST
 from decentral.metrics.running_statistics import RunningStatistics
 from decentral.problems.base import Problem
 from decentral.problems.kind import Evaluator
+from decentral.problems.pooled import objective
 from decentral.state import Agents, Array, aligned_empty
 from decentral.storage.records import Row, reached
 
@@ -128,6 +129,7 @@ class Metrics:
         self._required: Collection[str] = METRICS
         if kind.has_own_test_metrics:
             self._required = ("consensus",)
+        self._losses = objective(problem)
         self.mean: Array | None = None
         self.statistics = RunningStatistics(problem, hood)
         self.beyond: Array = np.zeros(0)
@@ -261,7 +263,7 @@ class Metrics:
 
     def training_loss(self, model: Array) -> float:
         """Return the mean of the agents' losses at a model (1, d + s) that all ranks have. COLLECTIVE."""
-        return float(self.hood.sum(self.problem.loss_sums(model))[0]) / self.hood.graph.n_agents
+        return float(self.hood.sum(self._losses.loss_sums(model))[0]) / self.hood.graph.n_agents
 
     def _mean(self, x: Array) -> Array:
         """Return the mean models (K, d + s) of the snapshots (K, n, d), with their s running statistics. COLLECTIVE.
@@ -287,11 +289,11 @@ class Metrics:
         if "grad_norm_sq" in self.names:
             columns["loss"], columns["grad_norm_sq"] = self._at(mean)
         elif "loss" in self.names or "gap" in self.names:
-            own["loss"] = self.problem.loss_sums(mean) + self.hood.n * self._nonsmooth(parameters)
+            own["loss"] = self._losses.loss_sums(mean) + self.hood.n * self._nonsmooth(parameters)
         if "consensus" in self.names:
             own["consensus"] = np.array(list(map(_squared_distances, x, parameters)))
         if "error_rate" in self.names:
-            own["error_rate"] = self.problem.error_rate(mean)
+            own["error_rate"] = self._losses.error_rate(mean)
         if own:
             totals = self.hood.sum(np.array(list(own.values()), np.float64))
             columns |= zip(own, totals / self.hood.graph.n_agents, strict=True)
@@ -392,7 +394,7 @@ class Metrics:
     def _at(self, points: Array) -> Array:
         """(2, K): the objective and its squared gradient norm at points (K, d) that all ranks share. COLLECTIVE."""
         agents = self.hood.graph.n_agents
-        losses, gradients = self.problem.evaluate(points)
+        losses, gradients = self._losses.evaluate(points)
         if self.problem.d <= COLUMNS or self._term is not None:
             total = self.hood.sum(np.column_stack((losses, gradients))) / agents
             return np.array(self._objective(points[:, : self.problem.d], total[:, 0], total[:, 1:]))

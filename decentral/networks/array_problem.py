@@ -230,6 +230,15 @@ class TorchModule(Network):
         subset._wrap_data()
         return subset
 
+    def merged(self) -> list[TorchModule]:
+        whole = copy(self)
+        whole.n = 1
+        whole.sizes = self.sizes.sum(keepdims=True)
+        whole.ptr = self.ptr[[0, -1]]
+        whole._groups = list(whole._equal_sizes())
+        whole._wrap_data()
+        return [whole]
+
     def array_of(self, t: Tensor) -> Array:
         """Return a NumPy or CuPy array that shares the memory of a tensor on the problem's device."""
         if self.device is None:

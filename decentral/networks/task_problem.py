@@ -144,6 +144,9 @@ class TaskProblem(Network):
         subset._select([self.shares[i] for i in np.flatnonzero(who)])
         return subset
 
+    def merged(self) -> list[TaskProblem]:
+        return [self.some(np.arange(self.n) == i) for i in range(self.n)]
+
     def to_device(self, device: Device) -> TaskProblem:
         """Return a copy for rows on a GPU. Both share the module, which moves there, so metrics use the GPU too."""
         moved = copy(self)

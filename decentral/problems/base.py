@@ -104,6 +104,8 @@ class Problem(Protocol):
     """Inputs (M, ...) and class labels (M, ...) of the samples that all agents share, or None."""
     nonsmooth_term: Nonsmooth | None = None
     """What the keys `l1`, `box` and `prox` add to F. The methods of this class leave it out."""
+    mean_size: float | None = None
+    """If F weights the agents by their samples, the mean of `sizes` on all ranks. Only `pooled.objective` applies it."""
 
     @classmethod
     def build(cls, own: OwnData, table: Any) -> Any:
@@ -137,6 +139,10 @@ class Problem(Protocol):
         selected = np.repeat(who, self.sizes)
         samples = {name: getattr(self, name)[selected] for name in ("X", "y") if hasattr(self, name)}
         return dataclasses.replace(self, ptr=np.append(0, np.cumsum(self.sizes[who])), **samples)  # type: ignore[type-var]
+
+    def merged(self) -> list[Any]:
+        """Return problems of one agent each that together have all local samples. They should not copy the samples."""
+        return [dataclasses.replace(self, ptr=self.ptr[[0, -1]])]  # type: ignore[type-var]
 
     _counts: Array | None = None
     empty: Callable[..., Array] = staticmethod(np.empty)

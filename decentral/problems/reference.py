@@ -15,6 +15,7 @@ from decentral import logs
 from decentral.errors import ProblemError
 from decentral.problems.base import Problem
 from decentral.problems.nonsmooth import Nonsmooth
+from decentral.problems.pooled import objective
 from decentral.state import Array
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ def optimum(
         start: The starting point, shape (d,). Defaults to zero.
     """
     agents = float(hood.graph.n_agents)
+    problem = objective(problem)
 
     def value(x: Array) -> tuple[float, Array]:
         loss, slope = problem.evaluate(x[None])
@@ -118,7 +120,7 @@ def is_unique(problem: Problem, hood: Neighborhood, x: Array, mu: float, L: floa
     free = np.ones(problem.d, bool)
     if term := problem.nonsmooth_term:
         free = ~np.isin(x, term.box + ([0.0] if term.l1 else []))
-    hessian = hood.sum(problem.hessian(x)) / hood.graph.n_agents
+    hessian = hood.sum(objective(problem).hessian(x)) / hood.graph.n_agents
     return bool((np.linalg.eigvalsh(hessian[np.ix_(free, free)]) > flat).all())
 
 
