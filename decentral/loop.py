@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.algorithms.abilities import check_proximal, check_schedule, follow_step, nonsmooth_of
+from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule, follow_step, nonsmooth_of
 from decentral.algorithms.base import compressor_of, open_choices, with_defaults
 from decentral.algorithms.checks import is_asynchronous
 from decentral.errors import ConfigError
 from decentral.estimators.oracle import adapt
+from decentral.estimators.scaled import for_method
 from decentral.neighborhood import Neighborhood
 from decentral.problems.network import Network
 from decentral.state import Agents, Array, aligned_copy, rows, rows_of
@@ -134,6 +135,7 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
             'compressor "auto" is measured by decentral.setup(experiment): set it in the experiment, or name a compressor'
         )
     check_proximal(method, nonsmooth_of(oracle))
+    check_masses(method, hood.mixing)
     if setup.schedule is not None:
         check_schedule(method)
         method = _scheduled(setup.method, setup.schedule, setup.first)
@@ -145,7 +147,8 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
     hood.count_from()
     oracle.evaluations[...] = 0
     adapt(oracle, method)
-    state, k = method.init(hood.give(aligned_copy(setup.start)), hood, oracle), setup.first
+    gradients = for_method(oracle, method, hood)
+    state, k = method.init(hood.give(aligned_copy(setup.start)), hood, gradients), setup.first
     if checkpoint is not None:
         begun = 0 if checkpoint.arrays else oracle.evaluations
         _restore(state, checkpoint, hood)
@@ -162,7 +165,7 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
                 follow_step(method, state, ratio, hood)
         if hood.turn(k):
             undo = None if hood.asleep is None else _undo_for_sleepers(state, hood.asleep, hood, oracle)
-            state = method.round(state, k - setup.first, hood, oracle)
+            state = method.round(state, k - setup.first, hood, gradients)
             if undo is not None:
                 undo(state)
         k += 1

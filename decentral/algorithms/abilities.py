@@ -6,6 +6,7 @@ from typing import Any
 
 from decentral import algorithms
 from decentral.errors import ConfigError
+from decentral.graph.weights import MixingMatrix
 from decentral.neighborhood import Neighborhood
 from decentral.problems.nonsmooth import Nonsmooth
 from decentral.state import Agents
@@ -79,6 +80,16 @@ def check_proximal(method: Any, term: Nonsmooth | None) -> None:
     labels = {name: declared(algorithms.load(name), "proximal") for name in algorithms.NAMES}
     able = ", ".join(f'"{name}" ({label})' for name, label in labels.items() if label)
     raise ConfigError(f"{term} needs proximal steps, which {method.label} does not make. Use one of {able}")
+
+
+def check_masses(method: Any, weights: MixingMatrix) -> None:
+    """Raise ConfigError if the mixing matrix has masses, with which the method is not known to be exact."""
+    if weights.masses is None or declared(method, "takes_masses") is True:
+        return
+    able = ", ".join(f'"{name}"' for name in algorithms.NAMES if declared(algorithms.load(name), "takes_masses"))
+    raise ConfigError(
+        f'{method.label} does not support graph.weights = "{weights.name}": leave it out, or use one of {able}'
+    )
 
 
 def proximal_step(oracle: Any, x: Agents, step: float) -> None:

@@ -55,6 +55,7 @@ class AllReduce(OwnOptimizer):
     common: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("adamw",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    adamw_keeps_weights: ClassVar[bool] = True  # The gradients are averaged before Adam's division.
 
     def check(self, facts: Facts) -> list[str]:
         return super().check(facts) + warn_unbiased(self, facts.d)

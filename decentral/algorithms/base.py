@@ -107,6 +107,8 @@ class Algorithm(Protocol):
     """
     proximal: ClassVar[str] = ""
     """The method's display name on a nonsmooth problem, if `round` calls ``abilities.proximal_step``. "" refuses one."""
+    takes_masses: ClassVar[bool] = False
+    """Whether `round` stays exact with ``graph.weights = "uniform"``, where the oracle divides by `Neighborhood.masses`."""
 
     def tuned(self, facts: Facts) -> Algorithm:
         """Choose a value for each hyperparameter that is "auto". The step-size search starts from these values.

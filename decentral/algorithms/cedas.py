@@ -31,21 +31,10 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import (
-    AUTO,
-    LOCAL_STEPS,
-    MOMENTA,
-    PLAIN,
-    Algorithm,
-    Codec,
-    Count,
-    Number,
-    auto,
-    departures,
-)
+from decentral.algorithms.base import AUTO, LOCAL_STEPS, MOMENTA, PLAIN, Algorithm, Codec, Count, Number, departures
 from decentral.algorithms.checks import check_decay, check_local_steps, check_momentum, check_positive, warn_unbiased
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lead import largest_mixing_step
+from decentral.algorithms.lead import formulas
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Known, aligned_copy
@@ -81,6 +70,7 @@ class CEDAS(Algorithm):
     cite: ClassVar[tuple[str, ...]] = ("cedas",)
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS, "momentum": MOMENTA}
     step_units: ClassVar[tuple[str, ...] | None] = ("dual",)
+    takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step", "reference_step", "dual_step")
@@ -97,14 +87,7 @@ class CEDAS(Algorithm):
         return MomentumState if self.momentum else State
 
     def tuned(self, facts: Facts) -> CEDAS:
-        omega, kappa = self.compressor.omega(facts.d) or 0.0, auto(self.dual_step, 1.0)
-        return replace(
-            self,
-            step_size=auto(self.step_size, (1 - self.momentum) * facts.local_step(self.local_steps)),
-            mixing_step=auto(self.mixing_step, largest_mixing_step(omega, facts, kappa)),
-            reference_step=auto(self.reference_step, min(0.5, 1 / (1 + omega))),
-            dual_step=kappa,
-        )
+        return replace(self, **formulas(self, facts))
 
     def check(self, facts: Facts) -> list[str]:
         return warn_unbiased(self, facts.d)

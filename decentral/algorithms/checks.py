@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from decentral.algorithms.stability import typical_variance
 from decentral.errors import ConfigError
 
 
@@ -110,6 +111,8 @@ def warn_contractive(method: Any, d: int) -> list[str]:
     if not c.relative:
         return warn_absolute(method)
     omega, delta = c.omega(d), c.delta(d)
+    if omega is not None:
+        omega = typical_variance(c, d)
     if delta is None and (omega is None or omega >= 1):
         reason = "no contraction constant" if omega is None else f"a relative variance of omega = {omega:.3g} >= 1"
         return [

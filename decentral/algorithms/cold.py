@@ -32,7 +32,8 @@ import numpy as np
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, contraction, departures, scale_at
 from decentral.algorithms.checks import check_positive, check_scale, warn_contractive, warn_relative
 from decentral.algorithms.facts import Facts
-from decentral.compressors import Absolute
+from decentral.algorithms.stability import largest_mixing, typical_variance
+from decentral.compressors import Absolute, Quantize
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Known
@@ -56,6 +57,7 @@ class COLD(Algorithm):
     origin: ClassVar[str] = "reading"
     cite: ClassVar[tuple[str, ...]] = ("cold",)
     step_units: ClassVar[tuple[str, ...] | None] = ("dual",)
+    takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
@@ -65,9 +67,22 @@ class COLD(Algorithm):
         return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> COLD:
-        delta = contraction(self.compressor, facts.d)
-        mixing = min(1.0, 1.8 / facts.beta_w) * (1.0 if delta > 0.9 else delta**2)
+        mixing = self._mixing_step(facts)
         return replace(self, step_size=auto(self.step_size, facts.step), mixing_step=auto(self.mixing_step, mixing))
+
+    def _mixing_step(self, facts: Facts) -> float:
+        """Return the default of γ: from `stability` if the error of the compressor acts like noise, or else from its δ."""
+        compressor = self.compressor
+        omega = typical_variance(compressor, facts.d)
+        if isinstance(compressor, Quantize) and compressor.grid(facts.d).typical_error < 0.1:  # with any rounding
+            omega = compressor.grid(facts.d).typical_error
+        if 0 < omega < 1:
+            return min(1.0, largest_mixing(omega, 1.0, 1.0, 0.0, 1.8) / facts.beta_w)
+        uncompressed = min(1.0, 1.8 / facts.beta_w)
+        delta = contraction(compressor, facts.d)
+        if delta > 0.9:
+            return uncompressed
+        return uncompressed * delta**2
 
     def check(self, facts: Facts) -> list[str]:
         return warn_contractive(self, facts.d)

@@ -54,6 +54,7 @@ class EXTRA(Algorithm):
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("extra",)
     step_units: ClassVar[tuple[str, ...] | None] = ("p",)
+    takes_masses: ClassVar[bool] = True
     proximal: ClassVar[str] = "PG-EXTRA"
 
     def __post_init__(self) -> None:

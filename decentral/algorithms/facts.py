@@ -29,6 +29,8 @@ class Facts:
         batch: The batch size of the estimator, or 1 if it has none.
         published: Whether the configuration has ``published = true``. "auto" then chooses no value that would
             over-relax a method that comes from a paper.
+        degree_per_mass: With masses, the largest degree divided by its agent's mass. `l_l`, `l_u` and the constants of
+            the losses are then divided by the masses too.
     """
 
     L: float
@@ -46,6 +48,7 @@ class Facts:
     estimator: str = "full"
     batch: int = 1
     published: bool = False
+    degree_per_mass: float | None = None
 
     def with_smoothness(self, L: float) -> Facts:
         """Return the facts with which the formulas take steps of about 1/L on a loss of unknown curvature.

@@ -6,6 +6,7 @@
 Symbols    x (n, d) common model, the same row for all agents;  y (n, d) local models
 Parameters local_steps ≥ 1: τ.  step_size > 0: η.  penalty ≥ 0: μ, 0 in FedAvg.  clients: the agents per round.
            weights: w_i = 1 ("equal"), as in the F of all other methods, or the samples of the agent ("samples").
+           data.weighting = "samples" implies the latter, and leaves the gradients as they are.
            compressor: C.  sends "change": C(y_i − x) in place of C(y_i), and x moves by the mean.
            cohort_rounds ≥ 1: the same clients take part in this many consecutive rounds, which a hub can average (see `cohorts`).
 Per round  τ gradients, one vector to the mean and one back.
@@ -31,6 +32,7 @@ from decentral.algorithms.cohorts import check_cohort_rounds
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
+from decentral.problems.pooled import weights_of
 from decentral.random import some_of
 from decentral.state import Agents
 
@@ -61,6 +63,7 @@ class FedAvg(Algorithm):
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("fedavg",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    averages_by_samples: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_local_steps(self)
@@ -92,7 +95,9 @@ class FedAvg(Algorithm):
             if self.penalty:
                 g += self.penalty * (y - x)
             y -= self.step_size * g  # (1)
-        w = oracle.problem.counts(y)[rows] if self.weights == "samples" else None
+        w = None
+        if self.weights == "samples" or weights_of(oracle.problem) is not None:
+            w = oracle.problem.counts(y)[rows]
         if self.sends == "model":
             s.x[...] = hood.mean(hood.to_neighbors(self.compressor, y, k), weights=w)  # (2)
         else:

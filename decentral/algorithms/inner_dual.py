@@ -49,6 +49,8 @@ class InnerDual(Algorithm):
     dual_step: float = 0.5
     delay: bool = False
     floor: ClassVar[str | None] = ADAMW_FLOOR
+    divides_steps: ClassVar[bool] = True  # Adam would cancel a factor on the gradient.
+    adamw_keeps_weights: ClassVar[bool] = True  # The dual variable enters before Adam's division.
     usual_step: ClassVar[float] = 0.001
     step_units: ClassVar[tuple[str, ...] | None] = ()
 
@@ -77,7 +79,7 @@ class InnerDual(Algorithm):
                 segments = segments_of(oracle.problem, s.x, self)
             if self.delay and k and not t:
                 self._pull(s, k - 1, hood)
-            self._step(s, g, eta, k * K + t + 1, hood.graph.n_agents, segments)
+            self._step(s, g, eta, k * K + t + 1, hood.graph.n_agents, _per_mass(segments, hood))
             del g  # It would otherwise stay in memory beside the next gradient.
         P = self._divisors(s, (k + 1) * K)
         if any(segment.lr_scale != 1 for segment in segments):  # T in the dual gain P/T is that of each group.
@@ -157,6 +159,18 @@ def _part(array: Agents | None, segment: Segment) -> Agents | None:
     if array is None:
         return None
     return array[segment.place]
+
+
+def _per_mass(segments: list[Segment], hood: Neighborhood) -> list[Segment]:
+    """Return the segments, with each agent's step size divided by its mass."""
+    if hood.mixing.masses is None:
+        return segments
+    masses = hood.mixing.masses[hood.agents].tolist()
+    divided = []
+    for segment in segments:
+        for row in range(hood.n)[segment.rows]:
+            divided.append(segment._replace(rows=slice(row, row + 1), lr_scale=segment.lr_scale / masses[row]))
+    return divided
 
 
 def _largest_scales(segments: list[Segment], P: Agents) -> Array:

@@ -55,6 +55,7 @@ from decentral.algorithms.base import (
 )
 from decentral.algorithms.checks import check_local_steps, check_momentum, check_positive, warn_unbiased
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.stability import largest_mixing, typical_variance
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Known, aligned_copy, blend
@@ -73,14 +74,35 @@ class MomentumState(State):
     v: Agents
 
 
-def largest_mixing_step(omega: float, facts: Facts, kappa: float = 1.0) -> float:
-    """min(1, 0.9 · 2/((3ω + 1) λ_max(I − W))): the first of LEAD's two bounds on γ.
+def largest_mixing_step(
+    omega: float, facts: Facts, kappa: float = 1.0, reference_step: float | None = None, momentum: float = 0.0
+) -> float:
+    """Return the default of γ, for a compressor with the relative variance ω.
 
-    With a dual step κ > 1, also below the stability limit on a flat loss, 8/((2 + κ) λ_max(I − W)).
+    Without compression, γ λ_max(I − W) is 0.9 of the paper's bound 2, and below the stability limit 8/(2 + κ) of a dual step κ.
+    Compression lowers it as `stability` describes. With κ ≤ 1, γ is at most 1.
     """
+    if reference_step is None:
+        reference_step = min(0.5, 1 / (1 + omega))
+    uncompressed = min(1.8, 0.95 * 8 / (2 + kappa))
+    mixing_step = largest_mixing(omega, reference_step, kappa, momentum, uncompressed) / facts.beta_w
     if kappa > 1:
-        return min(1.8, 0.95 * 8 / (2 + kappa)) / ((3 * omega + 1) * facts.beta_w)
-    return min(1.0, 1.8 / ((3 * omega + 1) * facts.beta_w))
+        return mixing_step
+    return min(1.0, mixing_step)
+
+
+def formulas(method: Any, facts: Facts) -> dict[str, Any]:
+    """Return the step sizes of LEAD or CEDAS, with defaults in place of "auto"."""
+    omega = typical_variance(method.compressor, facts.d)
+    kappa = auto(method.dual_step, 1.0)
+    reference_step = auto(method.reference_step, min(0.5, 1 / (1 + omega)))
+    mixing_step = largest_mixing_step(omega, facts, kappa, reference_step, method.momentum)
+    return {
+        "step_size": auto(method.step_size, (1 - method.momentum) * facts.local_step(method.local_steps)),
+        "mixing_step": auto(method.mixing_step, mixing_step),
+        "reference_step": reference_step,
+        "dual_step": kappa,
+    }
 
 
 @dataclass(frozen=True)
@@ -100,6 +122,7 @@ class LEAD(Algorithm):
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS, "momentum": MOMENTA}
     step_units: ClassVar[tuple[str, ...] | None] = ()
     proximal: ClassVar[str] = "Prox-LEAD"
+    takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step", "reference_step", "dual_step")
@@ -115,20 +138,14 @@ class LEAD(Algorithm):
         return MomentumState if self.momentum else State
 
     def tuned(self, facts: Facts) -> LEAD:
-        omega, kappa = self.compressor.omega(facts.d) or 0.0, auto(self.dual_step, 1.0)
-        return replace(
-            self,
-            step_size=auto(self.step_size, (1 - self.momentum) * facts.local_step(self.local_steps)),
-            mixing_step=auto(self.mixing_step, largest_mixing_step(omega, facts, kappa)),
-            reference_step=auto(self.reference_step, min(0.5, 1 / (1 + omega))),
-            dual_step=kappa,
-        )
+        return replace(self, **formulas(self, facts))
 
     def check(self, facts: Facts) -> list[str]:
         warnings = warn_unbiased(self, facts.d)
-        omega = self.compressor.omega(facts.d) or 0.0
+        omega = typical_variance(self.compressor, facts.d)
         limit = 2 / ((3 * omega + 1) * facts.beta_w)
-        if self.mixing_step >= limit:
+        stable = largest_mixing_step(omega, facts, self.dual_step, self.reference_step, self.momentum)
+        if self.mixing_step >= limit and self.mixing_step > stable:
             warnings.append(
                 f"{self.label}: mixing_step {self.mixing_step:.3g} is not below {limit:.3g}, the paper's limit for this mixing "
                 f"matrix and a compressor with relative variance ω = {omega:.3g}, so the run may diverge: reduce mixing_step"

@@ -16,7 +16,7 @@ Per round  τ gradients, one exchange of d numbers on each arc.
 Converges  linearly to the optimum for strongly convex f_i with full or variance-reduced gradients, no client drift for any τ.
            On an unreliable network or a time-varying graph, (5) is made only where m_ji arrives.
 Reduces    τ = 1: EXTRA with W = I − β ρ Lap, and DLM (tests/reductions).
-Differs    nothing.
+Differs    nothing in the recursion. A co-author's library, decent-bench, starts at z_ij = x_i, which is our start if ρ = 1.
 
 References
     Ren, Bastianello, Johansson, Parisini. Communication-efficient stochastic distributed learning. arXiv 2501.13516.
@@ -25,6 +25,7 @@ References
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from math import inf
 from typing import Any, ClassVar
 
 from decentral.algorithms.abilities import proximal_step
@@ -36,6 +37,11 @@ from decentral.estimators import Memory, Oracle
 from decentral.estimators.oracle import in_parts
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Arcs, blend
+
+USUAL_C = 0.9
+"""The default of c = τ β ρ l_u/2 without compression."""
+RELAXATION_MARGIN = 0.92
+"""The share of the stability limit that `relaxation_limit` allows. It admits `USUAL_C` with α = 1 on a ring."""
 
 
 @dataclass
@@ -62,6 +68,24 @@ def rescale_edges(s: Any, penalty: float, ratio: float, hood: Neighborhood) -> N
     s.z += hood.spread((1 - ratio) * penalty * s.x)
 
 
+def relaxation_limit(method: Any, facts: Facts) -> float:
+    """Return the largest c that an over-relaxed method should have, or infinity if it is not over-relaxed.
+
+    On a flat loss, an agent of degree d oscillates against its own edge variables once τ β ρ d reaches α/(2α − 1). Near that
+    limit the oscillation starts small and hardly decays, so that a short trial does not show it.
+    """
+    alpha = auto(method.relaxation, 0.5)
+    if alpha <= 0.5 or not getattr(method, "relaxed", True) or not facts.degree_max:
+        return inf
+    degree = facts.degree_per_mass or facts.degree_max
+    return RELAXATION_MARGIN * alpha / (2 * alpha - 1) * facts.l_u / (2 * degree)
+
+
+def coupling(method: Any, facts: Facts) -> float:
+    """Return c = τ β ρ l_u/2."""
+    return float(method.local_steps * method.dual_step * method.penalty * facts.l_u / 2)
+
+
 def tune(method: Any, facts: Facts, c: float) -> dict[str, Any]:
     """Return a dictionary of step_size γ and dual_step β. Those that `method` has on "auto" are computed, the others kept.
 
@@ -69,6 +93,7 @@ def tune(method: Any, facts: Facts, c: float) -> dict[str, Any]:
     γ is 1/(τ L), or 0.9 times the stability limit (4 − 3c)/(2L) if τ = 1. Stochastic gradients may reduce it further.
     """
     tau, rho = method.local_steps, method.penalty
+    c = min(c, relaxation_limit(method, facts))
     gamma = 0.9 * (4 - 3 * c) / (2 * facts.L) if tau == 1 else 1 / (tau * facts.L)
     if facts.stochastic:
         gamma = min(gamma, 1 / (3 * max(facts.L, facts.L_max / facts.batch)))
@@ -80,7 +105,7 @@ def tune(method: Any, facts: Facts, c: float) -> dict[str, Any]:
 
 def check_c(method: Any, facts: Facts) -> list[str]:
     """Return a warning if c = τ β ρ l_u/2 is at least 1, the bound of the paper. From 4/3 on, the edge variables are unstable."""
-    c = method.local_steps * method.dual_step * method.penalty * facts.l_u / 2
+    c = coupling(method, facts)
     product = (
         f"{method.label}: local_steps·dual_step·penalty·l_u/2 = {c:.3g}, where l_u is the largest eigenvalue of the "
         "graph Laplacian"
@@ -106,6 +131,7 @@ class LTADMM(Algorithm):
     cite: ClassVar[tuple[str, ...]] = ("lt-admm",)
     auto_choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_local_steps(self)
@@ -118,10 +144,14 @@ class LTADMM(Algorithm):
         return departures(self, "relaxation")
 
     def tuned(self, facts: Facts) -> LTADMM:
-        return replace(self, **tune(self, facts, 0.9), relaxation=auto(self.relaxation, 0.5))
+        return replace(self, **tune(self, facts, USUAL_C), relaxation=auto(self.relaxation, 0.5))
 
     def check(self, facts: Facts) -> list[str]:
         return check_c(self, facts)
+
+    def dual_step_excess(self, facts: Facts) -> float:
+        """Return the ratio of `dual_step` to the largest one that the step-size search should try with this relaxation."""
+        return coupling(self, facts) / relaxation_limit(self, facts)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         return State(x, hood.spread(self.penalty * x), oracle.init(x))
@@ -132,7 +162,7 @@ class LTADMM(Algorithm):
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         rho, alpha = self.penalty, self.relaxation
         c = rho * hood.degree * s.x - hood.total(s.z)  # (1)
-        local_training(self, s, c, k, oracle)  # (2), (3)
+        local_training(self, s, hood.per_mass(c), k, oracle)  # (2), (3)
         m = hood.exchange(hood.along_arcs(PLAIN, s.z, k, minus=hood.spread(2 * rho * s.x)))  # (4)
         with hood.unless_lost(received=[s.z]):
             blend(1 - alpha, s.z, -alpha, m, out=s.z)  # (5)

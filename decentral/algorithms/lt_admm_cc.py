@@ -50,9 +50,19 @@ import numpy as np
 from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Codec, Count, Number, auto, departures
 from decentral.algorithms.checks import check_local_steps, check_positive, warn_unbiased
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lt_admm import check_c, local_training, rescale_edges, tune
+from decentral.algorithms.lt_admm import (
+    USUAL_C,
+    check_c,
+    coupling,
+    local_training,
+    relaxation_limit,
+    rescale_edges,
+    tune,
+)
+from decentral.algorithms.stability import largest_coupling, typical_variance
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.scaled import unscaled
 from decentral.kernels.columns import column_ranges
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Arcs, Known, blend
@@ -100,6 +110,7 @@ class LTADMMCC(Algorithm):
     }
     step_units: ClassVar[tuple[str, ...] | None] = ()
     proximal: ClassVar[str] = "LT-ADMM-CC"
+    takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_local_steps(self)
@@ -128,23 +139,34 @@ class LTADMMCC(Algorithm):
         return ", ".join(filter(None, (form, relaxation)))
 
     def tuned(self, facts: Facts) -> LTADMMCC:
-        omega = self.compressor.omega(facts.d) or 0.0
-        alpha = 0.5 if omega == 0 else min(0.5, 0.7 / sqrt(omega * (1 + omega)))
-        c = 0.9 / (1 + 8 * omega)
-        return replace(
-            self,
-            **tune(self, facts, c),
-            reference_step=auto(self.reference_step, 1 / (1 + omega) if omega > 0.1 else 1.0),
-            relaxation=auto(self.relaxation, alpha),
-        )
+        omega = typical_variance(self.compressor, facts.d)
+        alpha = 0.5
+        if omega:
+            alpha = min(0.5, 0.7 / sqrt(omega * (1 + omega)))
+        eta = 1.0
+        if omega > 0.1:
+            eta = 1 / (1 + omega)
+        method = replace(self, reference_step=auto(self.reference_step, eta), relaxation=auto(self.relaxation, alpha))
+        if self.local_steps == 1:  # The step size is near its stability limit, which the noise lowers.
+            facts = replace(facts, L=facts.L * (1 + omega))
+        return replace(method, **tune(method, facts, method._coupling(omega)))
+
+    def _coupling(self, omega: float) -> float:
+        """Return the default of c = τ β ρ l_u/2, for a compressor with the relative variance ω."""
+        cautious = USUAL_C / (1 + 8 * omega)
+        if self.form == "B" or (self.relaxed and self.relaxation > 0.5):
+            return cautious
+        if self.form in ("A", "C"):  # They compress two vectors. This line is about 2/3 of their measured limits.
+            return min(USUAL_C, max(1.1 - 1.3 * omega, cautious))
+        return largest_coupling(omega, self.reference_step, self.relaxation, USUAL_C)
 
     def check(self, facts: Facts) -> list[str]:
         warnings = check_c(self, facts) + warn_unbiased(self, facts.d)
-        omega = self.compressor.omega(facts.d) or 0.0
+        omega = typical_variance(self.compressor, facts.d)
         if self.form in "AB" and omega >= 1:
             warnings.append(
                 f"{self.label} form {self.form} feeds the compression noise back into its edge variables, so the run "
-                f"may diverge with every step size: {self.compressor.name} has a worst-case relative variance of "
+                f"may diverge with every step size: {self.compressor.name} has a relative variance of "
                 f'ω = {omega:.3g}. Use a compressor with ω below 1, such as "quantize:8", or the variant form = "E"'
             )
         if self.form in "CD" and omega and self.relaxation**2 >= 1 / (omega * (1 + omega)):
@@ -154,6 +176,10 @@ class LTADMMCC(Algorithm):
                 "reduce relaxation, or compress less"
             )
         return warnings
+
+    def dual_step_excess(self, facts: Facts) -> float:
+        """Return the ratio of `dual_step` to the largest one that the step-size search should try with this relaxation."""
+        return coupling(self, facts) / relaxation_limit(self, facts)
 
     @property
     def state(self) -> type:  # type: ignore[override]
@@ -190,12 +216,12 @@ class LTADMMCC(Algorithm):
     def round(self, s: Any, k: int, hood: Neighborhood, oracle: Oracle) -> State | Sums:
         if self.form == "E":
             # With α = 1/2, (8) forgets p, so c can have its memory. But `join` may save the state within a round.
-            spare = s.p if self.relaxation == 0.5 and isinstance(oracle, Oracle) else None
+            spare = s.p if self.relaxation == 0.5 and isinstance(unscaled(oracle), Oracle) else None
             c = blend(-1.0, s.p, 1.0, s.dual, self.penalty * hood.degree, s.x, out=spare)  # (9)
         else:
             c = self.penalty * hood.degree * (s.x if s.xh is None else s.xh)  # (1)
             c -= hood.total(s.z)
-        local_training(self, s, c, k, oracle)  # (2)
+        local_training(self, s, hood.per_mass(c), k, oracle)  # (2)
         del c  # The exchange needs its memory.
         update: Any = {"D": self._update_d, "E": self._update_e}.get(self.form, self._update_abc)
         update(s, k, hood)

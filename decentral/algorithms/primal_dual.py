@@ -24,6 +24,7 @@ x_i in its equation (9), and with the penalty w_ij min(G_i, G_j) on each edge. I
 Adam's division bounds the pull of p_i, so (9) is needed to keep agents with different data together. It also feeds the compression
 error back into the next message. With `eden`, whose variance is ω, and γ > 1/2, (5) therefore adds only q_j/(1 + ω) to the replicas.
 That minimizes their error and damps this feedback, at the price of a lag.
+With masses, the step size in (3) is divided by m_i, and p_i is multiplied by it.
 
 Symbols    x (n, d) iterate;  m, v (n, d) moments;  dual (n, d) λ;  b (n, d) b, or p;  raw (n, blocks) running mean of g²;
            xh (n + g, d) replicas x̂, which start at the agents' starting points;  gains (n + g, blocks) G;  N agents
@@ -185,6 +186,7 @@ class LTADMMCCInner(_DualInOptimizer):
     name: ClassVar[str] = "lt-admm-cc-inner"
     label: ClassVar[str] = "LT-ADMM-CC inside the optimizer"
     origin: ClassVar[str] = "ours"
+    takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -239,6 +241,8 @@ class LTADMMCCInner(_DualInOptimizer):
         for columns in column_ranges(s.x):
             gain, difference = _edges(s, columns, hood)
             penalty = hood.total(gain * difference)
+            if hood.masses is not None:  # m_i w_ij is symmetric, which keeps Σ λ_i = 0.
+                penalty *= hood.masses
             s.b[:, columns] = penalty
             s.dual[:, columns] += penalty  # (8)
             difference *= self.mixing_step if self.mixing_step else gain == 0

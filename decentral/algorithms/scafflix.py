@@ -36,6 +36,7 @@ from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
 from decentral.neighborhood import Neighborhood
+from decentral.problems.pooled import objective
 from decentral.state import Agents
 
 
@@ -103,7 +104,7 @@ class Scafflix(scaffnew.Scaffnew):
         parts = self.parts if len(self.parts) == 1 else self.parts[hood.graph.ids[hood.agents]]
         step_factor = np.ones(hood.n)
         if self.own_steps:
-            L = oracle.problem.constants()[0]
+            L = objective(oracle.problem).constants()[0]
             largest = hood.max(np.array([L.max()]))
             step_factor = np.divide(largest, L, out=step_factor, where=(L > 0) & (largest > 0))
         step, part = self.step_size * step_factor[:, None], np.broadcast_to(parts, hood.n)[:, None]

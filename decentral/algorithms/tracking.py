@@ -48,6 +48,7 @@ class DIGing(Algorithm):
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("diging",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
@@ -88,6 +89,7 @@ class ATCTracking(DIGing):
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("atc-tracking",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    takes_masses: ClassVar[bool] = True
 
     def tuned(self, facts: Facts) -> ATCTracking:
         return replace(

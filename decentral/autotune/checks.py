@@ -12,7 +12,7 @@ from decentral.autotune.search import Search
 
 
 def confirm_forecast(search: Search) -> None:
-    """Run the best candidate for the predicted rounds with another seed, and try other scales if it is much slower.
+    """Run the best candidate for the predicted rounds with another seed, and try other values if it is much slower.
 
     A forecast is too optimistic if a slowly decaying part of the error was still small in the short trials.
     """
@@ -27,6 +27,7 @@ def confirm_forecast(search: Search) -> None:
             if not search.compressed:
                 search.poll_scale(2**0.5)  # large step sizes start slowly, and may have been rejected too early
             return
+        search.drop_over_relaxation()
         search.poll_scale(2**-0.25, 0.5, 2.0)
 
 

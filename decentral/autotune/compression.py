@@ -37,6 +37,7 @@ from decentral.estimators import Oracle
 from decentral.graph import Graph, MixingMatrix
 from decentral.loop import Setup, rounds
 from decentral.neighborhood import InProcess, Neighborhood
+from decentral.problems.pooled import objective
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -305,10 +306,10 @@ def progress(made: Setup, L: float, looks: int = 4) -> Iterator[tuple[int, float
         mean = total[None, :-1] / agents
         if np.isnan(L):
             first_agent = hood.sum(x[hood.agents == 0].sum(axis=0, dtype=np.float64))
-            value = float(hood.sum(made.problem.evaluate(np.vstack([mean, first_agent]))[0]).max()) / agents
+            value = float(hood.sum(objective(made.problem).evaluate(np.vstack([mean, first_agent]))[0]).max()) / agents
         else:
             mean_rows = hood.give(np.repeat(mean.astype(hood.dtype), hood.n, axis=0))
-            deviations, gradients = x - mean, hood.take(made.oracle.problem.estimate(mean_rows))
+            deviations, gradients = x - mean, hood.take(objective(made.oracle.problem).estimate(mean_rows))
             sums = hood.sum(np.append(gradients.sum(axis=0, dtype=np.float64), np.vdot(deviations, deviations)))
             *gradient, disagreement = sums / agents
             value = error(gradient, disagreement, L)

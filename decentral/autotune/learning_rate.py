@@ -26,6 +26,7 @@ from decentral.loop import Setup, rounds
 from decentral.metrics.rows import Metrics
 from decentral.neighborhood import InProcess
 from decentral.problems import Problem
+from decentral.problems.pooled import objective
 
 log = logs.Logger(__name__)
 
@@ -102,6 +103,6 @@ def _loss_of_mean(trial: Setup, state: Any) -> float:
     """Return the sum of the local agents' losses at the mean model. COLLECTIVE."""
     mean = Metrics(trial.problem, trial.hood, ()).mean_model(state)
     try:
-        return float(trial.problem.loss_sums(mean)[0])
+        return float(objective(trial.problem).loss_sums(mean)[0])
     except FAILURES:
         return math.inf

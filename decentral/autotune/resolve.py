@@ -23,6 +23,7 @@ from decentral.experiment.published import capped, ceilings
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
 from decentral.neighborhood.ranks import Ranks
+from decentral.problems.pooled import with_mean_size
 from decentral.storage.checkpoint import Checkpoint
 
 log = logs.Logger(__name__)
@@ -164,6 +165,7 @@ def _with_learning_rate(searches: Searches) -> Facts:
     stride = learning_rate.sample_stride(searches.facts)
     if setup.data is not None and stride > 1:
         problem = setup.data.problem(searches.experiment, setup.graph.ids[setup.hood.agents], stride)
+        problem = with_mean_size(problem, setup.problem, stride)
     with searches.ranks.aborting(ProblemError, DivergedError):
         L = learning_rate.search(setup, searches.facts, problem)
     log.info(f"step sizes chosen in {time.perf_counter() - began:.1f} s: they reduce the loss most in the first rounds")

@@ -25,6 +25,7 @@ from decentral.experiment.assembly import without_data
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems import Problem
+from decentral.problems.pooled import with_mean_size
 from decentral.state import Array
 
 log = logs.Logger(__name__)
@@ -129,7 +130,8 @@ class Searches:
         exact, ids = replace(e, dtype="float64"), setup.graph.ids[agents]
         if setup.data is None:
             return without_data(exact, ids, setup.graph.n_agents + len(e.gone))
-        return setup.data.problem(exact, ids, every, in_file=len(agents) > setup.hood.n)
+        problem = setup.data.problem(exact, ids, every, in_file=len(agents) > setup.hood.n)
+        return with_mean_size(problem, setup.problem, every)
 
 
 def candidates(searches: Searches, first: Candidate) -> Iterator[Candidate]:

@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.algorithms.base import PLAIN, compressor_of, is_auto
+from decentral.algorithms.base import PLAIN, UNRELAXED, compressor_of, is_auto
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
 from decentral.autotune.forecast import grows
@@ -83,7 +83,31 @@ class Search:
 
     def tuned(self, scale: float, factors: Factors) -> Any:
         """The method with the step sizes of a candidate."""
-        return capped(self._uncapped(scale, factors), self.ceilings)
+        return self._limited(self._uncapped(scale, factors))
+
+    def _limited(self, method: Any) -> Any:
+        """Lower the fields to their ceilings, and the dual step to what the relaxation allows."""
+        method = capped(method, self.ceilings)
+        excess = self._dual_step_excess(method)
+        if excess > 1 and "dual_step" in self.fields:
+            return replace(method, dual_step=method.dual_step / excess)
+        return method
+
+    def _dual_step_excess(self, method: Any) -> float:
+        if is_auto(self.method, "relaxation") and hasattr(method, "dual_step_excess"):
+            return float(method.dual_step_excess(self.facts))
+        return 0.0
+
+    def _skips_relaxation(self, method: Any) -> bool:
+        """Whether the relaxation is too large for the dual step, or below 1/2 although there is no noise to damp."""
+        if not hasattr(method, "dual_step_excess") or not is_auto(self.method, "relaxation"):
+            return False
+        if not self.compressed and method.relaxation < 0.49:
+            return True
+        excess = self._dual_step_excess(capped(method, self.ceilings))
+        if "dual_step" in self.fields:
+            return excess > c.CEILING_OVERSHOOT
+        return excess > 1
 
     def _uncapped(self, scale: float, factors: Factors) -> Any:
         facts = self.facts
@@ -101,7 +125,9 @@ class Search:
             return Score(math.inf, {})
         if any(getattr(method, name) > c.CEILING_OVERSHOOT * ceiling for name, ceiling in self.ceilings.items()):
             return Score(math.inf, {})
-        method = capped(method, self.ceilings)
+        if self._skips_relaxation(method):
+            return Score(math.inf, {})
+        method = self._limited(method)
         out_of_budget = self.trials.affordable < min(c.WARM_UP, limit)
         if out_of_budget or getattr(method, "reference_step", 0.0) > self.max_reference_step:
             return Score(math.inf, {})
@@ -163,6 +189,14 @@ class Search:
             if self.accept(scale, factors):
                 return True
         return False
+
+    def drop_over_relaxation(self) -> None:
+        """Try the best candidate with the fields that over-relax it lowered to their usual values."""
+        method = self.tuned(self.scale, self.factors)
+        for name, usual in UNRELAXED.items():
+            if name in self.fields and getattr(method, name) > usual:
+                factor = self.factors.get(name, 1.0) * usual / getattr(method, name)
+                self.accept(self.scale, self.factors | {name: factor})
 
     def ladder(self) -> list[tuple[float, Factors]]:
         """The best candidate, followed by ever more conservative ones."""
@@ -251,7 +285,10 @@ class Search:
         if self.rounds == math.inf:
             horizon = min(c.LONG_HORIZON, affordable / 4)
         else:
-            candidates = 7 if self.rounds > c.RELIABLE_FORECAST * self.horizon else 6 + 3 * len(self.fields)
+            costly = [
+                name for name in self.fields if name != "relaxation" or self.compressed
+            ]  # see `_skips_relaxation`
+            candidates = 7 if self.rounds > c.RELIABLE_FORECAST * self.horizon else 6 + 3 * len(costly)
             reachable = self.trials.metric and self.rounds < c.MAX_HORIZON
             horizon = min(affordable / candidates, c.MAX_HORIZON if reachable else c.LONG_HORIZON)
         if horizon > 1.5 * self.horizon and c.HOLD * self.rounds + c.WARM_UP > self.horizon and self.rescore(horizon):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from enum import IntEnum
 from typing import Any
 
@@ -168,6 +169,8 @@ class Served:
         self._constants = tuple(np.array([agent["constants"] for agent in agents]).T)
         own = service.problems[every]
         self.start = own.start
+        self.mean_size = getattr(own, "mean_size", None)
+        self._shares = np.ones(self.n)  # of the agents in `loss_sums`
         if hasattr(own, "layers"):
             self.layers = own.layers
 
@@ -184,9 +187,16 @@ class Served:
         """The full gradients."""
         return self.service.ask(Request.GRADIENT, x, self.every)[0]
 
-    def evaluate(self, points: Array) -> tuple[Array, None]:
-        """The sums of the losses, without their gradients."""
-        return np.array([self.service.ask(Request.LOSS, point, self.every)[1].sum() for point in points]), None
+    def loss_sums(self, points: Array) -> Array:
+        losses = [self.service.ask(Request.LOSS, point, self.every)[1] for point in points]
+        return np.array([(self._shares * of_agents).sum() for of_agents in losses])
+
+    def merged(self) -> list[Served]:
+        """See `Problem.merged`. The result has only `loss_sums`."""
+        whole = copy(self)
+        whole.sizes = self.sizes.sum(keepdims=True)
+        whole._shares = self.sizes / whole.sizes
+        return [whole]
 
 
 class ServedOracle(Oracle):

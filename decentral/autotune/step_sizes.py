@@ -34,6 +34,7 @@ from decentral.loop import Setup
 from decentral.metrics.names import WORST
 from decentral.neighborhood import InProcess
 from decentral.problems import Problem
+from decentral.problems.pooled import objective
 from decentral.problems.quadratic import Quadratic
 from decentral.random import Key, Purpose
 from decentral.state import Array
@@ -166,6 +167,8 @@ def choose(
     if facts.stochastic:  # the reduction of sparse data keeps all samples, and has far shorter rows
         trials = trials_on(problem if surrogate.has_sparse_samples(problem) else losses(agents, 1))
     L = model.oracle.L
+    if made.weights.masses is not None:
+        L = float((model.oracle.constants()[0] / made.weights.masses).max())
     surrogate_facts = replace(facts, L=L, L_max=facts.L_max * L / facts.L, mu=min(facts.mu, L))
     search = Search(method, surrogate_facts, trials, _max_reference_step(method, facts.d))
     if trials.round_price == math.inf:  # not even the first round runs
@@ -318,9 +321,10 @@ def _until_gap(problem: Problem, path: list[Array], gap: float, mu: float) -> tu
     Returns:
         The shortened path, F(0) − F*, and F*. The last is None if it may be too inaccurate to measure `gap`.
     """
+    terms = objective(problem)
 
     def loss(k: int) -> float:
-        return float(problem.evaluate(path[k][None])[0][0]) / problem.n
+        return float(terms.loss_sums(path[k][None])[0]) / problem.n
 
     least = loss(-1)
     end = bisect.bisect(range(len(path)), False, key=lambda k: loss(k) - least <= gap)

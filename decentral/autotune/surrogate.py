@@ -34,6 +34,7 @@ from decentral.autotune.constants import (
 from decentral.data import sparse
 from decentral.problems import Problem
 from decentral.problems.linear_models import LeastSquares, Logistic
+from decentral.problems.pooled import objective, with_mean_size
 from decentral.problems.softmax import Softmax
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
@@ -97,6 +98,10 @@ class Quadratics(ExactOracle):
             self._spectra = np.linalg.eigvalsh(self.B) + self.m
         return self._spectra[:, -1], self._spectra[:, 0], self._spectra[:, -1]
 
+    def counts(self, x: Array) -> Array:
+        """Return equal numbers of samples, because the surrogate already has any weights of the agents."""
+        return np.ones((self.n, 1))
+
     def estimate(self, x: Agents) -> Agents:
         self.calls += 1
         y = x if self.full_rank else x @ self._Vt
@@ -142,7 +147,8 @@ def unit(v: Array) -> Array:
 
 def gradients_at(problem: Problem, x: Array) -> Agents:
     """∇f_i(x) of all agents at one point (d,)."""
-    return problem.estimate(np.repeat(x[None], problem.n, axis=0))
+    gradients: Agents = objective(problem).estimate(np.repeat(x[None], problem.n, axis=0))
+    return gradients
 
 
 def grad_norm_sq(problem: Problem, x: Array) -> float:
@@ -205,7 +211,8 @@ def fit(problem: Problem, path: list[Array], r: int, width: int) -> Quadratics:
     g, eps = gradients_at(problem, x), 1e-5 * max(1.0, float(np.abs(x).max()))
 
     def hessian_times(v: Agents) -> Agents:
-        return (problem.estimate(x + eps * v) - g) / eps
+        product: Agents = (objective(problem).estimate(x + eps * v) - g) / eps
+        return product
 
     probe = unit(Key(0, Purpose.TEST, 0, np.arange(N)).uniform(d) - 0.5)
     q = hessian_times(probe)
@@ -254,8 +261,8 @@ def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
         values, vectors = np.linalg.eigh(Q.T @ Q)
         X = X @ Q @ (vectors / np.sqrt(np.maximum(values, 1e-12 * values[-1])))
     # Fewer columns make a loss flatter, and fewer samples make it steeper. Rescale it to the smoothness of all data.
-    L = replace(wide, X=X).constants()[0].max()
-    narrow: Problem = replace(wide, X=X * math.sqrt((facts.L - wide.l2) / max(L - wide.l2, 1e-300)))
+    L = objective(_replaced(wide, X=X)).constants()[0].max()
+    narrow: Problem = _replaced(wide, X=X * math.sqrt((facts.L - wide.l2) / max(L - wide.l2, 1e-300)))
     return narrow
 
 
@@ -292,11 +299,11 @@ def _sketched(losses: Losses, kind: Any, facts: Facts) -> Problem:
         draws = (2 * width * Key(0, Purpose.TEST, 4, np.arange(1)).uniform(columns)[0]).astype(np.int32)
         hashing = (1.0 - 2 * (draws % 2), draws // 2 % width, np.arange(columns + 1, dtype=np.int32))
         sketch = csr_array(hashing, shape=(columns, width))
-        wide = replace(wide, X=sparse.applied(wide.X, lambda rows: rows @ sketch))
-        L = wide.constants()[0].max()
+        wide = _replaced(wide, X=sparse.applied(wide.X, lambda rows: rows @ sketch))
+        L = objective(wide).constants()[0].max()
         wide.X.sort_indices()
         wide.X.data *= math.sqrt(max(facts.L - wide.l2, 0.0) / max(L - wide.l2, 1e-300))
-    narrow: Problem = replace(wide)
+    narrow: Problem = _replaced(wide)
     return narrow
 
 
@@ -306,4 +313,9 @@ def subsample(problem: Any, every: int) -> Any:
         return problem
     rows = [np.arange(own.start, own.stop, every) for own in problem.slices()]
     kept = np.concatenate(rows)
-    return replace(problem, X=problem.X[kept], y=problem.y[kept], ptr=np.cumsum([0, *map(len, rows)]))
+    fewer = replace(problem, X=problem.X[kept], y=problem.y[kept], ptr=np.cumsum([0, *map(len, rows)]))
+    return with_mean_size(fewer, problem, every)
+
+
+def _replaced(problem: Any, **arrays: Any) -> Any:
+    return with_mean_size(replace(problem, **arrays), problem)

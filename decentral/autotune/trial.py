@@ -22,6 +22,7 @@ from decentral.errors import DecentralError
 from decentral.estimators import Oracle
 from decentral.loop import Setup, rounds
 from decentral.neighborhood import Neighborhood
+from decentral.problems.pooled import objective
 from decentral.state import Array
 
 
@@ -124,6 +125,7 @@ class Trials:
         self.on_surrogate = isinstance(self.oracle, Quadratics)
         self.sampled = not self.on_surrogate and self.oracle.estimator.name != "full"
         self.measures_target = self.on_surrogate or self.metric != "gap" or self.f_star is not None
+        self._losses = objective(self.oracle.problem)
         self.round_price = math.inf  # in the last trial
         self._gradient_counts = gradient_counts(self.oracle.problem)
         passes = 0 if self.on_surrogate else 1 if self.f_star is None else 4
@@ -173,7 +175,7 @@ class Trials:
             if self.f_star is None:
                 parts = np.array([grad_norm_sq(problem, model)])
             else:
-                parts = np.maximum(problem.evaluate(model[None])[0] / problem.n - self.f_star, 0.0)
+                parts = np.maximum(self._losses.loss_sums(model[None]) / problem.n - self.f_star, 0.0)
         parts /= self.initial
         error = float(parts.sum())
         disagreement_part = (self.leak + self.consensus_weight) * disagreement

@@ -28,7 +28,7 @@ from decentral.state import Array
 
 READ = ("label", "group", "drop", "missing", "regression", "size", "categorical", "header", "sheet", "reader")
 """The keys of [data] that go to the reader of each file."""
-KEYS = (*READ, "name", *FILE_KEYS, "classes", "scale", "intercept", "sparse", "split", "adopt", "fallback")
+KEYS = (*READ, "name", *FILE_KEYS, "classes", "scale", "intercept", "sparse", "split", "weighting", "adopt", "fallback")
 REFUSED = {
     "public": "would share rows of one site with all sites",
     "adopt": "would move the rows of a lost site to the others",

@@ -9,6 +9,7 @@ import numpy as np
 
 from decentral.errors import ConfigError
 from decentral.estimators.base import Estimator, Memory, draws_in_epochs
+from decentral.estimators.scaled import ScaledOracle, unscaled
 from decentral.estimators.sgd import SGD
 from decentral.estimators.svrg import SVRG
 from decentral.estimators.training import Training, check_estimator, mode_of
@@ -196,8 +197,10 @@ def in_parts(oracle: Oracle, memory: Memory | None, x: Agents, k: int, t: int) -
 
     The minibatch gradient of a network then needs no flat array, which saves a copy of the model and two passes over it.
     """
-    if not _has_parts(oracle):
+    if not _has_parts(unscaled(oracle)):
         return [(..., oracle(memory, x, k, t))]
+    if isinstance(oracle, ScaledOracle):
+        return oracle.scaled_parts(in_parts(oracle.original, memory, x, k, t))
     network: Any = oracle.problem
     estimator: Any = oracle.estimator
     oracle.evaluations += np.minimum(network.sizes, estimator.batch)

@@ -103,6 +103,7 @@ class Data(Struct, eq=False):
             on_demand: Whether large samples may stay on disk.
         """
         table = named(experiment.data, "data")
+        table.pop("weighting", None)
         split = named(table.pop("split", "iid"), "data.split")
         name, how, adopt = table.pop("name"), split.pop("name", "iid"), table.pop("adopt", False)
         for key, remedy in NOT_KEYS.items():

@@ -163,6 +163,8 @@ def parse(
     built["faults"] = [construct(Fault, fault, "faults") for fault in faults]
     top["problem"] = problems.resolved(top.get("problem", {}))
     kind = problems.kind_of(problems.load(top["problem"]["name"]))
+    if top.get("data", {}).get("weighting") == "equal":  # The default has no part in the digest.
+        del top["data"]["weighting"]
     kind.apply_defaults(top)
     outer = construct(TopKeys, top, "")
     defaults = kind.record_defaults(outer, built["record"].metrics)
@@ -233,6 +235,7 @@ def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
         keys["algorithm"] = ["estimator", *(f.name for f in fields if f.init)]
     # A newer key that another table has too, such as the loss of a neural network, stays that table's.
     newer = {"network": keys.pop("network"), "schedule": keys.pop("schedule"), "problem": problems.nonsmooth.KEYS}
+    newer["data"] = ["weighting"]
     newer["time"] = keys["time"]
     keys["time"] = ["t_g", "t_c", "t_server"]
     newer["record"] = keys["record"]
@@ -313,7 +316,7 @@ def _component(value: Any, given: Any) -> dict[str, Any]:
 
 CHOICES = {
     "problem.name": ("logistic", ()),
-    "data.name": ("synthetic", ("split", "fallback")),
+    "data.name": ("synthetic", ("split", "fallback", "weighting")),
     "data.split.name": ("iid", ()),
     "algorithm.name": ("", ("estimator", "compressor")),
     "algorithm.estimator.name": ("full", ()),

@@ -74,6 +74,7 @@ class RecordTable(Struct, frozen=True):
     adaptive: bool = False
 
 
+WEIGHTINGS = ("equal", "samples")
 RECORD_OUTSIDE_DIGEST = ("checkpoint", "tensorboard", "final", "adaptive")
 
 
@@ -190,6 +191,8 @@ class Experiment(Top, frozen=True, dict=True):
             raise ConfigError(f"epochs = {self.epochs}: give a positive finite number")
         if self.record.early_stopping and not self.record.best:
             raise ConfigError('record.early_stopping needs a metric: give record.best too, e.g. "test_loss"')
+        if (weighting := self.data.get("weighting", "equal")) not in WEIGHTINGS:
+            raise ConfigError(unknown("data.weighting", weighting, WEIGHTINGS))
         self.network.check()
         _check_faults(self.faults)
         for key, seed in (("seed", self.seed), ("graph.seed", self.graph.seed)):
@@ -235,6 +238,11 @@ class Experiment(Top, frozen=True, dict=True):
     def names_data(self) -> bool:
         """Whether [data] names a data set. Otherwise the problem brings its own samples, or has none."""
         return "name" in self.data
+
+    @property
+    def weights_by_samples(self) -> bool:
+        """Whether the objective is the loss of the pooled samples, and not the plain mean of the agents' losses."""
+        return self.data.get("weighting") == "samples"
 
     @property
     def is_task(self) -> bool:

@@ -56,9 +56,9 @@ class TaskKind(ModuleKind):
 
     def _apply_data_defaults(self, name: str, data: dict[str, Any]) -> None:
         for key in data:
-            if key != "split":
+            if key not in ("split", "weighting"):
                 raise ConfigError(
-                    f"data.{key} is given, but a task brings its own data: [data] takes only the key split"
+                    f"data.{key} is given, but a task brings its own data: [data] takes only the keys split and weighting"
                 )
 
     def record_defaults(self, top: Configuration, metrics: list[str]) -> dict[str, Any]:

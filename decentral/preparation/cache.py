@@ -78,5 +78,5 @@ def cache_for(e: Experiment, ranks: Ranks) -> Cache:
         return Cache()
     if _last.setting != e.setting:
         _last.previous = None
-        _last = Cache(e.setting, (e.problem, e.dtype, e.gone), _last)
+        _last = Cache(e.setting, (e.problem, e.dtype, e.gone, e.weights_by_samples), _last)
     return _last

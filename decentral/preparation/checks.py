@@ -10,21 +10,25 @@ from zlib import crc32
 import numpy as np
 
 from decentral import logs
-from decentral.algorithms.abilities import check_proximal, check_schedule
+from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule, declared
 from decentral.algorithms.base import Algorithm, compressor_of
 from decentral.algorithms.checks import tolerates_failures
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import Data, describe
-from decentral.graph import Graph
+from decentral.graph import Graph, MixingMatrix
 from decentral.metrics import own_metrics
 from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
 from decentral.problems import Problem, kind_of
+from decentral.problems.network import OptimizerRule
+from decentral.problems.pooled import weights_of
 from decentral.state import Array, kinds
 
 log = logs.Logger(__name__)
+HUB = 2.5
+"""An agent whose mass would be at least this is a hub, and uniform weights are suggested."""
 
 
 def check_graph(e: Experiment, method: Algorithm, graph: Graph) -> None:
@@ -41,6 +45,25 @@ def check_graph(e: Experiment, method: Algorithm, graph: Graph) -> None:
         raise ConfigError(
             f"transport.patience lets stragglers skip rounds, and {method.label} on {graph.name} does not allow it: "
             'use "d-psgd" or "atc-tracking" on a static graph, or remove transport.patience'
+        )
+
+
+def check_weights(e: Experiment, method: Algorithm, weights: MixingMatrix) -> None:
+    """Masses need a method that takes them, and all edges in every round. Suggest them where they would help."""
+    check_masses(method, weights)
+    loses_edges = e.transport.patience or not e.network.delivers_all(method)
+    if weights.masses is not None and loses_edges:
+        raise ConfigError(
+            f'graph.weights = "{weights.name}" needs all edges in every round: leave it out, or else leave out '
+            "network.sleep and transport.patience, and set network.retransmit = true if messages are lost"
+        )
+    graph = weights.graph
+    has_hub = graph.degree.max() + 1 >= HUB * (graph.degree.mean() + 1)
+    could_use_masses = declared(method, "takes_masses") is True and not (loses_edges or graph.changes or e.published)
+    if has_hub and could_use_masses and weights.name == "metropolis":
+        log.info(
+            f"{graph.name} has a hub with {graph.degree.max()} neighbors, which slows the mixing: "
+            'graph.weights = "uniform" often needs fewer rounds on such graphs'
         )
 
 
@@ -133,6 +156,8 @@ def check_problem(e: Experiment, method: Algorithm, problem: Problem, data: Data
             )
     _check_metrics(e, problem, data)
     _check_nonsmooth(e, method, problem)
+    if weights_of(problem) is not None:
+        _check_weighting(e, method, problem)
     if method.public:
         _check_distillation(e, method, problem)
 
@@ -149,6 +174,24 @@ def with_first_step(e: Experiment, method: Any) -> Any:
             "leave one out"
         )
     return replace(method, step_size=e.schedule.a / e.schedule.b**e.schedule.exponent)
+
+
+def _check_weighting(e: Experiment, method: Algorithm, problem: Problem) -> None:
+    given = 'data.weighting = "samples"'
+    steps_with_adamw = getattr(method, "optimizer_rule", OptimizerRule()).is_adamw
+    if steps_with_adamw and not getattr(method, "adamw_keeps_weights", False):
+        raise ConfigError(
+            f"{given} multiplies each agent's gradient by its weight, which the agent's own AdamW in {method.label} would "
+            'cancel: use "lt-admm-cc-inner", "all-reduce", or "fedavg" with the estimator "adamw"'
+        )
+    if method.public:
+        raise ConfigError(f"{given} needs a common loss, and {method.label} exchanges only predictions: leave it out")
+    try:
+        problem.merged()
+    except (AttributeError, TypeError):
+        raise ConfigError(
+            f"{given} needs a problem with the field `ptr`, or a method `merged`: {describe(e)} has neither"
+        ) from None
 
 
 def _check_nonsmooth(e: Experiment, method: Algorithm, problem: Problem) -> None:

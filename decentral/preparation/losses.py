@@ -36,6 +36,9 @@ def of_rank(e: Experiment, source: Any, ranks: Ranks, hood: Neighborhood, first_
         problem = ranks.together(lambda: without_data(e, own, graph.n_agents + len(e.gone), source))
     else:
         problem = ranks.together(lambda: data.problem(e, own))
+    if e.weights_by_samples:
+        samples = hood.sum(np.array([float(problem.sizes.sum())]))[0]
+        problem.mean_size = float(samples) / graph.n_agents
     e.kind.prepare(problem, e, ranks, hood.device)
     return Losses(data, problem)
 

@@ -55,6 +55,7 @@ def graph_and_weights(
         return {
             "agents": graph.n_agents, "tail": graph.tail, "head": graph.head, "name": graph.name, "ids": graph.ids,
             "weights": weights.weights, "mixing": weights.name, "changes": graph.changes is not None,
+            "masses": weights.masses,
             "names": graph.names, "reading": graph.reading, "order": graph.order, "left out": graph.left_out,
         }  # fmt: skip
 
@@ -68,7 +69,7 @@ def graph_and_weights(
     graph.ids, graph.reading, graph.order = shared["ids"], shared["reading"], shared["order"]
     graph.names = tuple(shared["names"]) if shared["names"] else None
     graph.left_out = tuple(shared["left out"])
-    return graph, MixingMatrix(graph, shared["weights"], shared["mixing"])
+    return graph, MixingMatrix(graph, shared["weights"], shared["mixing"], shared["masses"])
 
 
 def log_graph_file(e: Experiment, graph: Graph) -> None:
@@ -161,11 +162,15 @@ def _choose_gpu(name: str, local_rank: int, rank: int, cublas: bool) -> Device:
 def graph_facts(hood: Neighborhood) -> dict[str, Any]:
     """Return the fields of `Facts` that describe the graph and the mixing matrix."""
     graph = hood.graph
-    l_l, l_u = graph.laplacian_extremes if graph.n_arcs else (1.0, 1.0)  # without arcs, any value does
+    l_l, l_u = hood.mixing.laplacian_extremes if graph.n_arcs else (1.0, 1.0)  # without arcs, any value does
+    degree_per_mass = None
+    if hood.mixing.masses is not None:
+        degree_per_mass = float((graph.degree / hood.mixing.masses).max())
     return {
         "agents": graph.n_agents,
         "edges": graph.n_arcs // 2,
         "degree_max": int(graph.degree.max()),
+        "degree_per_mass": degree_per_mass,
         "l_l": l_l,
         "l_u": l_u,
         "lambda_2": hood.mixing.lambda_2,

@@ -6,6 +6,7 @@ ranks have the same bits.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -18,6 +19,7 @@ from decentral.autotune.restarts import Searches
 from decentral.data import sparse
 from decentral.errors import ConfigError, InputsChangedError
 from decentral.estimators import Oracle
+from decentral.estimators.scaled import gradient_factors
 from decentral.experiment import Experiment, epochs, memory, starts
 from decentral.experiment.assembly import Data, build_graph
 from decentral.experiment.schema import with_dtype
@@ -33,6 +35,7 @@ from decentral.preparation.losses import Losses, of_rank
 from decentral.preparation.starting_points import starting_points
 from decentral.preparation.stored_graph import StoredGraph
 from decentral.problems import Problem
+from decentral.problems.pooled import with_mean_size
 from decentral.problems.reference import is_unique, optimum
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
@@ -132,6 +135,7 @@ def build(
         graph, weights = cache.once("network", lambda: _network(e, ranks, cache, stored))
         network.log_graph_file(e, graph)
         method, estimator = _checked_method(e, graph)
+        checks.check_weights(e, method, weights)
 
         # The connections to the neighbors, and the local losses. The user's code must find the rank's GPU selected.
         device = network.choose_device(e, ranks, for_problem=losses is None)
@@ -152,7 +156,8 @@ def build(
 
         # What is known about the optimum.
         cache.inherit()
-        constants = cache.once("constants", lambda: _constants(problem, hood, ranks))
+        curvatures = cache.once("constants", lambda: _curvatures(problem, ranks))
+        constants = _constants(curvatures, method, problem, hood)
         f_star = None
         if with_optimum and _needs_f_star(e, problem):
             f_star = cache.once("f_star", lambda: _f_star(e, local.data, problem, hood, constants["mu"]))
@@ -318,8 +323,8 @@ def _note_small_agents(batch: int, problem: Problem, hood: Neighborhood) -> None
         log.info(f"estimator.batch = {batch}: {who} all of them in each step")
 
 
-def _constants(problem: Problem, hood: Neighborhood, ranks: Ranks) -> dict[str, float]:
-    """L, μ and L_max over all agents, and their mean number of samples. COLLECTIVE."""
+def _curvatures(problem: Problem, ranks: Ranks) -> tuple[Array, Array, Array]:
+    """Return `Problem.constants`, or raise ConfigError on all ranks if they overflow. COLLECTIVE."""
 
     def own() -> tuple[Array, Array, Array]:
         with suppress(np.linalg.LinAlgError):
@@ -328,7 +333,13 @@ def _constants(problem: Problem, hood: Neighborhood, ranks: Ranks) -> dict[str, 
                 return constants
         raise ConfigError("the curvature of the losses overflows: a feature or a key of [problem] is too large")
 
-    smooth, convex, single = ranks.together(own)
+    return ranks.together(own)
+
+
+def _constants(curvatures: Iterable[Array], method: Any, problem: Problem, hood: Neighborhood) -> dict[str, float]:
+    """L, μ and L_max over all agents, for the gradients that the method gets, and the mean number of samples. COLLECTIVE."""
+    factors = gradient_factors(method, problem, hood)
+    smooth, convex, single = (factors * values for values in curvatures)
     L, minus_mu, L_max = hood.max(np.array([smooth.max(), -convex.min(), single.max()], np.float64)).tolist()
     samples = hood.sum(np.array([float(problem.sizes.sum())]))
     return {"L": L, "mu": -minus_mu, "L_max": L_max, "samples": float(samples[0]) / hood.graph.n_agents}
@@ -338,7 +349,8 @@ def _f_star(e: Experiment, data: Data | None, problem: Problem, hood: Neighborho
     """Compute the optimal value F*. The gradient tolerance aims at an error of 1e-17, by F(x) − F* ≤ ‖∇F(x)‖²/2μ. COLLECTIVE."""
     start = None
     if data is not None and data.rows >= OVERDETERMINED * problem.d:  # this halves the time
-        start, _ = optimum(data.problem(e, hood.graph.ids[hood.agents], 8), hood, 1e-2)
+        subsample = data.problem(e, hood.graph.ids[hood.agents], 8)
+        start, _ = optimum(with_mean_size(subsample, problem, 8), hood, 1e-2)
     return float(optimum(problem, hood, max(1e-13, (2e-17 * max(mu, 0.0)) ** 0.5), start)[1])
 
 

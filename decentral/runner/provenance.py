@@ -57,6 +57,8 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         keys.append(method.proximal.lower())
         if method.name == "lt-admm-cc":
             naming["variant"] = ", ".join(filter(None, [naming["variant"], "proximal steps"]))
+    if setup.weights.masses is not None:
+        naming["variant"] = ", ".join(filter(None, [naming["variant"], "uniform weights"]))
     if setup.schedule is not None and method.name == "cedas":  # Its published form is that of the key `decay`.
         naming["variant"] = ", ".join(filter(None, [naming["variant"], "rescaled dual"]))
     agents_of_rank: list[list[int]] = [[] for _ in range(ranks.size)]

@@ -30,10 +30,12 @@ class Connection:
     Attributes:
         method: The method, with a value in place of every setting that was "auto".
         hood: The object through which this rank, which is one node of the graph, communicates with its neighbors.
+        facts: What the formulas for "auto" were given.
     """
 
     method: Any
     hood: Neighborhood
+    facts: Facts
 
 
 def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
@@ -49,6 +51,8 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
         graph, weights = network.graph_and_weights(experiment, ranks, memory.check_graph)
         network.log_graph_file(experiment, graph)
         method = _checked_method(experiment, graph, d)
+        if weights.masses is not None:
+            raise ConfigError(f'join does not support graph.weights = "{weights.name}": leave it out, or use a task')
         device = network.choose_device(experiment, ranks, for_problem=False)
         hood = network.neighborhood(experiment, ranks, graph, weights, device)
         graph_facts = ranks.share(lambda: network.graph_facts(hood))
@@ -62,7 +66,7 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
             warnings += method.check_mixing(hood.mixing)
     for warning in warnings:
         log.warning(warning)
-    return Connection(method, hood)
+    return Connection(method, hood, facts)
 
 
 def _checked_method(experiment: Experiment, graph: Graph, d: int) -> Any:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from math import sqrt
 from typing import Any
 
 import torch
 
+from decentral.algorithms.base import compressor_of, contraction
+from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.torch.correction import UNCLAIMED
 from decentral.torch.parameters import ModelParameters, named
@@ -20,6 +24,35 @@ def upgraded(state: dict[str, Any], parameters: ModelParameters) -> dict[str, An
     if state.get("method") in ("primal-dual", "lt-admm-cc-inner") and "inner_mixes" not in state:
         state = _with_first_replicas(state)
     return state
+
+
+def with_first_formulas(method: Any, table: dict[str, Any], facts: Facts) -> Any:
+    """Return the method with the values that releases up to 0.5 chose for the keys that are "auto" in its `table`.
+
+    A saved state does not record them, and its dual variables fit only these.
+    """
+    if method.name not in ("lt-admm", "lt-admm-cc", "lead", "cedas", "cold"):
+        return method
+    omega = compressor_of(method).omega(facts.d) or 0.0
+    if method.name.startswith("lt-admm"):
+        values = {
+            "dual_step": 2 * (0.9 / (1 + 8 * omega)) / (method.local_steps * method.penalty * facts.l_u),
+            "reference_step": 1.0,
+            "relaxation": 0.5,
+        }
+        if omega > 0.1:
+            values["reference_step"] = 1 / (1 + omega)
+            values["relaxation"] = min(0.5, 0.7 / sqrt(omega * (1 + omega)))
+    elif method.name == "cold":
+        values = {"mixing_step": min(1.0, 1.8 / facts.beta_w)}
+        if (delta := contraction(method.compressor, facts.d)) <= 0.9:
+            values["mixing_step"] *= delta**2
+    else:
+        mixing_step = min(1.8, 0.95 * 8 / (2 + method.dual_step)) / ((3 * omega + 1) * facts.beta_w)
+        if method.dual_step <= 1 or facts.published:
+            mixing_step = min(1.0, mixing_step)
+        values = {"mixing_step": mixing_step, "reference_step": min(0.5, 1 / (1 + omega))}
+    return replace(method, **{name: value for name, value in values.items() if table.get(name) == "auto"})
 
 
 def _with_first_replicas(state: dict[str, Any]) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from decentral.host import keep_freed_memory
 from decentral.loop import Setup
 from decentral.networks.tensors import layers_of
 from decentral.state import Array
-from decentral.torch import gpus, tensors
+from decentral.torch import gpus, migration, tensors
 from decentral.torch.correction import Correction
 from decentral.torch.engines.coroutine import Rounds
 from decentral.torch.parameters import Exchanged
@@ -70,8 +70,10 @@ class FlatEngine:
         self._gpu = None if on_gpu is None else on_gpu.gpu
         if on_gpu is not None:
             tensors.select_device(on_gpu.tensor)
+        self._first_formulas = bool(saved and saved.get("first_formulas", True))
         with gpus.using(self._gpu):
-            setup = _connect(team, parameters, "cpu" if on_gpu is None else f"cuda:{on_gpu.gpu}")
+            device = "cpu" if on_gpu is None else f"cuda:{on_gpu.gpu}"
+            setup = _connect(team, parameters, device, self._first_formulas)
         self.parameters = parameters
         self.has_optimizer = team.has_optimizer
         self.hood = setup.hood
@@ -190,20 +192,24 @@ class FlatEngine:
             "arrays": {name: torch.from_numpy(a) for name, a in saved["arrays"].items()},
             "given": [torch.from_numpy(g) for g in saved["given"]],
             "origin": self.origin,
+            "first_formulas": self._first_formulas,
         }
 
     def close(self) -> None:
         self._release()
 
 
-def _connect(team: Team, parameters: dict[str, Exchanged], device: str) -> Setup:
+def _connect(team: Team, parameters: dict[str, Exchanged], device: str, first_formulas: bool) -> Setup:
     """Connect the ranks that train the model, and return the method and this rank's neighborhood as a `Setup`.
 
     On a GPU, the kernels are checked first. The result has no gradient oracle yet, because `Rounds` takes that role.
     """
     connection = team.connect(parameters, device)
     shapes: Any = ParameterShapes(parameters)
-    setup = Setup(connection.method, connection.hood, oracle=None, problem=shapes)  # type: ignore[arg-type]
+    method = connection.method
+    if first_formulas:
+        method = migration.with_first_formulas(method, team.experiment.algorithm, connection.facts)
+    setup = Setup(method, connection.hood, oracle=None, problem=shapes)  # type: ignore[arg-type]
     if setup.hood.device is not None:
         from decentral.self_check import gpu_kernels  # only a GPU needs it
 
