@@ -360,7 +360,13 @@ def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator
             listed = ", ".join(f"{name} = {json.dumps(v, ensure_ascii=False)}" for name, v in stale.items())
             yield f"{path} = {value} drops these keys of the file: {listed}"
         given.append(path)
-        table[key] = value
+        table[key] = _copied_tables(value)  # A later override must not change a table that a study uses again.
+
+
+def _copied_tables(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _copied_tables(inner) for key, inner in value.items()}
+    return value
 
 
 def _split_override(override: str) -> tuple[str, Any]:

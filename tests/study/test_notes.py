@@ -135,3 +135,9 @@ def test_any_key_without_an_effect_is_found_by_the_curves(ran):
     assert cautions(table(runs)) == [
         "For LEAD, time.t_server = 1 and 2 give the same curve: the result does not depend on this choice of t_server."
     ]
+
+
+def test_a_varied_key_does_not_leak_into_a_varied_table(written):
+    vary = '[study.vary]\ngraph = [{ topology = "star:4" }]\n"graph.weights" = ["lazy", "uniform"]'
+    study = grid.load(written(f'algorithm = "nids"\n{vary}'))
+    assert "uniform" not in repr(study.runs[0])
