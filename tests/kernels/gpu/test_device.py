@@ -618,3 +618,15 @@ def test_the_command_line_says_what_is_missing(tmp_path, monkeypatch):
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert done.returncode == 2
     assert 'device = "cuda"' in done.stderr and len(done.stderr.strip().splitlines()) == 1
+
+
+@pytest.mark.parametrize("name", ["lt-admm-cc", "lt-admm-cc-inner", "lead"])
+def test_masses_and_weights_by_samples(cuda, tmp_path, name):
+    keys = {
+        "algorithm": {"name": name, "step_size": 0.01},
+        "graph": {"topology": "star", "agents": 6, "weights": "uniform"},
+        "data": {"name": "breast-cancer", "split": "dirichlet", "weighting": "samples"},
+    }
+    one, other = (run_of(experiment(tmp_path / device, device=device, **keys)) for device in ("cpu", "cuda"))
+    np.testing.assert_allclose(other.x, one.x, atol=1e-12)
+    assert other.row["gap"] == pytest.approx(one.row["gap"])
