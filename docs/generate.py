@@ -263,7 +263,7 @@ takes, and repeats their default or type only where it differs.
 
 If an override selects another method, compressor, estimator, problem, data set, split or graph family, the new one starts
 from its own defaults, and the command lists the keys that it dropped. A new method keeps the estimator and, if it
-takes one, the compressor. A new data set keeps `split` and `fallback`. A new family keeps `agents`, `seed` and `weights`.
+takes one, the compressor. A new data set keeps `split`, `weighting` and `fallback`. A new family keeps `agents`, `seed` and `weights`.
 
 ## Code that a configuration can run
 
@@ -298,7 +298,7 @@ def configuration() -> Iterator[str]:
     ]
     yield meanings.functions("weights", RULES, ["graph"])
 
-    common = [Key(name) for name in ("name", "split", "fallback", "adopt", "sparse")] + parameters(
+    common = [Key(name) for name in ("name", "split", "weighting", "fallback", "adopt", "sparse")] + parameters(
         prepare, ["raw", "seed"]
     )
     yield from ["## `[data]`", meanings.items("data", common)]

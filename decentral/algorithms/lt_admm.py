@@ -15,6 +15,7 @@ Start      z_ij = ρ x_i, so that c_i = 0 in the first round. Any z is admissibl
 Per round  τ gradients, one exchange of d numbers on each arc.
 Converges  linearly to the optimum for strongly convex f_i with full or variance-reduced gradients, no client drift for any τ.
            On an unreliable network or a time-varying graph, (5) is made only where m_ji arrives.
+           With masses m_i, the step γ g + β c of (2) is divided by m_i, and l_u is that of M⁻¹ Lap.
 Reduces    τ = 1: EXTRA with W = I − β ρ Lap, and DLM (tests/reductions).
 Differs    nothing in the recursion. A co-author's library, decent-bench, starts at z_ij = x_i, which is our start if ρ = 1.
 
