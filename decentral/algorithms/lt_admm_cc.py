@@ -147,9 +147,11 @@ class LTADMMCC(Algorithm):
         if omega > 0.1:
             eta = 1 / (1 + omega)
         method = replace(self, reference_step=auto(self.reference_step, eta), relaxation=auto(self.relaxation, alpha))
-        if self.local_steps == 1:  # The step size is near its stability limit, which the noise lowers.
+        c = method._coupling(omega)
+        if self.local_steps == 1:  # The step size must then stay below (4 − 3c)/(2L), and the noise lowers that limit.
+            c = min(c, max(USUAL_C / (1 + 8 * omega), 0.6 / (1 + omega)))
             facts = replace(facts, L=facts.L * (1 + omega))
-        return replace(method, **tune(method, facts, method._coupling(omega)))
+        return replace(method, **tune(method, facts, c))
 
     def _coupling(self, omega: float) -> float:
         """Return the default of c = τ β ρ l_u/2, for a compressor with the relative variance ω."""

@@ -93,6 +93,13 @@ def test_one_local_step_is_stable_at_the_largest_curvature(compressor):
 
 
 @pytest.mark.parametrize("compressor", ["quantize:4", "eden:2", "eden:1"])
+def test_one_local_step_leaves_room_for_a_given_step_size_of_one_over_the_curvature(compressor):
+    hood = hood_of(nx.star_graph(11))
+    method = tuned(hood, "lt-admm-cc", compressor, local_steps=1, step_size=1.0)
+    assert shrinkage(hood, method, curvature=1.0) < 1e-3
+
+
+@pytest.mark.parametrize("compressor", ["quantize:4", "eden:2", "eden:1"])
 @pytest.mark.parametrize(
     ("name", "key"), [("lt-admm-cc", "dual_step"), ("lead", "mixing_step"), ("cold", "mixing_step")]
 )
