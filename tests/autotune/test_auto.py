@@ -224,9 +224,9 @@ def test_the_error_is_the_loss_if_the_smoothness_is_unknown() -> None:
     assert compression._rounds(made, [Apart(0.1)], [1.0], np.nan, 60.0) == []
 
 
-@pytest.mark.parametrize("method, left", [("cold", 3), ("dyna-cold", 1), ("lead", 4)])
+@pytest.mark.parametrize("method, left", [("cold", 4), ("dyna-cold", 1), ("lead", 4)])
 def test_compressors_that_cause_a_warning_are_skipped(method: str, left: int, tmp_path: Path) -> None:
-    """COLD needs a contraction, which 4 bits on 300 entries are not. Dyna-COLD allows only its own scaling."""
+    """COLD needs a contraction, which 4 bits are on typical vectors. Dyna-COLD allows only its own scaling."""
     watch, data = Collector(), {"name": "synthetic", "rows": 100, "features": 300}
     done = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}, method, data=data), watch=watch)
     lines = [s for s in watch.messages if s.startswith("compressor auto: ")]

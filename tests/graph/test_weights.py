@@ -140,7 +140,9 @@ def test_apply_keeps_the_type_and_constants_exactly() -> None:
 def test_the_sparse_solver_agrees_with_the_dense_one(family: str) -> None:
     graph = topologies.build(family, {"hypercube": 64, "margulis": 64, "chordal-cycle": 61}.get(family, 60), seed=1)
     for weights in (np.ones(graph.n_arcs), mixing(graph).weights):
-        assert spectrum._sparse(graph, weights) == pytest.approx(spectrum._dense(graph, weights), rel=1e-8)
+        for roots in (np.ones(graph.n_agents), np.sqrt(mixing(graph, "uniform").masses)):
+            dense = spectrum._dense(graph, weights, roots)
+            assert spectrum._sparse(graph, weights, roots) == pytest.approx(dense, rel=1e-8)
 
 
 N = 4900
@@ -241,7 +243,7 @@ def test_weights_of_another_number_are_refused() -> None:
 
 @pytest.mark.core
 def test_every_rule_is_tested() -> None:
-    assert set(RULES) == {*ANYWHERE, "fastest", "given"}
+    assert set(RULES) == {*ANYWHERE, "fastest", "given", "uniform"}  # the last in tests/algorithms/test_masses.py
 
 
 @pytest.mark.parametrize("spec", ["ring:8", "star:6", "path:5", "barbell:10", "geometric:15,seed=2", "ring:1"])

@@ -104,7 +104,7 @@ def test_methods_are_run_in_one_place() -> None:
                 owner = ast.unparse(node.func.value)
                 if node.args and owner not in ("np", "super()"):
                     found.append(f"{path.name}: {ast.unparse(node)}")
-    assert found == ["loop.py: method.round(state, k - setup.first, hood, oracle)"]
+    assert found == ["loop.py: method.round(state, k - setup.first, hood, gradients)"]
 
 
 def test_a_compressor_that_is_still_to_be_measured_is_refused() -> None:
