@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cache
 
 import numpy as np
@@ -9,9 +10,10 @@ import numpy as np
 import topologies
 from decentral.graph.effective import effective_neighbors
 from decentral.graph.weights import mixing
-from decentral.report import Run
+from decentral.report import Run, heat_map
 from decentral.report.figures import COLORS, MARKERS, PAGE, blank, styled
 from decentral.report.plots import pictures
+from decentral.report.runs import title_of
 from decentral.report.tidy import spent
 from results.build import band, by, by_method, cost, costs, markdown, runs, save
 
@@ -68,6 +70,44 @@ def exponents() -> str:
         ]
         rows.append([title, local_steps(own[0][0]), f"{len(reached)} of {len(own)}", f"{power:.2f}", band(lag, ".1f")])
     return markdown(["method", "gradients per round", "graphs", "p", "rounds, worst agent / average model"], rows)
+
+
+# --- hubs --------------------------------------------------------------------------------------------------------------------
+
+HUB_GRAPHS = {"star": "star", "barabasi-albert": "scale-free tree", "racks": "racks", "karate": "karate club"}
+
+
+def hub_table(file: str, cell: Callable[[list[Run]], str]) -> str:
+    """A row for each method and a column for each graph. A cell has the results with Metropolis and with uniform weights."""
+
+    def graph_of(run: Run) -> str:
+        label = next(label for word, label in HUB_GRAPHS.items() if word in run.fact("graph", "name"))
+        return f"{label} of {run.fact('graph', 'agents')}"
+
+    rows = []
+    graphs = list(by(study(file), graph_of))
+    for same in by_method(study(file)).values():
+        found = by(same, lambda run: (graph_of(run), run.fact("graph", "weights")))
+        title = title_of([run for run in same if run.fact("graph", "weights") == "metropolis"])
+        cells = [f"{cell(found[graph, 'metropolis'])} → {cell(found[graph, 'uniform'])}" for graph in graphs]
+        rows.append([title, *cells])
+    return markdown(["method", *graphs], rows)
+
+
+def hub_rounds() -> str:
+    return hub_table("topology/hubs.toml", lambda same: f"{np.median(costs(same)):,.0f}".replace("inf", "–"))
+
+
+def hub_errors(metric: str = "test_error") -> str:
+    def median_error(same: list[Run]) -> str:
+        errors = [run.column(metric)[-1] if run.status == "finished" else np.inf for run in same]
+        return f"{100 * np.median(errors):.1f}".replace("inf", "diverged")
+
+    return hub_table("topology/hubs-network.toml", median_error)
+
+
+def hub_errors_of_agents() -> str:
+    return hub_errors("test_error_agents")
 
 
 # --- RelaySGD ----------------------------------------------------------------------------------------------------------------
@@ -205,6 +245,8 @@ def rates_figure() -> None:
 def figures() -> None:
     drawn = {picture.name: picture.figure for picture in pictures(study("topology/families.toml"))}
     save(drawn["gap"], "topology/gap.png")
+    save(heat_map(study("topology/families.toml"), "rounds"), "topology/heatmap.png")
+    save(heat_map(study("topology/hubs.toml"), "rounds"), "topology/hubs.png")
     with styled():
         relay_figure()
         rates_figure()

@@ -140,7 +140,7 @@ def test_an_unusable_task_is_refused_before_the_first_round(change, message):
     ("job", "override", "message"),
     [
         ("plain", "data.split=sorted", r"Task\(labels"),
-        ("plain", "data.name=digits", "only the key split"),
+        ("plain", "data.name=digits", "only the keys split and weighting"),
         ("plain", "target.test_loss=0.1", "needs a test set"),
         ("plain", "algorithm.estimator.name=saga", 'estimator "saga"'),
         ("plain", "algorithm.name=kta", "sends predictions"),
