@@ -306,4 +306,7 @@ def without_data(experiment: Experiment, own: Array, everybody: int, source: Any
 
 def describe(experiment: Experiment) -> str:
     """The problem in a line."""
-    return experiment.kind.describe(experiment.problem)
+    description = experiment.kind.describe(experiment.problem)
+    if experiment.weights_by_samples:
+        return f"{description}, agents weighted by samples"
+    return description

@@ -53,6 +53,7 @@ def test_equal_weights_give_another_optimum_and_the_digest_of_no_key(tmp_path):
     assert abs(outcome.x - pooled.x).max() > 0.1
     assert abs(outcome.trace["gap"][-1]) < 1e-12
     assert "weighting" not in equal.essence
+    assert "weighted by samples" in pooled.record["problem"]["description"]
 
 
 @pytest.mark.parametrize(
