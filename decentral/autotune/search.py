@@ -235,7 +235,7 @@ class Search:
     def _mixings(self) -> list[Factors]:
         """Return the factors to start from.
 
-        With a compressor, the first restores the mixing of the uncompressed method, since formulas assume the worst case.
+        With a compressor, the first restores the mixing of the uncompressed method, since formulas assume a flat loss.
         """
         mixings: list[Factors] = [{}]
         if not self.compressed:
