@@ -6,7 +6,7 @@
 
 Each run is appended to finetune.csv when it ends, and a run that the file has is skipped. Delete the file to measure again.
 """
-# It takes about 20 minutes on two cores.
+# It takes 10 seconds on two cores while finetune.csv has all runs, and about 20 minutes without that file.
 
 from __future__ import annotations
 
@@ -209,8 +209,10 @@ def main() -> None:
     if launched() not in (0, RANKS):
         sys.exit(f"the study needs {RANKS} ranks, not {launched()}: run it without a launcher, and it starts them")
     keep_freed_memory()
-    cifar = data.load("cifar-10")
     missing = missing_runs()
+    if not missing:
+        return
+    cifar = data.load("cifar-10")
     distributed = [run for run in missing if run.method != "all-reduce"]
     if launched():
         for run in distributed:
