@@ -164,7 +164,7 @@ def test_networks_and_tasks(kind, weights, tmp_path):
         **keys,
     )
     outcome = decentral.run(experiment)
-    right = np.linalg.lstsq(X, Y)[0]
+    right = np.linalg.lstsq(X, Y, rcond=None)[0]
     assert abs(outcome.x - right).max() < 1e-6
     assert outcome.trace["loss"][-1] == pytest.approx(np.mean((X @ right - Y) ** 2))
     assert outcome.trace["grad_norm_sq"][-1] < 1e-12
