@@ -57,7 +57,7 @@ def test_study_starts(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     loaded = study.load(file, ["study.seeds=1"])
     assert loaded.folder.resolve() not in FOLDERS, "its runs would be written into a committed folder"
     smallest: dict[str, Experiment] = {}
-    for e in sorted((run.experiment for run in loaded.runs), key=lambda e: e.graph.agents):
+    for e in sorted((run.experiment for run in loaded.runs), key=lambda e: e.graph.agents or np.inf):  # a file has 0
         if e.is_task:  # It downloads a pretrained model.
             continue
         if e.problem["name"] == "torch":
