@@ -17,7 +17,7 @@ With a nonsmooth term, (5) ends with its proximal operator, which is Prox-LEAD. 
 Symbols    x (n, d) iterate;  dual (n, d) d_i, in gradient units, Σ_i d_i = 0;  h (n + g, d) reference of y, own and neighbors';
            v (n, d) the last round's displacement, kept only with momentum
 Parameters step_size in (0, 2/(μ + L)]: η.  mixing_step: γ < 2/((3ω + 1) λ_max(I − W)) in the paper's proof.
-            reference_step in (0, 1]: α.
+           reference_step in (0, 1]: α.
            warm_start: first x ← x − η g(x), as the paper does.  compressor: C, unbiased.
            local_steps ≥ 1: τ.  momentum in [0, 1): β.  dual_step > 0: κ, with κβ < 1.
 Start      d_i = 0 and h_i = x_i, also with `published`: the method converges from any h.

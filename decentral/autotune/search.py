@@ -285,9 +285,8 @@ class Search:
         if self.rounds == math.inf:
             horizon = min(c.LONG_HORIZON, affordable / 4)
         else:
-            costly = [
-                name for name in self.fields if name != "relaxation" or self.compressed
-            ]  # see `_skips_relaxation`
+            # Without compression, `_skips_relaxation` leaves few trials to that field.
+            costly = [name for name in self.fields if name != "relaxation" or self.compressed]
             candidates = 7 if self.rounds > c.RELIABLE_FORECAST * self.horizon else 6 + 3 * len(costly)
             reachable = self.trials.metric and self.rounds < c.MAX_HORIZON
             horizon = min(affordable / candidates, c.MAX_HORIZON if reachable else c.LONG_HORIZON)
