@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import getpass
 import os
 import shutil
 import subprocess
@@ -45,6 +46,8 @@ def run_pytest(folder: Path, text: str, *options: str, ranks: int = 1, prelude: 
         *options,
     ]
     variables = environment() | {"DECENTRAL_KERNELS": "c", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+    # In the shared temporary folder, pytest would delete the files of earlier runs before it exits, which can take minutes.
+    variables["PYTEST_DEBUG_TEMPROOT"] = str(folder)
     done = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, timeout=120)
     return done.returncode, done.stdout + done.stderr
 
@@ -65,6 +68,17 @@ def test_unlisted_skips_fail(tmp_path: Path, options: tuple[str, ...], ranks: in
     for reason in ("in a test", "by a marker", "in a fixture"):
         assert f'The skip "{reason}" is not allowed: it is not listed' in out
     assert '"DECENTRAL_KERNELS=numpy" is not allowed: its condition' in out
+
+
+def test_a_nested_run_leaves_the_folders_of_other_runs(tmp_path, monkeypatch):
+    shared = tmp_path / "shared"
+    earlier_run = shared / f"pytest-of-{getpass.getuser()}" / "pytest-0"
+    earlier_run.mkdir(parents=True)
+    earlier_run.with_name("pytest-9").mkdir()
+    monkeypatch.setenv("PYTEST_DEBUG_TEMPROOT", str(shared))
+    status, out = run_pytest(tmp_path, "def test_with_a_folder(tmp_path): pass")
+    assert status == 0, out
+    assert earlier_run.exists()
 
 
 def test_a_skipped_module_fails(tmp_path: Path) -> None:
