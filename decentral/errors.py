@@ -12,6 +12,8 @@ from pathlib import Path
 
 BEGAN_AGAIN = 'the steps on "auto" did not hold, and the run began again'
 """The warning that marks a restart in files of releases without "attempts". Only readers of such files use it."""
+MAX_DIGITS = 120
+"""The most digits of an integer in a configuration. Products of longer ones would overflow a float."""
 
 
 class DecentralError(Exception):
@@ -119,6 +121,13 @@ def unknown(what: str, asked: object, known: Iterable[str], see: str = "", guess
         guess = nearest(str(asked), names)
     message = f'unknown {what} "{asked}"{guess}; known: {", ".join(names)}'
     return f"{message}. See: {see}" if see else message
+
+
+def integer_of(digits: str, what: str, error: type[DecentralError] = ConfigError) -> int:
+    """Convert the digits of a short form such as "ring:16", or raise `error` if they are more than `MAX_DIGITS`."""
+    if len(digits) > MAX_DIGITS:
+        raise error(f"{what} has a number of {len(digits)} digits; allowed: at most {MAX_DIGITS} digits")
+    return int(digits)
 
 
 def install_command(*packages: str) -> str:

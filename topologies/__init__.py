@@ -25,7 +25,7 @@ from contextlib import suppress
 from copy import copy
 from typing import Any
 
-from decentral.errors import ConfigError, GraphError, nearest, unknown
+from decentral.errors import MAX_DIGITS, ConfigError, GraphError, integer_of, nearest, unknown
 from decentral.graph import Graph
 from decentral.registry import own_module
 
@@ -149,8 +149,13 @@ def size(name: str, agents: int | None = None, params: dict[str, Any] | None = N
     name, spec_agents, spec_params = parse(name)
     n = agents or spec_agents
     given = spec_params | (params or {})
+    rows, cols = given.get("rows"), given.get("cols")
+    if not n and isinstance(rows, int) and isinstance(cols, int):
+        n = rows * cols
     if not family_of(name) or not n:
         return None
+    if n >= 10**MAX_DIGITS:
+        raise GraphError(f'topology "{name}": the number of agents has more than {MAX_DIGITS} digits')
     with suppress(ArithmeticError, TypeError, ValueError):  # `build` says what is wrong with the parameters
         clique = given.get("clique", n // 2)
         degree = {
@@ -187,6 +192,7 @@ def parse(spec: str) -> tuple[str, int | None, dict[str, Any]]:
         name, *rest = name.split(",", 1)
     if rest and name not in FAMILIES and rest[0].isidentifier():
         name = f"{name}:{rest.pop(0)}"
+    what = f'topology "{name}"'
     agents: int | None = None
     params: dict[str, Any] = {}
     for item in ":".join(rest).split(",") if rest else []:
@@ -195,10 +201,11 @@ def parse(spec: str) -> tuple[str, int | None, dict[str, Any]]:
         if equals and key.isidentifier():
             params[key] = _value(value)
         elif not equals and key.isdecimal() and agents is None:
-            agents = int(key)
+            agents = integer_of(key, what, GraphError)
         elif not equals and rows.isdecimal() and cols.isdecimal() and agents is None:
-            params |= {"rows": int(rows), "cols": int(cols)}
-            agents = int(rows) * int(cols)
+            params["rows"] = integer_of(rows, what, GraphError)
+            params["cols"] = integer_of(cols, what, GraphError)
+            agents = params["rows"] * params["cols"]
         else:
             raise GraphError(
                 f'cannot read "{item}" in topology "{spec}"; allowed after the name: a number of agents, '

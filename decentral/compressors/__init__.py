@@ -6,7 +6,7 @@ import dataclasses
 from typing import Any
 
 from decentral.compressors.base import Compressor
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, integer_of
 from decentral.registry import Registry, construct, named
 
 _REGISTRY = Registry("compressor", "algorithm.compressor.name", {
@@ -52,7 +52,7 @@ def spelled_out(spec: Any) -> Any:
             )
         return spec
     parameters = [f.name for f in dataclasses.fields(load(name))] or ["number"]  # `build` rejects this unknown key.
-    return {parameters[0]: int(number), **table, "name": name}
+    return {parameters[0]: integer_of(number, "algorithm.compressor"), **table, "name": name}
 
 
 def build(spec: dict[str, Any] | str) -> Any:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from decentral import algorithms, compressors, data, logs, problems
 from decentral.data import decoding
-from decentral.errors import ConfigError, DataError, nearest, unknown
+from decentral.errors import MAX_DIGITS, ConfigError, DataError, integer_of, nearest, unknown
 from decentral.estimators.base import has_replacement
 from decentral.experiment.graphs import topologies
 from decentral.experiment.published import paper_values
@@ -78,12 +78,17 @@ def read(path: str | Path) -> dict[str, Any]:
         raise ConfigError(f"{path} is not valid TOML: {error}{_cause(text, str(error))}") from None
     except RecursionError:
         raise ConfigError(f"{path} {TOO_DEEP}") from None
-    check_depth(table, str(path))
+    check_limits(table, str(path))
     return table
 
 
-def check_depth(value: Any, what: str, depth: int = 0) -> None:
-    """Refuse lists and tables that are nested too deeply for the recursive code that copies, hashes and writes them."""
+def check_limits(value: Any, what: str, depth: int = 0) -> None:
+    """Refuse lists and tables that are nested too deeply for the recursive code that copies, hashes and writes them.
+
+    Also refuse integers that are too large to compute with.
+    """
+    if isinstance(value, int) and abs(value) >= 10**MAX_DIGITS:
+        raise ConfigError(f"{what} has a number of more than {MAX_DIGITS} digits")
     if isinstance(value, Mapping):
         value = list(value.values())
     if not isinstance(value, list | tuple):
@@ -91,7 +96,7 @@ def check_depth(value: Any, what: str, depth: int = 0) -> None:
     if depth > MAX_DEPTH:
         raise ConfigError(f"{what} {TOO_DEEP}")
     for inner in value:
-        check_depth(inner, what, depth + 1)
+        check_limits(inner, what, depth + 1)
 
 
 SLIPS = {
@@ -183,7 +188,7 @@ def parse(
 
 def as_plain_data(table: Mapping[str, Any]) -> dict[str, Any]:
     """Return a deep copy that has only values which a configuration file can hold."""
-    check_depth(table, "the configuration")
+    check_limits(table, "the configuration")
     return dict(json.loads(json.dumps(table, default=_as_json)))
 
 
@@ -259,7 +264,7 @@ def _graph(table: dict[str, Any]) -> dict[str, Any]:
             return {**table, "topology": name}
         family, colon, count = topology.rpartition(":")
         if colon and count.isdecimal() and family != "file" and not table.get("agents"):
-            return {**table, "topology": family, "agents": int(count)}
+            return {**table, "topology": family, "agents": integer_of(count, "graph.topology")}
     return table
 
 
@@ -337,7 +342,7 @@ def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator
     for one in overrides:
         path, value = _split_override(one) if isinstance(one, str) else one
         keys, table = path.split("."), content
-        check_depth([value], f"the override of {path[:40]}", len(keys) - 1)
+        check_limits([value], f"the override of {path[:40]}", len(keys) - 1)
         for key in keys[:-1]:
             inner = table.setdefault(key, {})
             if isinstance(inner, str):  # `estimator = "saga"` is short for a table with a name

@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 
 from decentral import kernels
-from decentral.errors import ConfigError, NonFiniteError, damaged, install_command
+from decentral.errors import ConfigError, NonFiniteError, damaged, install_command, integer_of
 from decentral.kernels import gpu
 
 Array = np.ndarray[Any, Any]
@@ -35,6 +35,8 @@ def check(name: str) -> None:
         raise ConfigError(
             f'device = "{name}": give "cpu", "cuda" (assigns a GPU to each rank), or a specific GPU such as "cuda:0"'
         )
+    if colon:
+        integer_of(number, "device")
 
 
 def choose(name: str, local_rank: int = 0) -> Device | None:
