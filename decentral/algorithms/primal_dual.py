@@ -200,6 +200,17 @@ class LTADMMCCInner(_DualInOptimizer):
     def takes(compressor: Codec) -> bool:
         return suits(compressor) or isinstance(compressor, Eden)
 
+    def check(self, facts: Facts) -> list[str]:
+        warnings = super().check(facts)
+        has_masses = facts.degree_per_mass is not None
+        if has_masses and self.optimizer == "adamw" and not facts.stochastic:
+            # Without gradient noise, an agent's second moment vanishes at its own minimum, and with it the gains of its edges.
+            warnings.append(
+                f'{self.label} may stall far from the optimum with full gradients and graph.weights = "uniform": '
+                'use algorithm.estimator = "sgd", or graph.weights = "metropolis"'
+            )
+        return warnings
+
     def codec(self) -> Codec:
         if auto(self.mixing_step, 0.0) > 0.5 and type(self.compressor) is Eden:
             return DampedEden(self.compressor.bits)

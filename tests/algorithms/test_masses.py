@@ -71,6 +71,21 @@ def test_adamw_reaches_the_optimum_and_keeps_the_sum_of_the_duals(tmp_path):
     assert abs(state.x - OPTIMUM).max() < 1e-6
 
 
+@pytest.mark.parametrize(
+    ("weights", "keys", "warns"),
+    [
+        ("uniform", {}, True),
+        ("uniform", {"estimator": {"name": "sgd", "batch": 2}}, False),
+        ("uniform", {"optimizer": "sgd"}, False),
+        ("metropolis", {}, False),
+    ],
+)
+def test_adamw_warns_that_it_may_stall_with_full_gradients(weights, keys, warns, tmp_path):
+    algorithm = {"name": "lt-admm-cc-inner", "step_size": 0.01, **keys}
+    outcome = decentral.run(configured(tmp_path, algorithm, rounds=1, **{"graph.weights": weights}))
+    assert any("may stall" in warning for warning in outcome.record["warnings"]) == warns
+
+
 def test_adamw_divides_its_first_step_by_the_mass(tmp_path):
     algorithm = {"name": "lt-admm-cc-inner", "step_size": 0.01, "weight_decay": 0.0, "mixing_step": 1e-12}
     setup = decentral.setup(configured(tmp_path, algorithm, rounds=1))
