@@ -119,6 +119,10 @@ FORECAST_MISS, SURROGATE_MISS = 1.5, 1.3
 """If measured / predicted rounds exceeds these, the forecast or the surrogate was wrong, and smaller scales are tried."""
 NOISE_BOUND, NOISE_MARGIN = 2.0, 1.1
 """Sampling noise dominates if it multiplies the rounds by more than `NOISE_BOUND`. If not, the scale falls by `NOISE_MARGIN`."""
+STRONG_VARIANCE = 0.25
+"""The typical variance ω from which compression noise can outweigh sampling noise. `eden:2` has 0.13, and `eden:1` 0.57."""
+MIXING_MARGIN = 2**0.5
+"""The divisor of a mixing that is too near its stability limit: half of a coarse move of the pattern search."""
 GRAPH_BOUND_GAP, GRAPH_BOUND = 0.1, 3
 """The graph limits convergence if its spectral gap is below the first, and disagreement multiplies the rounds by the second."""
 

@@ -214,9 +214,10 @@ def _search_exact(search: Search, real: Trials) -> None:
         return
     search.poll_fields()
     budget.allow(c.CONFIRM_SHARE[not trials.on_surrogate])
+    predicted = search.rounds
     checks.confirm_forecast(search)
     budget.allow(1.0)
-    checks.shrink_for_noise(search)
+    checks.shrink_for_noise(search, predicted)
     if search.rounds == math.inf:
         return
     flow = checks.flow_time(search)

@@ -143,3 +143,24 @@ def test_the_search_does_not_over_relax_into_a_slow_mode(tmp_path):
         return decentral.run(experiment).rounds
 
     assert rounds() <= 1.5 * rounds(relaxation=0.5) < 1000
+
+
+def test_the_search_backs_off_from_the_limit_of_the_mixing(tmp_path):
+    """Short trials choose a dual step near its limit here. With a smaller step size as the remedy, one seed needs 878 rounds."""
+
+    def rounds(seed):
+        experiment = decentral.configure(
+            out=str(tmp_path),
+            seed=seed,
+            rounds=1000,
+            dtype="float32",
+            graph="ring:8",
+            target={"grad_norm_sq_worst": 1e-6},
+            record={"every": 2, "metrics": ["grad_norm_sq_worst"]},
+            problem={"name": "softmax", "l2": 0.01},
+            data={"name": "digits", "split": {"name": "dirichlet", "alpha": 0.3}},
+            algorithm={"name": "lt-admm-cc", "compressor": "quantize:2", "estimator": {"name": "saga", "batch": 8}},
+        )
+        return decentral.run(experiment).rounds
+
+    assert max(rounds(seed) for seed in range(3)) < 500
