@@ -158,10 +158,8 @@ class LTADMMCC(Algorithm):
         cautious = USUAL_C / (1 + 8 * omega)
         if self.form == "B" or (self.relaxed and self.relaxation > 0.5):
             return cautious
-        if self.form in (
-            "A",
-            "C",
-        ):  # They compress two vectors. This line was fitted below their limits on a flat loss.
+        if self.form in ("A", "C"):
+            # They compress two vectors. This line was fitted below their limits on a flat loss.
             return min(USUAL_C, max(1.1 - 1.3 * omega, cautious))
         return largest_coupling(omega, self.reference_step, self.relaxation, USUAL_C)
 

@@ -62,8 +62,8 @@ def shrink_for_noise(search: Search, predicted: float = math.inf) -> None:
     """Reduce the scale if sampling noise determines the rounds, since large step sizes amplify it.
 
     With strong compression, missing the rounds that short trials `predicted` points to another cause: the mixing is near
-    its stability limit, where compression noise grows slowly. The mixing is then reduced. A small step size would not help,
-    because the curvature of the loss is what damps that noise.
+    its stability limit, where compression noise grows slowly. The mixing is then reduced, which usually helps more than a
+    small step size.
     """
     if search.bound is None or not search.horizon < search.rounds < math.inf:
         return
