@@ -372,7 +372,10 @@ def cli() -> Iterator[str]:
 API = """\
 Each heading is the name to import, and `help(name)` describes its arguments, results and errors. All MPI ranks must make a
 call that it marks as collective. `decentral.torch` needs the `torch` extra, and each integration needs its framework.
-The package logs to the logger `"decentral"` of the standard `logging` module."""
+The package logs to the logger `"decentral"` of the standard `logging` module.
+
+The names on this page are public, and keep working in every later release. A module that was added after 0.6.0 is internal
+unless this manual lists it, and may change in any release."""
 UTILITIES = ["data.fetch", "data.load", "launcher.local_rank", "report.draw", "report.heat_map"]
 """The functions outside `decentral.__all__` that the guides use."""
 EXTENSION_POINTS = [

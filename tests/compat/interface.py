@@ -23,7 +23,7 @@ Each line is one item. Its first word says how it is checked:
 
 The checks find code by import, so it may move behind aliases. The collector also reads the registries, and must follow
 them when they change. The list of a release is never edited or regenerated; a new release adds a list of the items that
-the earlier lists lack.
+the earlier lists lack. A module that is new after 0.6.0 is internal, and is listed only if the documents name it.
 """
 
 from __future__ import annotations
@@ -337,7 +337,7 @@ CHECKS = {
 
 def collect():
     """Return the sorted items of the checkout that is imported, and the reasons why the list is incomplete, if it is."""
-    modules = list(importable())
+    modules = public(list(importable()))
     lines, gaps = {f"module {module}" for module in modules}, []
     sections = (
         python_items(modules),
@@ -369,14 +369,26 @@ def importable():
                 yield module
 
 
-def documented(modules):
-    """Yield "module:name" for all that the documents, examples and results import or spell with dots."""
+def public(modules):
+    """Return the modules that a release up to 0.6.0 had, or that the documents name."""
+    released = set(read(Path(__file__).parent.glob("interface-*.txt")).splitlines())
+    text = documents()
+    return [name for name in modules if f"module {name}" in released or re.search(rf"{re.escape(name)}\b", text)]
+
+
+def documents():
+    """Return the text of the documents, examples and results."""
     root = checkout()
     paths = {*root.glob("*.md"), *(path for folder in ("docs", *PACKAGES) for path in (root / folder).rglob("*.md"))}
     paths |= {
         path for folder in ("launch", "results") for path in (root / folder).rglob("*") if path.suffix in SUFFIXES
     }
-    text, dotted = read(paths), rf"(?:{'|'.join(PACKAGES)})(?:\.\w+)*"
+    return read(paths)
+
+
+def documented(modules):
+    """Yield "module:name" for all that the documents import or spell with dots."""
+    text, dotted = documents(), rf"(?:{'|'.join(PACKAGES)})(?:\.\w+)*"
     for module, names in re.findall(rf"from ({dotted}) import (\([^)]*\)|[\w, ]+)", text):
         yield from (f"{module}:{name.split()[0]}" for name in names.strip("()").split(",") if name.strip())
     for name in set(re.findall(rf"(?<![\w./-]){dotted}", text)) - set(modules):

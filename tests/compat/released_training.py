@@ -86,12 +86,25 @@ CASES_0359691 = {
     "admm": Case((1, 2), keys={"algorithm": "lt-admm-cc"}),  # "lt-admm-cc-inner", which mixes the models
     "admm-inner-eden": Case((3,), keys={"algorithm": "lt-admm-cc-inner", "compressor": "eden:2", "graph": "path"}),
 }
-CASES = {"793cd3e": CASES_793CD3E, "054a11c": CASES_054A11C, "8c025a1": CASES_8C025A1, "0359691": CASES_0359691}
+CASES_F23449F2 = {
+    "adamw": Case((2,)),
+    "admm": Case((1, 2), keys={"algorithm": "lt-admm-cc"}),
+    "gradients-admm": Case((3,), "none", {"algorithm": "lt-admm-cc", "graph": "path", "compressor": "quantize:2"}),
+    "gradients-lead": Case((2,), "none", {"algorithm": "lead", "compressor": "quantize:2"}),  # with other formulas
+}
+CASES = {
+    "793cd3e": CASES_793CD3E,
+    "054a11c": CASES_054A11C,
+    "8c025a1": CASES_8C025A1,
+    "0359691": CASES_0359691,
+    "f23449f2": CASES_F23449F2,
+}
 RESIZED = {
     "793cd3e": {1: [("adamw", 2)], 2: [("adamw", 3), ("sgd", 1)], 3: [("adamw", 2), ("lead", 2)]},
     "054a11c": {1: [("adamw", 2)], 2: [("elastic", 3), ("path", 3)], 3: [("sgd", 2), ("admm-published", 2)]},
     "8c025a1": {1: [], 2: [], 3: []},
     "0359691": {1: [], 2: [], 3: []},
+    "f23449f2": {1: [], 2: [], 3: []},
 }
 """For each release and number of ranks, the states of another number that it continues."""
 

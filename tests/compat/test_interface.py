@@ -31,7 +31,7 @@ ROOT = HERE.parents[1]
 # Each list has what its commit adds to the earlier ones.
 LISTS = {
     commit: (HERE / f"interface-{commit}.txt").read_text(encoding="utf-8").splitlines()
-    for commit in ("ff8da3e", "793cd3e", "054a11c", "8c025a1", "0359691")
+    for commit in ("ff8da3e", "793cd3e", "054a11c", "8c025a1", "0359691", "f23449f2")
 }
 FRAMEWORKS = {"accelerate": "accelerate", "lightning": "pytorch_lightning", "transformers": "transformers"}
 UNAVAILABLE = tuple(f"decentral.integrations.{name}" for name, package in FRAMEWORKS.items() if not find_spec(package))
@@ -77,6 +77,8 @@ MUTATIONS = [
     ("call decentral:export (run, path=, *, agent=)", "agent", "node"),
     ("attribute decentral.torch:Task.collate_fn", "collate_fn", "collate"),
     ("command export FOLDER --agent AGENT", "--agent", "--node"),
+    ("command run CONFIG --accept-changes", "changes", "edits"),
+    ("attribute decentral.problems.kind:ProblemKind.keys_outside_digest", "outside", "inside"),
 ]
 
 
@@ -104,6 +106,12 @@ def test_every_released_module_can_be_imported(broken):
     for module in ("torch.rows", "torch.states", "experiment.checkpoint", "runner.final"):
         assert f"module decentral.{module}" in modules
     assert [item for item in modules if item in broken] == []
+
+
+def test_a_new_module_is_public_only_if_the_documents_name_it(monkeypatch):
+    monkeypatch.setattr(interface, "documents", lambda: "from decentral.listed import name")
+    modules = ["decentral.storage.npz", "decentral.listed", "decentral.unlisted", "decentral.list"]
+    assert interface.public(modules) == modules[:2]
 
 
 def test_mutated_items_fail(broken):
