@@ -49,6 +49,7 @@ TEST = [
     "pytest>=9",
     "pytest-xdist>=3.2",
     "pytest-mpi>=0.6",
+    "hypothesis>=6.100",
     "mypy>=1.10",
     "ruff>=0.6",
     "scipy-stubs; python_version>='3.11'",

@@ -7,6 +7,7 @@ it has its default, so that it renames no folder. Never extend a line below; a n
 from __future__ import annotations
 
 import dataclasses
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -134,10 +135,14 @@ def drop_new_defaults(table: dict[str, Any], value: Any, kind: str, owner: type 
             drop_new_defaults(inner, part, "compressor")
 
 
+@cache  # msgspec evaluates the annotations at every call.
+def _new_keys_of_table(table: Any, kind: str) -> list[Any]:
+    return [field for field in msgspec.structs.fields(table) if field.name not in TABLES[kind].split()]
+
+
 def _new_fields(value: Any, kind: str, owner: type) -> list[Any]:
     if kind in TABLES:
-        new = set(value.__struct_fields__) - set(TABLES[kind].split())
-        return [field for field in msgspec.structs.fields(value) if field.name in new] if new else []
+        return _new_keys_of_table(owner, kind)
     # A user's class counts by the content of its file, so only what it inherits from a built-in one can be new.
     built_in = next((base for base in owner.__mro__ if base.__module__.startswith("decentral.")), None)
     first = COMPONENTS[kind].get(getattr(built_in, "name", ""))

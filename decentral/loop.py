@@ -20,6 +20,7 @@ import numpy as np
 from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule, follow_step, nonsmooth_of
 from decentral.algorithms.base import compressor_of, open_choices, with_defaults
 from decentral.algorithms.checks import is_asynchronous
+from decentral.algorithms.schedule import Schedule
 from decentral.errors import ConfigError
 from decentral.estimators.oracle import adapt
 from decentral.estimators.scaled import for_method
@@ -30,9 +31,9 @@ from decentral.state import Agents, Array, aligned_copy, rows, rows_of
 if TYPE_CHECKING:
     from decentral.algorithms.base import Algorithm
     from decentral.algorithms.facts import Facts
-    from decentral.algorithms.schedule import Schedule
     from decentral.estimators import Oracle
     from decentral.experiment.assembly import Data
+    from decentral.experiment.resolved import ResolvedRun
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
     from decentral.problems import Problem
@@ -59,6 +60,7 @@ class Setup:
         first: Rounds completed before agents crashed or were removed. The method then restarts, and counts rounds from here.
         schedule: The factor on the method's step size in each round, or None for a constant one.
         x_star: The minimizer, shape (d,), if the run records `distance_sq`.
+        resolved: The type and the length of a configured run.
         rounds_per_epoch: If the configuration has `epochs`, the rounds that one takes.
         warnings: Settings that the convergence theory of the method does not cover.
         search_failed: Whether the step-size search found nothing that converges, so that formulas are used.
@@ -82,6 +84,7 @@ class Setup:
     first: int = 0
     schedule: Schedule | None = None
     x_star: Array | None = None
+    resolved: ResolvedRun = None  # type: ignore[assignment]
     rounds_per_epoch: float = field(init=False, default=0.0)
     warnings: list[str] = field(init=False, default_factory=list)
     search_failed: bool = field(init=False, default=False)
@@ -153,6 +156,9 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
         begun = 0 if checkpoint.arrays else oracle.evaluations
         _restore(state, checkpoint, hood)
         k, oracle.evaluations[...] = checkpoint.round, checkpoint.evaluations[hood.agents] + begun
+        if checkpoint.step_size:  # The schedule has changed.
+            last_step = _scheduled(setup.method, setup.schedule or Schedule(), max(k - 1, setup.first))
+            follow_step(last_step, state, last_step.step_size / checkpoint.step_size, hood)
     last = setup.first + setup.rounds if count is None and setup.rounds is not None else count
     while True:
         yield k, state

@@ -78,7 +78,7 @@ fi
 say "installing the pinned packages of launch/requirements.txt"
 lists=(-r launch/requirements.txt)
 [[ $extra == torch ]] && lists+=("$(pin torch)" "$(pin greenlet)" "$(pin safetensors)")
-[[ $extra == core ]] && lists+=(-c launch/requirements-test.txt torch greenlet safetensors pandas optuna pytest pytest-mpi pytest-xdist ruff)
+[[ $extra == core ]] && lists+=(-c launch/requirements-test.txt torch greenlet safetensors pandas optuna pytest pytest-mpi pytest-xdist hypothesis ruff)
 [[ $extra == test ]] && lists+=(-r launch/requirements-test.txt)
 pip install $bytecode "${lists[@]}"
 

@@ -27,7 +27,7 @@ References
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Any, ClassVar
+from typing import Annotated, Any, ClassVar
 
 import numpy as np
 
@@ -37,6 +37,7 @@ from decentral.algorithms.facts import Facts
 from decentral.algorithms.lead import formulas
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
+from decentral.roles import Role
 from decentral.state import Agents, Known, aligned_copy
 
 
@@ -58,7 +59,7 @@ class CEDAS(Algorithm):
     step_size: Number = AUTO
     mixing_step: Number = AUTO
     reference_step: Number = AUTO
-    decay: float = 0.0
+    decay: Annotated[float, Role.FROM_NOW_ON] = 0.0
     warm_start: bool = False
     compressor: Codec = PLAIN
     local_steps: Count = 1

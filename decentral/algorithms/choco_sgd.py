@@ -23,7 +23,7 @@ References
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from decentral.algorithms.base import (
     AUTO,
@@ -40,6 +40,7 @@ from decentral.algorithms.checks import check_decay, check_positive, warn_contra
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
+from decentral.roles import Role
 from decentral.state import Agents, Known
 
 
@@ -54,7 +55,7 @@ class State:
 class ChocoSGD(Algorithm):
     step_size: Number = AUTO
     mixing_step: Number = AUTO
-    decay: float = 0.0
+    decay: Annotated[float, Role.FROM_NOW_ON] = 0.0
     compressor: Codec = PLAIN
     zero_references: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = "choco-sgd"

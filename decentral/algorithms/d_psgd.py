@@ -21,7 +21,7 @@ References
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from decentral.algorithms.abilities import proximal_step
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures, scaled
@@ -29,6 +29,7 @@ from decentral.algorithms.checks import check_decay, check_positive, warn_mixing
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
+from decentral.roles import Role
 from decentral.state import Agents
 
 
@@ -43,7 +44,7 @@ class DPSGD(Algorithm):
     """Combine then adapt."""
 
     step_size: Number = AUTO
-    decay: float = 0.0
+    decay: Annotated[float, Role.FROM_NOW_ON] = 0.0
     mixing_step: Number = 1.0
     name: ClassVar[str] = "d-psgd"
     label: ClassVar[str] = "D-PSGD"

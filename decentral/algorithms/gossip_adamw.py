@@ -35,7 +35,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from math import sqrt
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 import numpy as np
 
@@ -47,6 +47,7 @@ from decentral.estimators import Memory, Oracle
 from decentral.estimators.optimizers import ADAMW_FLOOR, adamw, check_adamw, check_gradients, scheduled, segments_of
 from decentral.neighborhood import Neighborhood
 from decentral.problems.network import OptimizerRule
+from decentral.roles import Role
 from decentral.state import Agents, Known
 
 
@@ -71,8 +72,8 @@ class GossipAdamW(Algorithm):
     beta2: float = 0.95
     epsilon: float = 1e-8
     weight_decay: float = 0.01
-    warm_up: int = 0
-    cosine: int = 0
+    warm_up: Annotated[int, Role.FROM_NOW_ON] = 0
+    cosine: Annotated[int, Role.FROM_NOW_ON] = 0
     compressor: Codec = PLAIN
     name: ClassVar[str] = "gossip-adamw"
     label: ClassVar[str] = "Gossip AdamW"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from math import sqrt
-from typing import Any, ClassVar, Literal, Protocol
+from typing import Annotated, Any, ClassVar, Literal, Protocol
 
 import numpy as np
 
@@ -19,6 +19,7 @@ from decentral.kernels.columns import blocks_of, column_ranges
 from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.problems.network import OptimizerRule, Segment, whole_rows
+from decentral.roles import Role
 from decentral.state import Agents, Array
 
 
@@ -44,8 +45,8 @@ class InnerDual(Algorithm):
     beta2: float = 0.95
     epsilon: float = 1e-8
     weight_decay: float = 0.01
-    warm_up: int = 0
-    cosine: int = 0
+    warm_up: Annotated[int, Role.FROM_NOW_ON] = 0
+    cosine: Annotated[int, Role.FROM_NOW_ON] = 0
     dual_step: float = 0.5
     delay: bool = False
     floor: ClassVar[str | None] = ADAMW_FLOOR

@@ -23,7 +23,7 @@ References
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 import numpy as np
 
@@ -34,6 +34,7 @@ from decentral.estimators import Memory, Oracle
 from decentral.estimators.optimizers import check_gradients, check_momentum, scheduled
 from decentral.neighborhood import Neighborhood
 from decentral.problems.network import OptimizerRule
+from decentral.roles import Role
 from decentral.state import Agents
 
 
@@ -50,8 +51,8 @@ class MomentumTracking(Algorithm):
     step_size: Number = AUTO
     momentum: float = 0.9
     weight_decay: float = 0.0
-    warm_up: int = 0
-    cosine: int = 0
+    warm_up: Annotated[int, Role.FROM_NOW_ON] = 0
+    cosine: Annotated[int, Role.FROM_NOW_ON] = 0
     warm_start: bool = True
     name: ClassVar[str] = "momentum-tracking"
     label: ClassVar[str] = "Momentum Tracking"

@@ -11,7 +11,7 @@ Parameters step_size > 0: η.  optimizer: "adamw", or "sgd" with momentum beta1,
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Any, ClassVar, Literal, Self
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 import numpy as np
 
@@ -22,6 +22,7 @@ from decentral.errors import ConfigError
 from decentral.estimators import Oracle
 from decentral.estimators.optimizers import ADAMW_FLOOR, adamw, check_adamw, check_gradients, scheduled, segments_of
 from decentral.problems.network import OptimizerRule, Segment
+from decentral.roles import Role
 from decentral.state import Agents
 
 LOCAL_FLOOR = "local steps leave a bias on heterogeneous data, and with AdamW it does not shrink with the step size"
@@ -38,8 +39,8 @@ class OwnOptimizer(Algorithm):
     beta2: float = 0.95
     epsilon: float = 1e-8
     weight_decay: float = 0.01
-    warm_up: int = 0
-    cosine: int = 0
+    warm_up: Annotated[int, Role.FROM_NOW_ON] = 0
+    cosine: Annotated[int, Role.FROM_NOW_ON] = 0
     floor: ClassVar[str | None] = ADAMW_FLOOR
     changing: ClassVar[bool] = True
     usual_step: ClassVar[float] = 0.001

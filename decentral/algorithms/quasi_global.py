@@ -21,7 +21,7 @@ References
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 import numpy as np
 
@@ -32,6 +32,7 @@ from decentral.estimators import Memory, Oracle
 from decentral.estimators.optimizers import check_gradients, check_momentum, scheduled
 from decentral.neighborhood import Neighborhood
 from decentral.problems.network import OptimizerRule
+from decentral.roles import Role
 from decentral.state import Agents
 
 
@@ -49,8 +50,8 @@ class QuasiGlobalMomentum(Algorithm):
     averaging: float = 0.9
     nesterov: bool = False
     weight_decay: float = 0.0
-    warm_up: int = 0
-    cosine: int = 0
+    warm_up: Annotated[int, Role.FROM_NOW_ON] = 0
+    cosine: Annotated[int, Role.FROM_NOW_ON] = 0
     name: ClassVar[str] = "qg-momentum"
     label: ClassVar[str] = "Quasi-global momentum"
     origin: ClassVar[str] = "paper"

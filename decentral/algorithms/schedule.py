@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import math
+from typing import Annotated
 
 from msgspec import Struct, field
 
 from decentral.errors import ConfigError
+from decentral.roles import Role
 
 SMALLEST = 1e-12
 """The lower limit of the factor. Some methods divide by their step size."""
@@ -24,14 +26,14 @@ class Schedule(Struct, frozen=True):
         exponent: With 0.5 and b = 1, the step sizes are a/√1, a/√2, and so on.
     """
 
-    a: float = 0.0
-    b: float = 0.0
-    warm_up: int = 0
-    milestones: list[int] = field(default_factory=list)
-    factor: float = 0.1
-    cosine: int = 0
-    final: float = 0.1
-    exponent: float = 1.0
+    a: Annotated[float, Role.FROM_NOW_ON] = 0.0
+    b: Annotated[float, Role.FROM_NOW_ON] = 0.0
+    warm_up: Annotated[int, Role.FROM_NOW_ON] = 0
+    milestones: Annotated[list[int], Role.FROM_NOW_ON] = field(default_factory=list)
+    factor: Annotated[float, Role.FROM_NOW_ON] = 0.1
+    cosine: Annotated[int, Role.FROM_NOW_ON] = 0
+    final: Annotated[float, Role.FROM_NOW_ON] = 0.1
+    exponent: Annotated[float, Role.FROM_NOW_ON] = 1.0
 
     def __post_init__(self) -> None:
         for key in ("a", "b", "warm_up", "cosine", "final"):

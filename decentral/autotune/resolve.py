@@ -19,11 +19,13 @@ from decentral.autotune import compression, learning_rate, step_sizes
 from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe
 from decentral.errors import DivergedError, ProblemError
 from decentral.estimators import LOCAL
+from decentral.experiment import Experiment
 from decentral.experiment.published import capped, ceilings
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems.pooled import with_mean_size
+from decentral.roles import Role
 from decentral.storage.checkpoint import Checkpoint
 
 log = logs.Logger(__name__)
@@ -44,9 +46,7 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     """
     searches = replace(searches, facts=replace(searches.facts, published=searches.experiment.published))
     ranks, problem_facts = searches.ranks, searches.facts
-    stored = checkpoint.parameters if checkpoint else {}
-    if stored and searches.setup.method.name == "lt-admm-cc-inner":
-        stored = {"mixing_step": 0.0} | stored  # Releases up to 0.4.0 had no such key, and did not mix.
+    stored = kept_parameters(searches.experiment, searches.setup.method, checkpoint)
     choices = open_choices(searches.setup.method)
     searches = _with(searches, **choices)
     if problem_facts.estimator in LOCAL and is_auto(searches.setup.method, "step_size"):
@@ -93,6 +93,19 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     setup.forecast = forecast
     setup.compressor_report = compressor_report
     return setup
+
+
+def kept_parameters(e: Experiment, method: Any, checkpoint: Checkpoint | None) -> dict[str, Any]:
+    """Return the parameters that a run takes from its checkpoint. Those of the schedule come from the configuration."""
+    if checkpoint is None or not checkpoint.parameters:
+        return {}
+    stored = checkpoint.parameters
+    kept = {name: stored[name] for name in stored if e.roles.of(f"algorithm.{name}") is not Role.FROM_NOW_ON}
+    if e.schedule.a:
+        kept.pop("step_size", None)
+    if method.name == "lt-admm-cc-inner":
+        kept.setdefault("mixing_step", 0.0)  # Releases up to 0.4.0 had no such key, and did not mix.
+    return kept
 
 
 def by_formulas(method: Any, facts: Facts, ranks: Ranks, dtype: str) -> tuple[Any, list[str]]:
@@ -146,8 +159,8 @@ def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
         targeted = [name for mean, worst in WORST.items() for name in (worst, mean) if name in e.target]
         metrics = targeted[:1] if method.floor else [*e.target]
         goal, rounds = ", ".join(f"{name} = {e.target[name]:g}" for name in metrics), chosen.to_target
-    if method.floor and rounds >= e.rounds:
-        too_few = f"{e.rounds:,} rounds are probably too few to reach {goal}"
+    if method.floor and searches.setup.rounds is not None and rounds >= searches.setup.rounds:
+        too_few = f"{searches.setup.rounds:,} rounds are probably too few to reach {goal}"
         log.info(f"step sizes chosen in {chosen.seconds:.1f} s: {too_few}, so they are chosen to come nearest to it")
         return "", [too_few + hint] if unscaled else []
     forecast = f"{rounds:.0f} rounds for {goal}"

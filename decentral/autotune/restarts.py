@@ -73,7 +73,7 @@ class Searches:
             return None
         e, method = self.experiment, self.setup.method
         # The canonical form covers the content of users' files. With an error floor, the search depends on the rounds.
-        key = f"{method} {json.loads(e.essence)['algorithm']} {e.target} {e.rounds if method.floor else ''}"
+        key = f"{method} {json.loads(e.essence)['algorithm']} {e.target} {self.setup.rounds if method.floor else ''}"
         if e.published:
             key += " published"
         if key not in self.cache:

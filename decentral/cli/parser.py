@@ -126,7 +126,11 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add("config", type=Path, help=config)
             add("--force", action="store_true", help="start at round 0, and replace the result or the checkpoints")
             add("--resume", action="store_true", help="continue from the last checkpoint, possibly with more rounds")
-            add("--accept-changes", action="store_true", help="resume although your code or data have changed")
+            add(
+                "--accept-changes",
+                action="store_true",
+                help="continue although the schedule, your code or data have changed",
+            )
         case "study":
             add("file", type=Path, help="TOML file with a table [study]")
             add("--list", action="store_true", help="list the runs with estimates of time and bytes, and exit")

@@ -18,10 +18,11 @@ from decentral.cli.rank_costs import Footprint, RankCosts, state_bytes
 from decentral.data import lazy
 from decentral.data.sparse import is_sparse, nbytes
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment, TransportTable, epochs, marks, parse
+from decentral.experiment import Experiment, TransportTable, marks, parse
 from decentral.experiment.assembly import build_graph, build_mixing, describe
 from decentral.experiment.graphs import topologies
 from decentral.experiment.memory import available_memory, is_in_file, private_data, takes
+from decentral.experiment.resolved import resolve_run
 from decentral.experiment.spacing import row_spacing
 from decentral.graph.summary import MIXINGS, card, compared
 from decentral.graph.weights import MixingMatrix
@@ -78,12 +79,12 @@ def skew(holdings: Sequence[Mapping[str, Any]], weights: MixingMatrix) -> tuple[
     return tuple(np.abs(shares - together).sum(axis=1) / 2 for shares in (own, weights.apply(own)))  # type: ignore[return-value]
 
 
-def _plan(experiment: Experiment, what: str, forecast: str, maximized: Sequence[str] = ()) -> list[str]:
+def _plan(experiment: Experiment, rounds: int, what: str, forecast: str, maximized: Sequence[str] = ()) -> list[str]:
     """Return the lines that say what runs, when it stops, and what the step-size search predicts."""
     signs = dict.fromkeys(maximized, "≥")
     levels = " and ".join(f"{metric} {signs.get(metric, '≤')} {level:g}" for metric, level in experiment.target.items())
     stops = f"at {levels}, or after" if levels else "after"
-    lines = [f"runs       {what}", f"stops      {stops} {experiment.rounds} rounds"]
+    lines = [f"runs       {what}", f"stops      {stops} {rounds} rounds"]
     if forecast:
         lines.append(f"expects    {forecast}")
     return lines
@@ -145,10 +146,11 @@ def _cost_lines(experiment: Experiment, prepared: Setup, cost: RoundCost) -> lis
     price = vector_price(prepared.method, experiment.time.t_c, experiment.time.t_server)
     remark = "headers included, on average" if cost.is_average else "headers included"
     limit = "at most " if experiment.target else ""
+    rounds = prepared.resolved.rounds
     return [
         f"per round  {cost.gradients:,.0f} gradients per agent, {cost.bytes_per_unit:,.0f} bytes per {cost.unit} ({remark}), "
         f"modelled time {cost.gradients * experiment.time.t_g + vectors * price:,.4g}",
-        f"total      {limit}{experiment.rounds} rounds, {cost.bytes_per_unit * cost.units * experiment.rounds / 1e6:,.4g} MB",
+        f"total      {limit}{rounds} rounds, {cost.bytes_per_unit * cost.units * rounds / 1e6:,.4g} MB",
     ]
 
 
@@ -247,9 +249,8 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
         raise ConfigError(f"{method.label} sends predictions, which a task does not have: choose another method")
     plain = network_preview.plain_memory(problem, estimator)
     short = network_preview.on_short_rows(_typical(method), estimator, problem)
-    if e.epochs:  # The other agents are assumed to have as many samples.
-        per_epoch = epochs.rounds_per_epoch(short.method, estimator, problem.sizes.tolist())
-        e = epochs.with_rounds(e, epochs.rounds_for(e, per_epoch))
+    # The other agents are assumed to have as many samples.
+    resolved = resolve_run(e, str(short.hood.dtype), short.method, estimator, problem.sizes.tolist())
     cost = _measure_round(short, short.method.vectors)
     compressor = compressor_of(short.method)
     scale = compressor.nbytes(problem.d, short.hood.dtype) / compressor.nbytes(short.problem.d, short.hood.dtype)
@@ -269,13 +270,16 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
     lines = [
         *_plan(
             e,
+            resolved.rounds,
             f"{method.label} on {graph.name}, {graph.n_agents} agents on {ranks} rank{'s' * (ranks > 1)}",
             "",
             e.kind.maximized(problem),
         ),
         _memory_text(memory),
         *_gpu_lines(e, costs, problem, activations=plain.activations),
-        *costs.lines(e, row_spacing(e, short.method, problem.d, short.hood.dtype, weights), averages_start=False),
+        *costs.lines(
+            e, resolved.rounds, row_spacing(e, resolved, short.method, problem.d, weights), averages_start=False
+        ),
         "",
         card(graph, [weights]),
         "",
@@ -303,7 +307,7 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
         prepared = setup(alone, ranks=here, optimum=False)
         if experiment.device != "cpu":
             checks.check_problem(experiment, prepared.method, prepared.problem, prepared.data, prepared.hood)
-    experiment = epochs.with_rounds(experiment, prepared.rounds)
+    resolved = prepared.resolved
     warnings, forecast, compressor_report = prepared.warnings, prepared.forecast, prepared.compressor_report
     prepared = dataclasses.replace(prepared, method=_typical(prepared.method))
     graph = prepared.graph
@@ -320,11 +324,11 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
         lines.append("           measured here, in one process; a run measures again on its ranks and network")
     lines += _rank_lines(prepared, placement, ranks)
     summary = [
-        *_plan(experiment, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
+        *_plan(experiment, resolved.rounds, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
         *_cost_lines(experiment, prepared, cost),
         _memory_line(experiment, prepared, costs, placement),
         *_gpu_lines(experiment, costs, prepared.problem),
-        *costs.lines(experiment, experiment.record.every, averages_start=True),
+        *costs.lines(experiment, resolved.rounds, resolved.every, averages_start=True),
         *(f"warning    {text}" for text in warnings),
     ]
     return "\n".join([*summary, "", *lines, f"folder     {experiment.folder}"])

@@ -123,21 +123,23 @@ class RankCosts:
         is_small = self.agents.sum() * self.footprint.model <= SMALL_MEAN
         return is_small or compressor_of(self.method).name != "identity" or self.method.name == "sparseloco"
 
-    def lines(self, e: Experiment, spacing: int, averages_start: bool) -> list[str]:
+    def lines(self, e: Experiment, rounds: int, spacing: int, averages_start: bool) -> list[str]:
         """Describe the traffic and the disk space of the rank that needs most.
 
         `spacing` is the rounds between two rows of the trace. `averages_start` says whether the metrics of round 0 average the models too.
         """
         traffic = self.traffic().max()
         first = traffic * self.footprint.first_message / (self.footprint.message or 1)
-        sends = f"{byte_text(traffic)} per rank and round, {byte_text(first + traffic * e.rounds)} in all"
+        sends = f"{byte_text(traffic)} per rank and round, {byte_text(first + traffic * rounds)} in all"
         tests_mean = any(not name.endswith(("_agents", "_worst")) for name in e.test_metrics)
         if tests_mean or set(OF_MEAN) & set(e.metrics):
-            recorded = -(-e.rounds // spacing) + averages_start
+            recorded = -(-rounds // spacing) + averages_start
             all_reduces = recorded * (2 if "grad_norm_sq" in e.metrics else 1)
             averaging = all_reduces * 2 * self.footprint.model * (self.ranks - 1) / self.ranks
             sends += f", and about {byte_text(averaging)} for the metrics of the mean model"
         checkpoint = self.checkpoint()
+        if e.record.best:
+            checkpoint[0] += self.footprint.model
         final = self.footprint.model
         if e.record.final == "agents":
             final *= self.agents.sum()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, ClassVar
+from typing import Annotated, Any, ClassVar
 
 import numpy as np
 
@@ -14,6 +14,7 @@ from decentral.estimators.training import Training
 from decentral.problems.base import Problem
 from decentral.problems.network import OptimizerRule, Segment
 from decentral.random import Key
+from decentral.roles import Role
 from decentral.state import Agents
 
 
@@ -31,8 +32,8 @@ class Local:
     steps: int = 10
     batch: int = 32
     step_size: float = 0.001
-    warm_up: int = 0
-    cosine: int = 0
+    warm_up: Annotated[int, Role.FROM_NOW_ON] = 0
+    cosine: Annotated[int, Role.FROM_NOW_ON] = 0
     outer_momentum: float = 0.0
     replacement: bool = field(default=True, kw_only=True)
 

@@ -293,7 +293,7 @@ def without_data(experiment: Experiment, own: Array, everybody: int, source: Any
     no_samples = problems.OwnData(
         agents=own,
         seed=experiment.seed,
-        dtype=experiment.dtype,
+        dtype=experiment.kind.dtype(experiment, source),
         X=np.empty((0, 0)),
         y=np.empty(0),
         ptr=np.zeros(len(own) + 1, np.int64),

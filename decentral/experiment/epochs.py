@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable
 from typing import Any
 
-from msgspec.structs import replace
-
+from decentral.algorithms.base import is_auto, open_choices
 from decentral.errors import ConfigError
 from decentral.estimators.base import draws_in_epochs
 from decentral.experiment.samples import has_random_steps, samples_per_round
-from decentral.experiment.schema import Experiment, copy_digest
 
 
 def check_order(method: Any, estimator: Any) -> None:
@@ -34,18 +31,6 @@ def rounds_per_epoch(method: Any, estimator: Any, sizes: Iterable[int]) -> float
     return sum(sizes) / per_round
 
 
-def rounds_for(e: Experiment, per_epoch: float) -> int:
-    return math.ceil(round(e.epochs * per_epoch, 9))
-
-
-def with_rounds(e: Experiment, rounds: int | None) -> Experiment:
-    """Return the experiment with the rounds that its epochs take and with a value of record.every. The digest stays."""
-    if not e.epochs or rounds is None:
-        return e
-    resolved = replace(e, rounds=rounds)
-    if not e.record.every:
-        usual = e.kind.record_defaults(resolved, e.record.metrics).get("every", 1)
-        every = max(1, min(usual, math.ceil(rounds / e.epochs)))
-        resolved = replace(resolved, record=replace(e.record, every=every))
-    copy_digest(e, resolved)
-    return resolved
+def has_open_steps(method: Any) -> bool:
+    """Whether "auto" still has to choose the local steps of a round, and with them the rounds of an epoch."""
+    return bool(open_choices(method)) or is_auto(method, "probability") or is_auto(method, "local_steps")

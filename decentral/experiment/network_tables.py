@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 from msgspec import Struct
 
 from decentral.algorithms.checks import tolerates_failures
 from decentral.errors import ConfigError
+from decentral.roles import Role
 
 BYTES_PER_SECOND = {"byte": 1.0, "bit": 0.125, "kbit": 125.0, "mbit": 125e3, "gbit": 125e6}
 SECONDS = {"s": 1.0, "ms": 1e-3, "us": 1e-6}
@@ -25,14 +26,14 @@ class TimeTable(Struct, frozen=True):
         bandwidth_unit, latency_unit: The units of these numbers. That of the bandwidth is per second.
     """
 
-    t_g: float = 0.1
-    t_c: float = 1.0
-    t_server: float = 0.0
-    bandwidth: float | str | None = None
-    latency: float | str | None = None
-    speed: list[float] | str | None = None
-    bandwidth_unit: Literal["byte", "bit", "kbit", "mbit", "gbit"] = "byte"
-    latency_unit: Literal["s", "ms", "us"] = "s"
+    t_g: Annotated[float, Role.FROM_THE_START] = 0.1
+    t_c: Annotated[float, Role.FROM_THE_START] = 1.0
+    t_server: Annotated[float, Role.FROM_THE_START] = 0.0
+    bandwidth: Annotated[float | str | None, Role.FROM_THE_START] = None
+    latency: Annotated[float | str | None, Role.FROM_THE_START] = None
+    speed: Annotated[list[float] | str | None, Role.FROM_THE_START] = None
+    bandwidth_unit: Annotated[Literal["byte", "bit", "kbit", "mbit", "gbit"], Role.FROM_THE_START] = "byte"
+    latency_unit: Annotated[Literal["s", "ms", "us"], Role.FROM_THE_START] = "s"
 
     @property
     def has_links(self) -> bool:
@@ -73,10 +74,10 @@ class NetworkTable(Struct, frozen=True):
             every message do so.
     """
 
-    loss: float = 0.0
-    burst: float = 0.0
-    sleep: float = 0.0
-    retransmit: bool | Literal["auto"] = "auto"
+    loss: Annotated[float, Role.FROM_THE_START] = 0.0
+    burst: Annotated[float, Role.FROM_THE_START] = 0.0
+    sleep: Annotated[float, Role.FROM_THE_START] = 0.0
+    retransmit: Annotated[bool | Literal["auto"], Role.FROM_THE_START] = "auto"
 
     @property
     def is_reliable(self) -> bool:

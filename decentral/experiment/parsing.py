@@ -176,7 +176,7 @@ def parse(
     missing = {key: value for key, value in defaults.items() if key not in content.get("record", {})}
     if "every" in missing and "adaptive" not in content.get("record", {}):
         missing["adaptive"] = True
-    if outer.epochs and "every" in missing:  # It depends on the rounds; see `epochs.with_rounds`.
+    if outer.epochs and "every" in missing:  # It depends on the rounds; see `resolve_run`.
         missing["every"] = 0
     built["record"] = replace(built["record"], **missing)
     experiment = _with_defaults(Experiment(**{key: getattr(outer, key) for key in TopKeys.__struct_fields__}, **built))

@@ -9,11 +9,10 @@ from collections.abc import Mapping
 from dataclasses import fields
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import tomli_w
 from msgspec import Struct, field, to_builtins
-from msgspec.structs import replace
 
 from decentral import algorithms, estimators, problems
 from decentral.algorithms.schedule import Schedule
@@ -29,6 +28,7 @@ from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS, TEST_GROUPS
 from decentral.problems.kind import ProblemKind
 from decentral.registry import from_here, named
+from decentral.roles import Declaration, Hashed, Role, Roles, declared, flat, put
 from decentral.storage.records import COLUMNS
 
 
@@ -43,11 +43,11 @@ class GraphTable(Struct, frozen=True):
         weights: The mixing matrix, as a name, a table with a name and parameters, or a file.
     """
 
-    topology: str = "ring"
-    agents: int = 0
-    seed: int | None = None
-    params: dict[str, Any] = field(default_factory=dict)
-    weights: str | dict[str, Any] = "metropolis"
+    topology: Annotated[str, Role.FROM_THE_START] = "ring"
+    agents: Annotated[int, Role.FROM_THE_START] = 0
+    seed: Annotated[int | None, Role.FROM_THE_START] = None
+    params: Annotated[dict[str, Any], Role.FROM_THE_START] = field(default_factory=dict)
+    weights: Annotated[str | dict[str, Any], Role.FROM_THE_START] = "metropolis"
 
 
 class RecordTable(Struct, frozen=True):
@@ -64,18 +64,21 @@ class RecordTable(Struct, frozen=True):
         adaptive: Whether a large model may have fewer rows than `every` gives. It is set if `every` is a default.
     """
 
-    every: int = 1
-    metrics: list[str] = field(default_factory=lambda: ["grad_norm_sq", "consensus", "gap"])
-    checkpoint: int = 0
-    best: str = ""
-    early_stopping: int = 0
-    tensorboard: bool = False
-    final: Literal["agents", "mean"] = "agents"
-    adaptive: bool = False
+    every: Annotated[int, Role.OUTPUT, Hashed.IN_DIGEST] = 1
+    metrics: Annotated[list[str], Role.FROM_NOW_ON] = field(
+        default_factory=lambda: ["grad_norm_sq", "consensus", "gap"]
+    )
+    checkpoint: Annotated[int, Role.OUTPUT] = 0
+    best: Annotated[str, Role.FROM_THE_START] = ""
+    early_stopping: Annotated[int, Role.STOPPING, Hashed.IN_ORIGIN] = 0
+    tensorboard: Annotated[bool, Role.OUTPUT] = False
+    final: Annotated[Literal["agents", "mean"], Role.OUTPUT] = "agents"
+    adaptive: Annotated[bool, Role.OUTPUT] = False
 
 
 WEIGHTINGS = ("equal", "samples")
-RECORD_OUTSIDE_DIGEST = ("checkpoint", "tensorboard", "final", "adaptive")
+LABEL = Declaration(Role.OUTPUT, Hashed.NOWHERE)
+"""The declaration of algorithm.label, which no class has as a field."""
 
 
 class TransportTable(Struct, frozen=True):
@@ -90,12 +93,12 @@ class TransportTable(Struct, frozen=True):
         device_buffers: Whether MPI sends directly from GPU memory. "auto" means "no".
     """
 
-    placement: str | list[int] = "block"
-    timeout: float = 60.0
-    on_loss: Literal["stop", "continue"] = "stop"
-    patience: float = 0.0
-    threads: int = 0
-    device_buffers: Literal["auto", "yes", "no"] = "auto"
+    placement: Annotated[str | list[int], Role.EXECUTION] = "block"
+    timeout: Annotated[float, Role.EXECUTION] = 60.0
+    on_loss: Annotated[Literal["stop", "continue"], Role.EXECUTION] = "stop"
+    patience: Annotated[float, Role.FROM_THE_START] = 0.0
+    threads: Annotated[int, Role.EXECUTION] = 0
+    device_buffers: Annotated[Literal["auto", "yes", "no"], Role.EXECUTION] = "auto"
 
 
 class Fault(Struct, frozen=True):
@@ -118,17 +121,17 @@ TABLES: dict[str, Any] = {
 class Top(Struct, frozen=True):
     """The first keys of `Experiment`, which are not typed tables."""
 
-    name: str = ""
-    seed: int = 0
-    rounds: int = 1000
-    out: str = "results"
-    target: dict[str, float] = field(default_factory=dict)
-    dtype: Literal["float64", "float32", "model"] = "float64"
-    device: str = "cpu"
-    x0: str | float | list[Any] | dict[str, Any] = "zero"
-    problem: dict[str, Any] = field(default_factory=dict)
-    data: dict[str, Any] = field(default_factory=dict)
-    algorithm: dict[str, Any] = field(default_factory=dict)
+    name: Annotated[str, Role.OUTPUT] = ""
+    seed: Annotated[int, Role.FROM_THE_START] = 0
+    rounds: Annotated[int, Role.STOPPING] = 1000
+    out: Annotated[str, Role.OUTPUT] = "results"
+    target: Annotated[dict[str, float], Role.STOPPING] = field(default_factory=dict)
+    dtype: Annotated[Literal["float64", "float32", "model"], Role.FROM_THE_START] = "float64"
+    device: Annotated[str, Role.EXECUTION, Hashed.IN_DIGEST] = "cpu"
+    x0: Annotated[str | float | list[Any] | dict[str, Any], Role.FROM_THE_START] = "zero"
+    problem: Annotated[dict[str, Any], Role.FROM_THE_START] = field(default_factory=dict)
+    data: Annotated[dict[str, Any], Role.FROM_THE_START] = field(default_factory=dict)
+    algorithm: Annotated[dict[str, Any], Role.FROM_THE_START] = field(default_factory=dict)
 
 
 class TopKeys(Top, frozen=True):
@@ -169,11 +172,11 @@ class Experiment(Top, frozen=True, dict=True):
     record: RecordTable = field(default_factory=RecordTable)
     transport: TransportTable = field(default_factory=TransportTable)
     time: TimeTable = field(default_factory=TimeTable)
-    faults: list[Fault] = field(default_factory=list)
+    faults: Annotated[list[Fault], Role.FROM_THE_START] = field(default_factory=list)
     network: NetworkTable = field(default_factory=NetworkTable)
-    published: bool = False
+    published: Annotated[bool, Role.FROM_THE_START] = False
     schedule: Schedule = field(default_factory=Schedule)
-    epochs: float = 0.0
+    epochs: Annotated[float, Role.STOPPING] = 0.0
 
     def __post_init__(self) -> None:
         starts.check(self.x0)
@@ -234,6 +237,20 @@ class Experiment(Top, frozen=True, dict=True):
         """How the problem behaves in a run."""
         return problems.kind_of(problems.load(self.problem.get("name", "logistic")))
 
+    @cached_property
+    def roles(self) -> Roles:
+        """The roles of this configuration's keys. All keys of a user's method or estimator have that of their table."""
+        roles = Roles({**declared(Experiment), **self.kind.roles})
+        method = self.algorithm.get("name")
+        if method in algorithms.NAMES:
+            roles |= declared(algorithms.load(method), "algorithm.")
+        estimator = named(self.algorithm.get("estimator", {}), "algorithm.estimator").get("name")
+        if estimator in estimators.NAMES:
+            roles |= declared(estimators.load(estimator), "algorithm.estimator.")
+        if self.label == self.algorithm.get("label"):  # Otherwise it is a parameter of the method.
+            roles["algorithm.label"] = LABEL
+        return roles
+
     @property
     def names_data(self) -> bool:
         """Whether [data] names a data set. Otherwise the problem brings its own samples, or has none."""
@@ -291,6 +308,11 @@ class Experiment(Top, frozen=True, dict=True):
                 del table[key]
         return table
 
+    @cached_property
+    def settings(self) -> Mapping[str, Any]:
+        """The content of `table`, by dotted key."""
+        return flat(self.table())
+
     def toml(self) -> str:
         """Return the content of `table` as the text of a TOML configuration file."""
         return tomli_w.dumps(self.table())
@@ -308,22 +330,16 @@ class Experiment(Top, frozen=True, dict=True):
     def essence(self) -> str:
         """The canonical form: everything that determines what a run computes and records, as JSON.
 
-        This is `table` without name, out, transport, record.checkpoint and `label`. A file that the configuration names
-        (data, graph, algorithm or PyTorch model) is represented by the digest of its content.
+        This is `table` without the keys that their `roles` leave out. A file that the configuration names (data, graph,
+        algorithm or PyTorch model) is represented by the digest of its content.
         """
         table = self.table()
-        for key in self.kind.keys_outside_digest:
-            table["problem"].pop(key, None)
-        if self.transport.patience:  # results depend on which ranks were slow
-            table["patience"] = self.transport.patience
-        for key in ("name", "out", "transport"):
-            del table[key]
+        for key in self.roles.outside(Hashed.IN_DIGEST):
+            put(table, key, None)
+        table |= {key: value for key, value in table.pop("transport").items() if value}  # as 0.1.0 hashed `patience`
         table["device"] = table["device"].partition(":")[0]
         if table["device"] == "cpu":  # keeps the digests of releases without this key
             del table["device"]
-        table["record"] = {key: value for key, value in table["record"].items() if key not in RECORD_OUTSIDE_DIGEST}
-        if self.label is not None:
-            del table["algorithm"]["label"]
         if per_agent := sites.is_per_agent(self.data):
             table["data"]["path"] = self._sites_digest()
             if isinstance(test := self.data.get("test"), str):
@@ -363,10 +379,15 @@ class Experiment(Top, frozen=True, dict=True):
     @property
     def files(self) -> dict[str, str]:
         """Digests of the files that the configuration names, by the table that names them: {"algorithm": "31993b63"}."""
-        content, own = json.loads(self.essence), self.table()
-        keys = {"algorithm": "name", "problem": "name", "data": "path"}
-        pairs = {table: (content.get(table, {}).get(key), own.get(table, {}).get(key)) for table, key in keys.items()}
-        return {table: str(digest)[:8] for table, (digest, named) in pairs.items() if digest != named}
+        keys = [key for key in ("algorithm.name", "problem.name", "data.path") if key in self.contents]
+        return {key.partition(".")[0]: self.contents[key][:8] for key in keys}
+
+    @cached_property
+    def contents(self) -> dict[str, Any]:
+        """What stands for each key that names a file in the canonical form, by dotted key."""
+        canonical = flat(json.loads(self.essence))
+        canonical.pop("device", None)
+        return {key: value for key, value in canonical.items() if self.settings.get(key, value) != value}
 
     @cached_property
     def setting(self) -> str:
@@ -390,15 +411,6 @@ def copy_digest(source: Experiment, target: Experiment) -> None:
     """
     for name in ("essence", "digest", "setting"):  # the cached properties that depend on the content of files
         target.__dict__[name] = getattr(source, name)
-
-
-def with_dtype(e: Experiment, dtype: Any) -> Experiment:
-    """Return the experiment with the type that dtype = "model" stands for, and with the same digest."""
-    if dtype == e.dtype:
-        return e
-    typed = replace(e, dtype=dtype)
-    copy_digest(e, typed)
-    return typed
 
 
 def adopt_essence(e: Experiment, essence: str) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 
 from decentral.algorithms.base import compressor_of
+from decentral.experiment.resolved import ResolvedRun
 from decentral.experiment.schema import Experiment
 from decentral.graph.weights import MixingMatrix
 
@@ -16,21 +17,21 @@ SHARE = 0.2
 """The bytes of the spaced rows are at most this share of the method's."""
 
 
-def row_spacing(e: Experiment, method: Any, d: int, dtype: Any, weights: MixingMatrix) -> int:
+def row_spacing(e: Experiment, resolved: ResolvedRun, method: Any, d: int, weights: MixingMatrix) -> int:
     """Return record.every, doubled until averaging the models for a row costs little beside the rounds before it.
 
     It is computed for one agent per rank, so the trace is the same on any number of ranks. A target and the best model
     need all their rows.
     """
-    spacing = e.record.every
+    spacing = resolved.every
     if not e.record.adaptive or e.target or e.record.best or d < LARGE_MODEL or method.common:
         return spacing
     agents = weights.graph.n_agents
     messages = weights.sent / agents
     if getattr(method, "matchings", False):
         messages = 1
-    per_round = messages * method.vectors * compressor_of(method).nbytes(d, dtype)
-    per_row = 2 * d * np.dtype(dtype).itemsize * (agents - 1) / agents
+    per_round = messages * method.vectors * compressor_of(method).nbytes(d, resolved.dtype)
+    per_row = 2 * d * np.dtype(resolved.dtype).itemsize * (agents - 1) / agents
     while 0 < SHARE * spacing * per_round < per_row:
         spacing *= 2
     return spacing

@@ -261,6 +261,14 @@ class Metrics:
         self.statistics.flush()
         return self._mean(self.hood.take(state.x)[None])
 
+    def of_model(self, model: Array) -> Row:
+        """Return the metrics that need only the mean model (1, d + s), which all ranks have. COLLECTIVE."""
+        if not self._saves_memory:
+            model = model.astype(np.float64)
+        columns = self._of_mean(model, model[:, None, : self.problem.d])
+        columns.pop("consensus", None)
+        return {name: float(values[0]) for name, values in columns.items() if np.isfinite(values[0])}
+
     def training_loss(self, model: Array) -> float:
         """Return the mean of the agents' losses at a model (1, d + s) that all ranks have. COLLECTIVE."""
         return float(self.hood.sum(self._losses.loss_sums(model))[0]) / self.hood.graph.n_agents

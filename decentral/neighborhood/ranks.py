@@ -262,17 +262,20 @@ class Ranks:
         self.comm, self.rank, self.size = comm, comm.rank, comm.size
         return None
 
-    def neighborhood(self, graph: Graph, weights: MixingMatrix, placement: Array, experiment: Any) -> Neighborhood:
+    def neighborhood(
+        self, graph: Graph, weights: MixingMatrix, placement: Array, experiment: Any, dtype: str = ""
+    ) -> Neighborhood:
         """Create this rank's `Neighborhood`, through which its agents exchange messages. This call is COLLECTIVE.
 
-        `placement` has the rank of each agent. The seed, dtype and [transport] table come from `experiment`.
+        `placement` has the rank of each agent. The seed, the [transport] table and the default of `dtype` come from `experiment`.
         """
+        dtype = dtype or experiment.dtype
         if self.comm is None:
-            return InProcess(graph, weights, experiment.draws, experiment.dtype)
+            return InProcess(graph, weights, experiment.draws, dtype)
         from decentral.neighborhood.mpi import MPINeighborhood
 
         table = experiment.transport
-        how = (experiment.draws, experiment.dtype, table.timeout, table.device_buffers)
+        how = (experiment.draws, dtype, table.timeout, table.device_buffers)
         same = {
             "configuration": f"{crc32(experiment.essence.encode()):08x}",
             "version": version(),

@@ -40,7 +40,6 @@ class TaskKind(ModuleKind):
 
     has_own_dtype = True
     has_own_test_metrics = True
-    keys_outside_digest = ("workers",)
     reuse_warning = "only a few samples of the task were compared with this stored run"
 
     # --- configuration ---

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from dataclasses import dataclass, field
 from itertools import chain, count
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar
 
 import numpy as np
 
@@ -24,6 +24,7 @@ from decentral.problems.base import OwnData
 from decentral.problems.network import Network, Segment, Step
 from decentral.random import Key, Purpose, minibatches
 from decentral.registry import named
+from decentral.roles import Hashed, Role
 from decentral.state import Agents, Array
 
 if TYPE_CHECKING:
@@ -48,13 +49,13 @@ class TaskKeys:
         micro_batch: The most samples in one forward pass, or 0 for a whole batch.
     """
 
-    task: str
-    params: dict[str, Any] = field(default_factory=dict)
-    workers: int = 0
-    clip_norm: float = 0.0
-    eval_batch: int = 32
-    loss_samples: int = 256
-    micro_batch: int = 0
+    task: Annotated[str, Role.FROM_THE_START]
+    params: Annotated[dict[str, Any], Role.FROM_THE_START] = field(default_factory=dict)
+    workers: Annotated[int, Role.EXECUTION] = 0
+    clip_norm: Annotated[float, Role.FROM_THE_START] = 0.0
+    eval_batch: Annotated[int, Role.EXECUTION, Hashed.IN_ORIGIN] = 32
+    loss_samples: Annotated[int, Role.FROM_THE_START] = 256
+    micro_batch: Annotated[int, Role.FROM_NOW_ON] = 0
 
     def __post_init__(self) -> None:
         for key, least in {"workers": 0, "clip_norm": 0, "eval_batch": 1, "loss_samples": 0, "micro_batch": 0}.items():

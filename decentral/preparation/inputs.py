@@ -6,8 +6,9 @@ run.json and tuning journals keep their digests under "inputs".
 from __future__ import annotations
 
 import json
+import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from itertools import chain
 from typing import Any
@@ -21,20 +22,22 @@ from decentral.experiment.assembly import Data, build_graph
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems.kind import SITE
-from decentral.registry.sources import code_digest, is_reference
+from decentral.registry.sources import code_digest, code_files, is_reference
+
+GRAPH = "the graph"
 
 
-def _cheap_digests(e: Experiment) -> Iterator[tuple[str, str]]:
+def _cheap_digests(e: Experiment, with_libraries: bool = False) -> Iterator[tuple[str, str]]:
     """Yield a description and the digest of the user's code and graph, for which no data or model is loaded."""
     named = references(e)
     for key, name in named.items():
         if key != "data.name":
-            yield f"the code of {key}", code_digest(name)
+            yield f"the code of {key}", code_digest(name, with_libraries)
     if "graph.topology" in named:
         graph = build_graph(e)
         content = [graph.edges, graph.names, graph.edge_attributes, graph.node_attributes]
         text = json.dumps(content, default=lambda value: np.asarray(value, str).tolist())
-        yield "the graph", sha256(text.encode()).hexdigest()
+        yield GRAPH, sha256(text.encode()).hexdigest()
 
 
 def _data_digests(e: Experiment, data: Data | None = None) -> Iterator[tuple[str, str]]:
@@ -60,11 +63,37 @@ def references(e: Experiment) -> dict[str, str]:
     return found
 
 
+def _loaded_digests(e: Experiment, setup: Setup) -> Iterator[tuple[str, str]]:
+    """Yield the digests of the data and the model that a set-up has loaded."""
+    yield from _data_digests(e, setup.data)
+    yield from e.kind.digests(e, getattr(setup.problem, "model_sizes", None), setup.problem)
+
+
+def _files(e: Experiment) -> dict[str, str]:
+    """Return a digest of each file that the configuration names or its code imports, by path. They serve to name a change."""
+    files = {e.settings[key]: digest[:16] for key, digest in e.contents.items() if isinstance(digest, str)}
+    files = {path: digest for path, digest in files.items() if not is_reference(path)}
+    for reference in references(e).values():
+        for path, digest in code_files(reference).items():
+            files[os.path.relpath(path)] = digest.hex()[:16]
+    return files
+
+
 def described(e: Experiment, setup: Setup) -> dict[str, Any]:
-    """Return the entry "inputs" of a record, or no entry if the run has no code of the user."""
-    sizes = getattr(setup.problem, "model_sizes", None)
-    digests = dict(chain(_cheap_digests(e), _data_digests(e, setup.data), e.kind.digests(e, sizes, setup.problem)))
-    return {"inputs": {"digests": digests, "model_sizes": sizes}} if digests else {}
+    """Return the entry "inputs" of a record, or no entry if the run has no file or code of the user."""
+    digests = dict(chain(_cheap_digests(e), _loaded_digests(e, setup)))
+    files = _files(e)
+    if not digests and not files:
+        return {}
+    return {"inputs": {"digests": digests, "model_sizes": getattr(setup.problem, "model_sizes", None), "files": files}}
+
+
+def changed_files(e: Experiment, record: dict[str, Any]) -> list[str]:
+    """Return the paths of the files that differ from the record's. Records before 0.7.0 do not tell."""
+    stored = (record.get("inputs") or {}).get("files")
+    if not stored:
+        return []
+    return list(_differences(_files(e).items(), stored))
 
 
 def sites_of(record: dict[str, Any]) -> list[int]:
@@ -74,18 +103,22 @@ def sites_of(record: dict[str, Any]) -> list[int]:
     return [int(match[1]) for match in matches if match]
 
 
-def changed_code(e: Experiment, record: dict[str, Any]) -> str:
-    """Describe the first of the `_cheap_digests` that differs from the record's, or return "".
-
-    Records before 0.5.0 have only the graph.
-    """
-    if record.get("inputs"):
-        return _first_difference(_cheap_digests(e), record)
+def changed_code(e: Experiment, record: dict[str, Any]) -> list[str]:
+    """Describe the `_cheap_digests` that differ from the record's. Records before 0.5.0 have only the graph."""
+    if stored := record.get("inputs"):
+        return list(_differences(_cheap_digests(e, with_libraries="files" not in stored), stored["digests"]))
     if "graph.topology" in references(e) and record.get("graph") and not record.get("lost"):
         edges = build_graph(e).edges.tolist()
         if record["graph"]["edges"] != len(edges) or record["graph"].get("arcs", edges) != edges:
-            return "the graph"
-    return ""
+            return [GRAPH]
+    return []
+
+
+def changed_in_setup(e: Experiment, setup: Setup, record: dict[str, Any]) -> list[str]:
+    """Describe the data and the model of a set-up that differ from the record's."""
+    if stored := record.get("inputs"):
+        return list(_differences(_loaded_digests(e, setup), stored["digests"]))
+    return []
 
 
 def changed(e: Experiment, record: dict[str, Any], ranks: Ranks | None = None) -> str:
@@ -94,9 +127,16 @@ def changed(e: Experiment, record: dict[str, Any], ranks: Ranks | None = None) -
     Each function of the user is called where a run calls it: a rank that loads alone may look dead to the others.
     """
     ranks = ranks or Ranks()
-    what = ranks.share(lambda: {"what": changed_code(e, record) or _first_difference(_data_digests(e), record)})["what"]
-    if what or not record.get("inputs"):
-        return str(what)
+    code = ranks.share(lambda: {"what": changed_code(e, record)})["what"]
+    if code or not record.get("inputs"):
+        return next(iter(code), "")
+
+    def first_difference(digests: Iterator[tuple[str, str]]) -> str:
+        with logs.listening(mute=True):
+            return next(_differences(digests, record["inputs"]["digests"]), "")
+
+    if data := ranks.share(lambda: {"what": first_difference(_data_digests(e))})["what"]:
+        return str(data)
     sites = sites_of(record)
     if ranks.size > 1:
         own = []
@@ -104,17 +144,14 @@ def changed(e: Experiment, record: dict[str, Any], ranks: Ranks | None = None) -
             own = record["placement"][ranks.rank]
         sites = [agent for agent in sites if agent in own]
     digests = e.kind.digests(e, record["inputs"]["model_sizes"], sites=sites)
-    differences = ranks.all_gather(ranks.together(lambda: _first_difference(digests, record)))
+    differences = ranks.all_gather(ranks.together(lambda: first_difference(digests)))
     return next(filter(None, differences), "")
 
 
-def _first_difference(digests: Iterator[tuple[str, str]], record: dict[str, Any]) -> str:
-    if stored := record.get("inputs"):
-        with logs.listening(mute=True):
-            for what, digest in digests:
-                if stored["digests"].get(what, digest) != digest:
-                    return what
-    return ""
+def _differences(digests: Iterable[tuple[str, str]], stored: dict[str, str]) -> Iterator[str]:
+    for what, digest in digests:
+        if stored.get(what, digest) != digest:
+            yield what
 
 
 def _data_digest(dataset: Dataset) -> str:

@@ -9,7 +9,6 @@ import numpy as np
 
 from decentral.experiment import Experiment, memory
 from decentral.experiment.assembly import Data, build_graph, without_data
-from decentral.experiment.schema import with_dtype
 from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph
 from decentral.neighborhood import Neighborhood
@@ -67,8 +66,7 @@ def for_model(e: Experiment, data: Data | None = None, agent: int = 0) -> Proble
 
 
 def _with_own_data(e: Experiment, own: Array, everybody: int) -> Problem:
-    source = e.kind.load(e, Ranks())
-    return without_data(with_dtype(e, e.kind.dtype(e, source)), own, everybody, source)
+    return without_data(e, own, everybody, e.kind.load(e, Ranks()))
 
 
 def _data(e: Experiment, ranks: Ranks, graph: Graph, placement: Array, first_reader: bool) -> Data | None:

@@ -88,7 +88,7 @@ def log_graph_file(e: Experiment, graph: Graph) -> None:
 
 
 def neighborhood(
-    e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatrix, device: Device | None
+    e: Experiment, ranks: Ranks, graph: Graph, weights: MixingMatrix, device: Device | None, dtype: str
 ) -> Neighborhood:
     """Place the agents on the ranks, and return the neighborhood of this rank on its device. COLLECTIVE."""
     network = e.network
@@ -106,7 +106,7 @@ def neighborhood(
         weights = Unreliable(weights, network.loss, network.burst, network.sleep)
     placement = place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
     checks.check_faults(e, graph, placement, ranks.size)
-    hood = ranks.neighborhood(graph, weights, placement, e)
+    hood = ranks.neighborhood(graph, weights, placement, e, dtype)
     hood.meter = meter
     if device is not None:
         hood.to_device(device)

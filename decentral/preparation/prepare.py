@@ -6,23 +6,26 @@ ranks have the same bits.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 
 from decentral import host, kernels, logs
+from decentral.algorithms.base import open_choices
 from decentral.algorithms.facts import Facts
-from decentral.autotune.resolve import resolve
+from decentral.autotune.resolve import kept_parameters, resolve
 from decentral.autotune.restarts import Searches
 from decentral.data import sparse
-from decentral.errors import ConfigError, InputsChangedError
+from decentral.errors import ConfigError
 from decentral.estimators import Oracle
 from decentral.estimators.scaled import gradient_factors
 from decentral.experiment import Experiment, epochs, memory, starts
 from decentral.experiment.assembly import Data, build_graph
-from decentral.experiment.schema import with_dtype
+from decentral.experiment.resolved import ResolvedRun, resolve_run
 from decentral.experiment.site_files import SiteTable
 from decentral.graph import Graph, MixingMatrix
 from decentral.loop import Setup
@@ -32,6 +35,7 @@ from decentral.neighborhood.ranks import Ranks, kernel_threads
 from decentral.preparation import checks, network, sites
 from decentral.preparation.cache import MAX_DATA, Cache, cache_for
 from decentral.preparation.losses import Losses, of_rank
+from decentral.preparation.reading import Reading
 from decentral.preparation.starting_points import starting_points
 from decentral.preparation.stored_graph import StoredGraph
 from decentral.problems import Problem
@@ -39,7 +43,6 @@ from decentral.problems.pooled import with_mean_size
 from decentral.problems.reference import is_unique, optimum
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
-from decentral.storage.records import read_record
 
 log = logs.Logger(__name__)
 OVERDETERMINED = 50
@@ -88,7 +91,6 @@ def setup(
         )
 
 
-@np.errstate(over="ignore", invalid="ignore")
 def build(
     e: Experiment,
     ranks: Ranks,
@@ -102,31 +104,69 @@ def build(
     first_reader: bool = False,
     keep_graph: bool = False,
 ) -> Setup:
-    """Build what a run needs: its method, its connections to the neighbors and its gradient oracle. All ranks must call it.
+    """Make both stages of the set-up, `load_problem` and `complete`. The last two arguments are a `Reading`. COLLECTIVE."""
+    reading = Reading(first_reader, graph_folder=e.folder if keep_graph else None)
+    if checkpoint is not None:
+        reading = Reading.of(e, checkpoint)
+    loaded = load_problem(e, ranks, checkpoint, reading, with_optimum=with_optimum, losses=losses)
+    return complete(loaded, checkpoint, formulas=formulas, restart=restart, searches=searches)
+
+
+@dataclass(frozen=True)
+class Loaded:
+    """The first stage of a set-up. It has what the choice of a checkpoint needs, and no search has run.
+
+    Attributes:
+        setup: Its method still has "auto", and it lacks the starting points and the length.
+        sizes: The number of samples of every agent, shape (N,).
+    """
+
+    experiment: Experiment
+    ranks: Ranks
+    setup: Setup
+    facts: Facts
+    sizes: Array
+    cache: Cache
+    with_optimum: bool
+
+    def resolved(self, parameters: dict[str, Any]) -> ResolvedRun:
+        """Resolve the run, given these values for "auto". Local steps that they leave open have their defaults."""
+        method: Any = self.setup.method
+        numbers = {name: value for name, value in parameters.items() if name != "compressor"}
+        method = dataclasses.replace(method, **open_choices(method) | numbers)
+        if self.experiment.epochs and epochs.has_open_steps(method):
+            method = method.tuned(self.facts if self.facts.L > 0 else self.facts.with_smoothness(1.0))
+        dtype = str(self.setup.hood.dtype)
+        return resolve_run(self.experiment, dtype, method, self.setup.oracle.estimator, self.sizes.tolist())
+
+
+@np.errstate(over="ignore", invalid="ignore")
+def load_problem(
+    e: Experiment,
+    ranks: Ranks,
+    checkpoint: Checkpoint | None,
+    reading: Reading,
+    *,
+    with_optimum: bool = True,
+    losses: Problem | None = None,
+) -> Loaded:
+    """Build the graph, the connections to the neighbors, the losses and the gradient oracle. COLLECTIVE.
 
     Args:
-        e: The configuration.
-        checkpoint: A checkpoint whose step sizes and other hyperparameters are used.
+        checkpoint: The checkpoint that the run may continue from.
         with_optimum: Whether to compute the optimal value F* if the configuration records the optimality gap.
-        formulas: Whether step sizes on "auto" come from the formulas of the method instead of a search.
-        restart: How often the run has diverged or stalled, and was restarted. Each count selects other step sizes for "auto".
         losses: The loss functions of the graph nodes that this rank simulates, in place of the configured problem.
-        searches: A dictionary that keeps the results of step-size searches between the restarts.
-        first_reader: Whether to parse a data file as decentral 0.1.0 did, to continue a run that it began.
-            This is implied if `checkpoint` belongs to such a run.
-        keep_graph: Whether to take the graph that the run folder has recorded. This is implied by `checkpoint`.
     """
     if not isinstance(e.data, SiteTable):
         e = sites.hashed(e, ranks)
-    stored = _stored_graph(e, ranks, checkpoint, keep_graph)
-    if stored is not None:
+    e = reading.applied(e)
+    stored = None
+    if reading.graph_folder is not None:
+        stored = StoredGraph.read(e, ranks, checkpoint)
         e = stored.with_order(e)
-    first_reader = _uses_first_reader(e, checkpoint, first_reader)
-    if checkpoint is not None:
-        restart = restart or checkpoint.restart
     # A run that another version began may have other rows or another graph than new runs of the same setting.
     cache = Cache()
-    if losses is None and not first_reader and stored is None:
+    if losses is None and not reading.first_reader and stored is None:
         cache = cache_for(e, ranks)
     kernels.use_threads(kernel_threads(e.transport.threads, ranks))
 
@@ -141,17 +181,14 @@ def build(
         device = network.choose_device(e, ranks, for_problem=losses is None)
         if losses is None:
             source = e.kind.load(e, ranks)
-            e = with_dtype(e, e.kind.dtype(e, source))
-            hood = network.neighborhood(e, ranks, graph, weights, device)
+            hood = network.neighborhood(e, ranks, graph, weights, device, e.kind.dtype(e, source))
             if trouble := ranks.trouble():
                 log.warning(trouble)
-            local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, first_reader))
+            local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, reading.first_reader))
         else:
-            hood = network.neighborhood(e, ranks, graph, weights, device)
+            hood = network.neighborhood(e, ranks, graph, weights, device, e.dtype)
             local = Losses(None, losses)
         problem = local.problem
-        if checkpoint is not None and checkpoint.kinds:
-            _check_same_samples(checkpoint, local, hood, ranks)
         checks.check_problem(e, method, problem, local.data, hood)
 
         # What is known about the optimum.
@@ -163,30 +200,54 @@ def build(
             f_star = cache.once("f_star", lambda: _f_star(e, local.data, problem, hood, constants["mu"]))
         _drop_unfit_data(cache, e, local.data)
 
-        # The oracle and the starting points.
         oracle = _oracle(e, problem, estimator, hood, ranks)
-        unresolved = Setup(
-            method, hood, oracle, rounds=e.rounds, problem=problem, data=local.data, placement=hood.placement
-        )
-        unresolved.f_star = f_star
+        setup = Setup(method, hood, oracle, problem=problem, data=local.data, placement=hood.placement, f_star=f_star)
+        if not e.schedule.is_constant:
+            setup.schedule = e.schedule
+        facts = Facts(**ranks.share(lambda: constants | _facts(setup)))
+        sizes = np.zeros(graph.n_agents)
+        sizes[hood.agents] = problem.sizes
+        return Loaded(e, ranks, setup, facts, hood.sum(sizes).astype(np.int64), cache, with_optimum)
+
+
+@np.errstate(over="ignore", invalid="ignore")
+def complete(
+    loaded: Loaded,
+    checkpoint: Checkpoint | None = None,
+    *,
+    formulas: bool = False,
+    restart: int = 0,
+    searches: dict[str, Any] | None = None,
+) -> Setup:
+    """Add the starting points, and values in place of "auto". COLLECTIVE.
+
+    Args:
+        checkpoint: A checkpoint whose step sizes and other hyperparameters are used.
+        formulas: Whether step sizes on "auto" come from the formulas of the method instead of a search.
+        restart: How often the run has diverged or stalled, and was restarted. Each count selects other step sizes for "auto".
+        searches: A dictionary that keeps the results of step-size searches between the restarts.
+    """
+    e, ranks, setup = loaded.experiment, loaded.ranks, loaded.setup
+    if checkpoint is not None:
+        restart = restart or checkpoint.restart
+    with host.single_threaded():
         if starts.is_file(e.x0) and checkpoint is None and not restart:  # A run that has begun keeps its start.
             ranks.share(lambda: starts.check_text(e.x0))
-        unresolved.start = starting_points(e, unresolved, ranks)
-        if not e.schedule.is_constant:
-            unresolved.schedule = e.schedule
+        setup.start = starting_points(e, setup, ranks)
 
-        # Values in place of "auto".
-        facts = Facts(**ranks.share(lambda: constants | _facts(unresolved)))
-        results = _search_results(e, method, cache, searches)
-        resolved = resolve(Searches(e, unresolved, facts, ranks, results), checkpoint, formulas, restart)
-        if e.epochs:
-            sizes = [size for own in ranks.all_gather(problem.sizes.tolist()) for size in own]
-            resolved.rounds_per_epoch = epochs.rounds_per_epoch(resolved.method, estimator, sizes)
-            resolved.rounds = epochs.rounds_for(e, resolved.rounds_per_epoch)
-        if with_optimum and "distance_sq" in e.metrics:
-            _add_minimizer(resolved, cache, facts)
-    _check_device_and_warn(resolved, ranks)
-    return resolved
+        resolved = loaded.resolved(kept_parameters(e, setup.method, checkpoint))
+        setup.rounds = resolved.rounds
+        results = _search_results(e, setup.method, loaded.cache, searches)
+        setup = resolve(Searches(e, setup, loaded.facts, ranks, results), checkpoint, formulas, restart)
+        if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
+            resolved = loaded.resolved(setup.parameters)
+        setup.resolved = resolved
+        setup.rounds = resolved.rounds
+        setup.rounds_per_epoch = resolved.rounds_per_epoch
+        if loaded.with_optimum and "distance_sq" in e.metrics:
+            _add_minimizer(setup, loaded.cache, loaded.facts)
+    _check_device_and_warn(setup, ranks)
+    return setup
 
 
 def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:
@@ -227,15 +288,6 @@ def _search_results(e: Experiment, method: Any, cache: Cache, searches: dict[str
     return results
 
 
-def _uses_first_reader(e: Experiment, checkpoint: Checkpoint | None, requested: bool) -> bool:
-    """Whether the run reads its data file as version 0.1.0 did. If so, the user is told."""
-    wanted = requested or (checkpoint is not None and checkpoint.first_reader)
-    if wanted and e.data.get("name") == "file":
-        log.info("the run reads its data file and assigns the rows as version 0.1.0 did, with which it began")
-        return True
-    return False
-
-
 def _drop_unfit_data(cache: Cache, e: Experiment, data: Data | None) -> None:
     """Keep the next set-up from reusing a fallback data set, or one that is too large to stay in memory."""
     if data is None:
@@ -254,46 +306,6 @@ def _check_device_and_warn(resolved: Setup, ranks: Ranks) -> None:
         resolved.warnings = resolved.warnings + gpu_kernels.check_before_rounds(resolved, ranks)
     for warning in resolved.warnings:
         log.warning(warning)
-
-
-def _stored_graph(e: Experiment, ranks: Ranks, checkpoint: Checkpoint | None, keep: bool) -> StoredGraph | None:
-    """Return what the run has recorded about its graph file, or None if it has no such file or is new. COLLECTIVE."""
-    if not e.graph.topology.startswith("file:"):
-        return None
-    if checkpoint is not None and checkpoint.path.name:
-        return StoredGraph.read(e, ranks, checkpoint)
-    if keep:
-        return StoredGraph.read(e, ranks, None)
-    return None
-
-
-def _check_same_samples(checkpoint: Checkpoint, local: Losses, hood: Neighborhood, ranks: Ranks) -> None:
-    """Refuse a checkpoint whose agents had other samples. COLLECTIVE."""
-    data = local.data
-
-    def check_lengths() -> None:
-        if not np.array_equal(checkpoint.sizes[hood.agents], local.problem.sizes):
-            if checkpoint.accepts_changes:
-                raise checkpoint.unusable("has a table of samples, and was computed on data of other lengths")
-            raise InputsChangedError("the lengths of the Datasets changed")
-
-    if checkpoint.accepts_changes and "samples" not in checkpoint.kinds.values():
-        return
-    if data is None or checkpoint.accepts_changes:
-        ranks.together(check_lengths)
-    elif data.dataset.name == "file":
-        ranks.share(lambda: _check_same_rows(checkpoint, data))
-
-
-def _check_same_rows(checkpoint: Checkpoint, data: Data) -> dict[str, Any]:
-    """Refuse the checkpoint of a run that gave the rows of the same file to other agents. It suits `Ranks.share`."""
-    stored = ((read_record(checkpoint.path.parents[1]) if checkpoint.path.name else None) or {}).get("data") or {}
-    split = stored.get("split", data.split)
-    if split != data.split:
-        raise checkpoint.unusable(
-            f'was computed with the split "{split}", and the rows are now assigned "{data.split}"'
-        )
-    return {}
 
 
 def _network(e: Experiment, ranks: Ranks, cache: Cache, stored: StoredGraph | None) -> tuple[Graph, MixingMatrix]:

@@ -42,7 +42,7 @@ def starting_points(e: Experiment, setup: Setup, ranks: Ranks) -> Agents:
         rows = _rows(e, setup, ranks)
     if (term := problem.nonsmooth_term) is not None:
         rows = ranks.together(lambda: term.apply(rows, 0.0))
-    rows = np.asarray(rows, e.dtype)
+    rows = np.asarray(rows, setup.hood.dtype)
     return rows if len(rows) == setup.hood.n and e.x0 == "zero" else np.broadcast_to(rows, setup.start.shape)
 
 

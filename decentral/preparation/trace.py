@@ -19,7 +19,7 @@ FEW_AGENTS = 128
 
 def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
     """Return the metrics of an attempt."""
-    last_round = setup.first + e.rounds
+    last_round = setup.first + setup.resolved.rounds
     if setup.data:
         evaluator = setup.data.evaluator(e, setup.problem, setup.hood)
     else:
@@ -30,7 +30,7 @@ def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
     thinning = None
     rows_per_evaluation = math.ceil(setup.graph.n_agents / FEW_AGENTS)
     if rows_per_evaluation > 1 and set(WORST.values()).isdisjoint(e.record.metrics):
-        thinning = Thinning(e.target, rows_per_evaluation * e.record.every, last_round)
+        thinning = Thinning(e.target, rows_per_evaluation * setup.resolved.every, last_round)
     comparison_round = None
     if not e.kind.seeks_exact_optimum and not setup.method.common:  # The agents may end apart.
         comparison_round = last_round

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from decentral.errors import ConfigError
 from decentral.problems.base import Problem
+from decentral.roles import Hashed, Roles, declared
 from decentral.state import Array
 from decentral.storage.layout import Layout
 
@@ -60,8 +61,6 @@ class ProblemKind:
     """Whether dtype = "model" is allowed."""
     has_own_test_metrics = False
     """Whether any metric "test_NAME" may exist, so that only `columns` can check the name."""
-    keys_outside_digest: tuple[str, ...] = ()
-    """The keys of [problem] that do not change results."""
     reuse_warning = ""
     """What the user should know when a stored result is returned."""
 
@@ -69,6 +68,16 @@ class ProblemKind:
         self.problem_class = problem_class
 
     # --- configuration ---
+
+    @property
+    def roles(self) -> Roles:
+        """The roles that the keys of [problem] declare."""
+        return Roles(declared(self.problem_class.table or object, "problem."))
+
+    @property
+    def keys_outside_digest(self) -> tuple[str, ...]:
+        """The keys of [problem] that do not change results."""
+        return tuple(key.removeprefix("problem.") for key in self.roles.outside(Hashed.IN_DIGEST))
 
     def apply_defaults(self, top: dict[str, Any]) -> None:
         """Fill in the defaults of a configuration's top level that depend on the problem, and reject what it lacks."""

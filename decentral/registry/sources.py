@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from hashlib import sha256
 from importlib.util import find_spec
 from pathlib import Path
@@ -20,22 +22,43 @@ def is_reference(text: str) -> bool:
     return module.endswith(".py") or module.partition(".")[0] in trusted
 
 
-def code_digest(reference: str) -> str:
-    """Hash a file, or all files of a package, and those that their import statements reach outside of libraries."""
+def code_files(reference: str, with_libraries: bool = False) -> dict[Path, bytes]:
+    """Return the hash of a file, or of all files of a package, and of those that their import statements reach.
+
+    Installed libraries are left out. `with_libraries` includes those outside site-packages, as releases up to 0.6.0 did.
+    """
     module = reference.rpartition(":")[0]
     files = [Path(module).resolve()] if module.endswith(".py") else _package_files(module.partition(".")[0])
     roots = [files[0].parent] if module.endswith(".py") else []
     roots += [Path(entry).resolve() for entry in sys.path]
-    roots = [root for root in roots if not _is_installed(root)]
-    digest = sha256()
+    libraries: dict[Path, set[str]] = {root: set() for root in roots if not _is_installed(root)}
+    if not with_libraries:
+        libraries = {root: _libraries_in(root) for root in libraries}
+    hashes = {}
     for file in files:  # The list grows.
+        if file in hashes:
+            continue
         source = file.read_bytes() if file.is_file() else b""
-        digest.update(sha256(source).digest())
+        hashes[file] = sha256(source).digest()
         if not _is_installed(file):
-            for imported in _imported_files(file, source, roots):
-                if imported not in files:
-                    files.append(imported)
-    return digest.hexdigest()
+            files += _imported_files(file, source, libraries)
+    return hashes
+
+
+def code_digest(reference: str, with_libraries: bool = False) -> str:
+    """Return one digest of the `code_files`."""
+    return sha256(b"".join(code_files(reference, with_libraries).values())).hexdigest()
+
+
+def _libraries_in(folder: Path) -> set[str]:
+    """Return the top-level names that an installer has put into a folder, as `pip install --target` does."""
+    names = set()
+    for metadata in folder.glob("*.dist-info"):
+        names.add(metadata.name.partition("-")[0].lower())
+        with suppress(OSError, ValueError):
+            for line in (metadata / "RECORD").read_text(encoding="utf-8").splitlines():
+                names.add(re.split("[/.,]", line)[0])
+    return names
 
 
 def _is_installed(path: Path) -> bool:
@@ -50,7 +73,8 @@ def _package_files(name: str) -> list[Path]:
     return sorted(file for folder in folders for file in Path(folder).rglob("*.py")) or [Path(str(spec.origin))]
 
 
-def _imported_files(file: Path, source: bytes, roots: list[Path]) -> Iterator[Path]:
+def _imported_files(file: Path, source: bytes, libraries: dict[Path, set[str]]) -> Iterator[Path]:
+    """Yield the files that a source imports. `libraries` has the folders to search, each with the names to leave out."""
     try:
         tree = ast.parse(source)
     except (SyntaxError, ValueError):  # Importing it reports that.
@@ -63,7 +87,9 @@ def _imported_files(file: Path, source: bytes, roots: list[Path]) -> Iterator[Pa
             if level := getattr(node, "level", 0):
                 folders = list(file.parents[level - 1 :])
             else:
-                folders = [root for root in roots if own_files.is_beside(root, parts[0])]
+                folders = [root for root in libraries if own_files.is_beside(root, parts[0])]
+                if folders and parts[0] in libraries[folders[0]]:
+                    continue
             for path in folders[:1]:
                 for part in parts:
                     path /= part

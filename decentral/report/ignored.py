@@ -7,13 +7,14 @@ import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
+from decentral.experiment import Experiment
+from decentral.networks.task_problem import TaskKeys
 from decentral.report.groups import Group, listed, settings_text, value_in_words
 from decentral.report.runs import STUDY, Run
+from decentral.roles import Role, Roles, declared
 
 SERVER = "the graph has no effect: the server does not use its edges or weights"
 EDGES = 'only the edges count: the chosen weights have no effect, unless they are "uniform"'
-OF_EXECUTION = ("rounds", "epochs", "target", "transport", "device")
-"""The keys and tables that are not expected to change a curve."""
 
 
 def dropped_by_studies(runs: Sequence[Run]) -> Iterator[str]:
@@ -64,6 +65,11 @@ def _ignores_weights(group: Group) -> bool:
     return group.middle.ignores_weights
 
 
+def _may_change_curves(key: str) -> bool:
+    roles = Roles({**declared(Experiment), **declared(TaskKeys, "problem.")})
+    return roles.of(key) not in (Role.STOPPING, Role.EXECUTION)
+
+
 def _equal_curves(own: Sequence[Group], explained: tuple[str, ...]) -> Iterator[str]:
     """Describe the settings of one method that give equal curves, except those whose keys start with `explained`."""
     by_curve: dict[bytes, list[Group]] = {}
@@ -75,7 +81,7 @@ def _equal_curves(own: Sequence[Group], explained: tuple[str, ...]) -> Iterator[
     for same in by_curve.values():
         values = {key: dict.fromkeys(value_in_words(_settings(one)[key]) for one in same) for key in _settings(same[0])}
         common = {key: value for key, value in _settings(same[0]).items() if len(values[key]) == 1}
-        keys = [key for key in values if key not in common and key.partition(".")[0] not in OF_EXECUTION]
+        keys = [key for key in values if key not in common and _may_change_curves(key)]
         keys = [key for key in keys if not key.startswith(explained)]
         if keys:
             choices = "; ".join(f"{key} = {listed(values[key])}" for key in keys)

@@ -98,6 +98,9 @@ def _spoiled(rows: Sequence[Row]) -> Iterator[str]:
     notices = [(row.group.method, run.spoiled) for row in rows for run in row.group.runs if run.spoiled]
     for method, notice in dict.fromkeys(notices):
         yield f"{method}: {notice}. Run it again before you compare it."
+    changed = [(_located(row), run.changed) for row in rows for run in row.group.runs if run.changed]
+    for name, notice in dict.fromkeys(changed):
+        yield f"{name}: {notice}, so a run from round 0 may end otherwise."
 
 
 def advice(together: Sequence[Group]) -> list[tuple[str, str, int]]:

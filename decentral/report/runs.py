@@ -26,8 +26,9 @@ from decentral.experiment import marks, shell
 from decentral.experiment.samples import freedoms_of
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS
+from decentral.roles import flat
 from decentral.storage import wrong_start
-from decentral.storage.records import DONE, load_record, read_trace
+from decentral.storage.records import DONE, change_notice, load_record, read_trace
 
 FloatArray = NDArray[np.float64]
 
@@ -203,6 +204,11 @@ class Run:
     def spoiled(self) -> str:
         """How the initialization of an earlier release has harmed this result, or "" if it has not."""
         return wrong_start.notice(tomllib.loads(self.config), self.record) if self.settings and self.rows else ""
+
+    @property
+    def changed(self) -> str:
+        """What was changed in the course of the run with --accept-changes, or ""."""
+        return change_notice(self.record)
 
     @property
     def status(self) -> str:
@@ -422,14 +428,6 @@ def find_runs(path: Path) -> list[Path]:
             continue
         below[:] = sorted(name for name in below if not name.startswith("."))
     return found
-
-
-def flat(table: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
-    """Nested tables as one table with dotted keys."""
-    values: dict[str, Any] = {}
-    for key, value in table.items():
-        values |= flat(value, f"{prefix}{key}.") if isinstance(value, Mapping) else {prefix + key: value}
-    return values
 
 
 def _no_run_folder(path: Path) -> str:

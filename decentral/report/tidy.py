@@ -170,7 +170,7 @@ def _why(run: Run, target: Mapping[str, float], reached: bool) -> str | None:
     """Why a run missed the target, and the cause and remedy of a failure. None if there is nothing to say."""
     cause = f"the run {run.advice}" if run.advice else run.spoiled
     miss = "" if reached else why_not(run, target)
-    return "; ".join(filter(None, (miss, cause))) or None
+    return "; ".join(filter(None, (miss, cause, run.changed))) or None
 
 
 def results(*places: str | os.PathLike[str], to: Mapping[str, float] | None = None) -> DataFrame:
@@ -192,6 +192,7 @@ def results(*places: str | os.PathLike[str], to: Mapping[str, float] | None = No
         raise ConfigError("decentral.results requires pandas: pip install pandas, or read study.csv instead") from None
     runs = read_runs(*places)
     spoiled = dict.fromkeys(f"{run.label}: {run.spoiled}" for run in runs if run.spoiled)
-    for note in [*other_versions(runs), *spoiled, *direction_notes(runs, chosen(runs, to))]:
+    changed = dict.fromkeys(f"{run.label}: {run.changed}" for run in runs if run.changed)
+    for note in [*other_versions(runs), *spoiled, *changed, *direction_notes(runs, chosen(runs, to))]:
         warnings.warn(note, RunWarning, stacklevel=2)
     return DataFrame(tidy(runs, to))

@@ -76,7 +76,7 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
     should_vanish = metric in ERRORS and outcome.record.get("exact") and not outcome.record.get("lost")
     if not should_vanish or outcome.rounds < ROUNDS_TO_STALL or len(values) < 4:
         return ""
-    enough = e.target.get(metric, 100 * np.finfo(e.dtype).eps * max(values[0], 1.0))
+    enough = e.target.get(metric, 100 * np.finfo(outcome.record["dtype"]).eps * max(values[0], 1.0))
     _, second, _, last = (np.median(quarter) for quarter in np.array_split(values, 4))
     # An error that fluctuates around a floor may fall by chance, but then it also rises.
     fluctuates = np.mean(np.diff(values[len(values) // 2 :]) > 0) > 1 / 3
@@ -306,4 +306,4 @@ def _cure(e: Experiment, outcome: Outcome, changes: list[Change], level: float) 
     result = f"lowered {metric} from {first:.2g} to {last:.2g}"
     if e.target:
         result += ", short of the target,"
-    return Cure(changes, result, -math.log10(max(last / first, np.finfo(e.dtype).eps)))
+    return Cure(changes, result, -math.log10(max(last / first, np.finfo(outcome.record["dtype"]).eps)))

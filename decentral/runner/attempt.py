@@ -75,7 +75,7 @@ class Attempt:
         self.metrics = output.metrics
         start = output.start
 
-        self.end = setup.first + experiment.rounds
+        self.end = setup.first + setup.resolved.rounds
         self.until = min([self.end, *(fault.round for fault in experiment.faults if fault.round)])
         self.k = 0
         self.seconds = 0.0
@@ -188,7 +188,7 @@ class Attempt:
             self._sent_by_all = Sent(start.wire_bytes, start.ideal_bits)
             self._sent_by_this = Sent(hood.wire_bytes, hood.ideal_bits)
         x = hood.take(self.state.x)
-        if start is None and getattr(self.setup.method, "warm_start", False):
+        if self.k == 0 and getattr(self.setup.method, "warm_start", False):
             x = self.setup.start  # The curves of all methods begin at x0.
         if self.output.records(self.k):
             self._take_row(x)
@@ -439,4 +439,5 @@ class Attempt:
             scale=self.health.scale,
             lost=start.lost if start else [],
             statistics=statistics,
+            changes=self.output.changes,
         )

@@ -21,6 +21,7 @@ class Best:
     value: float | None = None
     round: int = 0
     rows_since: int = 0
+    last_round: int = -1
 
     def is_better(self, value: float, other: float | None) -> bool:
         if other is None:
@@ -31,6 +32,9 @@ class Best:
 
     def update(self, row: Row) -> bool:
         """Take the next row, and return whether it is the best so far."""
+        if row["round"] <= self.last_round:  # After a loss of agents, a round is evaluated twice.
+            return False
+        self.last_round = int(row["round"])
         if self.metric not in row or not self.is_better(row[self.metric], self.value):
             self.rows_since += 1
             return False

@@ -1,88 +1,140 @@
-"""Continue a stopped run whose script or other inputs have changed, if the user accepts that."""
+"""How a stored run differs from the one that is asked for: in its keys, its files or its code."""
 
 from __future__ import annotations
 
 import json
-from contextlib import suppress
-from glob import escape
+import tomllib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from decentral import logs
-from decentral.errors import ConfigError, InputsChangedError
+from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
-from decentral.experiment.parsing import read
-from decentral.experiment.schema import RECORD_OUTSIDE_DIGEST
-from decentral.networks.task_loading import OBJECT
-from decentral.runner.checkpoint_choice import origin
-from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints
-from decentral.storage.layout import Layout
+from decentral.networks.task_loading import is_object
+from decentral.preparation import inputs
+from decentral.roles import Hashed, Role, flat, put
+from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import read_record
 
-log = logs.Logger(__name__)
-ACCEPT = "continue with --accept-changes (accept_changes=True)"
-FREE_KEYS = {
-    "": ("rounds", "epochs", "target", "device", "transport", "out"),
-    "record": ("every", *RECORD_OUTSIDE_DIGEST),
-    "problem": ("workers", "micro_batch", "eval_batch"),
-}
-"""The keys, by table, in which the stopped run may differ."""
+TASK = "problem.task"
 
 
-def stopped_twin(e: Experiment, verify: Verify) -> Checkpoint | None:
-    """Return the latest checkpoint of a stopped run with the settings of `e`, whose files had another content."""
-    settings = _settings(e.table())
-    found = []
-    for folder in Path(e.out).glob(f"{escape(e.name)}-????????"):
-        with suppress(ConfigError):
-            record = read_record(folder) or {}
-            is_stopped = record.get("status") in ("interrupted", "failed") and folder != e.folder
-            if is_stopped and _settings(read(folder / "config.toml")) == settings:
-                found += checkpoints(folder)
-    for path in sorted(found, key=lambda path: path.stat().st_mtime, reverse=True):
-        with suppress(ConfigError):
-            checkpoint = Checkpoint.load(path, check=False)
-            is_intact = verify([path, *map(path.with_name, checkpoint.parts)], list(checkpoint.kinds))
-            if is_intact and checkpoint.origin not in ("", origin(e)):
-                return checkpoint
-    return None
+def origin(e: Experiment, other_values: Mapping[str, Any] | None = None) -> str:
+    """Return the digest by which a checkpoint names its configuration and the content of its files.
 
-
-def _settings(table: dict[str, Any]) -> dict[str, Any]:
-    settings: dict[str, Any] = json.loads(json.dumps(table))
-    for name, keys in FREE_KEYS.items():
-        for key in keys:
-            settings.get(name, settings).pop(key, None)
-    if settings.get("problem", {}).get("task", "").startswith(OBJECT):  # The name has a digest of the code.
-        settings["problem"]["task"] = OBJECT
-    return settings
-
-
-def changes(e: Experiment, start: Checkpoint, record: dict[str, Any], layout: Layout | None) -> list[dict[str, Any]]:
-    """Return the entry "changes" for the new `record` of a run that continues from a checkpoint.
-
-    Raises:
-        ConfigError: If an input has changed and the user has not accepted that, or if the state no longer fits.
+    `other_values` replace those of `e`, by dotted key.
     """
-    folder = start.path.parents[1]
-    stored = read_record(folder) or {}
-    earlier: list[dict[str, Any]] = stored.get("changes", [])
-    if not start.kinds:  # after a loss of agents
-        return earlier
-    before = stored.get("inputs", {}).get("digests", {})
-    now = record.get("inputs", {}).get("digests", {})
-    changed = [what for what in now if before.get(what, now[what]) != now[what]]
-    if start.origin not in ("", origin(e)) and not changed:
-        changed = ["the configuration or a file that it names"]
-    if not changed:
-        return earlier
-    if not start.accepts_changes:
-        raise InputsChangedError(f"{changed[0]} changed")
+    table = json.loads(e.essence)
+    for key, value in (other_values or {}).items():
+        put(table, key, value)
+    for key in e.roles.outside(Hashed.IN_ORIGIN):
+        if role_of(e, key) is not Role.FROM_THE_START:
+            put(table, key, None)
+    return sha256(json.dumps(table, sort_keys=True).encode()).hexdigest()[:16]
 
-    stored_layout = Layout.read(folder)
-    if layout is not None and stored_layout is not None and (difference := layout.difference(stored_layout)):
-        raise start.unusable(f"has the weights of another model: {difference}")
-    if stored and (stored["problem"]["d"] != record["problem"]["d"] or "the graph" in changed):
-        raise start.unusable("has a model of another size, or another graph")
-    log.info(f"continuing from round {start.round} of {folder}, with changes to {' and '.join(changed)}")
-    return [*earlier, {"round": start.round, "from": folder.name, "what": changed}]
+
+def role_of(e: Experiment, key: str) -> Role | None:
+    """Return the declared role of a key. The exception is a target for which step sizes may be searched."""
+    if key.partition(".")[0] == "target" and "auto" in e.algorithm.values():
+        is_network = e.problem["name"] in ("torch", "task")
+        if not is_network and e.method()[1].name not in ("sgd", *LOCAL):
+            return Role.FROM_THE_START
+    return e.roles.of(key)
+
+
+def read_settings(folder: Path) -> dict[str, Any]:
+    """Return the config.toml of a run folder with dotted keys, or {} if it cannot be read."""
+    try:
+        return flat(tomllib.loads((folder / "config.toml").read_text(encoding="utf-8")))
+    except (OSError, ValueError, RecursionError):
+        return {}
+
+
+def family(e: Experiment, settings: Mapping[str, Any]) -> str:
+    """Return a text that is equal for settings whose runs may continue each other. They have the method of `e`."""
+    decisive = {key: value for key, value in settings.items() if e.roles.of(key) is Role.FROM_THE_START}
+    return json.dumps(decisive, sort_keys=True)
+
+
+@dataclass
+class StoredRun:
+    """A run folder, compared with the experiment `e`. Its files are read when they are needed."""
+
+    folder: Path
+    e: Experiment
+
+    @property
+    def is_own(self) -> bool:
+        return self.folder == self.e.folder
+
+    @cached_property
+    def record(self) -> dict[str, Any]:
+        """The content of run.json, or {}. Raises FormatError."""
+        return read_record(self.folder) or {}
+
+    @cached_property
+    def settings(self) -> Mapping[str, Any]:
+        if self.is_own:  # The digest vouches for all keys that matter.
+            return self.e.settings
+        return read_settings(self.folder)
+
+    @cached_property
+    def differing(self) -> dict[str, Role | None]:
+        """The keys that have another value, with their roles."""
+        asked = self.e.settings
+        keys = [key for key in {**asked, **self.settings} if asked.get(key) != self.settings.get(key)]
+        if self.has_other_object:
+            keys.remove(TASK)
+        return {key: role_of(self.e, key) for key in keys}
+
+    @property
+    def has_other_object(self) -> bool:
+        """Whether both runs have a Task object, but with other names. These are digests of its code and data."""
+        names = {self.e.problem.get("task", ""), self.settings.get(TASK, "")}
+        return len(names) == 2 and all(isinstance(name, str) and is_object(name) for name in names)
+
+    def keys(self, role: Role) -> list[str]:
+        """Return the keys of this role that have another value."""
+        return [key for key in self.differing if self.differing[key] is role]
+
+    @property
+    def is_other_run(self) -> bool:
+        """Whether a decisive key differs. If it names a file, only `has_same_files` can tell."""
+        return any(key not in self.e.contents for key in self.keys(Role.FROM_THE_START))
+
+    def has_same_files(self, checkpoint: Checkpoint) -> bool:
+        """Whether the files that the configuration names had the same content, under whatever paths."""
+        stored_values = {}
+        for key, role in self.differing.items():
+            declaration = self.e.roles.get(key)
+            if declaration and declaration.hashed is Hashed.IN_ORIGIN and role is not Role.FROM_THE_START:
+                stored_values[key] = self.settings.get(key)
+        return checkpoint.origin == origin(self.e, stored_values)
+
+    @cached_property
+    def changed_files(self) -> list[str]:
+        return inputs.changed_files(self.e, self.record)
+
+    @cached_property
+    def changed_code(self) -> list[str]:
+        return inputs.changed_code(self.e, self.record)
+
+    def changes(self, checkpoint: Checkpoint) -> list[str]:
+        """Describe what the user must accept to continue from a checkpoint, as far as that shows before the set-up."""
+        changes = self.keys(Role.FROM_NOW_ON) + self.changed_code
+        if self.is_own or self.has_same_files(checkpoint):
+            return changes
+        if self.has_other_object:
+            changes.append("the Task object")
+        changes += [f"the file {path}" for path in self.changed_files if not path.endswith(".py")]
+        return changes or ["a file that the configuration names"]
+
+    def in_words(self, changes: list[str]) -> str:
+        """Join changes for a message, with the edited source files."""
+        text = " and ".join(changes)
+        if edited := [path for path in self.changed_files if path.endswith(".py")]:
+            text += f" (in {', '.join(edited)})"
+        return text

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from copy import copy
 from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
@@ -23,23 +22,24 @@ from msgspec.structs import replace
 from decentral import host, kernels, logs
 from decentral.autotune import restarts
 from decentral.data.sites import is_per_agent
-from decentral.errors import ConfigError, DecentralError, DivergedError, InputsChangedError
+from decentral.errors import ConfigError, DecentralError, DivergedError
 from decentral.experiment import Experiment, load
-from decentral.experiment.epochs import with_rounds
 from decentral.launcher import launched
 from decentral.loop import Setup
 from decentral.neighborhood import watchdog
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import sites
-from decentral.preparation.prepare import build
+from decentral.preparation.prepare import Loaded, complete, load_problem
+from decentral.preparation.reading import Reading
 from decentral.preparation.trace import metrics_of
 from decentral.runner import advice, recovery, site_tables
 from decentral.runner.attempt import Attempt
+from decentral.runner.checkpoint_choice import Choice, Request
 from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.output import Output, data_name, note_failure
 from decentral.runner.progress import Silent, Watch
 from decentral.runner.recovery import Left, several
-from decentral.runner.resume import RERUN, earlier_restarts, refuse_or_warn, starting_point, take
+from decentral.runner.resume import RERUN, earlier_restarts, move_outdated, stored_result, take
 from decentral.runner.signals import Interrupts
 from decentral.storage import wrong_start
 from decentral.storage.checkpoint import Checkpoint
@@ -71,7 +71,7 @@ def run(
         ranks: The processes of the run. By default, those that the launcher started.
         try_remedies: Whether a run that diverges, stalls or does not learn tests its `Outcome.advice` by further runs.
             It does so only in one process on the CPU, and for at most DECENTRAL_ADVICE_SECONDS (default: 20).
-        accept_changes: Whether to resume although your code or data have changed since the run was stopped.
+        accept_changes: Whether to continue a stopped or finished run although its schedule, code or data have changed.
 
     Returns:
         The `Outcome`, also of a run that has diverged or was interrupted.
@@ -86,6 +86,15 @@ def run(
         experiment = configure(**experiment)
     elif not isinstance(experiment, Experiment):
         experiment = load(experiment)
+    return run_as_requested(
+        experiment, Request(force, resume or accept_changes, accept_changes), watch, ranks, try_remedies
+    )
+
+
+def run_as_requested(
+    experiment: Experiment, request: Request, watch: Watch | None, ranks: Ranks | None, try_remedies: bool
+) -> Outcome:
+    """Do what `run` does."""
     listener = logs.to_callback(watch.say if watch else None) or logs.to_warnings
     with logs.listening(logs.without_repeats(listener)):  # each attempt repeats the set-up
         if launched() > 1:
@@ -97,9 +106,7 @@ def run(
                 partial(sites.hashed, experiment, ranks), experiment.transport.on_loss == "continue"
             )
         seconds = advice.allowed_seconds() if try_remedies else 0.0
-        outcome = Driver(
-            hashed, ranks, watch or Silent(), force, resume or accept_changes, seconds, accept_changes
-        ).run()
+        outcome = Driver(hashed, ranks, watch or Silent(), request, seconds).run()
         if watch is None and outcome.advice and ranks.rank == 0:
             log.warning(outcome.advice)
         return outcome
@@ -116,36 +123,23 @@ class Driver:
         trial_seconds: The processor time for testing remedies if the run fails.
         restart: How often the step sizes have failed.
         history: The entries of run.json for the attempts that have ended.
-        has_continued: Whether an attempt has continued from a checkpoint. Later attempts keep the graph that it had.
-        first_reader: Whether the resumed checkpoint read its data file as version 0.1.0 did. Later attempts do the
-            same.
-        older_data: The table [data] with the `reader` of that checkpoint, if the configuration has another.
+        reading: How the first attempt has read the files. Later attempts do the same.
         left: The remaining agents with their models, if agents were lost since the last start.
         output: The run folder as the current attempt has opened it, or None during the set-up.
         attempt: The current attempt, or None during the set-up.
     """
 
     def __init__(
-        self,
-        experiment: Experiment,
-        ranks: Ranks,
-        watch: Watch,
-        force: bool,
-        resume: bool,
-        trial_seconds: float = 0.0,
-        accept_changes: bool = False,
+        self, experiment: Experiment, ranks: Ranks, watch: Watch, request: Request, trial_seconds: float = 0.0
     ):
-        self.experiment, self.ranks, self.watch, self.force, self.resume = experiment, ranks, watch, force, resume
+        self.experiment, self.ranks, self.watch, self.request = experiment, ranks, watch, request
         self.trial_seconds = trial_seconds
-        self.accept_changes = accept_changes
         self.survives = experiment.transport.on_loss == "continue"
         self.lock = Lock(experiment.folder if self.survives or ranks.rank == 0 else Path())  # the digest takes 4 ms
         self.interrupts = Interrupts()
         self.restart = 0
         self.history: list[dict[str, Any]] = []
-        self.has_continued = False
-        self.first_reader = False
-        self.older_data: dict[str, Any] | None = None
+        self.reading = Reading()
         self.left: Left | None = None
         self.output: Output | None = None
         self.attempt: Attempt | None = None
@@ -232,34 +226,18 @@ class Driver:
         """Make one attempt. Return the outcome of the run, or the ending that calls for another attempt. COLLECTIVE."""
         e, ranks, left = self.experiment, self.ranks, self.left
         if left is None:
-            start = starting_point(e, ranks, self.lock, self.force, self.resume, self.accept_changes)
-            if isinstance(start, Outcome):
-                return start
-            if start is not None:
-                self.restart, self.history = start.restart, start.attempts
-                self.first_reader = start.first_reader
-                if e.data.get("name") == "file" and start.reader != e.data.get("reader", ""):
-                    log.info(f"the run reads its data as version {start.reader} did, with which it began")
-                    self.older_data = copy(e.data)  # a SiteTable keeps its attributes
-                    self.older_data["reader"] = start.reader
-            elif self.resume and not self.force:
-                earlier = ranks.share(lambda: earlier_restarts(e))
-                self.restart, self.history = earlier["restart"], earlier["history"]
-            remaining = recovery.remaining(e, start, ranks)
-            remaining = e if remaining is e else sites.staying(remaining, ranks)
+            stored = stored_result(e, ranks, self.lock, self.request)
+            if isinstance(stored, Outcome):
+                return stored
+            loaded, start = self._choose_start(outdated=stored)
         else:
-            remaining, start = left.experiment, left.checkpoint(ranks, e.folder)
+            start = left.checkpoint(ranks, e.folder)
             ranks.share(lambda: take(self.lock))  # another process may be rank 0 now
             loss = recovery.describe(start.lost[-1], len(left.ids))
             self.history[-1] |= Ending(Reason.AGENTS_LOST, start.round, loss)._asdict()
             log.info(loss)
-        try:
-            attempt = self._begin(remaining, start)
-        except InputsChangedError as error:
-            assert start is not None
-            refuse_or_warn(e, start, str(error))
-            self._forget_checkpoint()
-            return self._attempt()
+            loaded = load_problem(left.experiment, ranks, start, self.reading)
+        attempt = self._begin(loaded, start)
         with self.interrupts:  # during the set-up, a signal ends the process at once
             ending = attempt.run()
             attempt.output.attempts[-1] |= ending._asdict()
@@ -267,42 +245,61 @@ class Driver:
         attempt.setup.close()
         return result
 
-    def _begin(self, remaining: Experiment, start: Checkpoint | None) -> Attempt:
-        """Set an attempt up, and open the run folder for it. COLLECTIVE."""
-        setup = self._setup(remaining, start)
-        entry = {"restart": self.restart, "reason": None, "round": None, "detail": None, "parameters": setup.parameters}
-        remaining = with_rounds(remaining, setup.rounds)
-        metrics = metrics_of(remaining, setup, self.ranks)
+    def _choose_start(self, outdated: str) -> tuple[Loaded, Checkpoint | None]:
+        """Load the problem, and choose the checkpoint to continue from. COLLECTIVE.
+
+        `outdated` says why the result in the run's folder cannot be reused, if there is one.
+        """
+        e, ranks = self.experiment, self.ranks
+        choice = Choice(e, ranks, self.request, has_result=bool(outdated))
+        start = loaded = loaded_for = None
         try:
-            self.output = Output(self.experiment, setup, metrics, self.ranks, self.lock, start, [*self.history, entry])
-        except InputsChangedError:
-            setup.close()
+            while True:
+                start = choice.propose()
+                reading = self.reading
+                if start is not None:
+                    reading = Reading.of(e, start)
+                remaining = recovery.remaining(e, start, ranks)
+                if loaded is None or (reading, remaining.gone) != loaded_for:
+                    if loaded is not None:
+                        loaded.setup.close()
+                        loaded = None
+                    if remaining is not e:
+                        remaining = sites.staying(remaining, ranks)
+                    loaded = load_problem(remaining, ranks, start, reading)
+                    loaded_for = reading, remaining.gone
+                if start is None or choice.takes(start, loaded):
+                    break
+        except ConfigError:
+            if start is not None:
+                start.arrays = {}  # closes its file
+            if loaded is not None:
+                loaded.setup.close()
             raise
-        self.attempt = Attempt(remaining, self.output, self.watch, self.interrupts)
+
+        if outdated and (start is None or start.folder != e.folder):
+            ranks.share(lambda: move_outdated(e, self.lock, outdated))
+        self.reading = reading
+        if start is not None:
+            self.restart, self.history = start.restart, start.attempts
+        elif self.request.resume and not self.request.force:
+            earlier = ranks.share(lambda: earlier_restarts(e))
+            self.restart, self.history = earlier["restart"], earlier["history"]
+        return loaded, start
+
+    def _begin(self, loaded: Loaded, start: Checkpoint | None) -> Attempt:
+        """Complete the set-up of an attempt, and open the run folder for it. COLLECTIVE."""
+        setup = self._setup(loaded, start)
+        entry = {"restart": self.restart, "reason": None, "round": None, "detail": None, "parameters": setup.parameters}
+        metrics = metrics_of(loaded.experiment, setup, self.ranks)
+        self.output = Output(self.experiment, setup, metrics, self.ranks, self.lock, start, [*self.history, entry])
+        self.attempt = Attempt(loaded.experiment, self.output, self.watch, self.interrupts)
         return self.attempt
 
-    def _forget_checkpoint(self) -> None:
-        """Let the next attempt be the first, from round 0."""
-        self.force = True
-        self.resume = self.has_continued = self.first_reader = False
-        self.restart = 0
-        self.history = []
-        self.older_data = None
-        self._searches = {}
-
-    def _setup(self, remaining: Experiment, start: Checkpoint | None) -> Setup:
+    def _setup(self, loaded: Loaded, start: Checkpoint | None) -> Setup:
         """The set-up of the remaining agents, with the step sizes of the checkpoint or of this restart. COLLECTIVE."""
-        setup = build(
-            remaining if self.older_data is None else replace(remaining, data=self.older_data),
-            self.ranks,
-            checkpoint=start,
-            restart=self.restart,
-            searches=self._searches,
-            first_reader=self.first_reader,
-            keep_graph=self.has_continued,
-        )
+        setup = complete(loaded, start, restart=self.restart, searches=self._searches)
         if start is not None:
-            self.has_continued = True
             setup.first = start.first
             if self.left is not None:
                 setup.start = self.left.common(setup)
@@ -339,10 +336,10 @@ class Driver:
         assert self.attempt is not None and ending.detail is not None
         if self.ranks.rank == 0:
             log.warning(ending.detail)
-        if self.left is not None or self.attempt.experiment is not self.experiment:
+        if self.left is not None or self.attempt.experiment.gone != self.experiment.gone:
             self._searches = {}
         self.restart, self.history = self.restart + 1, self.attempt.output.attempts
-        self.left, self.force, self.resume = None, True, False
+        self.left, self.request = None, Request(force=True)
 
     def _continue_without_lost(self, ending: Ending | None) -> None:
         """Prepare an attempt of the remaining agents; `ending` is None if ranks died, and else caused by [[faults]]."""

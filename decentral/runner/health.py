@@ -98,11 +98,11 @@ class Health:
         spans[b] = min(least, error), max(most, error)
         if k <= WARM_UP or not {0, b - 2, b - 1} <= spans.keys():
             return None
-        eps = float(np.finfo(self.experiment.dtype).eps)
+        eps = float(np.finfo(self.setup.resolved.dtype).eps)
         rounding = max(eps * spans[0][0], 1e3 * eps**2)
         # With few rows in a span, all of them may lie where an oscillating error is low.
         thinning = self.metrics.thinning if self.watched in WORST.values() else None
-        dense = k >= 32 * (thinning.every if thinning else self.experiment.record.every)
+        dense = k >= 32 * (thinning.every if thinning else self.setup.resolved.every)
         if dense and error > REGROWN * max(min(spans[b - 1][1], spans[b - 2][1]), rounding):
             reason, what = Reason.ERROR_REGREW, f"has grown again, to {error:.1e}"
         elif new_span and k > expected and spans[b - 1][0] > max(0.9 * spans[b - 2][0], rounding):

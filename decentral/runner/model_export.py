@@ -17,7 +17,7 @@ from decentral.preparation import losses
 from decentral.state import Array
 from decentral.storage.layout import Layout
 from decentral.storage.models import Models, best_model, latest_models
-from decentral.storage.records import read_record
+from decentral.storage.records import change_notice, read_record
 
 log = logs.Logger(__name__)
 
@@ -53,6 +53,8 @@ def export(
     record = read_record(folder)
     if record is None:
         raise ConfigError(f"{folder} has no final model and no run.json: give the folder of a run")
+    if notice := change_notice(record):
+        log.warning(f"{notice} of this run")
     row = None
     if best:
         models = best_model(folder)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import asdict
-from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -13,7 +12,6 @@ import numpy as np
 
 from decentral import formats, logs
 from decentral.estimators.training import mode_of
-from decentral.experiment.epochs import with_rounds
 from decentral.experiment.schema import Experiment
 from decentral.experiment.spacing import row_spacing
 from decentral.loop import Setup
@@ -22,10 +20,10 @@ from decentral.metrics.running_statistics import pooled
 from decentral.neighborhood.overhead import PURPOSES, Overhead
 from decentral.neighborhood.ranks import Ranks, version
 from decentral.runner import site_tables
-from decentral.runner.best import Best
-from decentral.runner.changed_inputs import changes
-from decentral.runner.checkpoint_choice import origin, set_aside
+from decentral.runner.changed_inputs import origin
+from decentral.runner.checkpoint_choice import set_aside
 from decentral.runner.outcome import Ending
+from decentral.runner.past import Past, take_over
 from decentral.runner.provenance import provenance
 from decentral.runner.recovery import several
 from decentral.state import Array, nbytes, rows
@@ -34,7 +32,7 @@ from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints, save_p
 from decentral.storage.events import Events
 from decentral.storage.folder import Lock, now
 from decentral.storage.recorder import Recorder, unwritable, write_record
-from decentral.storage.records import Row, read_record, read_rows
+from decentral.storage.records import Row, change_notice, read_record
 from decentral.storage.verification import share_verifying
 
 log = logs.Logger(__name__)
@@ -64,6 +62,7 @@ class Output:
         statistics: The running statistics of this rank's final models, shape (n, s), if their network has any.
         best: What the rows before the first of this attempt show of `record.best`.
         first_row: The first of these rows, or an empty one.
+        changes: The entry "changes" of run.json.
         x: The value for `Outcome.x`, after `finish`.
     """
 
@@ -78,61 +77,53 @@ class Output:
         attempts: list[dict[str, Any]],
     ):
         """Open the folder, which rank 0 has locked. COLLECTIVE. Raises ConfigError if it cannot be written."""
-        self.experiment = with_rounds(experiment, setup.rounds)
+        self.experiment = experiment
         self.setup, self.ranks, self.start, self.attempts = setup, ranks, start, attempts
-        self._config = experiment.table()
         self._events: Events | None = None
-        self._spacing = row_spacing(self.experiment, setup.method, setup.problem.d, setup.hood.dtype, setup.weights)
-        if self._spacing > self.experiment.record.every:
+        self._spacing = row_spacing(experiment, setup.resolved, setup.method, setup.problem.d, setup.weights)
+        if self._spacing > setup.resolved.every:
             log.info(f"metrics every {self._spacing} rounds, since each row averages a large model: see record.every")
         self.recorder: Recorder | None = None
         self.statistics: Array | None = None
         self.x: Any = None
         self.overhead = Overhead(start.overhead_bytes if start and ranks.rank == 0 else {})
         self.metrics = metrics
+        past = take_over(experiment, setup, metrics, ranks, start)
+        self.best = past.best
+        self.first_row = past.first_row
+        self.changes = past.changes
+        self._last_best: dict[str, Array] = {}
         hosts = ranks.hosts()
-        past = share_verifying(ranks, lambda verify: self._open(lock, hosts, verify))
-        self.best = Best(**past["best"])
-        self.first_row: Row = past["first_row"]
+        share_verifying(ranks, lambda verify: self._open(lock, hosts, past, verify))
 
-    def _open(self, lock: Lock, hosts: list[str], verify: Verify) -> dict[str, Any]:
-        """Write the files that a run begins with, and return what all ranks need to know of the earlier rows."""
+    def _open(self, lock: Lock, hosts: list[str], past: Past, verify: Verify) -> dict[str, Any]:
+        """Write the files that a run begins with."""
         e, start = self.experiment, self.start
         record = self._first_record(hosts)
-        layout = e.kind.layout(self.setup.problem)
-        earlier: list[Row] = []
+        if notice := change_notice(record):
+            log.warning(f"{notice} of this run, so a run from round 0 may end otherwise")
         if start is not None:
-            if accepted := changes(e, start, record, layout):
-                record["changes"] = accepted
             if start.kinds and (begun_by := start.begun_by or start.version or formats.UNNAMED) != version():
                 record["begun_by"] = begun_by
-            stored = chain(read_rows(start.path.parents[1] / "trace.csv", start.round), start.rows)
-            last = self.setup.first + e.rounds
-            earlier = [row for row in stored if row["round"] % e.record.every == 0 or row["round"] == last]
-            if not start.lost and len(earlier) <= start.round // self._spacing:
+            if not start.lost and len(past.rows) < math.ceil(start.round / self._spacing):
                 log.warning(
                     f"the trace lacks rows of the first {start.round} rounds, so `decentral compare` is unreliable for those rounds"
                 )
-        path = start.path if start else None
         try:
-            set_aside(e, path, verify)
+            set_aside(e, start, verify)
         except OSError as error:
             raise unwritable(e.folder, error) from None
-        self.recorder = Recorder(lock, self._config, record, self.metrics.names, earlier, path)
+        path = start.path if start else None
+        self.recorder = Recorder(lock, e.table(), record, self.metrics.names, past.rows, path, past.best_model)
         try:
-            if layout is not None:
+            if layout := e.kind.layout(self.setup.problem):
                 layout.save(e.folder)
             if e.record.tensorboard:
-                self._events = Events(e.folder, earlier)
+                self._events = Events(e.folder, past.rows)
         except OSError as error:
             self.close()
             raise unwritable(e.folder, error) from None
-
-        best = Best(e.record.best, e.record.best in self.metrics.maximized, e.record.early_stopping)
-        for row in earlier:
-            if start and row["round"] < start.round:  # The attempt evaluates the row of its first round again.
-                best.update(row)
-        return {"best": asdict(best), "first_row": next(iter(earlier), {})}
+        return {}
 
     def _first_record(self, hosts: list[str]) -> dict[str, Any]:
         e, start = self.experiment, self.start
@@ -146,6 +137,8 @@ class Output:
             record["cost"]["network"] = "the configured links"
         if self.metrics.maximized:
             record["maximize"] = list(self.metrics.maximized)
+        if self.changes:
+            record["changes"] = self.changes
         if e.epochs:
             record["rounds_per_epoch"] = self.setup.rounds_per_epoch
         return record
@@ -166,16 +159,21 @@ class Output:
         best = self.best
         if self.recorder is None or best.value is None:
             return
-        if best.is_better(best.value, self.recorder.record.get("best", {}).get("value")):
-            x, statistics = np.split(model.astype(self.setup.hood.dtype, copy=False), [self.setup.problem.d], axis=1)
-            arrays = {"x": x}
-            if statistics.size:
-                arrays["statistics"] = statistics
-            self.recorder.best(arrays, {"metric": best.metric, "round": best.round, "value": best.value})
+        if not best.is_better(best.value, self.recorder.record.get("best", {}).get("value")):
+            return
+        x, statistics = np.split(model.astype(self.setup.hood.dtype, copy=False), [self.setup.problem.d], axis=1)
+        arrays = {"x": x}
+        if statistics.size:
+            arrays["statistics"] = statistics
+        arrays |= {"metric": np.array(best.metric), "round": np.array(best.round), "value": np.array(best.value)}
+        if best.round % self._spacing:  # A longer run has no row here, so the last checkpoint must not have this model.
+            self._last_best = arrays
+        else:
+            self.recorder.best(arrays)
 
     def records(self, k: int) -> bool:
         """Whether the trace has a row for round k."""
-        return k % self._spacing == 0 or k == self.setup.first + self.experiment.rounds
+        return k % self._spacing == 0 or k == self.setup.first + self.setup.resolved.rounds
 
     def traffic(self) -> Traffic:
         """Sum the traffic counters over all ranks. COLLECTIVE."""
@@ -277,6 +275,8 @@ class Output:
                 facts["model_norm"] = final.norm_of_mean(x, hood)
         traffic = self.traffic()
         if self.recorder:
+            if self._last_best:
+                self.recorder.best(self._last_best)
             cost = dict(self.recorder.record["cost"])
             if k and hood.mixing.sent:
                 cost["exchanges_per_round"] = hood.vectors / k

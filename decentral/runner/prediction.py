@@ -5,6 +5,7 @@ decentral.predict("results/people-1a2b3c4d", rows)      # array(['rich', 'poor',
 
 from __future__ import annotations
 
+import warnings
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,11 +14,11 @@ import numpy as np
 from decentral import problems
 from decentral.data import sparse
 from decentral.data.new_rows import encode
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, RunWarning
 from decentral.experiment import Experiment, load
 from decentral.metrics.running_statistics import final_statistics
 from decentral.state import Array
-from decentral.storage.records import read_record, read_with_mean
+from decentral.storage.records import change_notice, read_record, read_with_mean
 
 if TYPE_CHECKING:
     from decentral.runner.driver import Outcome
@@ -46,6 +47,8 @@ def predict(run: Outcome | str | Path, rows: Any) -> Array:
     final = read_with_mean(folder / "final.npz")
     if record is None or "x" not in final:
         raise ConfigError(f"{folder} has no final model: give the folder of a finished run")
+    if notice := change_notice(record):
+        warnings.warn(f"{notice} of this run", RunWarning, stacklevel=2)
     e, described = load(folder / "config.toml"), record["data"]
     e.kind.check_prediction(folder)
     if not e.data or described.get("text"):

@@ -95,7 +95,8 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
             "t_g": e.time.t_g, "t_c": e.time.t_c, "t_server": e.time.t_server, "cohort_rounds": cohort_rounds_of(method),
         },
         "exact": floor is None, "floor_reason": floor, "cite": bibtex(k for k in dict.fromkeys(keys) if k in known),
-        "notes": list(data.dataset.notes) if data else [], "target": e.target or None, "rounds": e.rounds,
+        "notes": list(data.dataset.notes) if data else [], "target": e.target or None, "rounds": setup.resolved.rounds,
+        "every": setup.resolved.every, "dtype": setup.resolved.dtype,
         "expected_rounds": setup.expected if floor is None else None, "search_failed": setup.search_failed,
         "transport_bytes": 0, "down_bytes": 0, "saturated": 0, "warnings": setup.warnings,
     }  # fmt: skip

@@ -88,6 +88,7 @@ class Left(Struct, frozen=True, eq=False):
         scale: The value of `Health.scale`.
         lost: The earlier losses, as in `Checkpoint.lost`.
         statistics: The running statistics of this rank's agents, shape (n, s), if their network has any.
+        changes: The entry "changes" of run.json.
     """
 
     experiment: Experiment
@@ -102,6 +103,7 @@ class Left(Struct, frozen=True, eq=False):
     scale: float
     lost: list[dict[str, Any]]
     statistics: Array | None = None
+    changes: list[dict[str, Any]] = []
 
     def without(self, agents: list[int], rank: int, stayed: list[int], names: list[int]) -> Left:
         """Return what remains after the loss of `agents`, and of the ranks that are not in `stayed`.
@@ -157,6 +159,7 @@ class Left(Struct, frozen=True, eq=False):
             sizes=np.zeros(len(self.ids), np.int64),
             scale=self.scale,
             lost=[loss | {"round": k if loss["round"] is None else loss["round"]} for loss in self.lost],
+            changes=self.changes,
             path=next(iter(checkpoints(folder)), folder / "checkpoint" / "none"),
         )
 

@@ -18,7 +18,7 @@ from decentral.errors import ConfigError
 from decentral.state import Array, aligned_empty
 from decentral.storage import npz
 from decentral.storage.folder import save_arrays
-from decentral.storage.records import Row, read_record
+from decentral.storage.records import BEST, Row, read_arrays, read_record
 
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
@@ -114,7 +114,8 @@ class Checkpoint(Struct, eq=False):
         reader: The value of data.reader with which the data file was read, or "".
         times: The modelled time of each agent, if the run has a `Clock`.
         overhead_bytes: The value of `Overhead.sent`, summed over the ranks.
-        accepts_changes: Whether the user lets the run continue although its inputs have changed. It is not stored.
+        changes: The entry "changes" for the run.json of the run that continues from it. It is not stored.
+        step_size: If that run has another [schedule], the step size of the last round. It is not stored.
     """
 
     round: int
@@ -150,10 +151,11 @@ class Checkpoint(Struct, eq=False):
     reader: str = ""
     times: list[float] = field(default_factory=list)
     overhead_bytes: dict[str, int] = field(default_factory=dict)
-    accepts_changes: bool = False
+    changes: list[dict[str, Any]] = field(default_factory=list)
+    step_size: float = 0.0
 
-    def save(self, path: Path) -> None:
-        """Write the file of rank 0. The `parts` of the other ranks must already exist."""
+    def save(self, path: Path, best: Mapping[str, Array] | None = None) -> None:
+        """Write the file of rank 0, with the arrays `best` of best.npz. The `parts` of the other ranks must already exist."""
         for part in self.parts:
             if not path.with_name(part).exists():
                 raise ConfigError(
@@ -161,7 +163,28 @@ class Checkpoint(Struct, eq=False):
                 )
         facts = formats.stamp("checkpoint") | {k: getattr(self, k) for k in FACTS}
         arrays = {"facts": np.array(json.dumps(facts)), **{name: getattr(self, name) for name in OF_AGENTS}}
+        arrays |= {f"best.{name}": array for name, array in (best or {}).items()}
         save_arrays(path, arrays | {f"state.{name}": rows for name, rows in self.arrays.items()})
+
+    @property
+    def folder(self) -> Path:
+        return self.path.parents[1]
+
+    @property
+    def has_just_changed(self) -> bool:
+        """Whether the run continues from this state with other code, data or keys than those that led to it."""
+        return bool(self.kinds and self.changes) and self.changes[-1]["round"] == self.round
+
+    def best_model(self) -> dict[str, Array]:
+        """Return the arrays that best.npz had at this round, if any.
+
+        A checkpoint of a release up to 0.6.0 lacks them. It gets those of its folder, which may be of a later round.
+        """
+        best = {}
+        if self.kinds:
+            with opened(self.path) as file:
+                best = {name.removeprefix("best."): file[name] for name in file if name.startswith("best.")}
+        return best or read_arrays(self.folder / BEST)
 
     def read(self, name: str, numbers: Array, spare: Array | None, device: Device | None = None) -> Array:
         """Return these rows of a state array, on `device` if one is given. They may overwrite `spare` if that is large.

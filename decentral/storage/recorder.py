@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -23,9 +22,9 @@ from decentral import logs
 from decentral.errors import ConfigError, unknown
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint, round_of
-from decentral.storage.folder import Lock, now, remove_parts, replaced, save_arrays, write_text
+from decentral.storage.folder import Lock, now, remove_parts, save_arrays, write_text
 from decentral.storage.npz import Stream
-from decentral.storage.records import BEST, COLUMNS, read_best
+from decentral.storage.records import BEST, COLUMNS, best_facts, read_arrays
 
 log = logs.Logger(__name__)
 
@@ -51,6 +50,7 @@ class Recorder:
         metrics: Iterable[str] = (),
         rows: Iterable[Mapping[str, float]] = (),
         begun: Path | None = None,
+        best: Mapping[str, Array] | None = None,
     ):
         """Write run.json, config.toml and the start of the trace.
 
@@ -58,6 +58,7 @@ class Recorder:
             metrics: Additional columns of the trace.
             rows: The first rows of the trace.
             begun: The checkpoint that the run continues from. Without it, the folder's old checkpoints are removed.
+            best: The arrays of best.npz at that checkpoint.
 
         Raises:
             ConfigError: If the folder cannot be written.
@@ -71,17 +72,21 @@ class Recorder:
         self.last = -1  # round of the trace
         self._config = tomli_w.dumps(dict(config))
         self._waiting = bytearray()  # rows that are not in the trace yet
+        self._waiting_best: Mapping[str, Array] | None = None
         self._failed = -RETRY
         self._kept = [begun] if begun is not None and begun.parents[1] == self.folder else []  # checkpoints
         try:
             remove_parts(self.folder)
-            if begun is not None:
-                self._inherit_best(begun)
+            if best:
+                self.record["best"] = best_facts(best)
             self.update(status="running")
             (self.folder / "final.npz").unlink(missing_ok=True)
             if begun is None:
                 for old in self._checkpoint_files():
                     old.unlink()
+            if best:
+                save_arrays(self.folder / BEST, best)
+            else:
                 (self.folder / BEST).unlink(missing_ok=True)
             head = ",".join(self.columns) + "\n"
             self._open(head.encode() + b"".join(map(self._line, rows)))
@@ -92,24 +97,11 @@ class Recorder:
         """Return the files in an order of deletion after whose every step each remaining checkpoint has all its parts."""
         return sorted((self.folder / "checkpoint").glob("*"), key=lambda path: (path.suffix != ".npz", round_of(path)))
 
-    def _inherit_best(self, begun: Path) -> None:
-        """Keep the best model of the run that this one continues."""
-        best = read_best(begun.parents[1])
-        if best is None:
-            return
-        if begun.parents[1] != self.folder:
-            with replaced(self.folder / BEST) as file, (begun.parents[1] / BEST).open("rb") as source:
-                shutil.copyfileobj(source, file)
-        self.record["best"] = best
-
-    def best(self, arrays: Mapping[str, Array], facts: dict[str, Any]) -> None:
-        """Replace best.npz. `facts` has the "metric", "round" and "value" of the model."""
-
-        def write() -> None:
-            save_arrays(self.folder / BEST, {**arrays, **{name: np.array(value) for name, value in facts.items()}})
-            self.update(best=facts)
-
-        self._write(write)
+    def best(self, arrays: Mapping[str, Array]) -> None:
+        """Replace best.npz by a model with its "metric", "round" and "value". If that fails, later writes retry it."""
+        self._waiting_best = arrays
+        self.record["best"] = best_facts(arrays)
+        self._write()
 
     def _open(self, trace: bytes) -> None:
         """Write config.toml and the trace so far."""
@@ -125,7 +117,7 @@ class Recorder:
         return (",".join(_cell(row.get(column)) for column in self.columns) + "\n").encode()
 
     def _write(self, write: Callable[[], object] | None = None, at_once: bool = True) -> None:
-        """Append the pending rows to the trace, and then call `write`. If that fails, warn once.
+        """Write the pending rows and best model, and then call `write`. If that fails, warn once.
 
         Unless `at_once` is true, nothing is tried for `RETRY` seconds after a failure.
         """
@@ -141,6 +133,10 @@ class Recorder:
                 self.update()
             while self._waiting:
                 del self._waiting[: self._trace.write(self._waiting)]
+            if self._waiting_best:
+                save_arrays(self.folder / BEST, self._waiting_best)
+                self.update()
+                self._waiting_best = None
             if write is not None:
                 write()
             self.trouble = ""
@@ -171,7 +167,7 @@ class Recorder:
                 raise OSError(trouble)
             os.fsync(self._trace.fileno())  # the rows up to the checkpoint must reach the disk before it
             path.parent.mkdir(exist_ok=True)
-            checkpoint.save(path)
+            checkpoint.save(path, read_arrays(self.folder / BEST))
             self._kept = [*(old for old in self._kept if old != path), path][-keep:]
             new, older = (path.name, *checkpoint.parts), [old.stem for old in self._kept if old != path]
             for old in self._checkpoint_files():
@@ -204,6 +200,8 @@ class Recorder:
                 self.update(status="failed", why=self.trouble)
 
     def close(self) -> None:
+        if self.trouble and not self._trace.closed:
+            self._write()  # The next attempt reads the rows and the best model from the folder.
         self._trace.close()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 import json
 import zipfile
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import IO, Any
@@ -131,8 +131,18 @@ def read_final(path: Path) -> Array | None:
 
 def read_best(folder: Path) -> dict[str, Any] | None:
     """Return the "metric", "round" and "value" of the model in best.npz, or None. Raises ConfigError."""
-    arrays = read_arrays(folder / BEST, without=("x", "statistics"))
-    return {name: value.item() for name, value in arrays.items()} or None
+    return best_facts(read_arrays(folder / BEST, without=("x", "statistics"))) or None
+
+
+def best_facts(arrays: Mapping[str, Array]) -> dict[str, Any]:
+    """Return the "metric", "round" and "value" among the arrays of a best.npz."""
+    return {name: array.item() for name, array in arrays.items() if not array.ndim}
+
+
+def change_notice(record: Mapping[str, Any]) -> str:
+    """Say what was changed in the course of a run with --accept-changes, or return ""."""
+    parts = [f"{' and '.join(one['what'])} changed at round {one['round']}" for one in record.get("changes", [])]
+    return ", ".join(parts)
 
 
 def final_rows(path: Path, name: str) -> Iterator[Array]:

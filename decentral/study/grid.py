@@ -318,6 +318,8 @@ def summary(study: Study) -> Counter[str]:
             notes[f"{run.label}: {run.spoiled}: remove its folder to run it again"] += 1
         elif run.status != "failed" and (other := formats.other_version(run.record)):
             notes[f"was computed by {other}, and may differ now: remove its folder to run it again"] += 1
+        if run.changed:
+            notes[f"{run.label}: {run.changed}: remove its folder to run it again"] += 1
         if (run.folder / "unused").is_dir():
             notes["has unused checkpoints in its subfolder unused/"] += 1
         if (asked := run.settings.get("data.name")) and (used := run.fact("data", "name")) not in (None, asked):
@@ -363,7 +365,7 @@ def _estimate(e: Experiment, tried: float) -> Estimate:
     begin = time.process_time()  # CPU time, which other processes do not distort
     try:
         prepared = setup(e, ranks=Ranks(), formulas=True)
-        last = prepared.rounds or e.rounds  # With epochs, only the set-up knows it.
+        last = prepared.resolved.rounds
         start, sent = time.process_time(), [0, 0]  # bytes after each round
         for ran, _ in rounds(prepared, last):
             if ran == 1:  # the first round includes one-time costs

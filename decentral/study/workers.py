@@ -13,10 +13,11 @@ import shutil
 import signal
 import sys
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
+from multiprocessing.connection import wait
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +33,9 @@ from decentral.launcher import RANK, SIZE, local_rank
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
 from decentral.report.runs import stopped_early
+from decentral.runner.changed_inputs import family, read_settings
+from decentral.runner.checkpoint_choice import Request
+from decentral.runner.driver import run_as_requested
 from decentral.runner.resume import done, set_aside_if_changed
 from decentral.storage.checkpoint import checkpoints
 from decentral.storage.folder import Lock, busy, now, write_text
@@ -40,7 +44,9 @@ from decentral.storage.records import DONE, read_record
 
 log = logs.Logger(__name__, stderr=True)
 LOOK = 0.25
-"""Seconds between two checks for finished runs."""
+"""The least seconds between two checks for finished runs."""
+LOOK_SHARE = 0.02
+"""The share of the time that these checks may take. Each reads the records of all open runs."""
 LEFT = -1
 """Replaces the index of a worker's current run when the worker exits in an orderly way."""
 QUICK = 60.0
@@ -66,13 +72,15 @@ def work_off(
     with logs.listening(mute=part[0] > 0):
         _set_aside_changed(runs)
     begun = now()
+    relatives = _relatives(runs)
     workers = min(workers, len(runs))
     current_run = multiprocessing.get_context("fork").Array("i", workers, lock=False)
     stopped: list[int] = []
 
     def start(w: int) -> Any:
         first = len(runs) * (part[0] * workers + w) // (part[1] * workers)
-        return worker(_work, [*range(first, len(runs)), *range(first)], runs, current_run, w, begun, place=(w, workers))
+        order = [*range(first, len(runs)), *range(first)]
+        return worker(_work, order, runs, relatives, current_run, w, begun, place=(w, workers))
 
     def stop(number: int, frame: Any) -> None:
         stopped.append(number)
@@ -93,7 +101,8 @@ def work_off(
                         fail(runs[current_run[w]], _death(process.exitcode))
                     if over(runs[current_run[w]], begun):  # else a new worker would die of the same run
                         processes[w] = start(w)
-            alive = any(process.is_alive() for process in processes)
+            alive = [process.sentinel for process in processes if process.is_alive()]
+            looked_at = time.monotonic()
             for i, e in list(left.items()):
                 if status := over(e, begun):
                     ended[status] += 1
@@ -104,7 +113,9 @@ def work_off(
                     return stopped[0] if stopped else 0, ended
                 before_pass = len(left)  # another process started these runs and was stopped
                 processes = [start(w) for w in range(workers)]
-            time.sleep(LOOK)
+                continue
+            # A worker that exits ends the pause.
+            wait(alive, max(LOOK, (time.monotonic() - looked_at) / LOOK_SHARE) if alive else LOOK)
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)
@@ -161,16 +172,32 @@ def fail(e: Experiment, why: str, refused: bool = False) -> None:
     lock.release()
 
 
-def continued(e: Experiment, try_remedies: bool = True) -> runner.Outcome:
-    """Run an experiment in this process, from its own last checkpoint, or that of a run with fewer rounds, if it can be used.
+def continued(e: Experiment, try_remedies: bool = True, relatives: Sequence[Path] | None = None) -> runner.Outcome:
+    """Run an experiment in this process, from its own last checkpoint or that of one of its `relatives`, if it can be used.
 
     Raises ConfigError if the run has checkpoints and none of them can be used.
     """
-    own = bool(checkpoints(e.folder))
-    if not own and checkpoints(Path(e.out), "*/"):
-        with suppress(ConfigError):  # the checkpoints of other runs may not fit
-            return runner.run(e, resume=True, ranks=Ranks(), watch=runner.Silent(), try_remedies=try_remedies)
-    return runner.run(e, resume=own, ranks=Ranks(), watch=runner.Silent(), try_remedies=try_remedies)
+    request = Request(resume=True, relatives=relatives)
+    try:
+        return run_as_requested(e, request, runner.Silent(), Ranks(), try_remedies)
+    except ConfigError:
+        if checkpoints(e.folder) or relatives == []:
+            raise
+    # The checkpoints of other runs may not fit.
+    return run_as_requested(e, Request(resume=True, relatives=[]), runner.Silent(), Ranks(), try_remedies)
+
+
+def _relatives(runs: Sequence[Experiment]) -> list[list[Path]]:
+    """Return for each run the other folders, stored or planned, whose checkpoints it may be able to continue."""
+    examples = {(e.out, e.name, e.algorithm["name"]): e for e in runs}  # A run has the roles of its method.
+    planned = {e.folder: e.settings for e in runs}
+    families: defaultdict[tuple[str, str], list[Path]] = defaultdict(list)
+    for out in {e.out for e in runs}:
+        stored = {path.parent for path in Path(out).glob("*/checkpoint")} - planned.keys()
+        for folder, settings in (planned | {folder: read_settings(folder) for folder in stored}).items():
+            if e := examples.get((str(folder.parent), settings.get("name", ""), settings.get("algorithm.name"))):
+                families[e.name, family(e, settings)].append(folder)
+    return [[folder for folder in families[e.name, family(e, planned[e.folder])] if folder != e.folder] for e in runs]
 
 
 @contextmanager
@@ -209,7 +236,9 @@ def _worker_main(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
         os._exit(130)
 
 
-def _work(order: Sequence[int], runs: Sequence[Experiment], current_run: Any, w: int, begun: str) -> None:
+def _work(
+    order: Sequence[int], runs: Sequence[Experiment], relatives: list[list[Path]], current_run: Any, w: int, begun: str
+) -> None:
     """Execute the unfinished runs in this order while the parent lives. `current_run[w]` tells it which run is active."""
     parent = os.getppid()
     try:
@@ -218,16 +247,16 @@ def _work(order: Sequence[int], runs: Sequence[Experiment], current_run: Any, w:
                 return
             current_run[w] = i
             if not over(runs[i], begun) and not busy(runs[i].folder):
-                _execute(runs[i], begun)
+                _execute(runs[i], relatives[i], begun)
     finally:
         current_run[w] = LEFT
 
 
-def _execute(e: Experiment, begun: str) -> None:
+def _execute(e: Experiment, relatives: list[Path], begun: str) -> None:
     try:
         if replace(e).digest != e.digest:
             raise ConfigError("a file in its configuration has changed since the study started: start the study again")
-        outcome = continued(e)
+        outcome = continued(e, relatives=relatives)
     except (Exception, SystemExit) as error:
         if not over(e, begun) and not busy(e.folder):  # otherwise another worker took it first
             if isinstance(error, DecentralError):

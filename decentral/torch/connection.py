@@ -54,7 +54,7 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
         if weights.masses is not None:
             raise ConfigError(f'join does not support graph.weights = "{weights.name}": leave it out, or use a task')
         device = network.choose_device(experiment, ranks, for_problem=False)
-        hood = network.neighborhood(experiment, ranks, graph, weights, device)
+        hood = network.neighborhood(experiment, ranks, graph, weights, device, experiment.dtype)
         graph_facts = ranks.share(lambda: network.graph_facts(hood))
         # Nothing is known of the script's loss, and the script draws the samples.
         facts = Facts(

@@ -90,3 +90,21 @@ def test_the_tuning_continues():
     (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=3, goal="grad_norm_sq", workers=1)
     assert [trial["cost"] for trial in tuning.done().values()][:2] == EXPECTED["trials"]
     assert len(list(Path("results/tuned-tune").glob("*/run.json"))) == 3
+
+
+@pytest.mark.parametrize("edit", ["record.early_stopping=4", "schedule.milestones=[30]"])
+def test_a_run_that_stopped_early_goes_on(edit):
+    watch = FirstRound()
+    outcome = decentral.run(decentral.load("patience.toml", [edit]), accept_changes=True, watch=watch)
+    fresh = decentral.run(decentral.load("patience.toml", [edit, "out=empty"]))
+    assert (watch.first, outcome.rounds) == (20, fresh.rounds)
+    assert outcome.record["best"] == pytest.approx(fresh.record["best"])
+    assert [change["what"] for change in outcome.record.get("changes", [])] in ([], [["schedule.milestones"]])
+
+
+def test_a_later_best_model_of_an_old_folder_is_not_given_to_a_shorter_run():
+    stopped = stored_folder("results", "best")
+    with np.load(stopped / "best.npz") as file:
+        later = dict(file) | {"round": 8, "value": 1.0}
+    np.savez(stopped / "best.npz", **later)
+    assert decentral.run(decentral.load("best.toml", ["rounds=6"]), resume=True).record["best"]["round"] <= 6

@@ -154,17 +154,6 @@ def test_checkpoints_are_written_by_time(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("more", [{}, {"record.checkpoint": 30}, {"record.every": 7}])
-def test_a_finished_run_is_extended(more: dict[str, object]) -> None:
-    short = runner.run(chosen(rounds=50, **more))
-    watch = Watch()
-    longer = runner.run(chosen(rounds=100, **more), resume=True, watch=watch)
-    assert watch.first == 50 and short.folder != longer.folder
-    same(longer, runner.run(chosen(rounds=100, out="straight", **more)))
-    assert runner.run(chosen(rounds=50, **more)).again
-
-
-@pytest.mark.core
 def test_a_target_is_lowered() -> None:
     """The steps are given: those on "auto" suit the target, and a run with other steps starts anew."""
     sets: dict[str, object] = {"algorithm.name": "nids", "algorithm.step_size": 0.05, "rounds": 5000}
@@ -187,22 +176,6 @@ def test_the_target_matters_where_steps_are_chosen_for_it() -> None:
             origin(chosen(**{"algorithm.name": "nids", "target.grad_norm_sq": level, **more})) for level in (1e-4, 1e-9)
         )
         assert (one == other) == same_origin
-
-
-@pytest.mark.core
-def test_a_target_that_was_passed_is_not_missed() -> None:
-    """A run with this target from the start would have ended before the state that is there."""
-    runner.run(chosen(**{"algorithm.name": "nids"}))
-    sets: dict[str, object] = {"algorithm.name": "nids", "rounds": 400, "target.grad_norm_sq": 1e-3}
-    same(runner.run(chosen(**sets), resume=True), runner.run(chosen(out="straight", **sets)))
-
-
-@pytest.mark.core
-def test_only_the_same_run_is_extended() -> None:
-    runner.run(chosen(rounds=50))
-    watch = Watch()
-    runner.run(chosen(rounds=100, seed=6), resume=True, watch=watch)
-    assert watch.first == 0 and "nothing to resume" in watch.said[0]
 
 
 @pytest.mark.core

@@ -1,8 +1,12 @@
-"""A study that cannot be held in memory is refused before its runs are listed."""
+"""A study that cannot be held in memory is refused, and a run costs the same in a study of any size."""
+
+from pathlib import Path
 
 import pytest
 
 from decentral.errors import ConfigError
+from decentral.runner import changed_inputs
+from decentral.runner.attempt import Attempt
 from decentral.study import grid
 
 pytestmark = pytest.mark.core
@@ -29,3 +33,32 @@ def test_an_impossible_tuning_is_refused(options, expected, command, tmp_path):
     (tmp_path / "c.toml").write_text(f'algorithm = "nids"\nout = "{tmp_path}"')
     result = command("tune", tmp_path / "c.toml", *options)
     assert result.status == 2 and expected in result.err
+
+
+def test_a_run_opens_only_the_folders_that_it_may_continue(command, tmp_path, monkeypatch):
+    def noting(folder):
+        with open("opened", "a") as file:  # The workers are other processes.
+            print(folder, file=file)
+        return read_settings(folder)
+
+    read_settings = changed_inputs.read_settings
+    monkeypatch.setattr(changed_inputs, "read_settings", noting)
+    monkeypatch.chdir(tmp_path)
+    keys = 'graph = "ring:4"\ntarget.gap = 1e-30\nalgorithm = { name = "nids", step_size = 0.1 }\nrecord.best = "gap"\n'
+    Path("s.toml").write_text(f"{keys}study.seeds = 6")
+    assert command("study", "s.toml", "--set", "rounds=5").status == 0
+    assert not Path("opened").exists()
+
+    monkeypatch.setattr(Attempt, "_take_first_state", note_first_round(Attempt._take_first_state))
+    assert command("study", "s.toml", "--set", "rounds=8", "--set", "record.early_stopping=4").status == 0
+    assert len(Path("opened").read_text().split()) == 6
+    assert Path("first rounds").read_text().split() == ["5"] * 6
+
+
+def note_first_round(take_first_state):
+    def noting(attempt):
+        with open("first rounds", "a") as file:
+            print(attempt.k, file=file)
+        return take_first_state(attempt)
+
+    return noting

@@ -20,7 +20,7 @@ from decentral import runner, study
 from decentral.cli.tables import print_tuned
 from decentral.errors import install_command
 from decentral.report import Run, groups
-from decentral.study import trials
+from decentral.study import trials, workers
 from decentral.study.trials import Tuning
 from tests.commands import Command
 
@@ -187,12 +187,12 @@ def test_whether_a_run_stays_at_the_target(gap: list[float], consensus: list[flo
 
 
 def test_an_interrupted_validation_rejects_no_trial(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def stopped(e: Any, **how: Any) -> Any:
-        outcome = run(e, **how)
+    def stopped(e: Any, *how: Any) -> Any:
+        outcome = run(e, *how)
         return outcome if e.target and e.seed == 0 else replace_outcome(outcome, status="interrupted", signal=2)
 
-    run = runner.run
-    monkeypatch.setattr(runner, "run", stopped)
+    run = workers.run_as_requested
+    monkeypatch.setattr(workers, "run_as_requested", stopped)
     with pytest.raises(KeyboardInterrupt):
         decentral.tune(decentral.load(config), trials=3, workers=1)
     tuning = Tuning(decentral.load(config), "extra", 3, "rounds", True)
@@ -278,15 +278,15 @@ def test_a_wrong_listed_value_is_refused_before_any_trial(config: Path) -> None:
 def test_an_interrupted_tuning_resumes(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[Any] = []
 
-    def spied(experiment: Any, **how: Any) -> Any:
+    def spied(experiment: Any, *how: Any) -> Any:
         if experiment.seed == 0 and experiment.target:  # the other runs validate the best trial
             begun.append(experiment.algorithm["step_size"])
         if len(begun) == 3:
             raise KeyboardInterrupt
-        return run(experiment, **how)
+        return run(experiment, *how)
 
-    run = runner.run
-    monkeypatch.setattr(runner, "run", spied)
+    run = workers.run_as_requested
+    monkeypatch.setattr(workers, "run_as_requested", spied)
     with pytest.raises(KeyboardInterrupt):
         decentral.tune(decentral.load(config), trials=4, workers=1)
     (tuning,) = decentral.tune(decentral.load(config), trials=5, workers=1)

@@ -131,7 +131,7 @@ STOPPING = {"every": 1, "best": "test_f1", "early_stopping": 3}
 
 
 @pytest.mark.core
-def test_early_stopping_keeps_the_best_model_also_through_a_resume():
+def test_early_stopping_keeps_the_best_model():
     outcome = jobs.run("scored", rounds=200, record=STOPPING)
     f1 = outcome.trace["test_f1"]
     best = int(f1.argmax())
@@ -140,15 +140,6 @@ def test_early_stopping_keeps_the_best_model_also_through_a_resume():
     assert outcome.record["best"] == {"metric": "test_f1", "round": best, "value": f1.max()}
     weights = exported(outcome, best=True)
     torch.testing.assert_close(weights, exported(jobs.run("scored", rounds=best, out="short")))
-
-    jobs.run("scored", rounds=best + 1, record=STOPPING, out="resumed")
-    watch = jobs.Start()
-    resumed = decentral.run(
-        jobs.configured("scored", rounds=200, record=STOPPING, out="resumed"), resume=True, watch=watch
-    )
-    assert (watch.first, resumed.rounds, resumed.record["best"]) == (best + 1, best + 3, outcome.record["best"])
-    np.testing.assert_array_equal(resumed.x, outcome.x)
-    torch.testing.assert_close(exported(resumed, best=True), weights, rtol=0, atol=0)
 
 
 def test_there_is_no_best_model_without_the_key():

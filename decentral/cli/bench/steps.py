@@ -155,7 +155,9 @@ def row(number: int) -> dict[str, Any]:
     begin = time.process_time()
     prepared = setup(e, optimum=False)
     spent, target = time.process_time() - begin, e.target.get("grad_norm_sq")
-    chosen, formula = (rounds_to(prepared, method, target, e.rounds) for method in (prepared.method, by_formula))
+    chosen, formula = (
+        rounds_to(prepared, method, target, prepared.resolved.rounds) for method in (prepared.method, by_formula)
+    )
     best = best_of(prepared, e, min(chosen, formula))
     compressor = e.algorithm.get("compressor", {})
     baseline = best if best <= ROUNDS or best < chosen else math.nan

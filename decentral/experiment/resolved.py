@@ -1,0 +1,43 @@
+"""What a configuration leaves open until its problem is loaded: the type of the models, and the length of the run."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from msgspec.structs import replace
+
+from decentral.experiment.epochs import rounds_per_epoch
+from decentral.experiment.schema import Experiment
+
+
+@dataclass(frozen=True)
+class ResolvedRun:
+    """The values that every later stage uses in place of the keys `dtype`, `rounds`, `epochs` and `record.every`.
+
+    Attributes:
+        dtype: "float32" or "float64".
+        rounds: The most rounds of the run. After a loss of agents, they are counted anew.
+        every: The rounds between two rows of the trace. A large model may get fewer rows; see `spacing`.
+        rounds_per_epoch: If the configuration has `epochs`, the rounds that one takes.
+    """
+
+    dtype: str
+    rounds: int
+    every: int
+    rounds_per_epoch: float = 0.0
+
+
+def resolve_run(e: Experiment, dtype: str, method: Any, estimator: Any, sizes: Iterable[int]) -> ResolvedRun:
+    """Resolve a run whose agents have these numbers of samples. With `epochs`, the local steps must not be "auto"."""
+    if not e.epochs:
+        return ResolvedRun(dtype, e.rounds, e.record.every)
+    per_epoch = rounds_per_epoch(method, estimator, sizes)
+    rounds = math.ceil(round(e.epochs * per_epoch, 9))
+    every = e.record.every
+    if not every:
+        usual = e.kind.record_defaults(replace(e, rounds=rounds), e.record.metrics).get("every", 1)
+        every = max(1, min(usual, math.ceil(rounds / e.epochs)))
+    return ResolvedRun(dtype, rounds, every, per_epoch)

@@ -1,0 +1,53 @@
+"""How a run reads its data file and its graph file. One that an earlier release began keeps reading them as that did."""
+
+from __future__ import annotations
+
+from copy import copy
+from dataclasses import dataclass
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from decentral import logs
+from decentral.experiment import Experiment
+from decentral.storage.checkpoint import Checkpoint
+
+log = logs.Logger(__name__)
+
+
+@dataclass(frozen=True)
+class Reading:
+    """The defaults are those of a new run.
+
+    Attributes:
+        first_reader: Whether the data file is read as by version 0.1.0.
+        reader: The value of data.reader, if it is not that of the configuration.
+        graph_folder: The folder whose run.json describes the graph of a graph file.
+    """
+
+    first_reader: bool = False
+    reader: str | None = None
+    graph_folder: Path | None = None
+
+    @classmethod
+    def of(cls, e: Experiment, checkpoint: Checkpoint) -> Reading:
+        """Return the reading with which the run of a checkpoint began."""
+        has_file = e.data.get("name") == "file"
+        reader = None
+        if has_file and checkpoint.reader != e.data.get("reader", ""):
+            reader = checkpoint.reader
+        graph_folder = None
+        if e.graph.topology.startswith("file:") and checkpoint.path.name:
+            graph_folder = checkpoint.folder
+        return cls(has_file and checkpoint.first_reader, reader, graph_folder)
+
+    def applied(self, e: Experiment) -> Experiment:
+        """Return the experiment with this `reader`, and tell the user of any older reading."""
+        if self.first_reader:
+            log.info("the run reads its data file and assigns the rows as version 0.1.0 did, with which it began")
+        if self.reader is None:
+            return e
+        log.info(f"the run reads its data as version {self.reader} did, with which it began")
+        data = copy(e.data)  # a SiteTable keeps its attributes
+        data["reader"] = self.reader
+        return replace(e, data=data)

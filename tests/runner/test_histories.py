@@ -1,0 +1,238 @@
+"""Whatever happened in a folder before, a run ends as in an empty folder, says what was changed, or is refused.
+
+DECENTRAL_HISTORIES=COUNT:SEED draws COUNT histories of a task, and three times as many of a convex run.
+`--hypothesis-show-statistics` says what they met.
+"""
+
+import os
+import shutil
+import tempfile
+from contextlib import chdir
+from dataclasses import dataclass
+from importlib.util import find_spec
+from pathlib import Path
+from typing import get_args, get_type_hints
+
+import numpy as np
+import pytest
+from hypothesis import HealthCheck, event, given, seed, settings
+from hypothesis import strategies as st
+from msgspec import Struct
+
+import decentral
+from decentral.networks.task_problem import TaskKeys
+from decentral.roles import Role
+from decentral.runner import attempt
+from tests.runner.histories import EDITS, JOBS, NOT_EDITED, Mishap, edited, run, write_job
+
+pytestmark = pytest.mark.core
+COUNT, SEED = map(int, os.environ.get("DECENTRAL_HISTORIES", "12:0").split(":"))
+SETTINGS = settings(database=None, deadline=None, suppress_health_check=list(HealthCheck))
+ROLES = [*3 * [Role.STOPPING, Role.OUTPUT], Role.FROM_NOW_ON, Role.EXECUTION, Role.FROM_THE_START]
+"""Each role, as often as it should be drawn."""
+
+
+@pytest.fixture(autouse=True)
+def job(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(attempt, "HEARTBEAT", 0.0)
+    monkeypatch.setattr(os, "fsync", lambda file: None)  # No machine is lost here.
+    write_job()
+
+
+@pytest.fixture(params=JOBS)
+def kind(request):
+    if request.param == "task":
+        pytest.importorskip("torch", reason="PyTorch is not installed")
+    return request.param
+
+
+def editable_keys(table):
+    """Return the roles of the keys of a job that have edits."""
+    roles = decentral.parse(table).roles
+    return {key: roles.of(key) for key in sorted(roles) if key not in NOT_EDITED}
+
+
+def keys_without_role(table, prefix=""):
+    for name, hint in get_type_hints(table, include_extras=True).items():
+        if isinstance(hint, type) and issubclass(hint, Struct):
+            yield from keys_without_role(hint, f"{prefix}{name}.")
+        elif not any(isinstance(mark, Role) for mark in get_args(hint)):
+            yield prefix + name
+
+
+def test_every_key_has_a_role():
+    assert [*keys_without_role(decentral.Experiment), *keys_without_role(TaskKeys, "problem.")] == []
+
+
+def test_every_key_with_a_role_has_edits():
+    keys = {key for tables in JOBS.values() for table in tables for key in editable_keys(table)}
+    assert keys == EDITS.keys()
+
+
+# --- one key at a time ---
+
+
+def test_each_key_does_to_a_stored_run_what_its_role_says(kind):
+    table = JOBS[kind][0] | {"rounds": 2}
+    run(table)
+    for key, role in editable_keys(table).items():
+        if key in (
+            "graph.params",
+            "network.sleep",
+            "problem",
+            "schedule.a",
+            "transport.patience",
+        ):  # The job refuses these.
+            continue
+        needs_acceptance = role is Role.FROM_NOW_ON
+        longer = edited(table | {"rounds": 3}, EDITS[key][0])
+        shutil.copytree("used", key)
+        _, observer = run(longer, Mishap("crash", 1), out=key, resume=True, accept_changes=needs_acceptance)
+        assert (observer.first == 2) == (role is not Role.FROM_THE_START), (key, observer.said)
+        assert any(key in text and "changed at round 2" in text for text in observer.said) == needs_acceptance, key
+
+
+# --- histories ---
+
+
+@dataclass(frozen=True)
+class Step:
+    """One start of a run. Before it, the user edits some keys, and adds a comment to a file."""
+
+    edits: list
+    comment_in: str
+    flag: str
+    mishap: Mishap
+
+
+@st.composite
+def histories(draw, kind):
+    """A history sets a few keys, and then changes these, so that each meets stored work with another value."""
+    table = draw(st.sampled_from(JOBS[kind]))
+    roles = editable_keys(table)
+    keys = [draw(st.sampled_from(["rounds", "rounds", "epochs"]))]
+    for role in draw(st.lists(st.sampled_from(ROLES), min_size=3, max_size=4)):
+        own = [key for key in roles if roles[key] is role]
+        keys.append(draw(st.sampled_from([key for key in own for _ in EDITS[key]])))
+    changing = [key for key in keys for _ in range(ROLES.count(roles[key]))]
+
+    steps = []
+    count = draw(st.sampled_from([3, 2, 4]))
+    for number in range(count):
+        chosen = keys
+        if number:
+            chosen = [draw(st.sampled_from(changing)) for _ in range(draw(st.sampled_from([1, 2, 1, 0])))]
+        edits = [draw(st.sampled_from(EDITS[key])) for key in chosen]
+        mishaps = ["nothing", "stop", "crash", "full disk"]
+        if number == count - 1:
+            mishaps = ["nothing", "nothing", "full disk"]
+        comment_in = draw(st.sampled_from(["", "", "", "", "job.py", "helper.py"]))
+        flag = draw(st.sampled_from(["resume", "accept_changes", "resume", "accept_changes", "resume", ""]))
+        mishap = Mishap(draw(st.sampled_from(mishaps)), draw(st.sampled_from([7, 4, 2, 5, 9, 12])))
+        steps.append(Step(edits, comment_in, flag, mishap))
+    return table, steps
+
+
+def stored_files():
+    return {path: path.read_bytes() for path in Path("used").rglob("*") if path.is_file() and path.name != ".lock"}
+
+
+def arrays(folder, name):
+    if not (folder / name).exists():
+        return {}
+    with np.load(folder / name) as file:
+        return dict(file)
+
+
+def assert_same_result(found, fresh, has_same_rows):
+    assert (found.status, found.rounds, found.why) == (fresh.status, fresh.rounds, fresh.why)
+    if found.status == "diverged":
+        return
+    final, fresh_final = arrays(found.folder, "final.npz"), arrays(fresh.folder, "final.npz")
+    if len(final["x"]) == len(fresh_final["x"]):
+        np.testing.assert_equal(final, fresh_final)
+        np.testing.assert_array_equal(found.x, fresh.x, strict=True)
+    else:  # The mean is taken of the stored models, in another order.
+        np.testing.assert_allclose(found.x, fresh.x, rtol=0, atol=4 * np.finfo(fresh.x.dtype).eps, strict=True)
+
+    best, fresh_best = arrays(found.folder, "best.npz"), arrays(fresh.folder, "best.npz")
+    assert best.keys() == fresh_best.keys()
+    if best:
+        assert found.record["best"] == {name: best[name].item() for name in ("metric", "round", "value")}
+        assert best["round"] <= found.rounds
+    if has_same_rows:
+        np.testing.assert_allclose(best.pop("value", 0), fresh_best.pop("value", 0), rtol=1e-6)
+        np.testing.assert_equal(best, fresh_best)
+        np.testing.assert_array_equal(found.trace["round"], fresh.trace["round"])
+        np.testing.assert_array_equal(found.trace["wire_bytes"], fresh.trace["wire_bytes"])
+
+
+def is_valid(table):
+    """Whether a run can start with this configuration."""
+    try:
+        decentral.setup(decentral.parse(table), formulas=True, optimum=False).close()
+    except decentral.DecentralError:
+        return False
+    return True
+
+
+def check_history(table, steps):
+    has_accepted = False
+    spacings = set()
+    for number, step in enumerate(steps):
+        for edit in step.edits:
+            if is_valid(edited(table, edit)):
+                table = edited(table, edit)
+        if step.comment_in:
+            with open(step.comment_in, "a") as file:
+                print("# a comment", file=file)
+        has_accepted |= step.flag == "accept_changes"
+
+        before = stored_files()
+        try:
+            found, observer = run(table, step.mishap, **{flag: True for flag in [step.flag] if flag})
+        except decentral.DecentralError as error:
+            if step.mishap.what == "full disk" and "cannot write" in str(error):  # at a restart, or a loss of agents
+                continue
+            assert "--force" in str(error) and stored_files() == before
+            event("refused")
+            continue
+        spacings.add(observer.every)
+        if found is None or found.status in ("interrupted", "failed"):
+            assert step.mishap.what != "nothing"
+            continue
+        if not before and step.mishap.what == "nothing":
+            continue
+
+        changed = {what for change in found.record.get("changes", []) for what in change["what"]}
+        if changed:
+            assert has_accepted and any("changed at round" in text for text in observer.said)
+        if any(not what.startswith(("the code of", "record.metrics")) for what in changed):
+            event("continued on another course")
+            continue
+        fresh, _ = run(table, out=f"empty-{number}")
+        assert_same_result(found, fresh, has_same_rows=len(spacings - {None}) == 1)
+        event(f"{'reused' if found.again else 'continued' if observer.first else 'began anew'}")
+        event(f"ended: {found.status}{' early' if found.why else ''}")
+
+
+def check_drawn(history):
+    with tempfile.TemporaryDirectory() as folder, chdir(folder):
+        write_job()
+        check_history(*history)
+
+
+@seed(SEED)
+@settings(SETTINGS, max_examples=3 * COUNT)
+@given(histories("convex"))
+def test_the_history_of_a_convex_run(history):
+    check_drawn(history)
+
+
+@pytest.mark.skipif(not find_spec("torch"), reason="PyTorch is not installed")
+@seed(SEED)
+@settings(SETTINGS, max_examples=COUNT)
+@given(histories("task"))
+def test_the_history_of_a_task(history):
+    check_drawn(history)
