@@ -33,7 +33,9 @@ from decentral.algorithms.facts import Facts
 from decentral.algorithms.own_optimizer import OwnOptimizer
 from decentral.estimators import Memory, Oracle
 from decentral.estimators.optimizers import segments_of
+from decentral.estimators.training import apply_groups
 from decentral.neighborhood import Neighborhood
+from decentral.problems.network import OptimizerRule
 from decentral.state import Agents
 
 
@@ -60,6 +62,10 @@ class AllReduce(OwnOptimizer):
     def check(self, facts: Facts) -> list[str]:
         return super().check(facts) + warn_unbiased(self, facts.d)
 
+    @property
+    def optimizer_rule(self) -> OptimizerRule:
+        return super().optimizer_rule._replace(steps_with_mean=True)
+
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         return State(x, *self.moments(x), oracle.init(x))
 
@@ -67,5 +73,8 @@ class AllReduce(OwnOptimizer):
         oracle.begin(s.memory, s.x, k)
         q = hood.to_neighbors(self.compressor, oracle(s.memory, s.x, k), k)
         g = hood.mean(q, back=self.compressor if self.compress_down else PLAIN)  # (1)
-        self.step(s, s.x, g, k, k + 1, segments_of(oracle.problem, s.x, self, merge=hood.max))  # (2)
+        segments = segments_of(oracle.problem, s.x, self, merge=hood.max)
+        if self.optimizer == "sgd":
+            apply_groups(g, s.x[: len(g)], segments[0].runs, self.weight_decay)
+        self.step(s, s.x, g, k, k + 1, segments)  # (2)
         return s

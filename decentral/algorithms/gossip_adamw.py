@@ -100,7 +100,7 @@ class GossipAdamW(Algorithm):
 
     @property
     def optimizer_rule(self) -> OptimizerRule:
-        return OptimizerRule(is_adamw=True, weight_decay=self.weight_decay)
+        return OptimizerRule(is_adamw=True, weight_decay=self.weight_decay, has_momentum=True)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         zero, known = np.zeros_like, hood.zeros_known

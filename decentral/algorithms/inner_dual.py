@@ -8,14 +8,14 @@ from typing import Annotated, Any, ClassVar, Literal, Protocol
 
 import numpy as np
 
-from decentral import kernels
 from decentral.algorithms.base import AUTO, Algorithm, Number, auto
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
-from decentral.estimators.optimizers import ADAMW_FLOOR, check_adamw, check_gradients, places_of, scheduled, segments_of
-from decentral.kernels.columns import blocks_of, column_ranges
+from decentral.estimators.optimizers import ADAMW_FLOOR, check_adamw, check_gradients, scheduled, segments_of
+from decentral.kernels import inner_dual as passes
+from decentral.kernels.columns import blocks_of
 from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.problems.network import OptimizerRule, Segment, whole_rows
@@ -68,23 +68,28 @@ class InnerDual(Algorithm):
 
     @property
     def optimizer_rule(self) -> OptimizerRule:
-        return OptimizerRule(is_adamw=self.optimizer == "adamw", weight_decay=self.weight_decay)
+        is_adamw = self.optimizer == "adamw"
+        return OptimizerRule(is_adamw, self.weight_decay, has_momentum=is_adamw or self.beta1 > 0)
 
     def round(self, s: OptimizerState, k: int, hood: Neighborhood, oracle: Oracle) -> OptimizerState:
         oracle.begin(s.memory, s.x, k)
         eta, K = scheduled(self, k), self.local_steps
         segments = whole_rows(s.x.shape[1], self.weight_decay)
+        roots = None
         for t in range(K):
             g = oracle(s.memory, s.x, k, t)
             if self.optimizer == "adamw":
                 segments = segments_of(oracle.problem, s.x, self)
             if self.delay and k and not t:
                 self._pull(s, k - 1, hood)
-            self._step(s, g, eta, k * K + t + 1, hood.graph.n_agents, _per_mass(segments, hood))
+            if t == K - 1 and s.raw is not None:
+                roots = np.empty_like(s.raw)
+            self._step(s, g, roots, eta, k * K + t + 1, hood, segments)
             del g  # It would otherwise stay in memory beside the next gradient.
-        P = self._divisors(s, (k + 1) * K)
-        if any(segment.lr_scale != 1 for segment in segments):  # T in the dual gain P/T is that of each group.
-            P = P / hood.give(_largest_scales(segments, P))
+        P = self._divisors(s, roots, (k + 1) * K)
+        runs = segments[0].runs
+        if (runs[:, 1] != 1).any():  # T in the dual gain P/T is that of each group.
+            P = P / hood.give(_largest_scales(runs, P))
         self._exchange(s, P, eta * K, k, hood)
         if not self.delay:
             self._pull(s, k, hood)
@@ -93,54 +98,36 @@ class InnerDual(Algorithm):
     def _step_size(self, facts: Facts) -> float:
         return auto(self.step_size, 0.03 / facts.L if facts.L else self.usual_step)
 
-    def _step(self, s: OptimizerState, g: Agents, eta: float, n: int, agents: int, segments: list[Segment]) -> None:
-        """Make step n = 1, 2, … of the optimizer."""
-        if s.raw is not None:
-            for columns in column_ranges(g):
-                raw = s.raw[:, blocks_of(columns)]
-                raw += (1 - self.beta2) * (_block_means(g[:, columns] * g[:, columns]) - raw)
-        for segment in segments:
-            rate = eta * segment.lr_scale
-            arrays = [_part(array, segment) for array in (g, s.dual, self._penalty_term(s), s.x, s.m, s.v)]
-            if s.v is not None and _suit_kernel([array for array in arrays if array is not None]):
-                betas = (self.beta1, self.beta2)
-                bias_corrections = (1 - self.beta1**n, 1 - self.beta2**n)
-                kernels.training.adamw(
-                    *arrays, rate, *betas, *bias_corrections, self.epsilon, segment.weight_decay, sqrt(agents)
-                )
-                continue
-            for at in places_of(segment, s.x):
-                self._plain_step(s, at, g[at], rate, segment.weight_decay, n, agents)
-
-    def _plain_step(
-        self, s: OptimizerState, at: tuple[slice, slice], g: Agents, eta: float, decay: float, n: int, agents: int
+    def _step(
+        self,
+        s: OptimizerState,
+        g: Agents,
+        roots: Agents | None,
+        eta: float,
+        n: int,
+        hood: Neighborhood,
+        segments: list[Segment],
     ) -> None:
-        """Apply (1) to (3) to a part of the rows. The kernel gives the same bits, except that it flushes subnormal numbers."""
-        x = s.x[at]
-        m = s.m[at]
-        correction = s.dual[at]
-        if (penalty := self._penalty_term(s)) is not None:
-            correction = correction + penalty[at]
-        if s.v is None:
-            m += (1 - self.beta1) * (g + decay * x - m)  # (1)
-            x -= eta / (1 - self.beta1) * (m + correction)  # (3)
-            return
-        v = s.v[at]
-        m += (1 - self.beta1) * (g - m)  # (1)
-        unbiased = m / (1 - self.beta1**n)
-        H = unbiased + (g - unbiased) / sqrt(agents) + correction
-        v += (1 - self.beta2) * (H * H - v)  # (2)
-        x *= 1 - eta * decay
-        x -= eta * (unbiased + correction) / (np.sqrt(v / (1 - self.beta2**n)) + self.epsilon)  # (3)
+        """Make step n = 1, 2, … of the optimizer: (1) to (3). `roots`, unless it is None, gets the means of √v̂."""
+        if g.dtype != s.x.dtype or not g.flags.c_contiguous:  # A user's gradient may have any layout and type.
+            g = g.astype(s.x.dtype).copy()
+        numbers = passes.StepNumbers(
+            eta,
+            self.beta1,
+            self.beta2,
+            unbias1=1 / (1 - self.beta1**n),
+            unbias2=1 / (1 - self.beta2**n),
+            epsilon=self.epsilon,
+            shrink=1 / sqrt(hood.graph.n_agents),
+        )
+        runs = _all_runs(segments, s.x.shape[1], hood)
+        passes.step(g, s.dual, self._penalty_term(s), s.x, s.m, s.v, s.raw, roots, runs, numbers)
 
-    def _divisors(self, s: OptimizerState, n: int) -> Agents:
+    def _divisors(self, s: OptimizerState, roots: Agents | None, n: int) -> Agents:
         """Return P of (4) after n steps, (agents, blocks)."""
-        if s.v is None or s.raw is None:
+        if s.raw is None or roots is None:
             return zeros_by_block(s.x) + (1 - self.beta1)
-        means = np.empty_like(s.raw)
-        for columns in column_ranges(s.v):
-            means[:, blocks_of(columns)] = _block_means(np.sqrt(s.v[:, columns]))
-        P: Agents = np.minimum(means, np.sqrt(s.raw)) / sqrt(1 - self.beta2**n)
+        P: Agents = np.minimum(roots, np.sqrt(s.raw / (1 - self.beta2**n)))
         return P
 
     def _penalty_term(self, s: Any) -> Agents | None:
@@ -156,48 +143,32 @@ class InnerDual(Algorithm):
         raise NotImplementedError
 
 
-def _part(array: Agents | None, segment: Segment) -> Agents | None:
-    if array is None:
-        return None
-    return array[segment.place]
-
-
-def _per_mass(segments: list[Segment], hood: Neighborhood) -> list[Segment]:
-    """Return the segments, with each agent's step size divided by its mass."""
-    if hood.mixing.masses is None:
-        return segments
-    masses = hood.mixing.masses[hood.agents].tolist()
-    divided = []
+def _all_runs(segments: list[Segment], d: int, hood: Neighborhood) -> Array:
+    """Return the runs over the entries of all local rows. Each agent's step size is divided by its mass."""
+    masses = np.ones(hood.n)
+    if hood.mixing.masses is not None:
+        masses = hood.mixing.masses[hood.agents]
+    parts = []
     for segment in segments:
-        for row in range(hood.n)[segment.rows]:
-            divided.append(segment._replace(rows=slice(row, row + 1), lr_scale=segment.lr_scale / masses[row]))
-    return divided
+        rows = np.arange(hood.n)[segment.rows]
+        runs = np.tile(segment.runs, (len(rows), 1, 1))
+        runs[:, :, 0] += d * rows[:, None]
+        runs[:, :, 1] /= masses[rows, None]
+        parts.append(runs.reshape(-1, 3))
+    return np.concatenate(parts)
 
 
-def _largest_scales(segments: list[Segment], P: Agents) -> Array:
-    """Return the largest `lr_scale` in each block, on the CPU."""
+def _largest_scales(runs: Array, P: Agents) -> Array:
+    """Return the largest factor on the step size in each block, on the CPU. It is the same for all agents."""
     scales = np.zeros(P.shape[1], P.dtype)
-    for segment in segments:
-        blocks = blocks_of(segment.columns)
-        scales[blocks] = np.maximum(scales[blocks], segment.lr_scale)
+    begin = 0
+    for end, scale, _ in runs.tolist():
+        blocks = blocks_of(slice(begin, int(end)))
+        scales[blocks] = np.maximum(scales[blocks], scale)
+        begin = int(end)
     return scales
-
-
-def _suit_kernel(arrays: list[Agents]) -> bool:
-    """Return whether the compiled step can take these arrays. A user's gradient may have any layout and type."""
-    if kernels.training is None or not isinstance(arrays[0], np.ndarray):
-        return False
-    return all(array.flags.c_contiguous and array.dtype == arrays[0].dtype for array in arrays)
 
 
 def zeros_by_block(x: Agents) -> Agents:
     """Return a zero for each block of each row, (n, blocks)."""
     return np.zeros_like(x, shape=(len(x), -(-x.shape[1] // BLOCK)))
-
-
-def _block_means(a: Agents) -> Agents:
-    """Return the mean of each block of a row, (n, blocks). The last block may be shorter."""
-    n, d = a.shape
-    full_blocks = d // BLOCK
-    means = a[:, : full_blocks * BLOCK].reshape(n, full_blocks, BLOCK).mean(axis=2)
-    return np.concatenate((means, a[:, full_blocks * BLOCK :].mean(axis=1)[:, None]), axis=1) if d % BLOCK else means  # type: ignore[no-any-return]

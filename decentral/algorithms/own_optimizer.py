@@ -61,7 +61,8 @@ class OwnOptimizer(Algorithm):
 
     @property
     def optimizer_rule(self) -> OptimizerRule:
-        return OptimizerRule(is_adamw=self.optimizer == "adamw", weight_decay=self.weight_decay)
+        is_adamw = self.optimizer == "adamw"
+        return OptimizerRule(is_adamw, self.weight_decay, has_momentum=is_adamw or self.beta1 > 0)
 
     def moments(self, x: Agents) -> tuple[Agents, Agents | None]:
         """Return m and s at the start."""

@@ -67,10 +67,10 @@ from decentral.compressors import Identity, Quantize
 from decentral.compressors.eden import DampedEden, Eden
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
-from decentral.kernels.columns import blocks_of, column_ranges
+from decentral.kernels import inner_dual as passes
 from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
-from decentral.state import Agents, Arcs, Known
+from decentral.state import Agents, Known
 
 FOUR_BITS = Quantize(bits=4, block=BLOCK, rounding="nearest")
 """The default compressor."""
@@ -169,13 +169,8 @@ class PrimalDual(_DualInOptimizer):
         return replace(self, step_size=self._step_size(facts), mixing_momentum=momentum)
 
     def _pull(self, s: State, k: int, hood: Neighborhood) -> None:
-        for columns in column_ranges(s.x):
-            gain, difference = _edges(s, columns, hood)
-            s.dual[:, columns] += hood.total(gain * difference)  # (6)
-            b = s.b[:, columns]
-            b *= self.mixing_momentum
-            b += hood.total(difference)
-            s.x[:, columns] -= b  # (7)
+        arcs = hood.ptr, hood.head, hood.weights
+        passes.pull(s.xh, s.gains, *arcs, None, s.dual, s.b, s.x, self.mixing_momentum, admm=False)  # (6), (7)
 
 
 @dataclass(frozen=True)
@@ -249,27 +244,5 @@ class LTADMMCCInner(_DualInOptimizer):
         return s.b
 
     def _pull(self, s: State, k: int, hood: Neighborhood) -> None:
-        for columns in column_ranges(s.x):
-            gain, difference = _edges(s, columns, hood)
-            penalty = hood.total(gain * difference)
-            if hood.masses is not None:  # m_i w_ij is symmetric, which keeps Σ λ_i = 0.
-                penalty *= hood.masses
-            s.b[:, columns] = penalty
-            s.dual[:, columns] += penalty  # (8)
-            difference *= self.mixing_step if self.mixing_step else gain == 0
-            s.x[:, columns] -= hood.total(difference)  # (9)
-
-
-def _edges(s: State, columns: slice, hood: Neighborhood) -> tuple[Arcs, Arcs]:
-    """Return min(G_i, G_j) and w_ij (x̂_i − x̂_j) for each arc and each of the d columns of a range, both (m, d)."""
-    replicas = s.xh[:, columns]
-    block_gains = s.gains[:, blocks_of(columns)]
-    d = replicas.shape[1]
-    gain = np.minimum(hood.spread(block_gains), hood.heads(block_gains))
-    difference = hood.spread(replicas)
-    difference -= hood.heads(replicas)
-    difference *= hood.weights[:, None]
-    (m, blocks), width = gain.shape, min(BLOCK, d)
-    gains = np.empty_like(gain, order="C", shape=(m, blocks, width))
-    gains[...] = gain[:, :, None]  # np.repeat takes a kernel for each block in CuPy 13
-    return gains.reshape(m, blocks * width)[:, :d], difference
+        arcs = hood.ptr, hood.head, hood.weights
+        passes.pull(s.xh, s.gains, *arcs, hood.masses, s.dual, s.b, s.x, self.mixing_step, admm=True)  # (8), (9)

@@ -74,7 +74,7 @@ class QuasiGlobalMomentum(Algorithm):
 
     @property
     def optimizer_rule(self) -> OptimizerRule:
-        return OptimizerRule(is_adamw=False, weight_decay=self.weight_decay)
+        return OptimizerRule(is_adamw=False, weight_decay=self.weight_decay, has_momentum=self.momentum > 0)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         return State(x, np.zeros_like(x), oracle.init(x))

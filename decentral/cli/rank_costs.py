@@ -13,7 +13,6 @@ from decentral.algorithms.base import compressor_of
 from decentral.data import sparse
 from decentral.experiment import Experiment
 from decentral.graph import Graph, MixingMatrix
-from decentral.kernels import columns
 from decentral.logs import byte_text
 from decentral.metrics.names import OF_MEAN
 from decentral.neighborhood.collectives import SMALL_MEAN
@@ -91,12 +90,8 @@ class RankCosts:
         """Return the bytes on the GPU of the rank that needs most, by their purpose, without activations."""
         agents = self.agents.max()
         temporaries = self.temporaries()
-        if self.method.name in ("primal-dual", "lt-admm-cc-inner"):
-            # A pull has three arrays with a row per arc. It works on a range of columns, and after the gradient.
-            entries = int(agents) * problem.d
-            share = min(1, columns.device_entries(entries) / entries)
-            pull = (3 * self.arcs + self.agents) * share * self.footprint.model
-            temporaries = np.maximum(temporaries, pull + self._message_buffers())
+        if self.method.name in ("primal-dual", "lt-admm-cc-inner"):  # Their kernels need no array for a correction.
+            temporaries = temporaries - self.agents * self.footprint.model
         fixed = sum(sparse.nbytes(getattr(problem, name)) for name in problem.arrays) * agents / problem.n
         if (module := getattr(problem, "module", None)) is not None:
             fixed += sum(tensor.nbytes for tensor in (*module.parameters(), *module.buffers()))

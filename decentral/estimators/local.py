@@ -101,7 +101,7 @@ class AdamW(Local):
 
     @property
     def optimizer_rule(self) -> OptimizerRule:
-        return OptimizerRule(is_adamw=True, weight_decay=self.weight_decay)
+        return OptimizerRule(is_adamw=True, weight_decay=self.weight_decay, has_momentum=True)
 
     def _move_on(self, problem: Any, memory: Memory, at: Agents, g: Agents, eta: float) -> None:
         if isinstance(problem, Training) and type(self).move is AdamW.move:
@@ -135,7 +135,7 @@ class Momentum(Local):
 
     @property
     def optimizer_rule(self) -> OptimizerRule:
-        return OptimizerRule(is_adamw=False, weight_decay=self.weight_decay)
+        return OptimizerRule(is_adamw=False, weight_decay=self.weight_decay, has_momentum=self.momentum > 0)
 
     def move(self, memory: Memory, at: Agents, g: Agents, eta: float) -> None:
         assert memory.moment is not None

@@ -17,6 +17,7 @@ import numpy as np
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
 from decentral.kernels.columns import column_ranges
+from decentral.kernels.inner_dual import blend
 from decentral.problems.network import Network, Segment, whole_rows
 from decentral.state import Agents, Array
 
@@ -82,8 +83,7 @@ def segments_of(problem: Any, x: Agents, o: Any, merge: Callable[[Array], Array]
 
 def places_of(segment: Segment, x: Agents) -> list[tuple[slice, slice]]:
     """Divide a segment into `column_ranges`."""
-    first = segment.columns.start
-    return [(segment.rows, slice(first + part.start, first + part.stop)) for part in column_ranges(x[segment.place])]
+    return [(segment.rows, columns) for columns in column_ranges(x[segment.rows])]
 
 
 def adamw(
@@ -101,10 +101,10 @@ def adamw(
         if getattr(n, "ndim", 0):
             steps = n[segment.rows]
         for at in places_of(segment, x):
-            _adamw_on_range(o, eta * segment.lr_scale, segment.weight_decay, steps, x[at], m[at], s[at], g[at])
+            _adamw_on_range(o, eta, segment.runs_in(at[1]), steps, x[at], m[at], s[at], g[at])
 
 
-def _adamw_on_range(o: Any, eta: float, decay: float, n: Any, x: Agents, m: Agents, s: Agents, g: Agents) -> None:
+def _adamw_on_range(o: Any, eta: float, runs: Array, n: Any, x: Agents, m: Agents, s: Agents, g: Agents) -> None:
     m *= o.beta1
     m += (1 - o.beta1) * g
     s *= s
@@ -114,6 +114,12 @@ def _adamw_on_range(o: Any, eta: float, decay: float, n: Any, x: Agents, m: Agen
     step = s / (1 - o.beta2**n) ** 0.5
     step += o.epsilon
     np.divide(m, step, out=step)
-    step *= eta / (1 - o.beta1**n)
-    x *= 1 - eta * decay
+    ends, scales, decays = runs.T
+    if len(runs) > 1:
+        step *= eta / (1 - o.beta1**n)
+        blend(x, step, np.column_stack((ends, 1 - eta * scales * decays, -scales)))
+        return
+    rate = eta * float(scales[0])
+    step *= rate / (1 - o.beta1**n)
+    x *= 1 - rate * float(decays[0])
     x -= step

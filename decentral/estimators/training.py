@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from decentral.errors import ConfigError
+from decentral.kernels.inner_dual import blend
 from decentral.problems.network import Mode, Network
 from decentral.random import Key, minibatches, shuffled_sample
 from decentral.state import Agents, Array
@@ -95,18 +96,17 @@ class Training:
         """Clip an estimate in place, and apply the parameter groups to it unless AdamW does."""
         self.problem.clip(g)
         rule = self.problem.optimizer_rule
-        if rule.is_adamw:
-            return g
-        for segment in self.problem.segments(rule.weight_decay):
-            if segment.lr_scale == 1 and segment.weight_decay == rule.weight_decay:
-                continue
-            part = g[segment.place]
-            if segment.weight_decay:
-                part += segment.weight_decay * x[segment.place]
-            part *= segment.lr_scale
-            if rule.weight_decay:  # The method adds it again.
-                part -= rule.weight_decay * x[segment.place]
+        if not rule.is_adamw and not rule.steps_with_mean:
+            for segment in self.problem.segments(rule.weight_decay):
+                apply_groups(g[segment.rows], x[segment.rows], segment.runs, rule.weight_decay)
         return g
+
+
+def apply_groups(g: Agents, x: Agents, runs: Array, own_decay: float) -> None:
+    """Replace g by lr_scale · (g + weight_decay · x), less the decay `own_decay` that the method adds to it."""
+    ends, scales, decays = runs.T
+    if (scales != 1).any() or (decays != own_decay).any():
+        blend(g, x, np.column_stack((ends, scales, scales * decays - own_decay)))
 
 
 def _steps(orders: list[Array], batch: int, key: Key) -> Iterator[tuple[list[Array], Key]]:

@@ -130,6 +130,7 @@ class Device:
         self._damaged: dict[int, Any] = {}  # Received rows that are invalid.
         # The search states of top-k, least recently used first.
         self._searches: dict[tuple[Any, ...], Any] = {}
+        self._table: tuple[bytes, Any] = (b"", None)
 
     def __str__(self) -> str:
         return f"cuda:{self.number} ({self.name})"
@@ -147,6 +148,12 @@ class Device:
         Pinned memory, from `buffer` or `fetch`, is read asynchronously. Do not write to it before the next `fetch`.
         """
         return gpu.cupy().asarray(a)
+
+    def give_table(self, table: Array) -> Array:
+        """Give a small float64 array that kernels only read. If it equals the last one, that copy is used again."""
+        if table.tobytes() != self._table[0]:
+            self._table = table.tobytes(), self.give(table)
+        return self._table[1]
 
     def empty(self, shape: tuple[int, ...], dtype: Any) -> Array:
         """Return an uninitialized array on the device."""
@@ -197,6 +204,7 @@ class Device:
     total, disagreement = _Forwarded(), _Forwarded()
     pack_places, scatter, sample_places = _Forwarded(), _Forwarded(), _Forwarded()
     correct, gain, pull = _Forwarded(), _Forwarded(), _Forwarded()
+    inner_step, inner_pull, blend_runs = _Forwarded(), _Forwarded(), _Forwarded()
     pairs_propose, pairs_encode, pairs_verify = _Forwarded(), _Forwarded(), _Forwarded()
     pairs_integers, pairs_widen, pairs_apply = _Forwarded(), _Forwarded(), _Forwarded()
 

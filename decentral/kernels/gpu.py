@@ -687,6 +687,69 @@ def pull(
     )
 
 
+def inner_step(
+    g: Array,
+    dual: Array,
+    penalty: Array,
+    x: Array,
+    m: Array,
+    v: Array,
+    raw: Array,
+    roots: Array,
+    runs: Array,
+    *numbers: float,
+) -> None:
+    """See `inner_dual.step`."""
+    rows, d = _rows_of(x, g, dual, penalty, m, v)
+    blocks = _ceil(d, BLOCK)
+    _require((v is None) == (raw is None), "raw must be None if and only if v is")
+    for means in raw, roots:
+        if means is not None:
+            _check("raw and roots", means, x.dtype.char, rows, blocks)
+    _check("runs", runs, "d", len(runs), 3)
+    eta, beta1, beta2, *others = numbers
+    sizes = map(np.int64, (len(runs), rows, d))
+    constants = np.float64(eta), np.float64(beta1), *map(x.dtype.type, (1 - beta2, *others))
+    name = f"primal_dual_inner_step<{REALS[x.dtype.char]}>"
+    _launch(name, _ceil(rows * blocks, WARPS), g, dual, penalty, x, m, v, raw, roots, runs, *sizes, *constants)
+
+
+def inner_pull(
+    known: Array,
+    gains: Array,
+    ptr: Array,
+    head: Array,
+    weights: Array,
+    masses: Array,
+    dual: Array,
+    b: Array,
+    x: Array,
+    *rest: Any,
+) -> None:
+    """See `inner_dual.pull`."""
+    mu, admm = rest
+    rows, d = _rows_of(x, dual, b)
+    char = x.dtype.char
+    _check("known", known, char, max(len(known), rows), d)
+    _check("gains", gains, char, len(known), _ceil(d, BLOCK))
+    _check("ptr", ptr, INTEGERS, rows + 1)
+    _check("head", head, INTEGERS, len(head))
+    _check("weights", weights, char, len(head))
+    if masses is not None:
+        _check("masses", masses, char, rows, 1)
+    numbers = np.int64(rows), np.int64(d), x.dtype.type(mu), np.int32(bool(admm))
+    name = f"primal_dual_inner_pull<{REALS[char]}>"
+    _launch(name, _ceil(rows * d, THREADS), known, gains, ptr, head, weights, masses, dual, b, x, *numbers)
+
+
+def blend_runs(y: Array, z: Array, runs: Array) -> None:
+    """See `inner_dual.blend`."""
+    rows, d = _rows_of(y, z)
+    _check("runs", runs, "d", len(runs), 3)
+    sizes = map(np.int64, (len(runs), rows, d))
+    _launch(f"primal_dual_blend_runs<{REALS[y.dtype.char]}>", _ceil(rows * d, THREADS), y, z, runs, *sizes)
+
+
 # --- the exchange between two partners -----------------------------------------------------------------------------------
 
 

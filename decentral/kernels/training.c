@@ -1,5 +1,5 @@
 /* Fused kernels for the passes of the primal-dual method. primal_dual.py defines them and describes their arguments;
- * algorithms/inner_dual.py defines `adamw`.
+ * inner_dual.py defines `inner_step` and `inner_pull`.
  *
  * The elementwise operations are those of the NumPy code, in its order; only the sums over a block are ordered differently.
  * Compile with -ffp-contract=off. Results depend neither on the vector width nor on the number of threads.
@@ -54,10 +54,36 @@ typedef struct {
 } Pull;
 
 typedef struct {
+    double end, scale, decay;
+} Run;
+
+typedef struct {
     const void *g, *dual, *penalty;
-    void *x, *m, *v;
-    double eta, beta1, beta2, unbias1, unbias2, epsilon, decay, root;
-} Adamw;
+    void *x, *m, *v, *raw, *roots;
+    const Run *runs;
+    int64_t count, d, blocks;
+    double eta, beta1, beta2, unbias1, unbias2, epsilon, shrink;
+} InnerStep;
+
+typedef struct {
+    const void *known, *gains, *weights, *masses;
+    const int64_t *ptr, *head;
+    void *dual, *b, *x;
+    double mu;
+    int admm;
+    int64_t d, blocks;
+} InnerPull;
+
+/* The run that has entry e. */
+INLINE const Run *run_of(const Run *runs, int64_t count, int64_t e) {
+    int64_t low = 0, high = count - 1;
+    while (low < high) {
+        const int64_t middle = (low + high) / 2;
+        if (runs[middle].end > e) high = middle;
+        else low = middle + 1;
+    }
+    return runs + low;
+}
 
 /* As np.minimum: NaN if either is NaN. */
 #define MINIMUM(a, b) ((a) < (b) || (a) != (a) ? (a) : (b))
@@ -119,11 +145,11 @@ static void run_part(void *context, const Part *part) {
     restore_mode(mode);
 }
 
-/* Run a pass over `arrays` arrays of n entries, in parts that begin at a block. */
-static void run(int64_t arrays, int64_t n, Work *body, void *context) {
+/* Run a pass over `arrays` arrays with rows of n entries, in parts that begin at a block. */
+static void run(int64_t arrays, int64_t rows, int64_t n, Work *body, void *context) {
     Pass pass = {body, context};
-    PyThreadState *state = arrays * n > SHORT ? PyEval_SaveThread() : NULL;
-    share_rows(threads_for(arrays * n, PER_THREAD), 1, n, BLOCK, run_part, &pass);
+    PyThreadState *state = arrays * rows * n > SHORT ? PyEval_SaveThread() : NULL;
+    share_rows(threads_for(arrays * rows * n, PER_THREAD), rows, n, BLOCK, run_part, &pass);
     if (state) PyEval_RestoreThread(state);
 }
 
@@ -137,7 +163,7 @@ FUNCTION(correct) {
     NEED(blocks == ceil_div(n, BLOCK), "raw must have one entry per block");
     NEED(!moment || beta1 != 0, "moment must be None if beta1 is 0");
     Correct job = {g, moment, raw, x, dual, beta1, beta2, unbias, shrink, sign, decay};
-    run(4, n, OF_REAL(correct), &job);
+    run(4, 1, n, OF_REAL(correct), &job);
     return done(call, none());
 }
 
@@ -149,7 +175,7 @@ FUNCTION(gain) {
     TAKE(IN(second, &n), IN(raw, &blocks), ARGUMENT('f', WRITTEN, out, &blocks), IN(a), IN(b));
     NEED(blocks == ceil_div(n, BLOCK), "raw and out must have one entry per block");
     Gain job = {second, raw, out, a, b};
-    run(1, n, OF_REAL(gain), &job);
+    run(1, 1, n, OF_REAL(gain), &job);
     return done(call, none());
 }
 
@@ -168,23 +194,45 @@ FUNCTION(pull) {
     NEED(rows == 1 + degree, "known must have one row more than there are weights");
     NEED(blocks == ceil_div(n, BLOCK), "gains must have one column per block");
     Pull job = {known, weights, gains, dual, ball, x, moment, carry, mu, admm, n, blocks, degree};
-    run(rows + 4, n, OF_REAL(pull), &job);
+    run(rows + 4, 1, n, OF_REAL(pull), &job);
     return done(call, none());
 }
 
-FUNCTION(adamw) {
+FUNCTION(inner_step) {
     const void *g, *dual, *penalty;
-    void *x, *m, *v;
-    double eta, beta1, beta2, unbias1, unbias2, epsilon, decay, root;
-    int64_t rows = ANY, d = ANY;
-    TAKE(IN(g, &rows, &d), IN(dual, &rows, &d), MAYBE(penalty, &rows, &d), OUT(x, &rows, &d), OUT(m, &rows, &d), OUT(v, &rows, &d),
-         IN(eta), IN(beta1), IN(beta2), IN(unbias1), IN(unbias2), IN(epsilon), IN(decay), IN(root));
-    Adamw job = {g, dual, penalty, x, m, v, eta, beta1, beta2, unbias1, unbias2, epsilon, decay, root};
-    run(6, rows * d, OF_REAL(adamw), &job);
+    void *x, *m, *v, *raw, *roots;
+    const Run *runs;
+    double eta, beta1, beta2, unbias1, unbias2, epsilon, shrink;
+    int64_t rows = ANY, d = ANY, blocks = ANY, count = ANY, three = 3;
+    TAKE(IN(g, &rows, &d), IN(dual, &rows, &d), MAYBE(penalty, &rows, &d), OUT(x, &rows, &d), OUT(m, &rows, &d),
+         MAYBE_OUT(v, &rows, &d), MAYBE_OUT(raw, &rows, &blocks), MAYBE_OUT(roots, &rows, &blocks),
+         ARGUMENT('d', 0, runs, &count, &three), IN(eta), IN(beta1), IN(beta2), IN(unbias1), IN(unbias2), IN(epsilon), IN(shrink));
+    NEED(v ? raw && blocks == ceil_div(d, BLOCK) : !raw && !roots, "raw must have one column per block, or be None with v");
+    NEED(count && runs[count - 1].end == rows * d, "the last run must end with the entries");
+    InnerStep job = {g, dual, penalty, x, m, v, raw, roots, runs, count, d, blocks, eta, beta1, beta2, unbias1, unbias2, epsilon, shrink};
+    run(6, rows, d, OF_REAL(inner_step), &job);
     return done(call, none());
 }
 
-static PyMethodDef methods[] = {METHOD(use_threads), METHOD(correct), METHOD(gain), METHOD(pull), METHOD(adamw), {NULL, NULL, 0, NULL}};
+FUNCTION(inner_pull) {
+    const void *known, *gains, *weights, *masses;
+    const int64_t *ptr, *head;
+    void *dual, *b, *x;
+    double mu;
+    int admm;
+    int64_t rows = ANY, n = ANY, d = ANY, blocks = ANY, arcs = ANY, one = 1;
+    TAKE(IN(known, &rows, &d), IN(gains, &rows, &blocks), ENDS(ptr, &n), IN(head, &arcs), IN(weights, &arcs), MAYBE(masses, &n, &one),
+         OUT(dual, &n, &d), OUT(b, &n, &d), OUT(x, &n, &d), IN(mu), IN(admm));
+    NEED(n <= rows && blocks == ceil_div(d, BLOCK), "known must have the rows of x, and gains one column per block");
+    for (int64_t i = 0; i < n; i++) NEED(0 <= ptr[i] && ptr[i] <= ptr[i + 1] && ptr[i + 1] <= arcs, "ptr must ascend within head");
+    for (int64_t a = 0; a < arcs; a++) NEED(0 <= head[a] && head[a] < rows, "head must name rows of known");
+    InnerPull job = {known, gains, weights, masses, ptr, head, dual, b, x, mu, admm, d, blocks};
+    run(6, n, d, OF_REAL(inner_pull), &job);
+    return done(call, none());
+}
+
+static PyMethodDef methods[] = {METHOD(use_threads), METHOD(correct), METHOD(gain), METHOD(pull),
+                                METHOD(inner_step), METHOD(inner_pull), {NULL, NULL, 0, NULL}};
 
 static struct PyModuleDef module = {.m_base = PyModuleDef_HEAD_INIT,
                                     .m_name = "decentral.kernels._training",
@@ -300,27 +348,97 @@ CLONES static void NAME(pull)(void *context, const Part *part) {
     if (start < part->end) NAME(pull_strip)(&job, start, (int)(part->end - start));
 }
 
-INLINE void NAME(adamw_entries)(const Adamw *job, const Part *part, int has_penalty) {
+/* The entries begin..end − 1 of one run and one block. `squares` and `roots` get those of g and of v̂, from index 0 on.
+ * `has_penalty` is a constant at each call. */
+INLINE void NAME(step_entries)(const InnerStep *job, const Run *run, int64_t begin, int64_t end, REAL *restrict squares,
+                               REAL *restrict roots, int has_penalty) {
     const REAL *restrict g = job->g, *restrict dual = job->dual, *restrict penalty = job->penalty;
     REAL *restrict x = job->x, *restrict m = job->m, *restrict v = job->v;
-    const REAL rest1 = (REAL)(1 - job->beta1), rest2 = (REAL)(1 - job->beta2), kept = (REAL)(1 - job->eta * job->decay);
-    const REAL unbias1 = (REAL)job->unbias1, unbias2 = (REAL)job->unbias2;
-    const REAL eta = (REAL)job->eta, epsilon = (REAL)job->epsilon, root = (REAL)job->root;
+    const double rate = job->eta * run->scale;
+    const REAL rest1 = (REAL)(1 - job->beta1), rest2 = (REAL)(1 - job->beta2);
+    if (!v) {
+        const REAL decay = (REAL)run->decay, eta = (REAL)(rate / (1 - job->beta1));
 #pragma GCC ivdep
-    for (int64_t e = part->begin; e < part->end; e++) {
+        for (int64_t e = begin; e < end; e++) {
+            m[e] += rest1 * (g[e] + decay * x[e] - m[e]);
+            x[e] -= eta * (m[e] + (has_penalty ? dual[e] + penalty[e] : dual[e]));
+        }
+        return;
+    }
+    const REAL eta = (REAL)rate, kept = (REAL)(1 - rate * run->decay), epsilon = (REAL)job->epsilon;
+    const REAL unbias1 = (REAL)job->unbias1, unbias2 = (REAL)job->unbias2, shrink = (REAL)job->shrink;
+#pragma GCC ivdep
+    for (int64_t e = begin; e < end; e++) {
         const REAL correction = has_penalty ? dual[e] + penalty[e] : dual[e];
         m[e] += rest1 * (g[e] - m[e]);
-        const REAL unbiased = m[e] / unbias1;
-        const REAL h = unbiased + (g[e] - unbiased) / root + correction;
+        const REAL unbiased = m[e] * unbias1;
+        const REAL h = unbiased + (g[e] - unbiased) * shrink + correction;
         v[e] += rest2 * (h * h - v[e]);
-        x[e] = x[e] * kept - eta * (unbiased + correction) / (SQRT(v[e] / unbias2) + epsilon);
+        const REAL root = SQRT(v[e] * unbias2);
+        x[e] = x[e] * kept - eta * (unbiased + correction) / (root + epsilon);
+        squares[e - begin] = g[e] * g[e];
+        roots[e - begin] = root;
     }
 }
 
-CLONES static void NAME(adamw)(void *context, const Part *part) {
-    const Adamw *job = context;
-    if (job->penalty) NAME(adamw_entries)(job, part, 1);
-    else NAME(adamw_entries)(job, part, 0);
+CLONES static void NAME(inner_step)(void *context, const Part *part) {
+    const InnerStep job = *(const InnerStep *)context;
+    REAL *raw = job.raw, *means = job.roots;
+    REAL squares[BLOCK] __attribute__((aligned(64))), roots[BLOCK] __attribute__((aligned(64)));
+    for (int64_t row = part->first; row < part->last; row++) {
+        const Run *run = run_of(job.runs, job.count, row * job.d + part->begin);
+        for (int64_t start = part->begin; start < part->end; start += BLOCK) {
+            const int size = block_size(part, start);
+            const int64_t first = row * job.d + start, last = first + size, block = row * job.blocks + start / BLOCK;
+            for (int64_t begin = first, end; begin < last; begin = end) {
+                while (run->end <= begin) run++;
+                end = run->end < last ? (int64_t)run->end : last;
+                if (job.penalty) NAME(step_entries)(&job, run, begin, end, squares + (begin - first), roots + (begin - first), 1);
+                else NAME(step_entries)(&job, run, begin, end, squares + (begin - first), roots + (begin - first), 0);
+            }
+            if (raw) raw[block] += (REAL)(1 - job.beta2) * (NAME(block_mean)(squares, size) - raw[block]);
+            if (means) means[block] = NAME(block_mean)(roots, size);
+        }
+    }
+}
+
+/* Up to STRIP entries of one block of one agent; see `pull_strip`. */
+INLINE void NAME(inner_strip)(const InnerPull *job, int64_t row, int64_t start, int size) {
+    const REAL *known = (const REAL *)job->known + start, *gains = (const REAL *)job->gains + start / BLOCK, *weights = job->weights;
+    const REAL *own = known + row * job->d, *masses = job->masses;
+    const REAL mu = (REAL)job->mu;
+    REAL change[STRIP] __attribute__((aligned(64))), apart[STRIP] __attribute__((aligned(64)));
+    for (int i = 0; i < size; i++) change[i] = apart[i] = 0;
+    for (int64_t arc = job->ptr[row]; arc < job->ptr[row + 1]; arc++) {
+        const REAL *other = known + job->head[arc] * job->d;
+        prefetch(other, STRIP * sizeof(REAL));
+        const REAL weight = weights[arc], edge = MINIMUM(gains[row * job->blocks], gains[job->head[arc] * job->blocks]);
+        const REAL mixed = job->admm && mu != 0 ? mu : (REAL)(!job->admm || edge == 0);
+        for (int i = 0; i < size; i++) {
+            const REAL difference = (own[i] - other[i]) * weight;
+            change[i] += edge * difference;
+            apart[i] += mixed * difference;
+        }
+    }
+    const int64_t first = row * job->d + start;
+    REAL *dual = (REAL *)job->dual + first, *b = (REAL *)job->b + first, *x = (REAL *)job->x + first;
+    if (masses)
+        for (int i = 0; i < size; i++) change[i] *= masses[row];
+    for (int i = 0; i < size; i++) dual[i] += change[i];
+    if (job->admm)
+        for (int i = 0; i < size; i++) b[i] = change[i];
+    else
+        for (int i = 0; i < size; i++) b[i] = apart[i] += mu * b[i];
+    for (int i = 0; i < size; i++) x[i] -= apart[i];
+}
+
+CLONES static void NAME(inner_pull)(void *context, const Part *part) {
+    const InnerPull job = *(const InnerPull *)context;
+    for (int64_t row = part->first; row < part->last; row++) {
+        int64_t start = part->begin;
+        for (; start + STRIP <= part->end; start += STRIP) NAME(inner_strip)(&job, row, start, STRIP);
+        if (start < part->end) NAME(inner_strip)(&job, row, start, (int)(part->end - start));
+    }
 }
 
 #endif

@@ -1,4 +1,4 @@
-"""The parameter groups of a task: their weight decay and their factor on the step size."""
+"""The parameter groups of a task: their weight decay and their factor on the step size, and which have a gradient."""
 
 from __future__ import annotations
 
@@ -8,11 +8,15 @@ from itertools import groupby
 from numbers import Real
 from typing import Any
 
+import numpy as np
+
+from decentral import logs
 from decentral.errors import ProblemError, unknown
 from decentral.networks.tensors import import_torch
 from decentral.problems.network import Segment, whole_rows
 from decentral.state import Array
 
+log = logs.Logger(__name__)
 KEYS = ("params", "weight_decay", "lr_scale")
 
 
@@ -85,9 +89,28 @@ class Groups:
                 if flag:
                     decay = float(group.get("weight_decay", weight_decay))
                 settings.append((float(group.get("lr_scale", 1.0)), decay))
-            first = 0
+            runs = []
+            tensors = 0
             for (scale, decay), equal in groupby(settings):
-                end = first + len(list(equal))
-                segments.append(Segment(slice(row, row + 1), slice(self._edges[first], self._edges[end]), scale, decay))
-                first = end
+                tensors += len(list(equal))
+                runs.append((self._edges[tensors], scale, decay))
+            segments.append(Segment(slice(row, row + 1), np.array(runs, np.float64)))
         return segments
+
+
+class Usage:
+    """Warns once if a parameter has a gradient in only some of an agent's steps."""
+
+    def __init__(self, names: list[str]):
+        self._names = names
+        self._first: dict[int, Array] = {}
+        self._has_warned = False
+
+    def note(self, agent: int, has_gradient: Array) -> None:
+        changed = np.flatnonzero(self._first.setdefault(agent, has_gradient) != has_gradient)
+        if len(changed) and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                f'the parameter "{self._names[changed[0]]}" has no gradient in some steps. Its momentum keeps moving it '
+                "then, whereas torch.optim would skip it"
+            )

@@ -22,21 +22,28 @@ Step = tuple[list[Array], Key]
 
 
 class Segment(NamedTuple):
-    """A part of x whose entries share their optimizer settings."""
+    """Rows of x that share their optimizer settings.
+
+    Attributes:
+        runs: For each run of columns with equal settings: its end, its factor on the step size, and its weight decay.
+            The shape is (S, 3), and the type float64.
+    """
 
     rows: slice
-    columns: slice
-    lr_scale: float
-    weight_decay: float
+    runs: Array
 
-    @property
-    def place(self) -> tuple[slice, slice]:
-        return self.rows, self.columns
+    def runs_in(self, columns: slice) -> Array:
+        """Return the runs of a range of columns, counted from its start."""
+        first, last = np.searchsorted(self.runs[:, 0], [columns.start + 1, columns.stop])
+        runs = self.runs[first : last + 1].copy()
+        runs[-1, 0] = columns.stop
+        runs[:, 0] -= columns.start
+        return runs
 
 
 def whole_rows(d: int, weight_decay: float) -> list[Segment]:
     """Return the segments of rows without parameter groups."""
-    return [Segment(slice(None), slice(0, d), 1.0, weight_decay)]
+    return [Segment(slice(None), np.array([[d, 1, weight_decay]], np.float64))]
 
 
 class OptimizerRule(NamedTuple):
@@ -45,10 +52,14 @@ class OptimizerRule(NamedTuple):
     Attributes:
         is_adamw: If so, it applies the `segments` itself. Otherwise they act on the gradient.
         weight_decay: Its own decay, which it adds to the gradient unless `is_adamw`.
+        has_momentum: Whether it moves a parameter in a step without a gradient.
+        steps_with_mean: Whether it applies the `segments` itself in any case, to the mean gradient of all agents.
     """
 
     is_adamw: bool = False
     weight_decay: float = 0.0
+    has_momentum: bool = False
+    steps_with_mean: bool = False
 
 
 class Mode(Protocol):

@@ -70,6 +70,7 @@ _PARAMETERS: dict[str, Callable[..., tuple[Any, ...]]] = {
     "sample_places": lambda *_: (),
     "scatter": lambda places, values, out, step: (_real(out), step is not None),
     **dict.fromkeys(("total", "disagreement", "correct", "gain", "pull"), lambda first, *_: (_real(first),)),
+    **dict.fromkeys(("inner_step", "inner_pull", "blend_runs"), lambda first, *_: (_real(first),)),
     **dict.fromkeys(("pairs_propose", "pairs_encode", "pairs_integers"), lambda x, *_: (_real(x),)),
     **dict.fromkeys(("pairs_verify", "pairs_widen"), lambda *_: ()),
     "pairs_apply": lambda codes, other, rows, repaired, unit, gain, x, reach, dual, *_: (_real(dual if x is None else x),),
@@ -88,6 +89,7 @@ def all_cases(widths: tuple[int, ...]) -> Iterator[Case]:
     yield from product(("pack_places", "unpack_places"), (False, True))
     for real in "fd":
         yield from product(("total", "disagreement", "correct", "gain", "pull", "sign_decode"), real)
+        yield from product(("inner_step", "inner_pull", "blend_runs"), real)
         yield from product(("pairs_propose", "pairs_encode", "pairs_integers", "pairs_apply"), real)
         yield from product(("scatter", "sign_encode"), real, (False, True))
         yield from (("top_k", real, True, False), ("top_k", real, False, True))
@@ -271,6 +273,29 @@ class _Samples:
             gains[1, 0] = 0
             rest = (ball, x, moment) if mu or admm else (None, x, None)
             yield known, gains, np.array([0.3, 0.2], real), dual, *rest, 0.7, mu, admm
+
+    def _matrices(self, real: str, count: int) -> list[Array]:
+        return [self.rng.standard_normal((ROWS, SHORT)).astype(real) for _ in range(count)]
+
+    def inner_step(self, real: str) -> Calls:
+        runs = np.array([[7, 1, 0.1], [40, 3, 0], [SHORT + 260, 0.5, 0.2], [ROWS * SHORT, 1, 0]], np.float64)
+        numbers = 0.01, 0.9, 0.95, 5.3, 10.2, 1e-8, 0.6
+        g, dual, penalty, x, m, v = self._matrices(real, 6)
+        yield g, dual, penalty, x, m, v**2, self._per_block(real, ROWS), self._per_block(real, ROWS), runs, *numbers
+        g, dual, x, m, v = self._matrices(real, 5)
+        yield g, dual, None, x, m, v**2, self._per_block(real, ROWS), None, runs, *numbers
+        yield *self._matrices(real, 5), None, None, None, runs, *numbers
+
+    def inner_pull(self, real: str) -> Calls:
+        for mu, admm, masses in (0.5, False, None), (0.0, True, None), (0.7, True, np.array([[2], [0.3], [1]], real)):
+            known, dual, b, x = self._matrices(real, 4)
+            gains = self._per_block(real, ROWS)
+            gains[1, 0] = 0
+            arcs = PTR.copy(), HEAD.copy(), self.rng.random(len(HEAD)).astype(real)
+            yield known, gains, *arcs, masses, dual, b, x, mu, admm
+
+    def blend_runs(self, real: str) -> Calls:
+        yield *self._matrices(real, 2), np.array([[7, 1, 0.1], [40, 0.3, 0], [SHORT, 0.5, -2]], np.float64)
 
     def _partners(self, real: str) -> tuple[_Partner, _Partner]:
         x = self.rng.standard_normal(LONG)

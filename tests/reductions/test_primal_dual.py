@@ -282,7 +282,8 @@ def test_the_compiled_step_changes_no_bit(name: str, dtype: Any, monkeypatch: py
         return run(make(name, step_size=0.01, local_steps=2), 4, uneven(301, dtype), hood).state.x
 
     with monkeypatch.context() as patched:
-        patched.delattr("decentral.algorithms.inner_dual.InnerDual._plain_step")
+        patched.delattr("decentral.kernels.inner_dual.plain_step")
+        patched.delattr("decentral.kernels.inner_dual.plain_pull")
         compiled = iterates()
     monkeypatch.setattr(kernels, "training", None)
     np.testing.assert_array_equal(iterates(), compiled)

@@ -93,3 +93,104 @@ KERNEL primal_dual_pull(const Real *__restrict__ known, const float *__restrict_
     x[e] = sub(x[e], apart);
     if (moment) moment[e] = add(moment[e], mul(carry, change));
 }
+
+/* --- Whole rows of several agents: inner_dual.py defines these kernels, and they give its bits ---------------------- */
+
+/* The run that has entry e: its end, and its two numbers. */
+INLINE const double *run_of(const double *runs, i64 count, i64 e) {
+    i64 low = 0, high = count - 1;
+    while (low < high) {
+        const i64 middle = (low + high) / 2;
+        if (less((double)e, runs[3 * middle])) high = middle;
+        else low = middle + 1;
+    }
+    return runs + 3 * low;
+}
+
+/* The mean of a block, summed by halves. Lane l has the entries l, l + LANES, and so on. The whole warp must call it. */
+template <typename Real> INLINE Real halved_mean(Real (&own)[PER_LANE], int size) {
+#pragma unroll
+    for (int half = PER_LANE / 2; half; half /= 2)
+#pragma unroll
+        for (int r = 0; r < half; r++) own[r] = add(own[r], own[r + half]);
+    Real sum = own[0];
+    for (int half = LANES / 2; half; half /= 2) sum = add(sum, __shfl_xor_sync(ALL, sum, half));
+    return divide(sum, (Real)size);
+}
+
+/* One warp per block of a row. */
+template <typename Real>
+KERNEL primal_dual_inner_step(const Real *__restrict__ g, const Real *__restrict__ dual, const Real *__restrict__ penalty,
+                              Real *__restrict__ x, Real *__restrict__ m, Real *__restrict__ v, Real *raw, Real *means,
+                              const double *__restrict__ runs, i64 count, i64 rows, i64 d, double eta, double beta1, Real rest2,
+                              Real unbias1, Real unbias2, Real epsilon, Real shrink) {
+    const i64 blocks = ceil_div(d, BLOCK);
+    i64 row, block;
+    if (!own_tile(rows, blocks, &row, &block)) return;
+    const int size = least(BLOCK, d - block * BLOCK);
+    const i64 first = row * d + block * BLOCK;
+    const Real rest1 = convert<Real>(sub(1.0, beta1));
+    const double *run = run_of(runs, count, first);
+    Real squares[PER_LANE], roots[PER_LANE];
+#pragma unroll
+    for (int r = 0; r < PER_LANE; r++) {
+        squares[r] = roots[r] = 0;
+        if (r * LANES + lane_of() >= size) continue;
+        const i64 e = first + r * LANES + lane_of();
+        while (at_most(run[0], (double)e)) run += 3;
+        const double rate = mul(eta, run[1]);
+        const Real correction = penalty ? add(dual[e], penalty[e]) : dual[e];
+        if (!v) {
+            m[e] = add(m[e], mul(rest1, sub(add(g[e], mul(convert<Real>(run[2]), x[e])), m[e])));
+            x[e] = sub(x[e], mul(convert<Real>(divide(rate, sub(1.0, beta1))), add(m[e], correction)));
+            continue;
+        }
+        m[e] = add(m[e], mul(rest1, sub(g[e], m[e])));
+        const Real unbiased = mul(m[e], unbias1);
+        const Real h = add(add(unbiased, mul(sub(g[e], unbiased), shrink)), correction);
+        v[e] = add(v[e], mul(rest2, sub(mul(h, h), v[e])));
+        roots[r] = square_root(mul(v[e], unbias2));
+        squares[r] = mul(g[e], g[e]);
+        const Real kept = convert<Real>(sub(1.0, mul(rate, run[2])));
+        x[e] = sub(mul(x[e], kept), divide(mul(convert<Real>(rate), add(unbiased, correction)), add(roots[r], epsilon)));
+    }
+    if (!v) return;
+    const Real mean_square = halved_mean(squares, size), mean_root = halved_mean(roots, size);
+    if (lane_of() != 0) return;
+    const i64 at = row * blocks + block;
+    raw[at] = add(raw[at], mul(rest2, sub(mean_square, raw[at])));
+    if (means) means[at] = mean_root;
+}
+
+/* One thread per entry. */
+template <typename Real>
+KERNEL primal_dual_inner_pull(const Real *__restrict__ known, const Real *__restrict__ gains, const i64 *__restrict__ ptr,
+                              const i64 *__restrict__ head, const Real *__restrict__ weights, const Real *__restrict__ masses,
+                              Real *__restrict__ dual, Real *__restrict__ b, Real *__restrict__ x, i64 rows, i64 d, Real mu, int admm) {
+    const i64 e = (i64)blockIdx.x * THREADS + threadIdx.x;
+    if (e >= rows * d) return;
+    const i64 row = e / d, column = e - row * d, block = column / BLOCK, blocks = ceil_div(d, BLOCK);
+    Real change = 0, apart = 0;
+    for (i64 arc = ptr[row]; arc < ptr[row + 1]; arc++) {
+        const Real edge = minimum(gains[row * blocks + block], gains[head[arc] * blocks + block]);
+        const Real difference = mul(sub(known[e], known[head[arc] * d + column]), weights[arc]);
+        const Real mixed = admm && !equal(mu, (Real)0) ? mu : (Real)(!admm || equal(edge, (Real)0));
+        change = add(change, mul(edge, difference));
+        apart = add(apart, mul(mixed, difference));
+    }
+    if (masses) change = mul(change, masses[row]);
+    dual[e] = add(dual[e], change);
+    if (!admm) apart = add(apart, mul(mu, b[e]));
+    b[e] = admm ? change : apart;
+    x[e] = sub(x[e], apart);
+}
+
+/* One thread per entry. */
+template <typename Real>
+KERNEL primal_dual_blend_runs(Real *__restrict__ y, const Real *__restrict__ z, const double *__restrict__ runs, i64 count, i64 rows, i64 d) {
+    const i64 e = (i64)blockIdx.x * THREADS + threadIdx.x;
+    if (e >= rows * d) return;
+    const double *run = run_of(runs, count, e % d);
+    const Real scaled = mul(y[e], convert<Real>(run[1]));
+    y[e] = equal(run[2], 0.0) ? scaled : add(scaled, mul(convert<Real>(run[2]), z[e]));
+}

@@ -123,10 +123,8 @@ def test_ranges_of_columns_do_not_change_the_bits(request, monkeypatch, table):
     assert state() == expected
 
 
-@pytest.mark.parametrize("ranges", [1, 8])
-def test_show_predicts_the_temporaries_of_a_round(tmp_path, monkeypatch, ranges):
+def test_show_predicts_the_temporaries_of_a_round(tmp_path):
     d = 1 << 15
-    monkeypatch.setattr(columns, "DEVICE_ENTRIES", 3 * d // ranges)
     algorithm = {"name": "lt-admm-cc-inner", "step_size": 1e-3, "compressor": "quantize:7"}
     setup = decentral.setup(configured(tmp_path, d, graph="ring:3", device="cuda", algorithm=algorithm), ranks=Ranks())
     states = decentral.rounds(setup)
