@@ -61,7 +61,7 @@ class Setup:
         schedule: The factor on the method's step size in each round, or None for a constant one.
         x_star: The minimizer, shape (d,), if the run records `distance_sq`.
         resolved: The type and the length of a configured run.
-        rounds_per_epoch: If the configuration has `epochs`, the rounds that one takes.
+        rounds_per_epoch: For a network, or if the configuration has `epochs`, the rounds that an epoch takes.
         warnings: Settings that the convergence theory of the method does not cover.
         search_failed: Whether the step-size search found nothing that converges, so that formulas are used.
         forecast: The prediction of the step-size search in words, such as "120 rounds for gap = 1e-08", or "".
@@ -139,9 +139,10 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
         )
     check_proximal(method, nonsmooth_of(oracle))
     check_masses(method, hood.mixing)
+    schedule = (setup.schedule or Schedule()).in_rounds(setup.rounds)
     if setup.schedule is not None:
         check_schedule(method)
-        method = _scheduled(setup.method, setup.schedule, setup.first)
+        method = _scheduled(setup.method, schedule, setup.first)
     hood.take_part(None)
     hood.rest(None)
     hood.keep_arcs(is_asynchronous(method))
@@ -157,7 +158,7 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
         _restore(state, checkpoint, hood)
         k, oracle.evaluations[...] = checkpoint.round, checkpoint.evaluations[hood.agents] + begun
         if checkpoint.step_size:  # The schedule has changed.
-            last_step = _scheduled(setup.method, setup.schedule or Schedule(), max(k - 1, setup.first))
+            last_step = _scheduled(setup.method, schedule, max(k - 1, setup.first))
             follow_step(last_step, state, last_step.step_size / checkpoint.step_size, hood)
     last = setup.first + setup.rounds if count is None and setup.rounds is not None else count
     while True:
@@ -165,8 +166,8 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
         if last is not None and k >= last:
             return
         if setup.schedule is not None:
-            method = _scheduled(setup.method, setup.schedule, k)
-            ratio = setup.schedule.at(k) / setup.schedule.at(max(k - 1, setup.first))
+            method = _scheduled(setup.method, schedule, k)
+            ratio = schedule.at(k) / schedule.at(max(k - 1, setup.first))
             if ratio != 1:
                 follow_step(method, state, ratio, hood)
         if hood.turn(k):

@@ -22,7 +22,7 @@ from decentral.experiment import Experiment, TransportTable, marks, parse
 from decentral.experiment.assembly import build_graph, build_mixing, describe
 from decentral.experiment.graphs import topologies
 from decentral.experiment.memory import available_memory, is_in_file, private_data, takes
-from decentral.experiment.resolved import resolve_run
+from decentral.experiment.resolved import ResolvedRun, resolve_run
 from decentral.experiment.spacing import row_spacing
 from decentral.graph.summary import MIXINGS, card, compared
 from decentral.graph.weights import MixingMatrix
@@ -32,6 +32,7 @@ from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import checks
 from decentral.preparation.prepare import setup
+from decentral.runner import recipe
 from decentral.runner.provenance import constants, provenance
 from decentral.state import Array
 
@@ -79,12 +80,15 @@ def skew(holdings: Sequence[Mapping[str, Any]], weights: MixingMatrix) -> tuple[
     return tuple(np.abs(shares - together).sum(axis=1) / 2 for shares in (own, weights.apply(own)))  # type: ignore[return-value]
 
 
-def _plan(experiment: Experiment, rounds: int, what: str, forecast: str, maximized: Sequence[str] = ()) -> list[str]:
+def _plan(
+    experiment: Experiment, resolved: ResolvedRun, what: str, forecast: str, maximized: Sequence[str] = ()
+) -> list[str]:
     """Return the lines that say what runs, when it stops, and what the step-size search predicts."""
     signs = dict.fromkeys(maximized, "≥")
     levels = " and ".join(f"{metric} {signs.get(metric, '≤')} {level:g}" for metric, level in experiment.target.items())
     stops = f"at {levels}, or after" if levels else "after"
-    lines = [f"runs       {what}", f"stops      {stops} {rounds} rounds"]
+    lines = [f"runs       {what}", f"stops      {stops} {resolved.rounds} rounds"]
+    lines += [f"{name:<11}{text}" for name, text in recipe.described(recipe.entries(experiment, resolved)).items()]
     if forecast:
         lines.append(f"expects    {forecast}")
     return lines
@@ -270,7 +274,7 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
     lines = [
         *_plan(
             e,
-            resolved.rounds,
+            resolved,
             f"{method.label} on {graph.name}, {graph.n_agents} agents on {ranks} rank{'s' * (ranks > 1)}",
             "",
             e.kind.maximized(problem),
@@ -324,7 +328,7 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
         lines.append("           measured here, in one process; a run measures again on its ranks and network")
     lines += _rank_lines(prepared, placement, ranks)
     summary = [
-        *_plan(experiment, resolved.rounds, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
+        *_plan(experiment, resolved, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
         *_cost_lines(experiment, prepared, cost),
         _memory_line(experiment, prepared, costs, placement),
         *_gpu_lines(experiment, costs, prepared.problem),

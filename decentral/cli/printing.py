@@ -12,7 +12,7 @@ from decentral import logs
 from decentral.cli.status import Event, Status, report
 from decentral.experiment import Experiment, marks, shell
 from decentral.launcher import launched
-from decentral.runner import Outcome
+from decentral.runner import Outcome, recipe
 from decentral.runner.provenance import constants
 
 
@@ -22,6 +22,7 @@ class Printer:
     def __init__(self, quiet: bool, experiment: Experiment | None = None):
         self.quiet, self.experiment = quiet, experiment
         self.live: Any = None
+        self.record: dict[str, Any] = {}
         self.first = self.total = 0
         self.unit = "round"
         self.since = self.printed = time.monotonic()
@@ -31,6 +32,7 @@ class Printer:
 
     def start(self, record: dict[str, Any], first: int, rounds: int) -> None:
         report(Status(Event.BEGUN))
+        self.record = record
         if not self.quiet:
             print("\n".join(header(record)))
             if self.experiment:
@@ -57,13 +59,19 @@ class Printer:
             self.live.add_task("", total=total, completed=first, what="")
 
     def progress(self, k: int, row: dict[str, float]) -> None:
+        parts = []
+        if per_epoch := self.record.get("rounds_per_epoch"):
+            parts.append(f"epoch {k / per_epoch:.2f}")
         rate = self._rate(k)
-        what = f"{1 / rate:,.1f} s per round" if 0 < rate < 1 else f"{rate:,.0f} rounds/s"
-        shown = ("grad_norm_sq_worst", "grad_norm_sq", "loss", "test_loss", "test_loss_agents", "consensus")
-        metric = next((name for name in shown if name in row), None)
-        if metric:
-            what += f", {metric} {row[metric]:.2e}"
-        self.at(k, what)
+        parts.append(f"{1 / rate:,.1f} s per round" if 0 < rate < 1 else f"{rate:,.0f} rounds/s")
+        if self.record and (step := recipe.step_size(self.record, max(k - 1, 0))):
+            parts.append(f"step size {step:.3g}")
+        usual = ("grad_norm_sq_worst", "grad_norm_sq", "loss", "test_loss", "test_loss_agents", "consensus")
+        shown = [name for name in usual if name in row][:1]
+        if self.experiment and self.experiment.record.best in row:
+            shown.append(self.experiment.record.best)
+        parts += [metric_text(name, row[name], digits=2) for name in dict.fromkeys(shown)]
+        self.at(k, ", ".join(parts))
 
     def _rate(self, k: int) -> float:
         return (k - self.first) / max(time.monotonic() - self.since, 1e-9)
@@ -93,6 +101,13 @@ class Printer:
             self.live = None
 
 
+def metric_text(name: str, value: float, digits: int = 3) -> str:
+    """Format a metric. Those of a test set, such as an accuracy, stay near 1; the others span many decades."""
+    if name.startswith("test_"):
+        return f"{name} {value:.4g}"
+    return f"{name} {value:.{digits}e}"
+
+
 def duration(seconds: float) -> str:
     """Format seconds: 40 s, 12 min, 3.5 h."""
     if seconds < 99.5:
@@ -117,6 +132,7 @@ def header(record: dict[str, Any]) -> list[str]:
         f"graph     {graph['name']}: {graph['agents']} agents, {edges}, spectral gap {graph['gap']:.3g}",
         f"executor  {where}; {_backend(record)}",
         f"method    {title(record)}: {', '.join(parameters(record['parameters']))}",
+        *(f"{name:<10}{text}" for name, text in recipe.described(record).items()),
     ]
 
 
@@ -135,12 +151,18 @@ def _backend(record: dict[str, Any]) -> str:
 
 def parameters(table: dict[str, Any]) -> list[str]:
     """Return a string "key value" for each entry of a method's configuration table, except its name and label."""
-    return [f"{key} {value_text(value)}" for key, value in table.items() if key not in ("name", "label")]
+    return [f"{key} {value_text(value)}" for key, value in _applying(table).items() if key != "label"]
+
+
+def _applying(table: dict[str, Any]) -> dict[str, Any]:
+    """Leave out the name, and the keys of a method's own schedule that are off. They would seem to contradict [schedule]."""
+    hidden = ["name", *(key for key in recipe.OWN_SCHEDULE if table.get(key) == 0)]
+    return {key: value for key, value in table.items() if key not in hidden}
 
 
 def value_text(value: Any) -> str:
     if isinstance(value, dict):
-        inner = ", ".join(f"{k}={value_text(v)}" for k, v in value.items() if k != "name")
+        inner = ", ".join(f"{k}={value_text(v)}" for k, v in _applying(value).items())
         return f"{value.get('name', '')}" + (f"({inner})" if inner else "")
     return f"{value:.4g}" if isinstance(value, float) else f"{value}"
 
@@ -187,7 +209,7 @@ def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
     row = outcome.row
     if row and row["round"] == outcome.rounds:  # a stopped run may be between two records
         added = [name for name in row if name.startswith(("test_", "loss")) and name not in chosen.metrics]
-        metrics = ", ".join(f"{m} {row[m]:.3e}" for m in (*added, *chosen.metrics) if m in row)
+        metrics = ", ".join(metric_text(m, row[m]) for m in (*added, *chosen.metrics) if m in row)
         graph = outcome.record["graph"]
         arcs = 0 if lost else graph.get("messages", 2 * graph["edges"])
         per_arc = f"{row['wire_bytes'] / arcs:,.0f} bytes per arc, " if arcs else ""
@@ -197,7 +219,7 @@ def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
         spent = f"modelled time {row['modelled_seconds']:,.6g}, {row['seconds']:.3g} s"
         print(f"          {row['gradients']:,.0f} gradients per agent, {per_arc}{spent}")
     if best := outcome.record.get("best"):
-        print(f"best      {best['metric']} {best['value']:.3e} in round {best['round']}")
+        print(f"best      {metric_text(best['metric'], best['value'])} in round {best['round']}")
     _print_traffic(outcome.record)
     _print_advice(outcome)
     print(f"folder    {outcome.folder}")

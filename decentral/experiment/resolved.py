@@ -9,35 +9,40 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from decentral.experiment.epochs import rounds_per_epoch
+from decentral.algorithms.schedule import Schedule
+from decentral.experiment.epochs import has_open_steps, rounds_per_epoch
 from decentral.experiment.schema import Experiment
 
 
 @dataclass(frozen=True)
 class ResolvedRun:
-    """The values that every later stage uses in place of the keys `dtype`, `rounds`, `epochs` and `record.every`.
+    """The values that every later stage uses in place of the keys `dtype`, `rounds`, `epochs`, `schedule` and `record.every`.
 
     Attributes:
         dtype: "float32" or "float64".
         rounds: The most rounds of the run. After a loss of agents, they are counted anew.
+        schedule: [schedule], with rounds in place of shares.
         every: The rounds between two rows of the trace. A large model may get fewer rows; see `spacing`.
-        rounds_per_epoch: If the configuration has `epochs`, the rounds that one takes.
+        rounds_per_epoch: For a network, or if the configuration has `epochs`, the rounds that an epoch takes. Otherwise 0.
     """
 
     dtype: str
     rounds: int
+    schedule: Schedule
     every: int
     rounds_per_epoch: float = 0.0
 
 
 def resolve_run(e: Experiment, dtype: str, method: Any, estimator: Any, sizes: Iterable[int]) -> ResolvedRun:
     """Resolve a run whose agents have these numbers of samples. With `epochs`, the local steps must not be "auto"."""
+    per_epoch = 0.0
+    if e.epochs or (e.kind.has_module and not has_open_steps(method)):
+        per_epoch = rounds_per_epoch(method, estimator, sizes)
     if not e.epochs:
-        return ResolvedRun(dtype, e.rounds, e.record.every)
-    per_epoch = rounds_per_epoch(method, estimator, sizes)
+        return ResolvedRun(dtype, e.rounds, e.schedule.in_rounds(e.rounds), e.record.every, per_epoch)
     rounds = math.ceil(round(e.epochs * per_epoch, 9))
     every = e.record.every
     if not every:
         usual = e.kind.record_defaults(replace(e, rounds=rounds), e.record.metrics).get("every", 1)
         every = max(1, min(usual, math.ceil(rounds / e.epochs)))
-    return ResolvedRun(dtype, rounds, every, per_epoch)
+    return ResolvedRun(dtype, rounds, e.schedule.in_rounds(rounds), every, per_epoch)

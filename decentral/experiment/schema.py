@@ -249,6 +249,9 @@ class Experiment(Top, frozen=True, dict=True):
             roles |= declared(estimators.load(estimator), "algorithm.estimator.")
         if self.label == self.algorithm.get("label"):  # Otherwise it is a parameter of the method.
             roles["algorithm.label"] = LABEL
+        if self.schedule.has_shares:  # The length then decides the step sizes.
+            for key in ("rounds", "epochs"):
+                roles[key] = Declaration(Role.FROM_NOW_ON, roles[key].hashed)
         return roles
 
     @property

@@ -244,6 +244,8 @@ def complete(
         setup.resolved = resolved
         setup.rounds = resolved.rounds
         setup.rounds_per_epoch = resolved.rounds_per_epoch
+        if setup.schedule is not None:
+            setup.schedule = resolved.schedule
         if loaded.with_optimum and "distance_sq" in e.metrics:
             _add_minimizer(setup, loaded.cache, loaded.facts)
     _check_device_and_warn(setup, ranks)

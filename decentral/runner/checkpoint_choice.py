@@ -73,7 +73,7 @@ class Candidate:
 
     @property
     def has_other_schedule(self) -> bool:
-        return any(key.startswith("schedule.") for key in self.changes)
+        return any(key.startswith("schedule.") or key in ("rounds", "epochs") for key in self.changes)
 
     def needs_search(self, resolved: ResolvedRun) -> bool:
         """Whether its step sizes were searched for another length, as they are for a method with an error floor.
@@ -341,7 +341,8 @@ def _last_step_size(candidate: Candidate) -> float:
     for key, value in candidate.stored.settings.items():
         if key.startswith("schedule."):
             keys[key.removeprefix("schedule.")] = value
-    factor = Schedule(**keys).at(max(checkpoint.round - 1, checkpoint.first))
+    schedule = Schedule(**keys).in_rounds(candidate.stored.record.get("rounds"))
+    factor = schedule.at(max(checkpoint.round - 1, checkpoint.first))
     return float(checkpoint.parameters["step_size"] * factor)
 
 

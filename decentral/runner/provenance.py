@@ -21,6 +21,7 @@ from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks, version
 from decentral.preparation import inputs
 from decentral.problems import kind_of
+from decentral.runner import recipe
 from decentral.storage.folder import now
 from decentral.storage.recorder import bibtex, references
 
@@ -96,7 +97,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         },
         "exact": floor is None, "floor_reason": floor, "cite": bibtex(k for k in dict.fromkeys(keys) if k in known),
         "notes": list(data.dataset.notes) if data else [], "target": e.target or None, "rounds": setup.resolved.rounds,
-        "every": setup.resolved.every, "dtype": setup.resolved.dtype,
+        "every": setup.resolved.every, "dtype": setup.resolved.dtype, **recipe.entries(e, setup.resolved),
         "expected_rounds": setup.expected if floor is None else None, "search_failed": setup.search_failed,
         "transport_bytes": 0, "down_bytes": 0, "saturated": 0, "warnings": setup.warnings,
     }  # fmt: skip

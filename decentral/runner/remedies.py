@@ -102,12 +102,18 @@ def against_drift(e: Experiment, record: Mapping[str, Any]) -> list[Change]:
         durations["epochs"] = e.epochs
     for key in ("warm_up", "cosine"):
         durations[f"{table}.{key}"] = optimizer.get(key)
-    for key in ("warm_up", "cosine", "a", "b"):
+    for key in ("warm_up", "linear", "cosine", "a", "b"):
         durations[f"schedule.{key}"] = getattr(e.schedule, key)
-    stretched = {key: factor * rounds for key, rounds in durations.items() if rounds}
+    stretched = {key: _stretched(length, factor) for key, length in durations.items() if length}
     if e.schedule.milestones:
-        stretched["schedule.milestones"] = [factor * k for k in e.schedule.milestones]
+        stretched["schedule.milestones"] = [_stretched(k, factor) for k in e.schedule.milestones]
     return [change, *(Change(key, value, change.cause) for key, value in stretched.items())]
+
+
+def _stretched(length: Any, factor: float) -> Any:
+    if isinstance(length, str):  # a share of the run
+        return length
+    return factor * length
 
 
 def _defaults(component: Any, table: str, published: Mapping[str, Any]) -> Iterator[Change]:

@@ -99,8 +99,8 @@ class Tuning:
         if not alone:  # each trial gets one core
             table["transport"] |= {"threads": 1}
         self.base = parse(table, [f"algorithm.name={json.dumps(method)}"])
-        self.has_epochs = bool(table.get("epochs"))
-        """Whether only the set-up of a trial knows its rounds. Such trials are never cut short."""
+        self.runs_whole = bool(table.get("epochs")) or self.base.schedule.has_shares
+        """Whether trials keep their length: only their set-up knows it, or it decides their step sizes."""
         self.varied: dict[str, str] = {}
         self.lacks: list[str] = []
         """Keys that were varied for other methods, and that this one does not have."""
@@ -263,7 +263,7 @@ class Tuning:
             e = self.configured({"set": trial["set"] | trial["steps"]})  # "auto" may have others without the target
             record = replace(e.record, metrics=list(dict.fromkeys([*e.record.metrics, *e.target])))
             keys: dict[str, Any] = {"target": {}, "record": record}
-            if not self.has_epochs:
+            if not self.runs_whole:
                 keys["rounds"] = min(self.base.rounds, max(BEYOND * trial["rounds"], LEAST))
             run = ran(replace(e, **keys))
             return not stays(run, self.base.target)
@@ -304,7 +304,7 @@ class Tuning:
 
     def _cut_short(self, trial: Trial) -> bool:
         """Whether a trial was stopped before the target, at the number of rounds that an earlier trial had needed."""
-        unfinished = not (trial["reached"] or "whole" in trial or self.has_epochs)
+        unfinished = not (trial["reached"] or "whole" in trial or self.runs_whole)
         return unfinished and trial["rounds"] < self.base.rounds and trial["cost"] < DIVERGED
 
     @property
@@ -387,7 +387,7 @@ class Tuning:
             if "cost" in trial:  # another process has just finished it
                 return True
             e = self.configured(trial)
-            if not self.has_epochs:
+            if not self.runs_whole:
                 e = replace(e, rounds=trial["rounds"])
             try:
                 run = ran(e)
