@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import repeat
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +13,7 @@ from decentral.estimators.base import Memory
 from decentral.estimators.training import mode_of
 from decentral.problems.base import Problem
 from decentral.state import Agents, Array, aligned_empty
-from decentral.storage.records import final_rows
+from decentral.storage.records import final_rows, read_record, read_settings
 
 if TYPE_CHECKING:
     from decentral.neighborhood import Neighborhood
@@ -29,20 +30,22 @@ def statistics_of(state: Any, hood: Neighborhood) -> Agents | None:
 
 
 @np.errstate(invalid="ignore")
-def pooled(mode: Any, rows: Iterable[Array], total: Callable[[Array], Array] = np.asarray) -> Array:
+def pooled(
+    mode: Any, rows: Iterable[Array], total: Callable[[Array], Array] = np.asarray, samples: Iterable[int] = repeat(1)
+) -> Array:
     """Return the statistics (s,) of the mean model. Agents that still have the initial ones are left out.
 
-    `total` sums an array over the ranks, if each has only its own `rows`.
+    `total` sums an array over the ranks, if each has only its own `rows`. `samples` has the weight of each row.
     """
     origin = np.where(np.isfinite(mode.start), mode.start, 0).astype(np.float64)
     moments = np.zeros((2, len(origin)))
     count = 0
-    for row in rows:
+    for row, weight in zip(rows, samples, strict=False):
         if (row != mode.start).any():
             change = row - origin
-            moments[0] += change
-            moments[1] += np.square(change)
-            count += 1
+            moments[0] += weight * change
+            moments[1] += weight * np.square(change)
+            count += weight
     sums = total(np.append(moments, count))
     if not sums[-1]:
         return mode.start
@@ -50,10 +53,28 @@ def pooled(mode: Any, rows: Iterable[Array], total: Callable[[Array], Array] = n
     return mode.pool(origin + mean, np.maximum(mean_square - mean**2, 0))
 
 
+def own_samples(problem: Problem) -> Iterable[int]:
+    """Return the `samples` of the local agents for `pooled`, as data.weighting has them."""
+    if getattr(problem, "mean_size", None) is None:
+        return repeat(1)
+    return list(problem.sizes.tolist())
+
+
+def stored_samples(folder: Path) -> Iterable[int]:
+    """Return the same for all agents of a stored run."""
+    if read_settings(folder).get("data.weighting") != "samples":
+        return repeat(1)
+    record = read_record(folder)
+    assert record is not None
+    return [agent["samples"] for agent in record["data"]["agents"]]
+
+
 def final_statistics(path: Path, problem: Problem) -> Array:
     """Return the statistics (1, s) of the mean model of a final.npz, from one agent at a time. s may be 0."""
     mode = mode_of(problem)
-    return np.zeros((1, 0)) if mode is None else pooled(mode, final_rows(path, "statistics"))[None]
+    if mode is None:
+        return np.zeros((1, 0))
+    return pooled(mode, final_rows(path, "statistics"), samples=stored_samples(path.parent))[None]
 
 
 class RunningStatistics:
@@ -63,6 +84,7 @@ class RunningStatistics:
         self.mode: Any = mode_of(problem)
         self.size = len(self.mode.start) if self.mode else 0
         self.hood = hood
+        self.samples = own_samples(problem)
         self._pending: list[Agents] = []
         self._flushed: list[Agents] = []
 
@@ -78,7 +100,7 @@ class RunningStatistics:
 
     def pooled(self) -> Array:
         """Return the statistics (K, s) of the mean models. COLLECTIVE."""
-        return np.array([pooled(self.mode, rows, self.hood.sum) for rows in self._flushed])
+        return np.array([pooled(self.mode, rows, self.hood.sum, self.samples) for rows in self._flushed])
 
     def appended(self, x: Array) -> Array:
         """Return the local models (K, n, d), each followed by its statistics."""

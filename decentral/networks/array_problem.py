@@ -31,6 +31,7 @@ from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import repeat
 from math import prod
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -40,6 +41,7 @@ from decentral import kernels
 from decentral.data.dataset import USE_TASK
 from decentral.errors import ConfigError, ProblemError
 from decentral.kernels import gpu
+from decentral.metrics.running_statistics import own_samples, pooled
 from decentral.networks.keys import MODELS, TorchLoss, function_of
 from decentral.networks.losses import cross_entropy, mse, soft_cross_entropy
 from decentral.networks.tensors import import_torch, layers_of, parts_of_row, tensor_of, torch_device
@@ -342,7 +344,10 @@ class TorchModule(Network):
         """Return the mean parameters of the arrays of final.npz, followed by the pooled statistics if there are any."""
         x = final["x"]
         mode = self.training_mode
-        statistics = mode.pooled(final["statistics"]) if mode and mode.norms else np.zeros(0)
+        statistics = np.zeros(0)
+        if mode and mode.norms:
+            rows = final["statistics"]
+            statistics = pooled(mode, rows, samples=own_samples(self) if len(rows) == self.n else repeat(1))
         mean = np.empty(self.d + len(statistics), self._dtype)
         for a in range(0, self.d, BLOCK):
             part = slice(a, min(a + BLOCK, self.d))

@@ -31,7 +31,8 @@ class Task:
         weight: A function of a batch that returns the number of items that `loss` and `metrics` average over. By
             default it counts the samples, or with the default loss the labels that are not -100.
         predict: A function of (model, batch) that returns a tensor, or a tuple of them, with one row per sample.
-        scores: Functions by name, which get the results of `predict` for the whole test set and return a number.
+        scores: A function, or functions by name, which get the results of `predict` for a whole test set. Each returns a
+            number, or a dictionary of numbers by name. Scores of sites are averaged, weighted by their test samples.
         maximize: The names of the metrics and scores for which higher is better.
         param_groups: Dictionaries with "params", and "weight_decay" or "lr_scale" for these parameters.
 
@@ -49,7 +50,7 @@ class Task:
     labels: Any = None
     weight: Callable[[Any], Any] | None = None
     predict: Callable[[Any, Any], Any] | None = None
-    scores: Mapping[str, Callable[..., Any]] | None = None
+    scores: Mapping[str, Callable[..., Any]] | Callable[..., Any] | None = None
     maximize: Sequence[str] = ()
     param_groups: Iterable[Mapping[str, Any]] = ()
 
@@ -86,14 +87,20 @@ class Task:
             return
         if not self.scores or self.predict is None or self.test is None:
             raise ProblemError("Task: scores get the results of predict on the test set: give scores, predict and test")
-        if not isinstance(self.scores, Mapping) or not all(map(callable, self.scores.values())):
+        functions = self.score_functions
+        if not isinstance(functions, Mapping) or not all(map(callable, functions.values())):
             raise ProblemError(
                 'Task: scores must be functions by name, such as {"f1": lambda predictions, targets: ...}'
             )
-        if self.has_site_tests:
-            raise ProblemError("Task: scores need the whole test set in one place: give one Dataset, or use metrics")
-        for name in self.scores:
+        for name in functions:
             check_name(name, "scores has")
+
+    @property
+    def score_functions(self) -> Mapping[str, Callable[..., Any]]:
+        """The functions of `scores` by name. A single function has the name "score"."""
+        if callable(self.scores):
+            return {"score": self.scores}
+        return self.scores or {}
 
     @property
     def has_sites(self) -> bool:

@@ -23,6 +23,7 @@ class Buffers:
     reason = "a task"
 
     def __init__(self, module: nn.Module, dtype: torch.dtype):
+        """The module must be in training mode."""
         self.module = module
         self.places: dict[str, slice] = {}
         persistent = module.state_dict().keys()
@@ -35,7 +36,7 @@ class Buffers:
         self.save(self.start_row)
         self.start: Array = self.start_row.numpy()
         layers = dict(module.named_modules())
-        self.norms = [name for name, layer in layers.items() if isinstance(layer, nn.modules.batchnorm._BatchNorm)]
+        self.norms = [name for name, layer in layers.items() if _takes_batch_statistics(layer)]
         self._variances = [
             name
             for name in self.places
@@ -68,6 +69,12 @@ class Buffers:
         for name in self._variances:  # the law of total variance
             pooled[self.places[name]] += variance[self.places[name.removesuffix("var") + "mean"]]
         return pooled
+
+
+def _takes_batch_statistics(layer: nn.Module) -> bool:
+    if not isinstance(layer, nn.modules.batchnorm._BatchNorm):
+        return False
+    return layer.training or layer.running_mean is None
 
 
 def _fits(buffer: Tensor, dtype: torch.dtype) -> bool:

@@ -113,7 +113,7 @@ def of_object(task: Task) -> str:
     for function in (task.weight, task.predict, task.has_site_tests and task.test):
         if function:
             parts.append(_code(function))
-    parts += [[name, _code(score)] for name, score in (task.scores or {}).items()]
+    parts += [[name, _code(score)] for name, score in task.score_functions.items()]
     parts += sorted(task.maximize)
     names = {id(parameter): name for name, parameter in task.model.named_parameters()}
     for group in task.param_groups:

@@ -12,14 +12,13 @@ from decentral import kernels, logs
 from decentral.data import Dataset
 from decentral.errors import ConfigError, ProblemError, unknown
 from decentral.metrics.names import TEST_GROUPS
-from decentral.networks import task_digest
+from decentral.networks import task_digest, task_scores, task_trial
 from decentral.networks.array_kind import ModuleKind
 from decentral.networks.task import Task
 from decentral.networks.task_evaluator import TaskEvaluator
 from decentral.networks.task_loading import is_object, load_task
 from decentral.networks.task_problem import INITIAL_MODEL, TaskProblem
 from decentral.networks.task_shares import Share, labels_of, site_share, test_source
-from decentral.networks.task_trial import try_task
 from decentral.networks.tensors import import_torch
 from decentral.problems.kind import SITE, Configuration, Evaluator
 from decentral.problems.network import sparse_interval
@@ -93,14 +92,17 @@ class TaskKind(ModuleKind):
         def try_on_device() -> None:
             if device is not None:
                 problem.to_device(device)
-            try_task(problem)
+            task_trial.try_task(problem)
 
         ranks.together(try_on_device)
         names = ranks.all_gather(problem.metric_names)
         if len({frozenset(own) for own in names}) > 1:
             raise ProblemError("metrics returned other names on different ranks: return the same names for each batch")
         problem.metric_names = tuple(names[0])
+        problem.score_names = task_scores.find_names(problem, ranks)
+        task_trial.check_names(problem)
         problem.data_facts = _data_facts(e, problem.task, ranks.gather(lambda: _holdings(problem)))
+        _warn_of_recipe(problem, e, ranks)
         if problem.task.has_sites or problem.task.has_site_tests:
             for site in ranks.gather(lambda: {share.agent: _site_entry(problem, share) for share in problem.shares}):
                 problem.digests |= site
@@ -173,6 +175,16 @@ class TaskKind(ModuleKind):
 
     def check_prediction(self, folder: object) -> None:
         raise ConfigError(f"{folder} is a run of a task: load the weights of decentral.export, and call your module")
+
+
+def _warn_of_recipe(problem: TaskProblem, e: Configuration, ranks: Ranks) -> None:
+    """Name the settings with which a step differs from that of a plain loop. COLLECTIVE."""
+    method, estimator = e.method()
+    own = ranks.together(lambda: task_trial.micro_batch_warning(problem, getattr(estimator, "batch", 0)))
+    if found := [warning for warning in ranks.all_gather(own) if warning]:
+        log.warning(found[0])
+    if problem.keys.clip_norm and method.name == "all-reduce" and len(problem.data_facts["agents"]) > 1:
+        log.warning("problem.clip_norm clips each agent's gradient, whereas DistributedDataParallel clips their mean")
 
 
 def _threads(e: Configuration) -> int:

@@ -62,8 +62,12 @@ def load_task(e: Configuration) -> Task:
 
 
 def _initialize_lazy_layers(task: Task, seed: int, has_workers: bool) -> None:
+    from decentral.networks.task_reader import copied_to  # Both import PyTorch.
+    from decentral.networks.task_state import Modes
+
     torch = import_torch()
-    if not any(map(torch.nn.parameter.is_lazy, [*task.model.parameters(), *task.model.buffers()])):
+    tensors = [*task.model.parameters(), *task.model.buffers()]
+    if not any(map(torch.nn.parameter.is_lazy, tensors)):
         return
     if task.has_sites:
         raise ConfigError("the module has lazy layers: call it once on a batch before you make the Task")
@@ -72,9 +76,11 @@ def _initialize_lazy_layers(task: Task, seed: int, has_workers: bool) -> None:
     def read() -> Any:
         return collate([task.train[0], task.train[0]])
 
-    task.model.eval()
-    with seeded(seed), torch.no_grad(), users_code("initializing the lazy layers"):
+    device = tensors[0].device
+    evaluation = Modes(task.model).switched(training=False)
+    with evaluation, seeded(seed, device), torch.no_grad(), users_code("initializing the lazy layers"):
         if has_workers:
-            task.loss_of(task_digest.apart_from_workers([task.train], read))
+            batch = task_digest.apart_from_workers([task.train], read)
         else:
-            task.loss_of(read())
+            batch = read()
+        task.loss_of(copied_to(batch, device))

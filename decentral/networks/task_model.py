@@ -18,7 +18,7 @@ from decentral.errors import ProblemError
 from decentral.networks.task import Task, check_name, users_code
 from decentral.networks.task_buffers import Buffers
 from decentral.networks.task_reader import copied_to
-from decentral.networks.task_state import StateGuard
+from decentral.networks.task_state import Modes, StateGuard
 from decentral.registry.seeding import seeded
 from decentral.state import ALIGNMENT, Array
 
@@ -47,13 +47,15 @@ class TaskModel:
     def __init__(self, task: Task, dtype: str):
         self.task = task
         self.module = task.model
-        _check(self.module)
+        self.modes = Modes(self.module)
+        _check(self.module, self.modes)
         self.parameters = {name: p for name, p in self.module.named_parameters() if p.requires_grad}
         self._lengths = [p.numel() for p in self.parameters.values()]
         self.start = torch.empty(sum(self._lengths), dtype=getattr(torch, dtype))
         for parameter, part in self._parts(self.start):
             part.copy_(parameter.detach())
-        self.buffers = Buffers(self.module, self.start.dtype)
+        with self.modes.switched(training=True):
+            self.buffers = Buffers(self.module, self.start.dtype)
         self.guard = StateGuard(self.module, self.parameters, self.buffers.places)
         self.has_gradient = np.ones(len(self.parameters), bool)
         self.shifts_labels = False
@@ -84,13 +86,13 @@ class TaskModel:
 
     @contextmanager
     def holding(self, row: Tensor, buffers: Tensor, training: bool = False) -> Iterator[nn.Module]:
-        """Give the module these parameters and buffers, and afterwards its initial ones again."""
+        """Give the module these parameters and buffers and this mode, and afterwards its initial ones again."""
         before = [parameter.data for parameter in self.parameters.values()]
         self.point_at(row)
         self.buffers.load(buffers)
-        self.module.train(training)
         try:
-            yield self.module
+            with self.modes.switched(training):
+                yield self.module
         finally:
             for parameter, data in zip(self.parameters.values(), before, strict=True):
                 parameter.data = data
@@ -136,8 +138,12 @@ class TaskModel:
         except ProblemError:  # The model does not know the ignore index.
             self.shifts_labels = False
 
-    def add_gradient(self, terms: Sequence[Term], out: Tensor) -> float:
-        """Add the gradient of the terms' total loss to the row `out`, and return that loss."""
+    def add_gradient(self, terms: Sequence[Term], out: Tensor) -> list[Tensor]:
+        """Add the gradient of the terms' total loss to the row `out`.
+
+        Returns:
+            The loss of each term, without its factor. It stays on the device, because reading it makes the CPU wait.
+        """
         parts = list(self._parts(out))
         for parameter, part in parts:
             is_alike = part.dtype == parameter.dtype and part.device == parameter.device
@@ -149,11 +155,11 @@ class TaskModel:
                     hooks.enter_context(
                         parameter.register_post_accumulate_grad_hook(partial(self._note_gradient, index))
                     )
-            loss = sum(self._backward(term) for term in terms)
+            losses = [self._backward(term) for term in terms]
         for parameter, part in parts:
             if parameter.grad is not None and parameter.grad is not part:
                 part += parameter.grad.to(part.device, part.dtype)
-        return loss
+        return losses
 
     def _note_gradient(self, index: int, parameter: Tensor) -> None:
         self.has_gradient[index] = True
@@ -174,7 +180,7 @@ class TaskModel:
             parameter.grad = None
         return vectors
 
-    def _backward(self, term: Term) -> float:
+    def _backward(self, term: Term) -> Tensor:
         with self.guard.step(), seeded(term.seed, self.device), torch.enable_grad(), self._differentiable():
             with users_code("the loss"):
                 loss = self.task.loss_of(copied_to(term.batch, self.device))
@@ -183,7 +189,7 @@ class TaskModel:
                         "the loss does not depend on the parameters: remove detach(), item() or no_grad()"
                     )
                 (term.factor * loss).backward()
-            return term.factor * float(loss.detach())
+            return loss.detach()
 
     def _differentiable(self) -> AbstractContextManager[Any]:
         """cuDNN has no backward pass for recurrent layers in evaluation mode."""
@@ -228,7 +234,7 @@ class TaskModel:
         return arrays
 
 
-def _check(module: nn.Module) -> None:
+def _check(module: nn.Module, modes: Modes) -> None:
     if not any(parameter.requires_grad for parameter in module.parameters()):
         raise ProblemError("the module has no trainable parameters (requires_grad): there is nothing to learn")
     for name, parameter in module.named_parameters():
@@ -237,9 +243,10 @@ def _check(module: nn.Module) -> None:
     if not module.training:
         return
     in_evaluation = {name: layer for name, layer in module.named_modules() if not layer.training}
-    module.train()
-    for name, layer in in_evaluation.items():
-        if layer.training and isinstance(layer, nn.modules.batchnorm._NormBase):
+    with modes.switched(training=True):
+        woken = {name: layer for name, layer in in_evaluation.items() if layer.training}
+    for name, layer in woken.items():
+        if isinstance(layer, nn.modules.batchnorm._NormBase):
             log.warning(
                 f'layer "{name}" is in evaluation mode, but each step calls model.train(): to keep its statistics '
                 "frozen, override train()"

@@ -16,7 +16,7 @@ from decentral import kernels
 from decentral.errors import ConfigError, ProblemError
 from decentral.networks import task_digest
 from decentral.networks.task import Task
-from decentral.networks.task_groups import Groups
+from decentral.networks.task_groups import Groups, Usage
 from decentral.networks.task_loading import is_object
 from decentral.networks.task_shares import TEST, Request, Share, shares_of, site_share, test_source
 from decentral.networks.tensors import layers_of, parts_of_row, tensor_of, torch_device
@@ -71,6 +71,7 @@ class TaskProblem(Network):
         shares: The samples of the local agents.
         test_sets: The test samples that this rank can read, by their `Request.source`.
         metric_names: "loss" and the names of the task's metrics, or nothing if it has no test set.
+        score_names: The names of its scores.
         eval_batch: The batch size for metrics.
         digests: The result of `ProblemKind.digests`.
         data_facts: The entry "data" of run.json.
@@ -105,10 +106,12 @@ class TaskProblem(Network):
             layer = self.training_mode.norms[0]
             raise ConfigError(f'problem.micro_batch = 1, but layer "{layer}" takes batch statistics: give at least 2')
         self.metric_names: tuple[str, ...] = ()
+        self.score_names: tuple[str, ...] = ()
         self.digests: dict[str, str] = {}
         self.data_facts: dict[str, Any] = {}
         self._last_batches: dict[int, tuple[Request, Any]] = {}  # SVRG uses each one twice.
         self._steps_per_round = 1
+        self._usage = Usage(list(self.model.parameters))
         self._has_gradient = np.ones((self.n, len(self.model.parameters)), bool)
 
     @classmethod
@@ -132,7 +135,7 @@ class TaskProblem(Network):
     @property
     def test_names(self) -> tuple[str, ...]:
         """What is measured on the test set."""
-        return (*self.metric_names, *(self.task.scores or ()))
+        return (*self.metric_names, *self.score_names)
 
     def _select(self, shares: list[Share]) -> None:
         self.shares = shares
@@ -179,6 +182,8 @@ class TaskProblem(Network):
             with self._training(i, x, statistics) as terms:
                 self.model.add_gradient(terms, tensor_of(gradients)[i])
             self._has_gradient[i] = self.model.has_gradient
+            if terms and self.optimizer_rule.has_momentum:
+                self._usage.note(self.shares[i].agent, self.model.has_gradient)
         return gradients
 
     def trains_in_parts(self, batch: int) -> bool:
@@ -206,10 +211,10 @@ class TaskProblem(Network):
         if len(request.micro_batches) > 1:
             batches = batch
         with self.model.holding(tensor_of(x)[i], buffers, training=True):
-            yield self._terms(batches, request)
+            yield self.terms(batches, request)
             self.training_mode.save(buffers)
 
-    def _terms(self, batches: list[Any], request: Request) -> list[Term]:
+    def terms(self, batches: list[Any], request: Request) -> list[Term]:
         """Weight the micro-batches so that their losses add up to that of the whole batch. Leave out those of weight 0."""
         from decentral.networks.task_model import Term
 
@@ -219,6 +224,13 @@ class TaskProblem(Network):
             if weight:
                 terms.append(Term(batch, request.seed + 1 + number, weight / sum(weights)))
         return terms
+
+    def test_requests(self, part: slice = slice(None)) -> Iterator[Request]:
+        """Yield a part of the batches of each test set that this rank can read."""
+        size = self.eval_batch
+        for source, dataset in self.test_sets.items():
+            for first in range(0, len(dataset), size)[part]:
+                yield Request(source, list(range(first, min(first + size, len(dataset)))), 2 * first)
 
     def _micro_batches(self, samples: int) -> tuple[int, ...]:
         """Return the sizes of the micro-batches of a batch."""
@@ -306,7 +318,8 @@ class TaskProblem(Network):
                 if gradient is None:
                     loss = weight * self.model.loss(batch, request.seed + 1)
                 else:
-                    loss = self.model.add_gradient([Term(batch, request.seed + 1, weight)], tensor_of(gradient))
+                    [own] = self.model.add_gradient([Term(batch, request.seed + 1, weight)], tensor_of(gradient))
+                    loss = weight * float(own)
                 if not math.isnan(loss):
                     total += loss
                     total_weight += weight

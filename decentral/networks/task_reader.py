@@ -12,6 +12,7 @@ import multiprocessing.util
 import os
 import signal
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
+from contextlib import nullcontext
 from copy import copy
 from itertools import accumulate, pairwise, tee
 from typing import Any, TypeVar
@@ -40,7 +41,8 @@ class Batches:
         try:
             with seeded(request.seed):
                 samples = self._samples(self.datasets[request.source], request.indices, part)
-                with users_code(f"collate_fn on {part} samples"):
+                reseeded = seeded(request.collate_seed) if request.collate_seed else nullcontext()
+                with reseeded, users_code(f"collate_fn on {part} samples"):
                     if len(request.micro_batches) > 1:
                         edges = pairwise(accumulate(request.micro_batches, initial=0))
                         return [self.collate_fn(samples[first:end]) for first, end in edges]

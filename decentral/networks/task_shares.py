@@ -33,12 +33,14 @@ class Request:
         indices: Indices into that Dataset.
         seed: The seed of the augmentation.
         micro_batches: The sizes of a step's micro-batches. If there are several, the result is a list of batches.
+        collate_seed: Unless it is 0, `collate_fn` draws from this seed.
     """
 
     source: int
     indices: list[int]
     seed: int
     micro_batches: tuple[int, ...] = ()
+    collate_seed: int = 0
 
 
 @dataclass(frozen=True, eq=False)

@@ -1,4 +1,4 @@
-"""Notice when the user's code changes tensors of the module that a run neither keeps per agent nor saves."""
+"""The parts of a module that a run neither keeps per agent nor saves: the modes of its layers, and shared tensors."""
 
 from __future__ import annotations
 
@@ -15,8 +15,31 @@ from decentral.errors import ProblemError
 log = logs.Logger(__name__)
 
 
+class Modes:
+    """Remembers which layers of a module are in training mode."""
+
+    def __init__(self, module: nn.Module):
+        self._module = module
+        self._was_training = module.training
+        self._layers = [(layer, layer.training) for layer in module.modules()]
+
+    @contextmanager
+    def switched(self, training: bool) -> Iterator[None]:
+        """Call `train(training)`, and afterwards give each layer its remembered mode again."""
+        self._module.train(training)
+        try:
+            yield
+        finally:
+            if any(layer.training != mode for layer, mode in self._layers):
+                self._module.train(self._was_training)  # A layer may override it to do more than set the flag.
+                for layer, mode in self._layers:
+                    layer.training = mode
+
+
 class StateGuard:
-    """Compares version counters in every step, and contents in steps 1, 2, 4, 8 and so on.
+    """Notices when the user's code changes such tensors, or trained parameters.
+
+    It compares version counters in every step, and contents in steps 1, 2, 4, 8 and so on.
 
     A change through `.data` does not show in a version counter.
     """

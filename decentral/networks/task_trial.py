@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 
 import numpy as np
 
@@ -14,6 +15,8 @@ from decentral.networks.task_shares import Request
 log = logs.Logger(__name__)
 SAMPLES = 8
 """At most this many test samples, which are spread over the test set."""
+MICRO_BATCHES = 4
+"""The number of micro-batches that are compared with their halves."""
 TOLERANCE = 0.02
 """The relative difference up to which two ways to compute a mean agree, also in bfloat16."""
 
@@ -27,13 +30,15 @@ def try_task(problem: TaskProblem) -> None:
         values = model.measure(batch, request.seed + 1)
         model.find_shift(batch)
         weight = model.weight(batch, len(request.indices))
-        if problem.task.scores:
-            model.predict(batch, request.seed + 1, len(request.indices))
         if problem.test_sets:
             problem.metric_names = tuple(values)
             _check_means(problem, request, values, weight)
-    for name in problem.task.scores or ():
-        if name in values:
+
+
+def check_names(problem: TaskProblem) -> None:
+    """Raise ProblemError unless the names of metrics and scores differ, and `maximize` has only these."""
+    for name in problem.score_names:
+        if name in problem.metric_names:
             raise ProblemError(f'Task: "{name}" is the name of a score and of the loss or a metric: rename one')
     for name in problem.task.maximize:
         if name not in problem.test_names:
@@ -78,3 +83,48 @@ def _check_means(problem: TaskProblem, whole: Request, values: dict[str, float],
                 f"{mean:.4g} on average over two parts of them. If it is a mean over tokens or other items, count them "
                 "in Task(weight=...). If it is no mean, such as F1, use Task(scores=...)"
             )
+
+
+def micro_batch_warning(problem: TaskProblem, batch: int) -> str:
+    """Return a warning if the gradient of a batch of this size is not that of its micro-batches, or "".
+
+    A whole batch may not fit into memory, so this compares a micro-batch, of two samples at least, with its halves.
+    """
+    most = problem.keys.micro_batch
+    share = max(problem.shares, key=lambda share: share.size)
+    if not 0 < most < min(batch, share.size):
+        return ""
+    given = f"problem.micro_batch = {most} changes the gradient"
+    if norms := problem.training_mode.norms:
+        return f'{given}: layer "{norms[0]}" takes its statistics over each micro-batch'
+    size = max(most, 2)
+    rng = np.random.default_rng(0)
+    for _ in range(MICRO_BATCHES):
+        indices = share.indices(rng.choice(share.size, size, replace=False)).tolist()
+        try:
+            error = _error_of_halves(problem, Request(share.agent, indices, 0, (size,)))
+        except ProblemError:  # The samples are too few for the loss, or too many for the GPU.
+            return ""
+        if error > TOLERANCE:
+            return (
+                f"{given}: that of {size} samples differs by {error:.0%} from the weighted mean over two parts of them. "
+                "If the loss is a mean over items, count them in Task(weight=...). If it is a sum, or compares samples "
+                "with each other, leave out micro_batch"
+            )
+    return ""
+
+
+def _error_of_halves(problem: TaskProblem, whole: Request) -> float:
+    """Return the relative error of a batch's gradient if it is split. It is 0 if the loss or `collate_fn` is random."""
+    size = len(whole.indices)
+    halves = replace(whole, micro_batches=(size // 2, size - size // 2))
+    model = problem.model
+    requests = [whole, replace(whole, collate_seed=1), halves]
+    batch, again, parts = (batch for _, batch in problem.reader.read(requests))
+    with problem.holding(problem.start):
+        if model.loss(batch, 1) != model.loss(again, 2):
+            return 0.0
+        exact = model.gradients(problem.terms([batch], whole))
+        split = model.gradients(problem.terms(parts, halves))
+    error = math.hypot(*(float((one - other).norm()) for one, other in zip(exact, split, strict=True)))
+    return error / (math.hypot(*(float(one.norm()) for one in exact)) or math.inf)

@@ -39,7 +39,7 @@ def tensor_of(a: Array) -> Tensor:
 def torch_device(device: Device) -> torch.device:
     """Return a run's GPU as PyTorch names it, or raise ConfigError if PyTorch cannot use it.
 
-    By default cuDNN rounds float32 to TF32. This turns that off, unless the user has chosen TF32 for matrix products.
+    By default cuDNN rounds float32 to TF32. This makes it follow the user's choice for matrix products.
     """
     torch = import_torch()
     array = device.empty((1,), np.float32)
@@ -53,8 +53,7 @@ def torch_device(device: Device) -> torch.device:
         ) from None
     matmul = torch.backends.cuda.matmul
     wants_tf32 = matmul.fp32_precision == "tf32" if hasattr(matmul, "fp32_precision") else matmul.allow_tf32
-    if not wants_tf32:
-        torch.backends.cudnn.allow_tf32 = False
+    torch.backends.cudnn.allow_tf32 = wants_tf32
     return place
 
 

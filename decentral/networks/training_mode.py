@@ -77,16 +77,6 @@ class TrainingMode:
         for name, layer in module.named_modules():
             layer.training = name in training
 
-    def pooled(self, statistics: Array) -> Array:
-        """Return the statistics (s,) of the mean model from those of all agents (N, s), by the law of total variance.
-
-        An agent that has seen no batch is left out, unless none has.
-        """
-        channels = (len(self.start) - len(self.norms)) // 2
-        trained = statistics[:, 2 * channels :].any(axis=1)
-        rows = (statistics[trained] if trained.any() else statistics).astype(np.float64)
-        return self.pool(rows.mean(axis=0), rows.var(axis=0))
-
     def pool(self, mean: Array, variance: Array) -> Array:
         """Return the statistics of the mean model, from the mean and the variance of the agents' rows."""
         channels = (len(self.start) - len(self.norms)) // 2

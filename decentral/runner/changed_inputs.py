@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -15,9 +14,9 @@ from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.networks.task_loading import is_object
 from decentral.preparation import inputs
-from decentral.roles import Hashed, Role, flat, put
+from decentral.roles import Hashed, Role, put
 from decentral.storage.checkpoint import Checkpoint
-from decentral.storage.records import read_record
+from decentral.storage.records import read_record, read_settings
 
 TASK = "problem.task"
 
@@ -43,14 +42,6 @@ def role_of(e: Experiment, key: str) -> Role | None:
         if not is_network and e.method()[1].name not in ("sgd", *LOCAL):
             return Role.FROM_THE_START
     return e.roles.of(key)
-
-
-def read_settings(folder: Path) -> dict[str, Any]:
-    """Return the config.toml of a run folder with dotted keys, or {} if it cannot be read."""
-    try:
-        return flat(tomllib.loads((folder / "config.toml").read_text(encoding="utf-8")))
-    except (OSError, ValueError, RecursionError):
-        return {}
 
 
 def family(e: Experiment, settings: Mapping[str, Any]) -> str:

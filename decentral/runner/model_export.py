@@ -11,7 +11,7 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ConfigError, DecentralError, nearest
 from decentral.experiment import load
-from decentral.metrics.running_statistics import pooled
+from decentral.metrics.running_statistics import pooled, stored_samples
 from decentral.networks import task_digest, weights
 from decentral.preparation import losses
 from decentral.state import Array
@@ -69,7 +69,7 @@ def export(
         name = f"agent-{models.agents[row]}"
 
     layout, tensors = _layout_and_others(folder, record, trained_only)
-    tensors |= weights.tensors_of(_model(models, layout, row), layout)
+    tensors |= weights.tensors_of(_model(folder, models, layout, row), layout)
     path = Path(path or folder / f"{name}.safetensors")
     weights.write(tensors, path)
     return path
@@ -129,7 +129,7 @@ def _layout_and_others(folder: Path, record: dict[str, Any], trained_only: bool)
     return layout, others
 
 
-def _model(models: Models, layout: Layout, row: int | None) -> Array:
+def _model(folder: Path, models: Models, layout: Layout, row: int | None) -> Array:
     """Return the parameters and then the statistics of the model in this row, or of the mean model."""
     if row is not None:
         parts = []
@@ -143,4 +143,5 @@ def _model(models: Models, layout: Layout, row: int | None) -> Array:
         count += 1
         del values
     total /= count
-    return np.concatenate([total, pooled(layout, models.rows("statistics"))], dtype=layout.start.dtype)
+    statistics = pooled(layout, models.rows("statistics"), samples=stored_samples(folder))
+    return np.concatenate([total, statistics], dtype=layout.start.dtype)

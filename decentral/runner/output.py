@@ -16,7 +16,7 @@ from decentral.experiment.schema import Experiment
 from decentral.experiment.spacing import row_spacing
 from decentral.loop import Setup
 from decentral.metrics.rows import Metrics
-from decentral.metrics.running_statistics import pooled
+from decentral.metrics.running_statistics import own_samples, pooled
 from decentral.neighborhood.overhead import PURPOSES, Overhead
 from decentral.neighborhood.ranks import Ranks, version
 from decentral.runner import site_tables
@@ -139,8 +139,6 @@ class Output:
             record["maximize"] = list(self.metrics.maximized)
         if self.changes:
             record["changes"] = self.changes
-        if e.epochs:
-            record["rounds_per_epoch"] = self.setup.rounds_per_epoch
         return record
 
     def rows(self, rows: list[Row]) -> None:
@@ -307,7 +305,9 @@ class Output:
         with self.overhead.counting("storage"):
             mean = final.mean_of(x, hood)
             if self.statistics is not None:
-                statistics = pooled(mode_of(self.setup.problem), self.statistics, hood.sum)[None].astype(x.dtype)
+                problem = self.setup.problem
+                statistics = pooled(mode_of(problem), self.statistics, hood.sum, own_samples(problem))
+                statistics = statistics[None].astype(x.dtype)
         if self.recorder:
             self.recorder.record["final"] = "mean"
         return mean, statistics

@@ -13,7 +13,6 @@ from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs, network
-from decentral.runner.changed_inputs import read_settings
 from decentral.runner.checkpoint_choice import Request, next_restart
 from decentral.runner.outcome import Outcome
 from decentral.runner.recovery import several
@@ -28,6 +27,7 @@ from decentral.storage.records import (
     read_last,
     read_record,
     read_rows,
+    read_settings,
     read_trace,
     read_with_mean,
     without_old_advice,
@@ -55,7 +55,8 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
     def decide() -> dict[str, Any]:
         if e.record.tensorboard:
             events.import_writer()
-        relabel(e)
+        if stored and not outdated:  # Any other run writes its label, unless it is refused.
+            relabel(e)
         if request.force and request.resume:
             log.warning("--force overrides --resume: the run starts at round 0")
         record = stored

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import json
+import tomllib
 import zipfile
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import nullcontext, suppress
@@ -14,6 +15,7 @@ import numpy as np
 
 from decentral import formats
 from decentral.errors import ConfigError
+from decentral.roles import flat
 from decentral.state import Array
 from decentral.storage.folder import abandoned
 
@@ -189,3 +191,11 @@ def read_arrays(path: Path, without: tuple[str, ...] = (), file: IO[bytes] | Non
         return {}
     except (OSError, EOFError, ValueError, zipfile.BadZipFile):
         raise ConfigError(f"{path} is damaged: run again with --force") from None
+
+
+def read_settings(folder: Path) -> dict[str, Any]:
+    """Return the config.toml of a run folder with dotted keys, or {} if it cannot be read."""
+    try:
+        return flat(tomllib.loads((folder / "config.toml").read_text(encoding="utf-8")))
+    except (OSError, ValueError, RecursionError):
+        return {}

@@ -33,14 +33,14 @@ from decentral.launcher import RANK, SIZE, local_rank
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
 from decentral.report.runs import stopped_early
-from decentral.runner.changed_inputs import family, read_settings
+from decentral.runner.changed_inputs import family
 from decentral.runner.checkpoint_choice import Request
 from decentral.runner.driver import run_as_requested
 from decentral.runner.resume import done, set_aside_if_changed
 from decentral.storage.checkpoint import checkpoints
 from decentral.storage.folder import Lock, busy, now, write_text
 from decentral.storage.recorder import write_record
-from decentral.storage.records import DONE, read_record
+from decentral.storage.records import DONE, read_record, read_settings
 
 log = logs.Logger(__name__, stderr=True)
 LOOK = 0.25

@@ -7,6 +7,7 @@ import pytest
 
 from decentral.errors import ConfigError
 from decentral.estimators.training import Training
+from decentral.metrics import running_statistics
 from decentral.networks.array_problem import TorchModule, cross_entropy
 from decentral.random import Key, Purpose, sample_batches
 
@@ -53,7 +54,7 @@ def test_pooled_statistics_are_those_of_all_samples():
     mode = problem_of(nn.Linear(48, 3), nn.BatchNorm1d(3)).training_mode
     samples = np.random.default_rng(0).normal(size=(2, 20, 3)) + np.array([[[0]], [[5]]])
     rows = [[*own.mean(axis=0), *own.var(axis=0), 7] for own in samples]
-    pooled = mode.pooled(np.array([*rows, mode.start]))
+    pooled = running_statistics.pooled(mode, np.array([*rows, mode.start]))
     np.testing.assert_allclose(pooled, [*samples.mean(axis=(0, 1)), *samples.var(axis=(0, 1)), 7])
 
 

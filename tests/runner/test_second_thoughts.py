@@ -471,3 +471,12 @@ def test_a_library_outside_site_packages_is_not_the_users_code(monkeypatch):
     Path("job.py").write_text("import helper, mine, plain, sklearn_like\n")
     monkeypatch.setattr(sys, "path", [str(Path("extra").absolute()), *sys.path])
     assert [path.name for path in code_files("job.py:task")] == ["job.py", "helper.py", "mine.py"]
+
+
+def test_a_refused_run_keeps_its_label():
+    table = JOBS["convex"][0]
+    stopped, _ = run(edited(table, {"algorithm.label": "Ours"}), Mishap("stop", 4))
+    with pytest.raises(ConfigError, match="was stopped before its end"):
+        run(table)
+    assert decentral.load(stopped.folder / "config.toml").label == "Ours"
+    assert decentral.load(run(table, resume=True)[0].folder / "config.toml").label is None

@@ -150,7 +150,6 @@ def test_overfitting_is_told_from_not_learning():
         ({"weight": lambda batch: batch[1]}, {}, "weight did not return one number"),
         ({"predict": lambda model, batch: batch[1].sum()}, {}, "one row per sample"),
         ({"predict": None}, {}, "give scores, predict and test"),
-        ({"test": lambda agent: [1]}, {}, "scores need the whole test set"),
     ],
 )
 def test_bad_input_is_refused_before_a_folder_is_made(changes, keys, message, tmp_path):

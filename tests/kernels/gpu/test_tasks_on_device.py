@@ -145,3 +145,43 @@ def test_show_puts_the_state_of_a_task_on_the_gpu():
     [device] = [line for line in lines if line.startswith("GPU memory")]
     assert "pinned" in host and "state" not in host
     assert "model and data 16.1 MB, state" in device and "activations" in device
+
+
+def deep(has_groups):
+    """Forty tensors, with the usual group that does not decay the biases."""
+    model = jobs.mlp(*(torch.nn.Linear(7, 7) for _ in range(18)))
+    groups = [{"params": [p for p in model.parameters() if p.ndim == 1], "weight_decay": 0}] * has_groups
+    return decentral.torch.Task(model, jobs.points(20), loss=jobs.cross_entropy, param_groups=groups)
+
+
+@pytest.mark.parametrize("has_groups", [False, True])
+@pytest.mark.parametrize("optimizer", ["adamw", "sgd"])
+def test_a_round_of_five_steps_makes_few_launches_and_reads_no_loss(gpu, has_groups, optimizer):
+    keys = method("lt-admm-cc-inner", local_steps=5, compressor="eden:2", weight_decay=0.01, optimizer=optimizer)
+    with gpu() as now, pytest.MonkeyPatch.context() as patch:
+        setup = decentral.setup(jobs.configured(deep(has_groups), graph="path:2", device="cuda:1", **keys))
+        states = decentral.rounds(setup)
+        next(states)
+        next(states)
+        for name in "__float__", "item":
+            patch.setattr(torch.Tensor, name, lambda tensor: pytest.fail("the CPU waits for a number"))
+        before = now.cuda.counts["work"]
+        next(states)
+        launches = now.cuda.counts["work"] - before
+        setup.close()
+    assert 5 < launches <= 100
+
+
+def test_a_lazy_layer_on_the_gpu_gets_its_batch_there_and_tf32_follows_the_users_choice(gpu, monkeypatch):
+    def make():
+        torch.set_float32_matmul_precision("high")
+        model = torch.nn.Sequential(torch.nn.Linear(5, 4).to("cuda:1"), torch.nn.LazyLinear(3, device="cuda:1"))
+        return decentral.torch.Task(model, jobs.points(20), loss=jobs.cross_entropy)
+
+    monkeypatch.setattr("decentral.networks.task_loading.own_function", lambda *_: make)
+    try:
+        with gpu():
+            assert jobs.run(graph="path:2", device="cuda:1").status == "finished"
+            assert torch.backends.cudnn.allow_tf32
+    finally:
+        torch.set_float32_matmul_precision("highest")
