@@ -15,9 +15,11 @@ from decentral.launcher import launched
 from decentral.runner import Outcome, recipe
 from decentral.runner.provenance import constants
 
+LINE_SECONDS = 5
+
 
 class Printer:
-    """Prints the header and the progress: a live bar on a terminal, otherwise a line every 5 s."""
+    """Prints the header and the progress: a live bar on a terminal, otherwise a line every `LINE_SECONDS`."""
 
     def __init__(self, quiet: bool, experiment: Experiment | None = None):
         self.quiet, self.experiment = quiet, experiment
@@ -59,6 +61,8 @@ class Printer:
             self.live.add_task("", total=total, completed=first, what="")
 
     def progress(self, k: int, row: dict[str, float]) -> None:
+        if not self._is_due():  # This is called for every row of the trace.
+            return
         parts = []
         if per_epoch := self.record.get("rounds_per_epoch"):
             parts.append(f"epoch {k / per_epoch:.2f}")
@@ -73,6 +77,9 @@ class Printer:
         parts += [metric_text(name, row[name], digits=2) for name in dict.fromkeys(shown)]
         self.at(k, ", ".join(parts))
 
+    def _is_due(self) -> bool:
+        return self.live is not None or (not self.quiet and time.monotonic() - self.printed > LINE_SECONDS)
+
     def _rate(self, k: int) -> float:
         return (k - self.first) / max(time.monotonic() - self.since, 1e-9)
 
@@ -80,7 +87,7 @@ class Printer:
         """Show that k are done."""
         if self.live is not None:
             self.live.update(self.live.task_ids[0], completed=k, what=what, refresh=True)
-        elif not self.quiet and time.monotonic() - self.printed > 5:
+        elif self._is_due():
             self.printed = time.monotonic()
             parts = [f"{self.unit} {k} of {self.total}", what]
             if k > self.first:

@@ -36,7 +36,8 @@ class ResolvedRun:
 def resolve_run(e: Experiment, dtype: str, method: Any, estimator: Any, sizes: Iterable[int]) -> ResolvedRun:
     """Resolve a run whose agents have these numbers of samples. With `epochs`, the local steps must not be "auto"."""
     per_epoch = 0.0
-    if e.epochs or (e.kind.has_module and not has_open_steps(method)):
+    has_fixed_work = not has_open_steps(method) and not getattr(method, "clients", 0)
+    if e.epochs or (e.kind.has_module and has_fixed_work):
         per_epoch = rounds_per_epoch(method, estimator, sizes)
     if not e.epochs:
         return ResolvedRun(dtype, e.rounds, e.schedule.in_rounds(e.rounds), e.record.every, per_epoch)

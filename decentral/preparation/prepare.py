@@ -236,20 +236,24 @@ def complete(
         setup.start = starting_points(e, setup, ranks)
 
         resolved = loaded.resolved(kept_parameters(e, setup.method, checkpoint))
-        setup.rounds = resolved.rounds
+        _use(setup, resolved)
         results = _search_results(e, setup.method, loaded.cache, searches)
         setup = resolve(Searches(e, setup, loaded.facts, ranks, results), checkpoint, formulas, restart)
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
-        setup.resolved = resolved
-        setup.rounds = resolved.rounds
-        setup.rounds_per_epoch = resolved.rounds_per_epoch
-        if setup.schedule is not None:
-            setup.schedule = resolved.schedule
+        _use(setup, resolved)
         if loaded.with_optimum and "distance_sq" in e.metrics:
             _add_minimizer(setup, loaded.cache, loaded.facts)
     _check_device_and_warn(setup, ranks)
     return setup
+
+
+def _use(setup: Setup, resolved: ResolvedRun) -> None:
+    setup.resolved = resolved
+    setup.rounds = resolved.rounds
+    setup.rounds_per_epoch = resolved.rounds_per_epoch
+    if setup.schedule is not None:
+        setup.schedule = resolved.schedule
 
 
 def _checked_method(e: Experiment, graph: Graph) -> tuple[Any, Any]:

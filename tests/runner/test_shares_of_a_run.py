@@ -6,7 +6,7 @@ import pytest
 import decentral
 from decentral.algorithms.schedule import Schedule
 from decentral.cli.preview import preview
-from decentral.cli.printing import Printer, header
+from decentral.cli.printing import Printer
 from decentral.errors import ConfigError
 from decentral.runner import recipe
 from tests.runner.histories import JOBS, edited, run, write_job
@@ -77,22 +77,21 @@ def test_a_bad_length_is_refused(schedule, message):
         decentral.parse(JOB | {"schedule": schedule})
 
 
-def test_the_description_and_the_progress_say_what_applies(monkeypatch):
+def test_the_description_and_the_progress_say_what_applies(monkeypatch, capsys):
     pytest.importorskip("torch", reason="PyTorch is not installed")
     edits = {"rounds": None, "epochs": 10, "schedule": TRAINER, "algorithm.step_size": 0.02}
     edits["record"] = {"best": "test_margin", "early_stopping": 9, "every": 3}
     experiment = decentral.parse(edited(JOBS["task"][0], edits))
-    lines = []
-    printer = Printer(True, experiment)
-    monkeypatch.setattr(printer, "at", lambda k, what: lines.append((k, what)))
-    outcome = decentral.run(experiment, watch=printer, try_remedies=False)
-    for text in preview(experiment), "\n".join(header(outcome.record)):
+    monkeypatch.setattr("decentral.cli.printing.LINE_SECONDS", -1)
+    outcome = decentral.run(experiment, watch=Printer(False, experiment), try_remedies=False)
+    printed = capsys.readouterr().out
+    for text in preview(experiment), printed:
         assert "warm-up for 2 rounds, linear decay to the factor 0 at round 20" in text
         assert "9 rows of the trace without a better test_margin: 27 rounds, 13.5 epochs" in text
         assert "cosine" not in text and "warm_up" not in text
-    k, line = lines[-1]
-    assert k == 20 and line.startswith("epoch 10.00, ")
-    assert f"step size {0.02 / 18:.3g}," in line and line.endswith(f"test_margin {outcome.row['test_margin']:.4g}")
+    line = printed.splitlines()[-1]
+    assert line.startswith("round 20 of 20, epoch 10.00, ")
+    assert f"step size {0.02 / 18:.3g}," in line and f"test_margin {outcome.row['test_margin']:.4g}," in line
 
 
 @pytest.mark.parametrize(
