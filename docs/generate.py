@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from importlib import import_module
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Any, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, NamedTuple, NewType, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -99,6 +99,8 @@ def type_names(hint: Any) -> list[str]:
         return [f"`{json.dumps(value)}`" for value in arguments]
     if origin in (list, tuple) and arguments:
         return [f"list of {alternatives([f'{name}s' for name in type_names(arguments[0])])}"]
+    if isinstance(hint, NewType):
+        return [hint.__name__.lower()]
     return [TYPES[origin]]
 
 

@@ -6,7 +6,7 @@ import json
 import math
 import re
 from fractions import Fraction
-from typing import Annotated
+from typing import Annotated, NewType
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -16,6 +16,8 @@ from decentral.roles import Role
 
 SMALLEST = 1e-12
 """The lower limit of the factor. Some methods divide by their step size."""
+Share = NewType("Share", str)
+Share.__doc__ = 'a share of the run such as "10%"'
 SHARE = re.compile(r"[0-9]{1,6}(\.[0-9]{1,17})? ?%")
 
 
@@ -36,13 +38,13 @@ class Schedule(Struct, frozen=True):
 
     a: Annotated[float, Role.FROM_NOW_ON] = 0.0
     b: Annotated[float, Role.FROM_NOW_ON] = 0.0
-    warm_up: Annotated[int | str, Role.FROM_NOW_ON] = 0
-    milestones: Annotated[list[int | str], Role.FROM_NOW_ON] = field(default_factory=list)
+    warm_up: Annotated[int | Share, Role.FROM_NOW_ON] = 0
+    milestones: Annotated[list[int | Share], Role.FROM_NOW_ON] = field(default_factory=list)
     factor: Annotated[float, Role.FROM_NOW_ON] = 0.1
-    cosine: Annotated[int | str, Role.FROM_NOW_ON] = 0
+    cosine: Annotated[int | Share, Role.FROM_NOW_ON] = 0
     final: Annotated[float, Role.FROM_NOW_ON] = 0.1
     exponent: Annotated[float, Role.FROM_NOW_ON] = 1.0
-    linear: Annotated[int | str, Role.FROM_NOW_ON] = 0
+    linear: Annotated[int | Share, Role.FROM_NOW_ON] = 0
 
     def __post_init__(self) -> None:
         for key in ("a", "b", "final"):
@@ -95,16 +97,16 @@ class Schedule(Struct, frozen=True):
 
     def at(self, k: int) -> float:
         """Return the factor in round k. The schedule must have no shares; see `in_rounds`."""
-        warm_up = int(self.warm_up)
-        factor = self.factor ** sum(k >= int(milestone) for milestone in self.milestones)
+        warm_up = float(self.warm_up)
+        factor = self.factor ** sum(k >= float(milestone) for milestone in self.milestones)
         if self.b:
             factor *= (self.b / (self.b + k)) ** self.exponent
         if warm_up:
             factor *= min(1.0, (k + 1) / warm_up)
         if self.cosine:
-            wave = (1 + math.cos(math.pi * min(1.0, k / int(self.cosine)))) / 2
+            wave = (1 + math.cos(math.pi * min(1.0, k / float(self.cosine)))) / 2
             factor *= self.final + (1 - self.final) * wave
-        if end := int(self.linear):
+        if end := float(self.linear):
             remaining = min(1.0, max(0, end - k) / max(1, end - warm_up))
             factor *= self.final + (1 - self.final) * remaining
         return max(factor, SMALLEST)

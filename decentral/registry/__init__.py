@@ -13,7 +13,7 @@ from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, NewType, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 from msgspec import Struct
@@ -165,10 +165,14 @@ def _allowed_values(hint: Any) -> str:
         case origin if origin in (list, tuple):
             if not arguments:
                 return "a list"
+            if get_origin(arguments[0]) is Union:
+                return f"a list in which each entry is {_allowed_values(arguments[0])}"
             entry = re.sub("^an? ", "", _allowed_values(arguments[0]))
             return f"a list of {entry}s"
         case origin if origin is dict or dataclasses.is_dataclass(origin):
             return "a table"
+    if isinstance(hint, NewType):
+        return str(hint.__doc__)
     return {int: "an integer", float: "a number", str: "a string", bool: "true or false"}.get(hint, str(hint))
 
 

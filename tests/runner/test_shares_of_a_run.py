@@ -66,6 +66,8 @@ def test_an_extension_needs_accept_changes():
     ("schedule", "message"),
     [
         ({"warm_up": "10"}, 'schedule.warm_up = "10": give a number of rounds, at least 0, or a share'),
+        ({"warm_up": 0.1}, 'schedule.warm_up = 0.1: give an integer or a share of the run such as "10%"'),
+        ({"milestones": [0.5]}, "a list in which each entry is an integer or a share"),
         ({"linear": "-5%"}, 'schedule.linear = "-5%"'),
         ({"milestones": ["0%"]}, r'schedule.milestones = \["0%"\]'),
         ({"linear": 5, "cosine": "50%"}, "leave one out"),
