@@ -99,7 +99,8 @@ class Tuning:
         if not alone:  # each trial gets one core
             table["transport"] |= {"threads": 1}
         self.base = parse(table, [f"algorithm.name={json.dumps(method)}"])
-        self.runs_whole = bool(table.get("epochs")) or self.base.schedule.has_shares
+        self.has_epochs = bool(table.get("epochs"))
+        self.runs_whole = self.has_epochs or self.base.schedule.has_shares
         """Whether trials keep their length: only their set-up knows it, or it decides their step sizes."""
         self.varied: dict[str, str] = {}
         self.lacks: list[str] = []

@@ -32,6 +32,16 @@ def examples(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(Path("vendored").absolute())
 
 
+def pooled_by_samples(folder):
+    """Return the correct statistics of "sites". The release weighted them equally, in spite of data.weighting."""
+    rows = read_final(folder)["statistics"]
+    samples = 8 + 8 * np.arange(len(rows))
+    means, variances = rows[:, :4], rows[:, 4:8]
+    mean = np.average(means, axis=0, weights=samples)
+    variance = np.average(variances + (means - mean) ** 2, axis=0, weights=samples)
+    return {"2.running_mean": mean, "2.running_var": variance}
+
+
 @pytest.mark.parametrize("name", NAMES)
 def test_a_finished_run_keeps_its_folder_and_is_returned_and_extended(name):
     folder = stored_folder("straight", name)
@@ -53,7 +63,10 @@ def test_a_stopped_run_ends_with_the_models_and_metrics_of_the_release(name):
     outcome = decentral.run(f"{name}.toml", resume=True, watch=watch)
     assert watch.first == 4 and outcome.folder == stored_folder("results", name)
     assert_close(name, read_final(outcome.folder), read_final(finished))
-    assert_close(name, read_trace(outcome.folder), read_trace(finished))
+    expected = read_trace(finished)
+    if name == "sites":  # See `pooled_by_samples`.
+        del expected["test_loss"]
+    assert_close(name, read_trace(outcome.folder), expected)
     assert outcome.record.get("best", {}) == pytest.approx(read_best(finished) or {})
 
 
@@ -62,6 +75,8 @@ def test_a_finished_run_exports_the_weights_that_the_release_exported(name):
     folder = stored_folder("straight", name)
     (file,) = folder.glob("*.safetensors")
     expected = safetensors.load_file(file)
+    if name == "sites":
+        expected |= pooled_by_samples(folder)
     exported = safetensors.load_file(decentral.export(folder, "new.safetensors", best=name == "best"))
     assert exported.keys() == expected.keys()
     assert_close(name, exported, expected)
