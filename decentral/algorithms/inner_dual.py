@@ -98,6 +98,12 @@ class InnerDual(Algorithm):
     def _step_size(self, facts: Facts) -> float:
         return auto(self.step_size, 0.03 / facts.L if facts.L else self.usual_step)
 
+    def _give_runs(self, x: Agents, hood: Neighborhood) -> None:
+        """Put the table of a step without parameter groups on the GPU, so that such rounds copy nothing to it."""
+        if hood.device is not None:
+            d = x.shape[1]
+            hood.device.give_table(_all_runs(whole_rows(d, self.weight_decay), d, hood))
+
     def _step(
         self,
         s: OptimizerState,

@@ -135,6 +135,7 @@ class _DualInOptimizer(InnerDual):
         zero, blocks = np.zeros_like, zeros_by_block(x)
         v, raw = (zero(x), blocks) if self.optimizer == "adamw" else (None, None)
         xh = hood.starting_points(x)
+        self._give_runs(x, hood)
         return State(x, zero(x), v, raw, zero(x), zero(x), xh, hood.zeros_known(blocks), oracle.init(x))
 
     def _exchange(self, s: State, P: Agents, T: float, k: int, hood: Neighborhood) -> None:
