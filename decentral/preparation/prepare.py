@@ -236,19 +236,22 @@ def complete(
         setup.start = starting_points(e, setup, ranks)
 
         resolved = loaded.resolved(kept_parameters(e, setup.method, checkpoint))
-        _use(setup, resolved)
+        first = checkpoint.first if checkpoint is not None else 0
+        _use(setup, resolved, e, first)
         results = _search_results(e, setup.method, loaded.cache, searches)
         setup = resolve(Searches(e, setup, loaded.facts, ranks, results), checkpoint, formulas, restart)
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
-        _use(setup, resolved)
+        _use(setup, resolved, e, first)
         if loaded.with_optimum and "distance_sq" in e.metrics:
             _add_minimizer(setup, loaded.cache, loaded.facts)
     _check_device_and_warn(setup, ranks)
     return setup
 
 
-def _use(setup: Setup, resolved: ResolvedRun) -> None:
+def _use(setup: Setup, resolved: ResolvedRun, e: Experiment, first: int) -> None:
+    """After a loss of agents at round `first`, the run ends that much later, and shares are those of this length."""
+    resolved = dataclasses.replace(resolved, schedule=e.schedule.in_rounds(first + resolved.rounds))
     setup.resolved = resolved
     setup.rounds = resolved.rounds
     setup.rounds_per_epoch = resolved.rounds_per_epoch

@@ -341,7 +341,7 @@ def _last_step_size(candidate: Candidate) -> float:
     for key, value in candidate.stored.settings.items():
         if key.startswith("schedule."):
             keys[key.removeprefix("schedule.")] = value
-    schedule = Schedule(**keys).in_rounds(candidate.stored.record.get("rounds"))
+    schedule = Schedule(**candidate.stored.record.get("schedule", keys))  # The record has shares in rounds.
     factor = schedule.at(max(checkpoint.round - 1, checkpoint.first))
     return float(checkpoint.parameters["step_size"] * factor)
 

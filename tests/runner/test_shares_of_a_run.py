@@ -45,6 +45,11 @@ def test_shares_of_epochs_give_the_iterates_of_their_rounds():
     np.testing.assert_array_equal(outcome.x, in_rounds.x)
 
 
+def test_after_a_loss_of_agents_the_decay_lasts_to_the_new_end():
+    outcome, _ = run(JOB | {"faults": [{"round": 5, "agents": [2]}]})
+    assert outcome.rounds == outcome.record["schedule"]["linear"] == 25
+
+
 @pytest.mark.core
 def test_an_extension_needs_accept_changes():
     run(JOB)
