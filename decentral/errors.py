@@ -143,3 +143,8 @@ def install_command(*packages: str) -> str:
     if shutil.which("uv"):
         return f"uv pip install --python {python} {names}"
     return f"{python} -m ensurepip && {python} -m pip install {names}"
+
+
+def rebuild_mpi4py() -> str:
+    """The shell command that compiles mpi4py for the MPI on the PATH."""
+    return install_command("--force-reinstall", "--no-cache-dir", "--no-binary", "mpi4py", "mpi4py")

@@ -42,6 +42,8 @@ ALLOWED: dict[str, Callable[[], bool]] = {
     r"Slurm: this machine allows no namespaces": lambda: (
         output("unshare", "--net", "--mount", "--uts", "--pid", "--fork", "--mount-proc", "true") is None
     ),
+    r"other MPIs: there is no micromamba": lambda: shutil.which("micromamba") is None,
+    r"other MPIs: on x86-64": lambda: "DECENTRAL_REQUIRE_MPIS" not in os.environ or platform.machine() != "x86_64",
     # The test does not apply to this way of running the suite.
     r"root may write everywhere": lambda: os.geteuid() == 0,
     r"DECENTRAL_KERNELS=numpy": lambda: os.environ.get("DECENTRAL_KERNELS") == "numpy",

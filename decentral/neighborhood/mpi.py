@@ -37,7 +37,7 @@ with warnings.catch_warnings():  # `world` reports a launcher of another MPI lib
     mpi4py.rc(initialize=False, finalize=not survivable())
     from mpi4py import MPI
 
-from decentral.errors import TransportError, install_command
+from decentral.errors import TransportError, rebuild_mpi4py
 from decentral.kernels.cuda_aware import supports_cuda
 from decentral.neighborhood import collectives, overhead
 from decentral.neighborhood.base import HEADER, Exchange, Messages, Neighborhood, in_order
@@ -588,11 +588,10 @@ def world() -> Watched:
     comm, started, by = MPI.COMM_WORLD, launcher.launched_at_least(), launcher.find()
     if comm.size == 1 and started > 1 and by is not None:
         says_size = by.size in os.environ
-        rebuild = install_command("--force-reinstall", "--no-cache-dir", "--no-binary", "mpi4py", "mpi4py")
         if by in (launcher.SRUN, launcher.PMI) and "SLURM_STEP_NUM_TASKS" in os.environ:
             why = (
-                f"srun does not use the protocol of mpi4py's MPI ({library()}). Use srun --mpi=pmix for Open MPI or --mpi=pmi2 "
-                "for MPICH (srun --mpi=list shows the available protocols), or decentral launch in place of srun"
+                f"srun does not use the protocol of mpi4py's MPI ({library()}). Open MPI needs pmix, and MPICH and Intel MPI "
+                "usually pmi2. Export SLURM_MPI_TYPE=PROTOCOL to choose another of srun --mpi=list"
             )
         else:
             why = f"it belongs to another MPI than mpi4py's ({library()}). Use that library's mpirun"
@@ -600,7 +599,7 @@ def world() -> Watched:
         first = 0 if says_size or launcher.launched_here() > 1 else 1
         launcher.refuse(
             f"the launcher started {started if says_size else 'several'} processes but each sees a world of size 1: {why}, "
-            f"or rebuild mpi4py for the MPI on the PATH: {rebuild}",
+            f"or rebuild mpi4py for the MPI on the PATH: {rebuild_mpi4py()}",
             reports=launcher.launched_rank() == first,
         )
     return Watched(comm)

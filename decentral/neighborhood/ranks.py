@@ -19,7 +19,7 @@ import numpy as np
 
 from decentral import errors, host, kernels, launcher, logs
 from decentral._version import __version__
-from decentral.errors import ConfigError, DecentralError, DivergedError, install_command
+from decentral.errors import ConfigError, DecentralError, DivergedError, install_command, rebuild_mpi4py
 from decentral.launcher import launched_rank, survivable
 from decentral.neighborhood import InProcess, Neighborhood, collectives, launched
 from decentral.state import Array
@@ -74,8 +74,10 @@ class Ranks:
             return cls()
         try:
             from decentral.neighborhood import mpi
-        except (ImportError, RuntimeError) as error:  # mpi4py raises RuntimeError if it finds no MPI library.
-            remedy = install_command("mpi4py") if isinstance(error, ImportError) else "load the cluster's MPI module"
+        except (ImportError, RuntimeError) as error:  # mpi4py raises either if it finds no MPI library.
+            remedy = install_command("mpi4py")
+            if not isinstance(error, ModuleNotFoundError):
+                remedy = f"load the cluster's MPI module, or rebuild mpi4py for the MPI on the PATH: {rebuild_mpi4py()}"
             launcher.refuse(
                 f"the launcher started {launched()} processes, but this Python cannot import mpi4py "
                 f"({str(error).partition(os.linesep)[0]}): use the Python of the installation, or {remedy}",
@@ -357,6 +359,7 @@ def version() -> str:
     return __version__
 
 
+@cache
 def fail_together() -> None:
     """Make an uncaught exception abort all ranks, which would otherwise wait for the failed one.
 

@@ -24,10 +24,10 @@ from decentral.autotune import restarts
 from decentral.data.sites import is_per_agent
 from decentral.errors import ConfigError, DecentralError, DivergedError
 from decentral.experiment import Experiment, load
-from decentral.launcher import launched
+from decentral.launcher import launched, survivable
 from decentral.loop import Setup
 from decentral.neighborhood import watchdog
-from decentral.neighborhood.ranks import Ranks
+from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.preparation import sites
 from decentral.preparation.prepare import Loaded, complete, load_problem
 from decentral.preparation.reading import Reading
@@ -99,7 +99,10 @@ def run_as_requested(
     with logs.listening(logs.without_repeats(listener)):  # each attempt repeats the set-up
         if launched() > 1:
             watchdog.watch.limit = experiment.transport.timeout
-        ranks = ranks or Ranks.start()
+        if ranks is None:
+            ranks = Ranks.start()
+            if ranks.size > 1 and not survivable():  # the user's script may fail on one rank between two runs
+                fail_together()
         hashed = None if "path" in experiment.data or is_per_agent(experiment.data) else experiment
         while hashed is None:  # ranks can die here too
             hashed = ranks.surviving(

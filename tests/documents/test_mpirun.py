@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from decentral.cli import main
-from decentral.cli.launch import mpirun
+from decentral.cli.launch import families, mpirun
 from decentral.cli.launch.python_command import WRAPPER
 from decentral.cli.launch.request import parse
 
@@ -48,7 +48,7 @@ def launched(machine: Path):
         (machine / "cpu.max").write_text(limit)
         os.environ.update(variables)
         request = parse(["-n", str(ranks), *command])
-        found = mpirun.Mpirun.for_request(request, os.environ["PATH"])
+        found = families.mpirun(families.identify(os.environ["PATH"]), request, os.environ["PATH"])
         for name in variables:
             del os.environ[name]
         assert found.variables["OMP_NUM_THREADS"] == "1"
@@ -92,6 +92,25 @@ def test_the_user_places_the_ranks(launched) -> None:
 def test_a_rank_yields_where_the_container_has_no_core_for_it(launched, limit: str, cores: int) -> None:
     assert launched(cores, "true", limit=limit)[1].endswith("yield=1")
     assert cores == 1 or launched(cores - 1, "true", limit=limit)[1].endswith("yield=")
+
+
+def test_exported_settings_of_open_mpi_stay(machine: Path) -> None:
+    own = {"OMPI_MCA_pml": "ucx", "OMPI_MCA_mpi_yield_when_idle": "0", "PRTE_MCA_oob_tcp_keepalive_time": "99"}
+    os.environ.update(own)
+    found = families.mpirun(families.identify(os.environ["PATH"]), parse(["-n", "8", "true"]), os.environ["PATH"])
+    assert own.items() <= found.variables.items()
+
+
+@pytest.mark.parametrize(
+    ("job", "name", "kernel"),
+    [("LSB_JOBID", "mpiexec.hydra", "lsf"), ("PBS_ENVIRONMENT", "mpiexec.hydra", "pbs"), ("PE_HOSTFILE", "mpirun", None)],
+)  # fmt: skip
+def test_the_script_of_intel_is_used_only_where_it_lists_the_hosts(job, name, kernel, machine: Path) -> None:
+    stub(machine, "", version="Intel(R) MPI Library for Linux* OS")
+    (machine / "mpiexec.hydra").touch(0o755)
+    os.environ[job] = "7"
+    found = families.mpirun(families.identify(os.environ["PATH"]), parse(["-n", "8", "true"]), os.environ["PATH"])
+    assert (found.name, found.variables.get("I_MPI_HYDRA_RMK")) == (name, kernel)
 
 
 def test_survivors_are_asked_for_where_the_configuration_does(launched, tmp_path: Path) -> None:
@@ -262,6 +281,7 @@ def test_a_stopped_run_is_not_started_again(number: int, tmp_path: Path) -> None
         ("-n 2 -- python -c 'print($)'", f"{WRAPPED} -c 'print($)'"),
         ("--tag-output -n 2 -x A --mca b run --timeout 9 -v a.toml", f"--tag-output -x A --mca b run --timeout 9 -v {OURS} run a.toml"),
         ("-n 2 echo a.toml", "echo a.toml"),
+        ("-n 2 -genv A=1 -env B 2=3 --env C= a.toml", f"-genv A=1 -env B 2=3 --env C= {OURS} run a.toml"),
     ],
 )  # fmt: skip
 def test_short_forms(typed: str, started: str, machine: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -271,6 +271,13 @@ def test_without_mpi4py() -> None:
     assert status == 2 and len(ours(err)) == 1 and "cannot import mpi4py" in err
 
 
+def test_without_the_library_that_mpi4py_wants(tmp_path: Path) -> None:
+    (tmp_path / "mpi4py.py").write_text('raise ImportError("libmpi.so.12: cannot open shared object file")')
+    code = f"import sys; sys.path.insert(0, {str(tmp_path)!r}); from decentral.cli import main; sys.exit(main(['run', 'small.toml']))"
+    status, _, err = mpirun(2, "-c", code)
+    assert status == 2 and "libmpi.so.12" in err and "MPI module" in err and "--no-binary mpi4py" in err
+
+
 @pytest.mark.parametrize("command", [("-m", "decentral"), APART], ids=["one file", "a file for each rank"])
 def test_terminated_ranks_leave_a_checkpoint_that_another_layout_continues(command: tuple[str, ...]) -> None:
     """The ranks get the signal, as Slurm sends it. One that Open MPI's mpirun passes on is followed by SIGKILL within 0.3 s."""

@@ -30,6 +30,7 @@ SlurmdSpoolDir={folder}/spool-%n
 SlurmctldPidFile={folder}/slurmctld.pid
 SlurmdPidFile={folder}/slurmd-%n.pid
 TmpFS={folder}/tmp
+MpiDefault={mpi_default}
 MailProg=/bin/true
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
@@ -76,7 +77,7 @@ def wait_for(condition: Callable[[], T], explain: Callable[[], str], pause: floa
 class Cluster:
     """The daemons. They end with `stop`, or with this process."""
 
-    def __init__(self, folder: Path):
+    def __init__(self, folder: Path, mpi_default: str = "none"):
         self.folder = folder
         for name in ("state", "tmp"):
             (folder / name).mkdir()
@@ -86,7 +87,7 @@ class Cluster:
         (folder / "hosts").write_text("127.0.0.1 localhost\n10.0.0.1 node1\n10.0.0.2 node2\n")
         (folder / "munge.key").touch(0o600)
         (folder / "munge.key").write_bytes(os.urandom(128))
-        (folder / "slurm.conf").write_text(CONFIGURATION.format(folder=folder))
+        (folder / "slurm.conf").write_text(CONFIGURATION.format(folder=folder, mpi_default=mpi_default))
         self.variables = {
             "PATH": PATH,
             "HOME": str(folder),

@@ -14,6 +14,7 @@ import pytest
 
 from decentral.cli import main
 from decentral.cli.launch import slurm, time_limit
+from decentral.cli.launch.mpirun import Stop
 from decentral.cli.launch.python_command import WRAPPER
 from decentral.errors import ConfigError
 
@@ -21,7 +22,7 @@ SCRIPT = Path(__file__).parents[2] / "launch" / "slurm.sh"
 OLD = "srun: MPI types are...\nsrun: none\nsrun: pmix_v3\nsrun: pmi2\nsrun: pmix"
 NEW = "MPI plugin types are...\n\tnone\n\tcray_shasta\n\tpmi2\n\tpmix\nspecific pmix plugin versions available: pmix_v4,pmix_v5"
 NO_PMIX = "MPI plugin types are...\n\tnone\n\tcray_shasta\n\tpmi2"
-OPEN_MPI, MPICH = "mpirun (Open MPI) 5.0.11", "HYDRA build details"
+OPEN_MPI, MPICH, INTEL = "mpirun (Open MPI) 5.0.11", "HYDRA build details", "Intel(R) MPI Library for Linux"
 
 
 @pytest.fixture
@@ -53,10 +54,21 @@ def chosen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Captu
         (NO_PMIX, "(null)", OPEN_MPI, "mpirun "),
         (NO_PMIX, "(null)", MPICH, "--mpi=pmi2 "),
         (NO_PMIX, "cray_shasta", MPICH, "--mpi=cray_shasta "),
+        (NEW, "pmix", MPICH, "--mpi=pmi2 "),
+        (NEW, "pmix_v4", INTEL, "--mpi=pmi2 "),
+        ("MPI plugin types are...\n\tnone\n\tpmix", "pmix", MPICH, "mpirun "),
     ],
 )
 def test_protocol(chosen, listed: str, default: str, mpi: str, expected: str) -> None:
     assert expected in chosen("run a.toml", listed, default, mpi)
+
+
+@pytest.mark.parametrize(
+    ("mpi", "library", "expected"),
+    [(INTEL, "/lib/libpmix.so", "pmix"), (INTEL, "/opt/pmix/libpmi2.so", "pmi2"), (MPICH, "/lib/libpmix.so", "pmi2")],
+)
+def test_intel_speaks_the_protocol_of_its_library(chosen, mpi: str, library: str, expected: str) -> None:
+    assert f"--mpi={expected} " in chosen("run a.toml", mpi=mpi, I_MPI_PMI_LIBRARY=library)
 
 
 def test_the_user_chooses(chosen) -> None:
@@ -112,7 +124,7 @@ def test_the_limit_is_watched_if_slurm_does_not_answer_at_first(monkeypatch: pyt
     monkeypatch.setattr(slurm, "seconds_left", lambda: next(answers))
     monkeypatch.setattr(slurm, "is_ending", lambda: True)
     monkeypatch.setattr(signal, "alarm", alarms.append)
-    with time_limit.JobSignals(signal_steps=True) as stop:
+    with time_limit.JobSignals(Stop.STEPS) as stop:
         for _ in range(3):
             assert alarms.pop() and not stop.received
             signal.raise_signal(signal.SIGALRM)

@@ -10,17 +10,20 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
 from decentral.cli.starter import write_starter
 from decentral.storage.records import read_final
+from tests.mpis import conda
 from tests.slurm.cluster import Cluster, Job, obstacle, pmix_folder, wait_for
 
 pytestmark = pytest.mark.slurm
 SCRIPT = Path(__file__).parents[2] / "launch" / "slurm.sh"
-DECENTRAL = (sys.executable, "-m", "decentral")
 TWO_NODES = ("--nodes=2", "--ntasks=2", "--time=5")
 CASES: dict[str, Callable[[User], None]] = {}
 
@@ -33,13 +36,22 @@ def case(function: Callable[[User], None]) -> Callable[[User], None]:
 class User:
     """A working folder with the files of files/, and the job script of `decentral init`."""
 
-    def __init__(self, cluster: Cluster, name: str, reference: Future[bytes] | None = None):
-        self.cluster, self.folder, self._reference = cluster, cluster.folder / name, reference
+    def __init__(self, cluster: Cluster, name: str, reference: Future[bytes] | None = None, mpi: str | None = None):
+        self.cluster, self.folder, self._reference, self.mpi = cluster, cluster.folder / name, reference, mpi
+        self.python, self.variables = sys.executable, {}
         shutil.copytree(Path(__file__).with_name("files"), self.folder)
-        write_starter(self.folder / "job.sh", force=False)
+        if mpi is None:
+            write_starter(self.folder / "job.sh", force=False)
+        else:
+            self.python, self.variables = conda.python(mpi), conda.activated(mpi)
+            cluster.output("decentral", "init", "job.sh", cwd=self.folder, **self.variables)
+
+    def colleague(self) -> User:
+        """Another folder, with the same MPI."""
+        return User(self.cluster, f"{self.folder.name}2", mpi=self.mpi)
 
     def submit(self, *words: object, **variables: str) -> Job:
-        return self.cluster.submit(self.folder, *words, **variables)
+        return self.cluster.submit(self.folder, *words, **self.variables, **variables)
 
     def hold(self, ranks: int, *words: object) -> Job:
         """Submit a job that does not end by itself, and wait until so many ranks are in their rounds."""
@@ -240,9 +252,56 @@ def check_sees_both_nodes(user: User) -> None:
     assert "started by srun" in job.log() and "node1, node2" in job.log(), job.log()
 
 
+def same_bits_with_srun(user: User) -> None:
+    job = user.submit(*TWO_NODES, "job.sh", "config.toml")
+    assert job.wait() == "COMPLETED" and "--mpi=pmi2" in job.log() and "2 ranks" in job.log(), job.log()
+    assert user.models() == [undisturbed(user.colleague())]
+
+
+def with_the_library_of_pmix(user: User) -> None:
+    job = user.submit(*TWO_NODES, "job.sh", "check", I_MPI_PMI="pmix", I_MPI_PMI_LIBRARY=f"{pmix_folder()}/libpmix.so")
+    assert job.wait() == "COMPLETED" and "--mpi=pmix" in job.log() and "node1, node2" in job.log(), job.log()
+
+
+def time_limit(user: User, options: tuple[str, ...], launcher: str) -> None:
+    job = user.hold(2, *TWO_NODES, "job.sh", *options, "config.toml")
+    user.shorten(job)
+    assert job.wait() == "TIMEOUT" and f"with {launcher}" in job.log(), job.log()
+    assert sorted(user.ranks().values()) == ["node1", "node2"] and "stopped for the time limit" in job.log()
+    user.assert_stopped(job)
+
+
+class Site(NamedTuple):
+    """Slurm's MpiDefault, and the conda environment with the user's MPI, if any."""
+
+    mpi_default: str = "none"
+    mpi: str | None = None
+
+
+SITES: dict[str, Site] = {}
+for name, site, function in [
+    ("mpich_by_default_none", Site("none", "mpich"), same_bits_with_srun),
+    ("mpich_by_default_pmix", Site("pmix", "mpich"), same_bits_with_srun),
+    ("intel_by_default_none", Site("none", "intel"), same_bits_with_srun),
+    ("intel_by_default_pmix", Site("pmix", "intel"), same_bits_with_srun),
+    ("intel_with_libpmix", Site("none", "intel"), with_the_library_of_pmix),
+    ("mpich_limit_srun", Site("pmix", "mpich"), partial(time_limit, options=(), launcher="srun")),
+    ("intel_limit_srun", Site("pmix", "intel"), partial(time_limit, options=(), launcher="srun")),
+    ("mpich_limit_hydra", Site("pmix", "mpich"), partial(time_limit, options=("-ppn", "1"), launcher="mpirun")),
+    ("intel_limit_hydra", Site("none", "intel"), partial(time_limit, options=("-ppn", "1"), launcher="mpiexec.hydra")),
+]:
+    CASES[name], SITES[name] = function, site
+SITES["check_sees_both_nodes"] = Site("pmix")
+
+
 def undisturbed(user: User) -> bytes:
-    user.cluster.output(*DECENTRAL, "run", "config.toml", cwd=user.folder)
+    user.cluster.output(user.python, "-m", "decentral", "run", "config.toml", cwd=user.folder, **user.variables)
     return user.models()[0]
+
+
+def run_case(name: str, clusters: dict[str, Cluster], reference: Future[bytes]) -> None:
+    site = SITES.get(name, Site())
+    CASES[name](User(clusters[site.mpi_default], name, reference, site.mpi))
 
 
 @pytest.fixture(scope="module")
@@ -250,15 +309,17 @@ def results(request: pytest.FixtureRequest) -> Iterator[dict[str, Future[None]]]
     if reason := obstacle():
         pytest.skip(reason)
     names = [item.callspec.params["name"] for item in request.session.items if item.path == request.path]
-    # The path is short, because it is part of the names of sockets.
-    with tempfile.TemporaryDirectory(prefix="slurm") as folder, ThreadPoolExecutor(len(names) + 1) as pool:
-        cluster = Cluster(Path(folder))
-        try:
-            cluster.wait_until_ready()
-            reference = pool.submit(undisturbed, User(cluster, "reference"))
-            yield {name: pool.submit(CASES[name], User(cluster, name, reference)) for name in names}
-        finally:
-            cluster.stop()
+    with ExitStack() as stack:
+        # The paths are short, because they are part of the names of sockets.
+        folders = {name: stack.enter_context(tempfile.TemporaryDirectory(prefix="slurm")) for name in ("none", "pmix")}
+        pool = stack.enter_context(ThreadPoolExecutor(len(names) + 1))
+        clusters = {}
+        for mpi_default, folder in folders.items():
+            clusters[mpi_default] = Cluster(Path(folder), mpi_default)
+            stack.callback(clusters[mpi_default].stop)
+            clusters[mpi_default].wait_until_ready()
+        reference = pool.submit(undisturbed, User(clusters["none"], "reference"))
+        yield {name: pool.submit(run_case, name, clusters, reference) for name in names}
 
 
 @pytest.mark.parametrize("name", CASES)

@@ -12,8 +12,8 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from decentral.cli.launch import in_slurm, slurm
-from decentral.cli.launch.mpirun import Mpirun, search_path
+from decentral.cli.launch import families, in_slurm, slurm
+from decentral.cli.launch.mpirun import search_path
 from decentral.cli.launch.program import complete, subcommand
 from decentral.cli.launch.python_command import wrapped
 from decentral.cli.launch.request import parse
@@ -46,7 +46,9 @@ def launch(arguments: Sequence[str], venv: Path | None = None, use_slurm: bool =
         request = request._replace(command=wrapped(command, path))
     if use_slurm:
         request = in_slurm.after_requeue(request)
-    mpirun = in_slurm.launcher(request, path) if use_slurm else Mpirun.for_request(request, path)
+        mpirun = in_slurm.launcher(request, path)
+    else:
+        mpirun = families.mpirun(families.identify(path), request, path)
     if request.restarts and subcommand(request.command) not in ("run", "study"):
         raise ConfigError("--restarts is for decentral run and decentral study")
     if request.dry_run or os.environ.get("DRY_RUN"):
@@ -58,7 +60,7 @@ def launch(arguments: Sequence[str], venv: Path | None = None, use_slurm: bool =
     if use_slurm and slurm.in_job():
         return in_slurm.run(mpirun, request)
     if needs_supervision(mpirun, request):
-        return supervise(mpirun, request, StopSignals())
+        return supervise(mpirun, request, StopSignals(mpirun.stop))
     mpirun.replace_process(request.words())
 
 

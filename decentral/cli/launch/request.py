@@ -16,7 +16,9 @@ ON_RANKS = ("run", "study", "tune", "prune", "bench", "check")
 RANKS = ("-n", "-np", "--n", "--np", "--ranks")
 HOST_OPTION = re.compile(r"-H|-f|--?(default-)?(hosts?|hostfile|machinefile)")
 ONE_VALUE = re.compile(r"-x|-N|--?((map|rank|bind)-(by|to)|wd|wdir|path|prefix|output|display|tune|with-ft)")
-TWO_VALUES = re.compile(r"--?((g|o|prte|pmix|gpmix)?mca|g?env)")
+TWO_VALUES = re.compile(r"--?((g|o|prte|pmix|gpmix)?mca)")
+VARIABLE = re.compile(r"--?g?env")
+"""An option that takes NAME VALUE, or NAME=VALUE as one word."""
 
 
 class Request(NamedTuple):
@@ -84,7 +86,9 @@ def _count(option: str, value: str) -> int:
 
 def _values(option: str, following: list[str]) -> int:
     """How many of the following words belong to an option of mpirun. An unknown option takes one, unless that is a command."""
-    if TWO_VALUES.fullmatch(option):
+    if VARIABLE.fullmatch(option) and following and "=" in following[0]:
+        return 1
+    if TWO_VALUES.fullmatch(option) or VARIABLE.fullmatch(option):
         return 2
     if ONE_VALUE.fullmatch(option) or HOST_OPTION.fullmatch(option):
         return 1

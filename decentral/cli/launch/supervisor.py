@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
 from decentral.cli.launch.hosts import on_answering_hosts
-from decentral.cli.launch.mpirun import Mpirun
+from decentral.cli.launch.mpirun import Mpirun, Stop
 from decentral.cli.launch.program import subcommand
 from decentral.cli.launch.request import Request
 from decentral.cli.status import VARIABLE, Event, Reader, Status, report
@@ -37,9 +37,14 @@ class Job(NamedTuple):
 
 
 class StopSignals:
-    """A context in which SIGINT and SIGTERM are passed on to a child process, and remembered."""
+    """A context in which SIGINT and SIGTERM are passed on to a child process, and remembered.
 
-    def __init__(self) -> None:
+    Args:
+        stop: Where SIGTERM must go, if the child starts ranks.
+    """
+
+    def __init__(self, stop: Stop | None = None) -> None:
+        self._stop = stop
         self.child: subprocess.Popen[bytes] | None = None
         self.received = 0
 
@@ -55,12 +60,21 @@ class StopSignals:
         """Pass signals on to this child, including one that came while it started."""
         self.child = child
         if self.received:
-            child.send_signal(self.received)
+            child.send_signal(self._translated(self.received, is_first=True))
 
     def _pass_on(self, number: int, _: Any) -> None:
+        is_first = not self.received
         self.received = number
         if self.child is not None:
-            self.child.send_signal(number)
+            self.child.send_signal(self._translated(number, is_first))
+
+    def _translated(self, number: int, is_first: bool) -> int:
+        """Return the signal for the child. Hydra has SIGINT blocked: one Ctrl-C stops its ranks, and a second kills them."""
+        if number != signal.SIGINT or self._stop is not Stop.LAUNCHER:
+            return number
+        if is_first:
+            return signal.SIGTERM
+        return signal.SIGKILL
 
 
 def exit_status(child: subprocess.Popen[bytes]) -> int:

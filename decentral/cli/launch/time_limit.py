@@ -1,7 +1,7 @@
 """Stop the ranks of a Slurm job with SIGTERM, in time for a checkpoint.
 
-Neither srun nor mpirun may get that signal, because both answer it with SIGKILL. And `sbatch --signal` may come a minute early, and
-misses the ranks that mpirun starts on the first node. So the launcher watches the clock, and signals the ranks directly.
+`sbatch --signal` may come a minute early, and misses the ranks that mpirun starts on the first node. So the launcher watches the
+clock, and sends the signal itself.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from decentral.cli.launch import slurm
+from decentral.cli.launch.mpirun import Stop
 from decentral.cli.launch.supervisor import StopSignals, say
 from decentral.errors import ConfigError
 from decentral.launcher import RANK
@@ -51,12 +52,11 @@ class JobSignals(StopSignals):
     """A context in which the ranks get SIGTERM when the time limit is near, or when this process gets SIGTERM or SIGINT.
 
     Args:
-        signal_steps: Whether the child's job steps may be signalled. That is unsafe if their daemons would kill the ranks.
+        stop: Where the signal must go.
     """
 
-    def __init__(self, signal_steps: bool) -> None:
-        super().__init__()
-        self._signal_steps = signal_steps
+    def __init__(self, stop: Stop) -> None:
+        super().__init__(stop)
         left = slurm.seconds_left()
         self._margin = margin(left or 0)
         self._has_margin = left is not None or bool(os.environ.get(MARGIN))
@@ -113,8 +113,13 @@ class JobSignals(StopSignals):
         """Send SIGTERM to the ranks of the child, and say whether there are any."""
         if self.child is None:
             return False
+        if self._stop is Stop.LAUNCHER:
+            self.child.terminate()
+            return True
         family = _descendants(self.child.pid)
-        steps = [step for srun, step in slurm.steps().items() if srun in family] if self._signal_steps else []
+        steps = []
+        if self._stop is Stop.STEPS:
+            steps = [step for srun, step in slurm.steps().items() if srun in family]
         local = list(filter(_is_rank, family[1:]))
         for step in steps:
             slurm.terminate(step)

@@ -1,0 +1,150 @@
+"""Runs on MPICH and Intel MPI, started as a user starts them."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import shutil
+import signal
+import subprocess
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from decentral.storage.records import read_final
+from tests.mpis import conda
+from tests.slurm.cluster import PATIENCE, wait_for
+
+FILES = Path(__file__).parents[1] / "slurm" / "files"
+RUN = ("config.toml", "--set", "rounds=40")
+LIBRARIES = {"mpich": "MPICH", "intel": "Intel"}
+FAILS_IN_A_ROUND = """
+import decentral
+from slow import Slow
+
+class Fails(Slow):
+    def encode(self, v, key):
+        if key.round == 30 and decentral.launcher.launched_rank() == 1:
+            raise KeyError("only on rank 1")
+        return super().encode(v, key)
+
+if __name__ == "__main__":
+    decentral.run(decentral.load("config.toml", ["algorithm.compressor=fails.py:Fails", "transport.timeout=60"]))
+"""
+FAILS_BETWEEN_RUNS = """
+import decentral
+
+experiment = decentral.load("config.toml", ["rounds=5", "transport.timeout=60"])
+decentral.run(experiment)
+if decentral.launcher.launched_rank() == 1:
+    raise KeyError("only on rank 1")
+decentral.run(experiment, force=True)
+"""
+
+
+class Shell:
+    """A working folder, with the environment of one MPI."""
+
+    def __init__(self, mpi, folder):
+        self.mpi, self.variables, self.folder = mpi, conda.activated(mpi), folder
+        shutil.copytree(FILES, folder, dirs_exist_ok=True)
+
+    def run(self, *command, **variables):
+        return subprocess.run(
+            command, cwd=self.folder, env=self.variables | variables, input="", capture_output=True, text=True, timeout=PATIENCE
+        )  # fmt: skip
+
+    def final_model(self, *words):
+        done = self.run("decentral", *words)
+        assert done.returncode == 0, done.stdout + done.stderr
+        [file] = self.folder.glob("results/*/final.npz")
+        return read_final(file).tobytes(), done.stdout
+
+    def ranks(self):
+        return [int(file.name.removeprefix("ready-")) for file in self.folder.glob("ready-*")]
+
+    @contextmanager
+    def held_run(self, *options):
+        """Start three ranks in a terminal, and yield the launcher and the terminal once they are in their rounds."""
+        (self.folder / "hold").touch()
+        terminal, inside = pty.openpty()
+        with (self.folder / "log").open("w") as log:
+            launcher = subprocess.Popen(
+                ["setsid", "--ctty", "decentral", "launch", *options, "-n", "3", *RUN],
+                cwd=self.folder, env=self.variables, stdin=inside, stdout=log, stderr=log,
+            )  # fmt: skip
+        try:
+            wait_for(lambda: len(self.ranks()) == 3 or launcher.poll() is not None, self.log)
+            assert launcher.poll() is None, self.log()
+            yield launcher, terminal
+        finally:
+            for process in filter(is_running, [launcher.pid, *self.ranks()]):
+                os.kill(process, signal.SIGKILL)
+            launcher.wait()
+            os.close(terminal)
+            os.close(inside)
+            (self.folder / "hold").unlink()
+
+    def log(self):
+        return (self.folder / "log").read_text()
+
+
+def is_running(process):
+    with suppress(OSError):
+        return Path(f"/proc/{process}/stat").read_text().rpartition(") ")[2][0] != "Z"
+    return False
+
+
+@pytest.fixture(scope="module", params=conda.ENVIRONMENTS)
+def mpi(request):
+    return request.param
+
+
+@pytest.fixture
+def shell(mpi, tmp_path):
+    return Shell(mpi, tmp_path)
+
+
+@pytest.fixture(scope="module")
+def one_process(mpi, tmp_path_factory):
+    return Shell(mpi, tmp_path_factory.mktemp("alone")).final_model("run", *RUN)[0]
+
+
+def test_three_ranks_have_the_bits_of_one_process(shell, one_process):
+    model, output = shell.final_model("launch", "-n", "3", "-genv", "A=1", *RUN)
+    assert model == one_process and f"3 MPI ranks, {LIBRARIES[shell.mpi]}" in output, output
+
+
+@pytest.mark.parametrize("options", [(), ("--restarts", "1")], ids=["plain", "restarts"])
+@pytest.mark.parametrize("event", ["SIGTERM", "Ctrl-C"])
+def test_a_stopped_run_resumes(event, options, shell, one_process):
+    with shell.held_run(*options) as (launcher, terminal):
+        if event == "SIGTERM":
+            launcher.terminate()
+        else:
+            os.write(terminal, b"\x03")
+        assert launcher.wait(PATIENCE) != 0, shell.log()
+        [record] = shell.folder.glob("results/*/run.json")
+        assert json.loads(record.read_text())["status"] == "interrupted", shell.log()
+        wait_for(lambda: not any(map(is_running, shell.ranks())), shell.log)
+    model, output = shell.final_model("launch", "-n", "2", *RUN, "--resume")
+    assert model == one_process and "resumed   at round" in output
+
+
+def test_a_second_ctrl_c_ends_the_ranks_at_once(shell):
+    with shell.held_run("--restarts", "1") as (launcher, terminal):
+        for rank in shell.ranks():
+            os.kill(rank, signal.SIGSTOP)  # they cannot answer the first
+        wait_for(lambda: os.write(terminal, b"\x03") and launcher.poll() is not None, shell.log, pause=0.5)
+        assert launcher.returncode == 130
+        wait_for(lambda: not any(map(is_running, shell.ranks())), shell.log)
+
+
+@pytest.mark.parametrize("script", [FAILS_BETWEEN_RUNS, FAILS_IN_A_ROUND], ids=["between runs", "in a round"])
+def test_an_exception_on_one_rank_ends_the_job(script, shell):
+    (shell.folder / "fails.py").write_text(script)
+    done = shell.run("decentral", "launch", "-n", "3", "fails.py")
+    assert done.returncode != 0 and "only on rank 1" in done.stderr, done.stdout + done.stderr
+    assert "timeout" not in done.stderr
