@@ -21,9 +21,10 @@ from decentral._version import __version__
 __all__ = [
     "DecentralError", "Experiment", "Graph", "Outcome", "Setup", "__version__", "check_algorithm", "check_compressor",
     "check_problem", "check_properties", "configure", "export", "load", "mixing", "parse", "predict", "results", "rounds",
-    "run", "setup", "tune",
+    "run", "run_study", "setup", "tune",
 ]  # fmt: skip
 _MODULES = {
+    "cli.studies": ("run_study",),
     "errors": ("DecentralError",),
     "experiment": ("Experiment", "load", "parse"),
     "experiment.notebook": ("configure",),
@@ -41,6 +42,7 @@ _PACKAGES = ("algorithms", "compressors", "data", "estimators", "problems", "rep
 
 if TYPE_CHECKING:
     from decentral import algorithms, compressors, data, estimators, problems, report, torch  # noqa: F401
+    from decentral.cli.studies import run_study
     from decentral.errors import DecentralError
     from decentral.experiment import Experiment, load, parse
     from decentral.experiment.notebook import configure

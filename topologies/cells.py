@@ -18,6 +18,7 @@ COMMENT = re.compile(r"\s[#%](\s|$)|#(?!\d)\s*[^\s,;|]|(?<![\w])\{|(?<=\d)\{")
 R_POSITIONS = re.compile(r"^\s*(\[\d+,\]|(\[,\d+\]\s*)+$)")
 SPARSE_ENTRY = re.compile(r"\s*\((\d+), ?(\d+)\):?\s+([\d.e+-]+|True)\s*")
 """An entry of a sparse matrix, as SciPy and MATLAB print it."""
+SEPARATORS = {"tab": "\t", "semicolon": ";", "comma": ",", "bar": "|", "space": " "}
 MISSING = ("", "na", "n/a", "nan", "none", "null")
 ARROW = re.compile(r"<?[-=~–—−]+>?|<>|[>→←↔⇒⇔⟶⟷]")
 
@@ -32,13 +33,23 @@ def numeric(cells: list[str]) -> bool:
     return all(map(NUMBER.fullmatch, cells))
 
 
-def rows_of(text: str, what: str) -> list[Row]:
-    """The rows that are not empty, without the columns that are empty in all of them."""
+def rows_of(text: str, what: str, separator_name: str | None = None) -> list[Row]:
+    """The rows that are not empty, without the columns that are empty in all of them.
+
+    `separator_name` is a key of `SEPARATORS`. By default the text decides, and GraphError is raised if it is ambiguous.
+    """
     if printed := _printed_rows(text):
         return printed
     declared = re.match(r'"?sep=(.)"?[,;]*(?=[\r\n])', text)  # as Excel reads it
     lines = list(_lines(text[declared.end() :] if declared else text, what))
-    separator = declared[1] if declared else _separator([QUOTED.sub("q", line) for _, line, _ in lines[:1000]])
+    if separator_name:
+        separator = SEPARATORS[separator_name]
+    elif declared:
+        separator = declared[1]
+    else:
+        unquoted = [QUOTED.sub("q", line) for _, line, _ in lines[:1000]]
+        separator = _separator(unquoted)
+        _refuse_other_separators(unquoted, separator, what)
     rows = [Row(number, cells, data) for number, line, data in lines if any(cells := _cells(line, separator))]
     used = {i for row in rows for i, cell in enumerate(row.cells) if cell}
     return [Row(line, [cell for i, cell in enumerate(cells) if i in used], data) for line, cells, data in rows]
@@ -113,6 +124,32 @@ def _separator(lines: list[str]) -> str:
     if lines and all(re.fullmatch(r"[^\s,;]+\s+[^\s,;]+\s+\d+,\d+", line) for line in lines[1:] or lines):
         return " "  # the commas are those of decimal weights
     return next((mark for mark in "\t;,|" if 2 * sum(mark in line for line in lines) >= max(1, len(lines))), " ")
+
+
+def _refuse_other_separators(lines: list[str], separator: str, what: str) -> None:
+    """Raise GraphError if the `separator` may be part of the nodes' names, as in "Graz,Austria Linz,Austria".
+
+    That is so if another one divides all lines alike, into names that recur in both columns or that both hold the first.
+    """
+
+    def has_common_names(rows: list[list[str]]) -> bool:
+        return not {row[0] for row in rows}.isdisjoint(row[1] for row in rows if row[1:])
+
+    names = {mark: name for name, mark in SEPARATORS.items()}
+    if separator in " \t":
+        return
+    is_graph = has_common_names([[cell.strip() for cell in line.split(separator)] for line in lines])
+    for other in [mark for mark in ";,| " if mark != separator]:
+        rows = [line.split(other if other != " " else None) for line in lines[1:] or lines]  # a header may differ
+        ends = [cell.strip() for row in rows for cell in row[:2]]
+        if len({*map(len, rows)}) > 1 or len(rows[0]) < 2 or any(cell != cell.strip(separator) for cell in ends):
+            continue
+        inside = [separator in cell for cell in ends]
+        if any(inside) and (has_common_names(rows) or (all(inside) and not is_graph)):
+            raise GraphError(
+                f"{what} may be separated by a {names[separator]} or by a {names[other]}, as in "
+                f'"{lines[-1].strip():.60}": set graph.params.separator = "{names[separator]}" or "{names[other]}"'
+            )
 
 
 def _cells(line: str, separator: str) -> list[str]:

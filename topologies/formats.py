@@ -87,17 +87,26 @@ def _standard_entry(entry: re.Match[str]) -> str:
         return f'{key} "{value}"'
 
 
+GRAPHML_NAMESPACE = rb'\1"http://graphml.graphdrawing.org/xmlns"'
+GEXF_NAMESPACE = b'<gexf xmlns="http://www.gexf.net/1.2draft"'
+
+
 def graphml(content: bytes) -> Links:
     import networkx as nx
 
     if (count := len(re.findall(rb"<graph[\s>]", content))) > 1:
         raise ValueError(f"it has {count} graphs or nested groups; save one flat graph")
+    # NetworkX knows one namespace. NetLogo and others write their own.
+    content = re.sub(rb"""(<graphml\b[^>]*?\sxmlns=)("[^"]*"|'[^']*')""", GRAPHML_NAMESPACE, content.lstrip(), count=1)
     return _of_networkx("GraphML", nx.read_graphml(io.BytesIO(content), force_multigraph=True), by_id=True)
 
 
 def gexf(content: bytes) -> Links:
     import networkx as nx
 
+    # The versions do not differ in nodes and edges.
+    content = re.sub(rb"""(<gexf\b[^>]*?)\sxmlns=("[^"]*"|'[^']*')""", rb"\1", content.lstrip(), count=1)
+    content = content.replace(b"<gexf", GEXF_NAMESPACE, 1)
     return _of_networkx("GEXF", nx.read_gexf(io.BytesIO(content)))
 
 

@@ -48,12 +48,16 @@ LARGEST = 1 << 30
 CHOICES: dict[str, tuple[Any, ...]] = {
     "component": ("largest",), "symmetrize": (True, False), "order": ("natural", "text"),
     "format": ("edges", "neighbors", "matrix", "edge-index", "neighbor-rows", "metis"),
-    "header": (True, False), "index": (True, False),
+    "header": (True, False), "index": (True, False), "separator": ("tab", "semicolon", "comma", "bar", "space"),
 }  # fmt: skip
 """The values of each of the `Options`."""
 COLUMNS = ("source", "target", "mask")
 """The `Options` that give a column by its name or number."""
-LAYOUT = {"a table": ("format", "header", "index", *COLUMNS), "JSON": ("format", "mask"), "NumPy arrays": ("format",)}
+LAYOUT = {
+    "a table": ("format", "header", "index", "separator", *COLUMNS),
+    "JSON": ("format", "mask"),
+    "NumPy arrays": ("format",),
+}
 """The `Options` that only some formats take."""
 TOML = re.compile(rb"""(?m)^\s*(\[+[A-Za-z_.]+\]|[\w.-]+\s*=\s*[\w"'{\[+-])""")
 

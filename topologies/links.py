@@ -32,6 +32,7 @@ class Options:
     source: str | int | None = None
     target: str | int | None = None
     mask: str | int | None = None
+    separator: str | None = None
 
 
 @dataclass

@@ -33,7 +33,7 @@ IF_EDGES = 'If it is an edge list, set graph.params.format = "edges"'
 def table(text: str, file: Path, options: Options) -> Links:
     """Return the links of a text file. Raise GraphError unless it has exactly one reading."""
     what = f'graph file "{file}"'
-    rows = rows_of(text, what)
+    rows = rows_of(text, what, options.separator)
     if options.format == "neighbors":
         links = _neighbor_lists(rows, _has_list_header(rows, options))
         doubts.check_one_row_each(links, [*map(_filled, rows)], what)

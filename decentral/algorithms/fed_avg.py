@@ -6,7 +6,8 @@
 Symbols    x (n, d) common model, the same row for all agents;  y (n, d) local models
 Parameters local_steps ≥ 1: τ.  step_size > 0: η.  penalty ≥ 0: μ, 0 in FedAvg.  clients: the agents per round.
            weights: w_i = 1 ("equal"), as in the F of all other methods, or the samples of the agent ("samples").
-           data.weighting = "samples" implies the latter, and leaves the gradients as they are.
+           data.weighting = "samples" implies the latter, and leaves the gradients as they are. With sampled clients it
+           instead multiplies each y_i − x by m_i / m̄, because weights that are normalized in each round would be biased.
            compressor: C.  sends "change": C(y_i − x) in place of C(y_i), and x moves by the mean.
            cohort_rounds ≥ 1: the same clients take part in this many consecutive rounds, which a hub can average (see `cohorts`).
 Per round  τ gradients, one vector to the mean and one back.
@@ -96,7 +97,10 @@ class FedAvg(Algorithm):
                 g += self.penalty * (y - x)
             y -= self.step_size * g  # (1)
         w = None
-        if self.weights == "samples" or weights_of(oracle.problem) is not None:
+        pooled = weights_of(oracle.problem)
+        if pooled is not None and who is not None:
+            y = x + hood.give(pooled[:, None].astype(hood.dtype))[rows] * (y - x)
+        elif self.weights == "samples" or pooled is not None:
             w = oracle.problem.counts(y)[rows]
         if self.sends == "model":
             s.x[...] = hood.mean(hood.to_neighbors(self.compressor, y, k), weights=w)  # (2)

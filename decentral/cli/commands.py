@@ -91,54 +91,49 @@ def run(options: Namespace) -> int:
     return outcome.exit_status
 
 
-def study(options: Namespace) -> int:
+def _use_one_blas_thread() -> None:
+    """Call this before NumPy loads."""
     os.environ |= dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
-    from decentral import host
-    from decentral.cli import status, tables
-    from decentral.cli.printing import Printer
-    from decentral.storage.recorder import unwritable
-    from decentral.study import grid, workers
 
-    rank, size = launched_rank(), max(1, launched())
-    if options.workers < 0:
-        raise ConfigError(f"--workers {options.workers}: give an integer, at least 1")
-    count = options.workers or (1 if size > 1 else host.count())
+
+def study(options: Namespace) -> int:
+    _use_one_blas_thread()
+    from decentral.cli import studies, tables
+    from decentral.study import grid
+
+    workers = studies.count_workers(options.workers)
     plan = grid.load(options.file, options.set)
     runs = grid.part(plan.runs, options.only)
-    if rank == 0:
-        for note in plan.dropped:
-            print(f"note      {note}")
-    if options.list:
-        if rank == 0:
-            tables.print_plan(runs, count * size)
-        return 0
-    printer = Printer(options.quiet or rank > 0)
-    try:
-        plan.folder.mkdir(parents=True, exist_ok=True)
-        stale = grid.begin(plan) if rank == 0 else 0
-    except OSError as error:
-        raise ConfigError(f"{unwritable(plan.folder, error)}. Set out to a writable folder") from None
-    try:
-        signal, ended = workers.work_off([run.experiment for run in runs], count, (rank, size), printer.runs)
-    finally:
-        printer.stop()
-    if rank == 0:
-        try:
-            notes = grid.summary(plan)
-        except OSError as error:
-            raise unwritable(plan.folder, error) from None
-        status.report(status.Status(status.Event.ENDED, str(plan.folder)))
-        tables.print_study(plan.folder, ended, len(runs), notes, stale)
-    if signal:
-        return 128 + signal
-    return int(rank == 0 and (ended["failed"] + ended["refused"] > 0 or ended.total() < len(runs)))
+    studies.print_dropped(plan)
+    if not options.list:
+        return studies.execute(plan, runs, workers, options.quiet)
+    if launched_rank() == 0:
+        tables.print_plan(runs, workers * max(1, launched()))
+    return 0
 
 
-def tune(options: Namespace) -> None:
+def tune(options: Namespace) -> int | None:
+    from decentral.experiment.parsing import read
+    from decentral.neighborhood.ranks import interruptible
+
+    with logs.listening(mute=True):  # its warnings come when it is read again
+        is_study = "study" in read(options.config) and "study=" not in options.set
+    try:
+        if is_study:
+            return _tune_study(options)
+        with interruptible():
+            _tune_configuration(options)
+    except (KeyboardInterrupt, SystemExit):
+        if launched_rank() == 0:
+            print("interrupted: run the same command to continue")
+        raise
+    return None
+
+
+def _tune_configuration(options: Namespace) -> None:
     from decentral.cli.printing import Printer
     from decentral.cli.tables import print_tuned
     from decentral.experiment import shell
-    from decentral.neighborhood.ranks import interruptible
     from decentral.study import tuning
 
     join = launched_rank() > 0
@@ -147,19 +142,35 @@ def tune(options: Namespace) -> None:
     methods = [name for name in _split(options.methods or "") if name]
     search = {"trials": options.trials, "goal": options.goal, "vary": options.vary, "workers": options.workers}
     try:
-        with interruptible():
-            tunings = tuning.tune(
-                experiment, methods, **search, samples_per_round=options.samples_per_round, join=join, printer=printer
-            )
-    except (KeyboardInterrupt, SystemExit):
-        if printer:
-            print("interrupted: run the same command to continue")
-        raise
+        tunings = tuning.tune(
+            experiment, methods, **search, samples_per_round=options.samples_per_round, join=join, printer=printer
+        )
     finally:
         if printer:
             printer.stop()
     if printer:
         print_tuned(tunings, shell.command(*sys.argv[1:]))
+
+
+def _tune_study(options: Namespace) -> int:
+    """Under a launcher, all ranks share the trials, and rank 0 runs the final study."""
+    from decentral.cli import studies
+    from decentral.cli.printing import Printer
+    from decentral.neighborhood.ranks import interruptible
+    from decentral.study import grid
+    from decentral.study.tuned_study import Search, tune_study
+
+    if options.methods:
+        raise ConfigError(f"{options.config} is a study, which names its methods: leave out --methods")
+    plan = grid.load(options.config, options.set)
+    studies.print_dropped(plan)
+    search = Search(options.trials, options.goal, options.vary, options.samples_per_round)
+    with interruptible():
+        if launched_rank() > 0:
+            tune_study(plan, search, options.workers, join=True, printer=None)
+            return 0
+        final = grid.load(studies.tune(plan, search, options.workers, Printer(False)))
+    return studies.execute(final, final.runs, studies.count_workers(options.workers), quiet=False)
 
 
 def export(options: Namespace) -> None:
@@ -337,7 +348,10 @@ def report(options: Namespace) -> None:
         titles=not options.no_titles,
         footnotes=not options.no_footnotes,
         forecasts=not options.no_forecasts,
+        width=options.width,
     )
+    if options.width:
+        print("LaTeX in the same folder as the page: table.tex, and NAME.tex for each NAME.pdf", file=sys.stderr)
     print(f"figures in the same folder as the page ({', '.join(formats)}):", file=sys.stderr)
     for names, what in CONTENTS.items():
         if written := [name for name in names if (page.parent / f"{name}.{formats[0]}").exists()]:

@@ -136,7 +136,9 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add("--list", action="store_true", help="list the runs with estimates of time and bytes, and exit")
             add("--only", default="1/1", metavar="K/N", help="run only the K-th of N parts, as in a job array")
         case "tune":
-            add("config", type=Path, help=config)
+            add(
+                "config", type=Path, help=f"{config}, or a study, whose runs are tuned and then repeated with new seeds"
+            )
             add("--methods", metavar="A,B,...", help='names or "file.py:Class" (default: the configured method)')
             add("--trials", type=int, default=30, help="trials per method; the first is untuned (default: 30)")
             text = "minimize rounds (default), gradients, bytes, modelled or seconds to the target, or the final value of a metric"
@@ -215,6 +217,8 @@ def _add_comparison_arguments(command: str, parser: argparse.ArgumentParser) -> 
                 "--to", metavar="METRIC=LEVEL", help="target, e.g. grad_norm_sq_worst=1e-10 (default: that of the runs)"
             )
             add("--format", action="append", help="figure format: png (default), pdf or svg; repeat it, or give a,b,c")
+            text = "for a paper: figures and tables that fit column, page, or a number of points, with LaTeX captions"
+            add("--width", help=text)
             add("--no-titles", action="store_true", help="omit the titles in the figure files")
             add("--no-footnotes", action="store_true", help="omit the notes below the figures; the page has them")
             add("--no-forecasts", action="store_true", help="omit the dashed lines of the expected rates")

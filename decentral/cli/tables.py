@@ -18,12 +18,13 @@ from decentral.errors import ConfigError
 from decentral.experiment import marks, shell
 from decentral.logs import byte_text
 from decentral.report.compare import WIDTH, number
-from decentral.report.groups import in_words
+from decentral.report.groups import groups, in_words
 from decentral.report.runs import Run, is_of_task
 from decentral.report.targets import looser, target_text
 from decentral.runner.resume import done
 from decentral.study.grid import Estimate, Planned, estimates
 from decentral.study.trials import Tuning
+from decentral.study.tuned_study import TunedStudy
 from decentral.study.tuning import COSTS, spent, write_results
 
 if TYPE_CHECKING:
@@ -121,12 +122,9 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
     for label, tuning in zip(labels, tunings, strict=True):
         first, best = tuning.done()[0], tuning.best
         ratio = f"{best['cost'] / first['cost']:.2f}" if first["reached"] and first["cost"] and goal in COSTS else "-"
-        values = {path: number(v) if isinstance(v, int | float) else v for path, v in tuning.values.items()}
-        text = ", ".join(f"{path.partition('.')[2]} {value}" for path, value in values.items())
-        text = text if best["set"] else f"nothing better than {text}"
         mark = marks.mark([Run.read(best["folder"]).described]) if Path(best["folder"]).is_dir() else ""
         marked.append((label, mark))
-        rows.append((marks.short(label, mark), spent(tuning, first), spent(tuning, best), ratio, text))
+        rows.append((marks.short(label, mark), spent(tuning, first), spent(tuning, best), ratio, _values_text(tuning)))
     widths = [max(map(len, column)) + 2 for column in zip(*rows, strict=True)]
     indent = sum(widths[:-1])
     for *cells, text in rows:
@@ -135,6 +133,8 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
     for line in marks.footnotes(marked):
         print(textwrap.fill(line, WIDTH))
     for label, tuning in zip(labels, tunings, strict=True):
+        if not tuning.best["set"]:
+            print(f"{label}: no trial was better, so the study below runs it once per seed, as it is configured")
         for note in _tuning_notes(tuning):
             print(f"{label}: {note}")
     print(f"files     {tunings[0].folder}/best-*.toml: the best configuration of each method")
@@ -158,10 +158,34 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
     print(f"          {shell.command('report', study_folder)}")
 
 
+def _values_text(tuning: Tuning) -> str:
+    values = {path: number(v) if isinstance(v, int | float) else v for path, v in tuning.values.items()}
+    text = ", ".join(f"{path.partition('.')[2]} {value}" for path, value in values.items())
+    return text if tuning.best["set"] else f"nothing better than {text}"
+
+
+def print_tuned_study(tuned: TunedStudy, file: Path) -> None:
+    """Print the best trial of each method in each setting."""
+    done = [tuning for tuning in tuned.tunings if tuning not in tuned.refused]
+    # The first trials differ only in what the study varies, so their groups name method and setting.
+    firsts = {tuning.done()[0]["folder"]: tuning for tuning in done}
+    rows, notes = [], []
+    for group in groups([Run.read(folder) for folder in firsts if Path(folder).is_dir()]):
+        tuning = firsts[str(group.runs[0].folder)]
+        costs = [spent(tuning, trial) for trial in (tuning.done()[0], tuning.best)]
+        rows.append([group.label, group.where, *costs, _values_text(tuning)])
+        name = " on ".join(filter(None, [group.label, group.where]))
+        notes += [f"{name}: {note}" for note in _tuning_notes(tuning)]
+    _print_table(["method", "setting"], ["untuned", "tuned"], rows, "with")
+    notes += [f"{tuning.name} was not tuned: {why}" for tuning, why in tuned.refused.items()]
+    for note in dict.fromkeys(notes):
+        print(note)
+    print(f"Each had {done[0].trials} trials for {done[0].goal}. The best now run with {len(tuned.seeds)} new seeds.")
+    print(f"study     {file}", flush=True)
+
+
 def _tuning_notes(tuning: Tuning) -> Iterator[str]:
     trials, best = tuning.done(), tuning.best
-    if not best["set"]:
-        yield "no trial was better, so the study below runs it once per seed, as it is configured"
     if best.get("lucky"):
         yield "no trial stayed at the target in a longer run; the one shown reaches it first"
     elif trials[0].get("lucky"):

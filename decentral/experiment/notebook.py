@@ -30,7 +30,7 @@ from decentral.data.files import checked
 from decentral.data.sites import is_per_agent
 from decentral.errors import ConfigError, DataError, unknown
 from decentral.experiment.graphs import topologies
-from decentral.experiment.parsing import as_plain_data, homes, parse
+from decentral.experiment.parsing import Override, as_plain_data, homes, parse
 from decentral.experiment.schema import Experiment, Top
 from decentral.graph import Graph
 from decentral.graph.attributes import of_agents, of_arcs
@@ -56,7 +56,7 @@ def configure(**keys: Any) -> Experiment:
         task: A `decentral.torch.Task`, or a function of a separate file that returns one.
         graph: A name such as "ring:16"; a networkx.Graph or decentral.Graph, whose sorted nodes are the agents; an (N, N)
             adjacency matrix; a mixing matrix, which also sets the weights; a list of edges [(0, 1), (1, 2), …]; or a list
-            of such graphs on agents 0 … N−1, which are used in turn, one per round.
+            of such graphs on agents 0 … N−1, which are used in turn, one per round. A networkx graph's `name` is its label.
         weights: The name of a mixing matrix, or an (N, N) array.
         data: A name; (X, y) or (X, y, agent), with X (rows, features), dense or SciPy sparse, y (rows,) and the agent of
             each row; or a dictionary with X, y and other keys of [data], e.g. {"X": X, "y": y, "split": "sorted"}.
@@ -69,6 +69,13 @@ def configure(**keys: Any) -> Experiment:
     Raises:
         DecentralError: If a key or value is invalid.
     """
+    if "study" in keys:
+        raise ConfigError("configure builds one experiment: give a table with the key study to decentral.run_study")
+    return parse(*tables_of(keys))
+
+
+def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
+    """Return the arguments of `configure` as the tables of a configuration file, and overrides for the deeper keys."""
     table = {key: dict(value) if isinstance(value, dict) else value for key, value in keys.items() if "." not in key}
     for key, value in keys.items():
         head, _, inner = key.partition(".")
@@ -82,9 +89,7 @@ def configure(**keys: Any) -> Experiment:
     if "weights" in table and not isinstance(table.get("graph"), dict):
         table["graph"] = {"weights": table.pop("weights"), **({"topology": table["graph"]} if "graph" in table else {})}
     if "graph" in table:
-        time: dict[str, Any] = table | _table("time", table.get("time", {}))
-        named = {key: time[key] for key in ("bandwidth", "latency", "speed") if isinstance(time.get(key), str)}
-        table["graph"] = _graph(table["graph"], out, _names_nodes(table.get("data")), named)
+        table["graph"] = graph_table(table["graph"], table)
     if "data" in table:
         table["data"] = _data(table["data"], out)
     if getattr(table.get("x0"), "shape", None) == ():
@@ -103,7 +108,14 @@ def configure(**keys: Any) -> Experiment:
                 values = f"in {short[key][0]} ({home[key]!r}) and at the top level ({table[key]!r})"
                 raise ConfigError(f"{key} is given twice: {values}")
             home[key] = table.pop(key)
-    return parse(_plain(table), [(key, _plain(value)) for key, value in keys.items() if key.count(".") > 1])
+    return _plain(table), [(key, _plain(value)) for key, value in keys.items() if key.count(".") > 1]
+
+
+def graph_table(graph: Any, others: dict[str, Any]) -> Any:
+    """Return the table [graph] for any value of the argument `graph`. `others` has the other arguments."""
+    time: dict[str, Any] = others | _table("time", others.get("time", {}))
+    named = {key: time[key] for key in ("bandwidth", "latency", "speed") if isinstance(time.get(key), str)}
+    return _graph(graph, Path(str(others.get("out", Top().out))), _names_nodes(others.get("data")), named)
 
 
 def _name_task(table: dict[str, Any]) -> None:
@@ -190,6 +202,8 @@ def _graph(graph: Any, out: Path, names: bool, attributes: dict[str, str]) -> An
         place = out / f"weights-{sha256(rows.tobytes()).hexdigest()[:16]}.csv"
         text = "".join(" ".join(map(repr, row)) + "\n" for row in rows.tolist())
         table["weights"] = {"name": "given", "matrix": _keep(place, lambda: write_text(place, text))}
+    if hasattr(topology, "adj") and (name := " ".join(str(topology.name or "").split())):  # a graph of networkx
+        table.setdefault("label", name)
     if not isinstance(topology, str):
         text = json.dumps(content := _content(topology, names, attributes))
         path = out / f"graph-{sha256(text.encode()).hexdigest()[:16]}.json"

@@ -231,6 +231,7 @@ def _check_top_level(content: dict[str, Any]) -> None:
 def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
     """Map each key to the tables that accept it. The keys of [algorithm] and [problem] depend on their `name`."""
     keys: dict[str, Iterable[str]] = {table: kind.__struct_fields__ for table, kind in TABLES.items()}
+    keys["graph"] = [key for key in keys["graph"] if key != "label"]  # alone, it could mean the method's or the data's
     keys["data"] = ["split", *data.COMMON]
     with suppress(ConfigError):
         keys["problem"] = problems.resolved(problem if isinstance(problem, dict) else {})
@@ -254,6 +255,8 @@ def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
 def _graph(table: dict[str, Any]) -> dict[str, Any]:
     """Expand the short forms of [graph]: the topologies "ring:16" and "star.csv", and a file name as `weights`."""
     topology, weights = table.get("topology"), table.get("weights")
+    if table.get("label", "") != "":
+        table = {**table, "label": _checked_label("graph.label", table["label"])}
     if isinstance(weights, str) and topologies.from_file.is_graph_file(weights):
         table = {**table, "weights": {"name": "given", "matrix": weights}}
     if isinstance(topology, str):
@@ -280,7 +283,7 @@ def _with_defaults(experiment: Experiment) -> Experiment:
         estimator = _in_epochs(estimator, table.get("estimator"))
     filled: dict[str, Any] = {"name": table["name"]}
     if experiment.label is not None:
-        filled["label"] = _checked_label(experiment.label)
+        filled["label"] = _checked_label("algorithm.label", experiment.label)
     for f in dataclasses.fields(algorithm):
         if f.init:
             value = getattr(algorithm, f.name)
@@ -304,10 +307,10 @@ def _in_epochs(estimator: Any, given: Any) -> Any:
     return estimator
 
 
-def _checked_label(label: object) -> str:
+def _checked_label(key: str, label: object) -> str:
     if not isinstance(label, str) or not label.strip() or not label.isprintable():
         given = json.dumps(label, ensure_ascii=False)
-        raise ConfigError(f'algorithm.label = {given}: give one line of text between quotes, e.g. "Proposed"')
+        raise ConfigError(f'{key} = {given}: give one line of text between quotes, e.g. "Proposed"')
     return label.strip()
 
 

@@ -1,7 +1,7 @@
 """What `published = true` means: the values that a paper fixes, and the limits of those that it leaves free.
 
-It applies to the built-in methods that have a paper. A value that the configuration sets is kept, and `marks` reports
-any deviation from the paper as a variant.
+It applies to the built-in methods that have a paper, and to a user's own. A value that the configuration sets is kept,
+and `marks` reports any deviation from the paper as a variant.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ FIXED: dict[str, dict[str, Any]] = {
 """For each method, the keys that its paper fixes, with their values. See `paper_values` for ``mixing_step``."""
 
 
-def has_paper(method: Any) -> bool:
-    return origin_of(method) in ("paper", "reading")
+def is_bound(method: Any) -> bool:
+    """Whether `published` limits a method. A user's method must not get freedoms that its baselines are denied."""
+    return origin_of(method) != "ours"
 
 
 def paper_values(method: Any, given: Mapping[str, Any], reliable: bool) -> dict[str, Any]:
@@ -35,19 +36,21 @@ def paper_values(method: Any, given: Mapping[str, Any], reliable: bool) -> dict[
         given: The table [algorithm] as the user wrote it.
         reliable: Whether every message arrives. If not, LT-ADMM-CC needs a form with one message per arc.
     """
-    if not has_paper(method):
+    if not is_bound(method):
         return {}
     fixed = dict(FIXED.get(method.name, {}))
     if getattr(type(method), "mixing_step", None) == 1:  # the paper mixes with W itself
         fixed["mixing_step"] = 1.0
     if not reliable:
         fixed.pop("form", None)
+    if not origin_of(method):  # the defaults of a user's class are its author's choice
+        fixed = {key: value for key, value in fixed.items() if is_auto(method, key)}
     return {key: value for key, value in fixed.items() if given.get(key, "auto") == "auto"}
 
 
 def ceilings(method: Any) -> dict[str, float]:
     """Return the upper limits of the "auto" fields whose larger values would over-relax a published method."""
-    return {name: most for name, most in UNRELAXED.items() if has_paper(method) and is_auto(method, name)}
+    return {name: most for name, most in UNRELAXED.items() if is_bound(method) and is_auto(method, name)}
 
 
 def capped(method: Any, limits: Mapping[str, float]) -> Any:

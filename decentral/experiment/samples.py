@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from decentral.algorithms.base import UNRELAXED, freedoms, is_auto, local_steps_of
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
-from decentral.experiment.published import has_paper
+from decentral.experiment.published import is_bound
 from decentral.experiment.schema import Experiment
 
 
@@ -59,7 +59,7 @@ def open_freedoms(experiment: Experiment, method: Any) -> list[str]:
     """The freedoms that a search may take for a method, because the configuration has their keys on "auto"."""
     auto = {key for key, value in experiment.algorithm.items() if value == "auto"}
     relaxation = bool(auto & UNRELAXED.keys()) and getattr(method, "relaxed", True)
-    if experiment.published and has_paper(method):
+    if experiment.published and is_bound(method):
         relaxation = False
     searched = {
         "local steps": "local_steps" in auto,

@@ -41,6 +41,7 @@ class GraphTable(Struct, frozen=True):
         seed: The seed of a random graph. It defaults to the top-level seed.
         params: The parameters of the family.
         weights: The mixing matrix, as a name, a table with a name and parameters, or a file.
+        label: The name of the graph in tables and figures.
     """
 
     topology: Annotated[str, Role.FROM_THE_START] = "ring"
@@ -48,6 +49,7 @@ class GraphTable(Struct, frozen=True):
     seed: Annotated[int | None, Role.FROM_THE_START] = None
     params: Annotated[dict[str, Any], Role.FROM_THE_START] = field(default_factory=dict)
     weights: Annotated[str | dict[str, Any], Role.FROM_THE_START] = "metropolis"
+    label: Annotated[str, Role.OUTPUT] = ""
 
 
 class RecordTable(Struct, frozen=True):
@@ -324,8 +326,8 @@ class Experiment(Top, frozen=True, dict=True):
     def digest(self) -> str:
         """A hash of the settings that determine what the run computes and records.
 
-        It is the first 8 hexadecimal digits of their SHA-256. The keys `name`, `out`, `record.checkpoint`, the method's
-        label and most of `transport` do not affect it.
+        It is the first 8 hexadecimal digits of their SHA-256. The keys `name`, `out`, `record.checkpoint`, the
+        labels and most of `transport` do not affect it.
         """
         return _sha256(self.essence.encode())[:8]
 

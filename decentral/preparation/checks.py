@@ -57,6 +57,13 @@ def check_weights(e: Experiment, method: Algorithm, weights: MixingMatrix) -> No
             f'graph.weights = "{weights.name}" needs all edges in every round: leave it out, or else leave out '
             "network.sleep and transport.patience, and set network.retransmit = true if messages are lost"
         )
+    if e.problem["name"] == "consensus":  # nor are they suggested
+        if weights.masses is not None:
+            raise ConfigError(
+                f'with graph.weights = "{weights.name}", the agents of the problem "consensus" would agree on a mean that '
+                'is weighted by their degrees: give "metropolis"'
+            )
+        return
     graph = weights.graph
     has_hub = graph.degree.max() + 1 >= HUB * (graph.degree.mean() + 1)
     could_use_masses = declared(method, "takes_masses") is True and not (loses_edges or graph.changes or e.published)

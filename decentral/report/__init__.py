@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from decentral.errors import ConfigError, unknown
-from decentral.report import figures, html, plots
+from decentral.report import figures, html, paper, plots
 from decentral.report.compare import Row, show, summary, table
 from decentral.report.extras import need
 from decentral.report.groups import Group, groups
@@ -42,6 +42,7 @@ def report(
     *,
     footnotes: bool = True,
     forecasts: bool = True,
+    width: str | float | None = None,
 ) -> Path:
     """Write the figures and report.html into `out_dir` (default: `default_folder`).
 
@@ -55,6 +56,8 @@ def report(
         titles: Whether the figure files have titles.
         footnotes: Whether the figures have notes below them. The page has these notes in any case.
         forecasts: Whether the figure "rounds" shows the expected rates.
+        width: "column", "page" or a number of points, for a paper. The figures then have this width and are also written
+            as PDF. Their notes, and the tables, go into LaTeX files.
 
     Returns:
         The path of report.html.
@@ -69,10 +72,19 @@ def report(
             raise ConfigError(unknown("figure format", format, figures.FORMATS))
     runs = as_runs(runs)
     target = dict(to or shared_target(runs))
-    pictures = plots.pictures(runs, target, footnotes, forecasts)
+    if not any(run.rows for run in runs):
+        raise ConfigError("nothing to draw: no run has recorded a round yet")
+    files: dict[str, bytes] = {}
+    if width is None:
+        pictures = plots.pictures(runs, target, footnotes, forecasts)
+    else:
+        pictures, formats = paper.pictures(runs, target, width), list(dict.fromkeys([*formats, "pdf"]))
+        files = {name: text.encode() for name, text in paper.latex_files(runs, target, pictures, width).items()}
     folder = Path(out_dir) if out_dir is not None else default_folder(runs)
-    _claim(folder, ["report.html", *(f"{p.name}.{f}" for p in pictures for f in formats)], figures.MARK.encode())
-    images, files = [], {}
+    _claim(
+        folder, ["report.html", *files, *(f"{p.name}.{f}" for p in pictures for f in formats)], figures.MARK.encode()
+    )
+    images = []
     for picture in pictures:
         png = figures.render(picture.figure)
         images.append((picture.name, picture.caption, png))

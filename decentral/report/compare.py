@@ -11,7 +11,7 @@ import numpy as np
 from decentral.errors import ConfigError, unknown
 from decentral.logs import byte_text, short_number
 from decentral.report.extras import need
-from decentral.report.notes import cautions, footnotes, sentences, untold
+from decentral.report.notes import cautions, footnotes, sentences, tuned_values, untold
 from decentral.report.rows import SORTS, Row, table
 from decentral.report.runs import maximized
 from decentral.report.targets import target_text
@@ -29,6 +29,7 @@ HEADINGS = {
 }  # fmt: skip
 COLUMNS = HEADINGS | {"best": "best"}
 """The heading of each column that a table can have."""
+TUNED_HEADINGS = ("method", "setting", "values")
 WIDTH = 80  # of a table in a file or pipe
 WIDE = 125  # a terminal of this width has room for bytes per arc and for all quartiles
 NAME_WIDTH = 24  # longer names wrap
@@ -86,6 +87,11 @@ def show(
     console.print(_grid(rows, to, console.width, chosen_columns(columns), first))
     if not remarks:
         return
+    if values := tuned_values(rows):
+        grid = _empty_grid("values chosen for each setting", *TUNED_HEADINGS)
+        for cells in values:
+            grid.add_row(*map(text, cells))
+        console.print(grid)
     for line in footnotes([row.group for row in rows]):
         console.print(text(line))
     notes = [*untold(rows), *sentences(rows, to)]
@@ -102,20 +108,28 @@ def show(
         console.print(text.assemble(("Uneven:", "bold"), f" {reason}."))
 
 
+def _empty_grid(title: str, *headings: str) -> Any:
+    """A table of rich with these left-aligned columns."""
+    grid = need("rich.table", "the table").Table(
+        box=need("rich.box", "the table").SIMPLE_HEAD,
+        padding=(0, 0, 0, 1),
+        pad_edge=False,
+        title=need("rich.text", "the table").Text(title),
+        title_justify="left",
+        title_style="bold",
+    )
+    for heading in headings:
+        grid.add_column(heading, overflow="fold")
+    return grid
+
+
 def _grid(rows: Sequence[Row], to: Mapping[str, float], width: int, columns: Sequence[str], kept: str) -> Any:
     """The table as an object of rich."""
     text = need("rich.text", "the table").Text
     title = f"to reach {target_text(to, maximized(row.group.middle for row in rows))}"
     if any(len(row.costs) > 1 for row in rows):
-        title += "; medians, with quartiles below; ratios paired by seed"
-    grid = need("rich.table", "the table").Table(
-        box=need("rich.box", "the table").SIMPLE_HEAD,
-        padding=(0, 0, 0, 1),
-        pad_edge=False,
-        title=text(title),
-        title_justify="left",
-        title_style="bold",
-    )
+        title += "; medians, with quartiles below"
+    grid = _empty_grid(title, "method")
     cells = [cells_of(row) for row in rows]
     if width < WIDE and not columns:
         cells = [
@@ -127,7 +141,6 @@ def _grid(rows: Sequence[Row], to: Mapping[str, float], width: int, columns: Seq
     if gaps_differ:
         name_width = max(name_width, len("spectral gap 0.001"))
     columns = columns or _fitting(cells, width - min(name_width, NAME_WIDTH), kept, width >= WIDE)
-    grid.add_column("method", overflow="fold")
     for column in columns:
         grid.add_column(COLUMNS[column], justify="right", overflow="fold")
     for place, (*together,) in itertools.groupby(zip(rows, cells, strict=True), lambda pair: pair[0].group.where):

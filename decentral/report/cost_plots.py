@@ -28,7 +28,7 @@ from decentral.report.figures import (
     styled,
     words_above,
 )
-from decentral.report.groups import SETTING, TUNED, Group, medians, problem_text, settings_text, value_in_words
+from decentral.report.groups import SETTING, Group, medians, problem_text, settings_text, value_in_words
 from decentral.report.notes import untold
 from decentral.report.rows import DIVERGED, NOT_REACHED, Row
 from decentral.report.targets import relation
@@ -431,7 +431,7 @@ def _x_component(rows: Sequence[Row]) -> str | None:
     If some runs were tuned, the settings of the methods are not considered.
     """
     found: Counter[str] = Counter()
-    tuned = any(row.group.runs[0].name.endswith(TUNED) for row in rows)
+    tuned = any(row.group.is_tuned for row in rows)
     for row in rows:
         settings = row.group.place if tuned else row.group.place | row.group.own
         found.update({_component(key): 1 for key, value in settings.items() if value is not None})

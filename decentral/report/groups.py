@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,8 @@ from zlib import crc32
 import numpy as np
 
 from decentral.experiment import marks
-from decentral.report.runs import COMPRESSOR, LISTED, SIZES, TUNED, FloatArray, Run, Source, as_runs
+from decentral.report.naming import fold_tuned_values, name_graphs
+from decentral.report.runs import COMPRESSOR, LISTED, SIZES, FloatArray, Run, Source, as_runs
 from decentral.report.tidy import varying
 
 NAMED_VARIANTS = 3  # variants of one method that a footnote explains one by one
@@ -36,6 +37,7 @@ class Group:
         folder: The folder that distinguishes the group from another with the same settings and seeds, or None.
         mark: How the runs with this label depart from the published method, such as "variant: 5 local steps", or "".
         position: The index of its first run among all runs.
+        tuned: The values that were chosen for this place, by key. The label leaves them out, so it is the same in all places.
     """
 
     method: str
@@ -47,6 +49,12 @@ class Group:
     folder: Path | None = None
     mark: str = ""
     position: int = 0
+    tuned: dict[str, Any] = field(default_factory=dict)
+
+    @property
+    def is_tuned(self) -> bool:
+        """Whether its step sizes come from `decentral tune`."""
+        return any(run.is_tuned for run in self.runs)
 
     @property
     def where(self) -> str:
@@ -63,12 +71,15 @@ class Group:
     @cached_property
     def middle(self) -> Run:
         """The run of median length. The curves of the group are given at its rounds."""
-        return sorted(self.runs, key=lambda run: run.rounds)[len(self.runs) // 2]
+        has_target = any(run.status == "target" for run in self.runs)  # a miss then counts as the longest
+        ordered = sorted(self.runs, key=lambda run: (has_target and run.status != "target", run.rounds, run.folder))
+        return ordered[len(ordered) // 2]
 
     def along(self, axis: str) -> FloatArray:
         """Return the median cost over the runs at each recorded round of `middle`.
 
-        The cost of a run that ended earlier is extrapolated at its mean cost per round.
+        The cost of a run that ended earlier is extrapolated at its mean cost per round. If most runs stopped at their
+        target, the costs are scaled to end at the median of the runs' total costs, where the table has them.
 
         Args:
             axis: The cost, as in `Run.along`.
@@ -80,6 +91,9 @@ class Group:
         known = [np.interp(rounds, run.trace["round"], run.along(axis)) for run in self.runs if run.rows]
         values = [spent * np.maximum(rounds / end, 1) for spent, end in zip(known, ends, strict=True)]
         found: FloatArray = np.maximum.accumulate(np.nanmedian(values, axis=0))
+        total = np.median([run.along(axis)[-1] if run.status == "target" else np.inf for run in self.runs if run.rows])
+        if np.isfinite(total) and found[-1]:  # the median of products is not the product of the medians
+            found *= total / found[-1]
         return found
 
     @property
@@ -149,11 +163,12 @@ def groups(runs: Source | Iterable[Source]) -> list[Group]:
         The groups, sorted by place. Numeric settings are in ascending order, and others in the order of the runs.
     """
     runs = as_runs(runs)
-    varied = varying(runs)
+    varied = name_graphs(runs, varying(runs))
     if any(None in values for key, values in varied.items() if key.startswith("schedule.")):  # of different kinds
         varied = {key: values for key, values in varied.items() if not key.startswith("schedule.")}
         varied["schedule.name"] = [settings_text(run.schedule) or "constant step" for run in runs]
     seeds = list(zip(*(varied.pop(key) for key in list(varied) if key.rpartition(".")[2] == "seed"), strict=True))
+    tuned = fold_tuned_values(runs, varied)
     setting = [key for key in varied if key.partition(".")[0] in SETTING]
     own = [key for key in varied if key not in setting]
     while setting and _nothing_to_compare(_members(runs, varied, setting, own)):
@@ -180,6 +195,7 @@ def groups(runs: Source | Iterable[Source]) -> list[Group]:
             folder=key.curve.folder,
             mark=marked[key.curve],
             position=same[0],
+            tuned=tuned[same[0]],
         )
         for key, same in sorted(members.items(), key=lambda item: item[0].place)
     ]
@@ -317,7 +333,7 @@ def _suffixes(
     It has the `place_keys` and each setting in which the curves differ. The word "tuned" stands for the settings that
     tuning chose, so among tuned runs a setting is added only if it distinguishes more curves than those before it.
     """
-    suffixes = {curve: ", tuned" if runs[k].name.endswith(TUNED) else "" for curve, k in namesakes.items()}
+    suffixes = {curve: ", tuned" if runs[k].is_tuned else "" for curve, k in namesakes.items()}
     is_tuned = any(suffixes.values())
     if len(set(suffixes.values())) == 1:
         suffixes = dict.fromkeys(namesakes, "")

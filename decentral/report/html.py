@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import itertools
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -14,6 +13,7 @@ from decentral.report import compare, notes, page_data
 from decentral.report.extras import need
 from decentral.report.figures import COLORS, MARK, looks_of
 from decentral.report.groups import Group, groups, listed, method_titles, problem_text, value_in_words
+from decentral.report.rows import marked_best
 from decentral.report.runs import COSTS, Run, find_runs, flat, maximized
 from decentral.report.targets import common_target, looser, shared_target, target_text
 from decentral.report.uneven import uneven
@@ -61,6 +61,7 @@ def page(runs: Sequence[Run], images: Sequence[tuple[str, str, bytes]], to: Mapp
         several=several,
         repeated=len(together) < len(runs),
         rows=_table(rows),
+        tuned=notes.tuned_values(rows),
         footnotes=notes.footnotes(together),
         cautions=notes.cautions(rows),
         missed=[*notes.untold(rows), *notes.sentences(rows, to)],
@@ -107,7 +108,7 @@ def _pixels(png: bytes) -> int:
 def _title(runs: Sequence[Run]) -> str:
     """The most detailed title that fits one line."""
     methods = _distinct(run.label for run in runs)
-    graphs = _distinct(run.fact("graph", "name") for run in runs)
+    graphs = _distinct(run.graph_name for run in runs)
     data = _data(runs) or _values(runs, "problem", "name")
     on = f" on {data}" if data else ""
     over = f" over {' and '.join(graphs) if len(graphs) <= 2 else f'{len(graphs)} graphs'}" if graphs else ""
@@ -124,7 +125,7 @@ def _summary(runs: Sequence[Run], names: Sequence[str]) -> str:
     if problems:
         text += f" The problem{'s are' if problems[1:] else ' is'} {_distinct_text(problems)}."
     if sizes := sorted({size for run in runs if (size := run.fact("graph", "agents"))}):
-        graphs = _distinct(run.fact("graph", "name") for run in runs)
+        graphs = _distinct(run.graph_name for run in runs)
         agents = f"{sizes[0]} to {sizes[-1]}" if len(sizes) > 1 else sizes[0]
         text += f" {'They are' if problems[1:] else 'It is'} shared by {agents} agents"
         if graphs:
@@ -180,20 +181,14 @@ def _facts(runs: Sequence[Run]) -> list[tuple[str, str]]:
 
 
 def _table(rows: Sequence[compare.Row]) -> list[dict[str, Any]]:
-    """Return the lines of the table of costs. A cell is (lines of text, value to sort by, whether it is bold as the lowest)."""
+    """Return the lines of the table of costs. A cell is (lines of text, value to sort by, whether it is bold as the best)."""
     lines = []
-    for where, together in itertools.groupby(rows, lambda row: row.group.where):
-        place = list(together)
-        values = [[compare.cell_value(row, cost) for cost in compare.HEADINGS] for row in place]
-        least = [
-            min((value for value in column if value is not None), default=None) for column in zip(*values, strict=True)
-        ]
-        several = sum(row.median("rounds") is not None for row in place) > 1
-        for row, known in zip(place, values, strict=True):
-            texts = [text.split("\n") for text in compare.row_cells(row)]
-            bold = [several and value is not None and value == low for value, low in zip(known, least, strict=True)]
-            cells = [*zip(texts, known, bold, strict=True), ([compare.best_text(row)], row.best, False)]
-            lines.append({"label": row.label, "where": where, "cells": cells})
+    for row in rows:
+        texts = [text.split("\n") for text in compare.row_cells(row)]
+        values = [compare.cell_value(row, cost) for cost in compare.HEADINGS]
+        bold = [marked_best(rows, row, cost) for cost in compare.HEADINGS]
+        cells = [*zip(texts, values, bold, strict=True), ([compare.best_text(row)], row.best, False)]
+        lines.append({"label": row.label, "where": row.group.where, "cells": cells})
     return lines
 
 

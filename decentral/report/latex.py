@@ -3,37 +3,44 @@
 from __future__ import annotations
 
 import itertools
+import re
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from decentral.errors import ConfigError, unknown
-from decentral.report.compare import COLUMNS, cell_value, cells_of, chosen_columns
+from decentral.report.compare import COLUMNS, TUNED_HEADINGS, cell_value, cells_of, chosen_columns
 from decentral.report.escaping import for_latex
-from decentral.report.notes import cautions, footnotes, sentences, untold
-from decentral.report.rows import Row
+from decentral.report.notes import cautions, footnotes, sentences, tuned_values, untold
+from decentral.report.rows import Row, marked_best
 from decentral.report.runs import maximized
 from decentral.report.targets import target_text
 from decentral.report.uneven import uneven
 
-WIDTHS = {"column": 230.0, "page": 465.0}
+WIDTHS = {"column": 229.0, "page": 465.0}
 """Points that fit a column and a page of the usual two-column styles."""
-NARROWEST = 150.0
+NARROWEST, WIDEST = 150.0, 5000.0
 TALLEST = 600.0  # points of a page that remain beside a caption and the notes
+STYLE = r"\centering\fontsize{8}{9.5}\selectfont\setlength{\tabcolsep}{3pt}"
 LAYOUTS = ("rows", "columns")
+BOLD = 1.15  # how much wider bold text is
+LONGEST_WORD = 100.0  # points; only a wider word is cut between its letters
 PADDING = 6.0  # points between two columns
 
 
 @dataclass(frozen=True)
 class Column:
-    """A heading and a cell for each line of the table. Both may contain line breaks."""
+    """A heading and a cell for each line of the table. Both may contain line breaks. `bold` has the indices of the best cells."""
 
     heading: str
     cells: list[str]
+    bold: frozenset[int] = frozenset()
 
     @property
     def points(self) -> float:
-        return PADDING + max(_points(line) for text in (self.heading, *self.cells) for line in text.split("\n"))
+        widths = [_points(line) for text in (self.heading, *self.cells) for line in text.split("\n")]
+        widths += [BOLD * _points(self.cells[k].partition("\n")[0]) for k in self.bold]
+        return PADDING + max(widths)
 
 
 @dataclass(frozen=True)
@@ -73,7 +80,7 @@ def latex(
     Raises:
         ConfigError: If a column, the layout or the width is unknown.
     """
-    limit = _limit(width)
+    limit = points_of(width)
     costs = chosen_columns([name for name in columns if name != "quartiles"])
     if methods and methods not in LAYOUTS:
         raise ConfigError(unknown("layout of the methods", methods, LAYOUTS))
@@ -86,19 +93,32 @@ def latex(
     elif len(_parts(sheet, limit)) > 1:
         comments.append("This table is too wide for one part: choose fewer --columns or runs, or a larger --width.")
     comments += [f"{who} {what}" for who, what in (*untold(rows), *sentences(rows, to))]
+    comments += [": ".join(filter(None, line)) for line in tuned_values(rows)]
     comments += [note for note in cautions(rows) if note not in cautions(rows, reasons=False)]
     comments += [f"Uneven: {reason}." for reason in uneven(together, to)]
     lines = ["% " + " ".join(comment.splitlines()) for comment in comments]  # a line break would end the comment
-    lines += [
-        r"\noindent\begin{minipage}{\linewidth}",
-        r"\centering\fontsize{8}{9.5}\selectfont\setlength{\tabcolsep}{3pt}",
-    ]
+    lines += [r"\noindent\begin{minipage}{\linewidth}", STYLE]
     for part in _parts(sheet, limit):
         lines += [*_tabular(sheet, part), r"\par\smallskip"]
     lines.append(r"\raggedright")
     notes = (*_reading_aid(rows, sheet), *footnotes(together), *cautions(rows, reasons=False))
     lines += [for_latex(note) + r"\par" for note in notes]
     return "\n".join([*lines, r"\end{minipage}"])
+
+
+def tuned_latex(rows: Sequence[Row], width: str | float = "column") -> str:
+    """Return the table of the values that were chosen for each setting, or "" if there are none."""
+    lines = tuned_values(rows)
+    if not lines:
+        return ""
+    limit = points_of(width)
+    labels, places, values = zip(*lines, strict=True)
+    starts = [k for k, label in enumerate(labels) if k == 0 or label != labels[k - 1]]
+    names = [_wrapped(label, 0.25 * limit) if k in starts else "" for k, label in enumerate(labels)]
+    columns = [Column(TUNED_HEADINGS[0], names), Column(TUNED_HEADINGS[1], [_wrapped(p, 0.25 * limit) for p in places])]
+    room = limit - sum(column.points for column in columns)
+    columns.append(Column(TUNED_HEADINGS[2], [_wrapped(text, room) for text in values]))
+    return "\n".join([STYLE, *_tabular(Sheet(columns, [], dict.fromkeys(starts, r"\midrule"), False), [])])
 
 
 def _sheets(
@@ -121,13 +141,16 @@ def _sheets(
         yield _methods_as_rows(rows, costs or shown, limit, quartiles)
 
 
-def _limit(width: str | float) -> float:
+def points_of(width: str | float) -> float:
+    """Return the points of "column", "page" or a number. Raise ConfigError for any other width."""
     try:
         points = WIDTHS.get(str(width)) or float(str(width).removesuffix("pt"))
     except ValueError:
         points = 0.0
-    if not points >= NARROWEST:
-        raise ConfigError(f'width "{width}": give "column", "page", or at least {NARROWEST:g} points, such as 345')
+    if not NARROWEST <= points <= WIDEST:
+        raise ConfigError(
+            f'width "{width}": give "column", "page", or at least {NARROWEST:g} points and at most {WIDEST:g}, such as 345'
+        )
     return points
 
 
@@ -138,13 +161,21 @@ def _points(text: str) -> float:
 
 
 def _wrapped(text: str, points: float) -> str:
-    """Break text into lines of at most this width."""
-    too_long = any(_points(word) > points for word in text.split())
-    for characters in range(len(text), 1, -1):
-        lines = textwrap.wrap(text, characters, break_on_hyphens=too_long)
-        if all(_points(line) <= points for line in lines):
-            return "\n".join(lines)
-    return text
+    """Break text into lines of at most this width, at spaces. A wider word is broken after a hyphen or a like mark, if it has one."""
+    pieces = []
+    for word in text.split():
+        parts = [word]
+        if _points(word) > points:
+            parts = re.split(r"(?<=[-/_:,])(?=\w)", word)
+        for part in parts:
+            pieces += textwrap.wrap(part, 12) if _points(part) > max(points, LONGEST_WORD) else [part]
+        pieces[-1] += " "
+    lines = [""]
+    for piece in pieces:
+        if lines[-1] and _points(lines[-1] + piece.rstrip()) > points:
+            lines.append("")
+        lines[-1] += piece
+    return "\n".join(line.rstrip() for line in lines)
 
 
 def _number(row: Row, column: str, with_quartiles: bool) -> str:
@@ -173,7 +204,10 @@ def _methods_as_rows(rows: Sequence[Row], columns: Sequence[str], limit: float, 
         stubs.append(Column(places.heading, [name if k in starts else "" for k, name in enumerate(places.cells)]))
     name_points = min(0.6 * limit - stubs[0].points, 0.45 * limit) if stubs else 0.38 * limit
     stubs.append(Column("method", [_wrapped(row.label, name_points) for row in rows]))
-    numbers = [Column(COLUMNS[column], [_number(row, column, quartiles) for row in rows]) for column in columns]
+    numbers = []
+    for column in columns:
+        bold = frozenset(k for k, row in enumerate(rows) if marked_best(rows, row, column))
+        numbers.append(Column(COLUMNS[column], [_number(row, column, quartiles) for row in rows], bold))
     return Sheet(stubs, numbers, dict.fromkeys(starts, r"\midrule"), quartiles)
 
 
@@ -187,13 +221,11 @@ def _methods_as_columns(
     numbers = []
     for label in dict.fromkeys(row.group.label for row in sorted(rows, key=lambda row: row.group.position)):
         own = [next((row for row in place if row.group.label == label), None) for place in places]
-        cells = [
-            "" if row is None else _number(row, column, quartiles) + row.label.removeprefix(label).replace(" ", "\n")
-            for column in columns
-            for row in own
-        ]
+        lines = list(itertools.product(columns, own))
+        cells = [f"{_number(row, column, quartiles)}\n{row.count}".rstrip() if row else "" for column, row in lines]
+        bold = frozenset(k for k, (column, row) in enumerate(lines) if row and marked_best(rows, row, column))
         longest_word = max(map(_points, label.split()), default=0.0)
-        numbers.append(Column(_wrapped(label, min(max(longest_word, 0.15 * limit), 75)), cells))
+        numbers.append(Column(_wrapped(label, min(max(longest_word, 0.15 * limit), 75)), cells, bold))
     above = {
         k * len(places): "\\midrule\n"
         + rf"\multicolumn{{2}}{{@{{}}l}}{{\rlap{{\itshape {for_latex(COLUMNS[column])}}}}} \\"
@@ -232,22 +264,23 @@ def _parts(sheet: Sheet, limit: float) -> list[list[Column]]:
 def _tabular(sheet: Sheet, numbers: Sequence[Column]) -> Iterator[str]:
     columns, sides = [*sheet.stubs, *numbers], "l" * len(sheet.stubs) + "r" * len(numbers)
 
-    def line(texts: Sequence[str], anchor: str) -> str:
-        return " & ".join(_cell(text, side, anchor) for text, side in zip(texts, sides, strict=True)) + r" \\"
-
     yield rf"\begin{{tabular}}{{@{{}}{sides}@{{}}}}"
     yield r"\toprule"
-    yield line([column.heading for column in columns], "b")
+    yield " & ".join(_cell(column.heading, side, "b") for column, side in zip(columns, sides, strict=True)) + r" \\"
     for k in range(len(columns[0].cells)):
         if k in sheet.above:
             yield sheet.above[k]
-        yield line([column.cells[k] for column in columns], "t")
+        cells = [_cell(one.cells[k], side, "t", k in one.bold) for one, side in zip(columns, sides, strict=True)]
+        yield " & ".join(cells) + r" \\"
     yield r"\bottomrule"
     yield r"\end{tabular}"
 
 
-def _cell(text: str, side: str, anchor: str) -> str:
-    lines = r"\\".join(map(for_latex, text.split("\n")))
+def _cell(text: str, side: str, anchor: str, is_bold: bool = False) -> str:
+    first, *others = map(for_latex, text.split("\n"))
+    if is_bold:
+        first = rf"\textbf{{{first}}}"
+    lines = r"\\".join([first, *others])
     return rf"\begin{{tabular}}[{anchor}]{{@{{}}{side}@{{}}}}{lines}\end{{tabular}}" if "\n" in text else lines
 
 
@@ -256,7 +289,9 @@ def _reading_aid(rows: Sequence[Row], sheet: Sheet) -> list[str]:
     parts = []
     if any(row.costs[1:] for row in rows):
         parts.append("Medians over seeds, with quartiles in parentheses." if sheet.quartiles else "Medians over seeds.")
-    if any(0 < row.reached < len(row.costs) for row in rows):
+    if any(column.bold for column in sheet.numbers):
+        parts.append("Bold: the best, and those within 5% of it.")
+    if any(row.count for row in rows):
         parts.append("(k/n): k of n runs reached the target.")
     if any(row.median("rounds") is None and not row.refused for row in rows):
         parts.append("A dash: the target was not reached.")

@@ -10,9 +10,10 @@ from decentral.experiment import marks
 from decentral.report.groups import NAMED_VARIANTS, Group, in_words, listed
 from decentral.report.ignored import dropped_by_studies, ignored
 from decentral.report.rows import Row
-from decentral.report.runs import COMPRESSOR, SIZES, Run
+from decentral.report.runs import COMPRESSOR, SIZES, Run, flat
 from decentral.report.targets import direction_notes, finite, grown, stays, why_not
 from decentral.report.twins import twins
+from decentral.report.uneven import uneven
 
 FEW = 12  # most labels that get separate notes on missed targets
 COMMON = ("algorithm.estimator.", "algorithm.compressor.", "schedule.", "time.", "x0", "dtype", "published", "epochs")
@@ -52,6 +53,38 @@ def cautions(rows: Sequence[Row], reasons: bool = True) -> list[str]:
         *_spoiled(rows),
         *direction_notes(runs, sorted({metric for row in rows for metric in row.metrics})),
     ]
+
+
+def for_caption(rows: Sequence[Row], to: Mapping[str, float]) -> list[str]:
+    """Return the notes of a figure or a printed table: its marks, what would mislead, and what is uneven."""
+    together = [row.group for row in rows]
+    reasons = [f"Uneven: {reason}." for reason in uneven(together, to)]
+    return [*footnotes(together), *cautions(rows, reasons=False), *reasons]
+
+
+def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
+    """Return (label, setting, values as text) for tuned rows and for values that the labels leave out, method by method.
+
+    For "auto", the value is that of the run of median length.
+    """
+    lines = []
+    for group in sorted((row.group for row in rows if not row.refused), key=lambda group: group.label):
+        run = group.middle
+        keys = set(group.tuned)
+        if group.is_tuned:
+            keys |= {key for key, value in run.settings.items() if value == "auto" or key == "algorithm.step_size"}
+        used = flat(run.fact("parameters", default={}), "algorithm.")
+        given, searched = [], []
+        for key in filter(keys.__contains__, run.settings):
+            if run.settings[key] != "auto":
+                given.append(in_words(key, run.settings[key]))
+            elif isinstance(used.get(key), int | float):
+                searched.append(in_words(key, used[key]))
+        if searched:
+            given.append(f"auto: {', '.join(searched)}")
+        if given:
+            lines.append((group.label, group.where, ", ".join(given)))
+    return lines
 
 
 def _located(row: Row) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -11,7 +10,6 @@ import numpy as np
 from decentral.errors import ConfigError, unknown
 from decentral.report import cost_plots, notes, plots, setting_plots, size_plots
 from decentral.report.figures import Panel, words_above
-from decentral.report.groups import groups
 from decentral.report.rows import Row, table, without_costs
 from decentral.report.runs import COSTS, Run, Source, as_runs, maximized
 from decentral.report.targets import chosen, shared_target, target_text
@@ -49,7 +47,7 @@ def draw(
         metric: Another recorded metric for the curves.
 
     Returns:
-        The notes for the caption. They explain the marks in the legend, and name results that would mislead.
+        The notes for the caption. They explain the marks in the legend, and name what is uneven or would mislead.
 
     Raises:
         ConfigError: If a name is unknown, the runs do not have this figure, or the number of axes is wrong.
@@ -68,13 +66,13 @@ def draw(
         panels = [Panel("", lambda panel: _draw_setting(figure, panel, found[0]))]
         caption_notes = []
     else:
-        rows = in_the_verdict(table(found, target))
+        rows = in_the_verdict(table(found, target, sort="study"))
         if figure in OF_COSTS:
-            panels = _cost_panels(figure, [row for row in rows if not row.refused], cost, target)
+            panels = cost_panels(figure, [row for row in rows if not row.refused], cost, target)
         else:
             rows = rows if levels else without_costs(rows)
-            panels = _curves(figure, found, rows, metric or next(iter(target)), levels)
-        caption_notes = [*notes.footnotes([row.group for row in rows]), *notes.cautions(rows, reasons=False)]
+            panels = _curves(figure, rows, metric or next(iter(target)), levels)
+        caption_notes = notes.for_caption(rows, target)
     if len(axes) != len(panels):
         titles = "; ".join(panel.title for panel in panels if panel.title)
         raise ConfigError(
@@ -94,12 +92,9 @@ def draw(
     return caption_notes
 
 
-def _curves(figure: str, runs: Sequence[Run], rows: Sequence[Row], metric: str, to: Mapping[str, float]) -> list[Panel]:
-    labels = {row.group.runs: row.label for row in rows}
-    together = [group for group in groups(runs) if group.runs in labels]
+def _curves(figure: str, rows: Sequence[Row], metric: str, to: Mapping[str, float]) -> list[Panel]:
+    together = plots.curves_of(rows)
     one_place = len({group.where for group in together}) == 1
-    if one_place:  # the label of a row counts the runs that reached the target
-        together = [replace(group, label=labels[group.runs]) for group in together]
     if figure == "consensus":
         return plots.panels_of(together, "rounds", "consensus", to)
     overview = plots.OVERVIEW if one_place else ("bytes_per_agent",)
@@ -107,7 +102,7 @@ def _curves(figure: str, runs: Sequence[Run], rows: Sequence[Row], metric: str, 
     return [panel for axis in axes for panel in plots.panels_of(together, axis, metric, to)]
 
 
-def _cost_panels(figure: str, rows: Sequence[Row], cost: str, to: Mapping[str, float]) -> list[Panel]:
+def cost_panels(figure: str, rows: Sequence[Row], cost: str, to: Mapping[str, float]) -> list[Panel]:
     if all(row.median(cost) is None for row in rows):
         target = target_text(to, maximized(row.group.middle for row in rows))
         raise ConfigError(f"no method reached {target}, so there is no cost to draw: give a looser target")

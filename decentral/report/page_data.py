@@ -49,7 +49,7 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
         "axes": AXES,
         "metrics": {name: LETTERS.get(name, name) for name in metrics},
         "expected": EXPECTED,
-        "properties": list(varied),
+        "properties": sorted(varied, key=lambda name: (-len(set(varied[name])), name != "spectral gap")),
         "looks": {
             label: {
                 "order": k,
@@ -92,7 +92,7 @@ def _curves(group: Group, metrics: Sequence[str], metric: str, points: int) -> d
     kept = recorded[thin(leading[recorded], points)]
     rounds = run.trace["round"]
     x: dict[str, Any] = {}
-    for axis in COSTS[1:]:
+    for axis in COSTS:
         values = group.along(axis)
         each = values[-1] / rounds[-1] if run.rows and rounds[-1] else 0.0
         x[axis] = float(f"{each:.6g}") if np.allclose(values, each * rounds, rtol=1e-6) else _short(values[kept])

@@ -34,7 +34,7 @@ from decentral.report.figures import (
     styled,
     words_above,
 )
-from decentral.report.groups import SMALLEST, TUNED, Group, groups, listed, medians
+from decentral.report.groups import SMALLEST, Group, groups, listed, medians
 from decentral.report.modelled_time import in_words
 from decentral.report.rows import Row, table, without_costs
 from decentral.report.runs import FloatArray, Run, as_runs, maximized
@@ -67,29 +67,24 @@ def pictures(
     if not any(run.rows for run in runs):
         raise ConfigError("nothing to draw: no run has recorded a round yet")
     target, all_groups = dict(to or {}), groups(runs)
-    rows, aim = in_the_verdict(table(runs, target)), chosen(runs, target)
+    rows, aim = in_the_verdict(table(runs, target, sort="study")), chosen(runs, target)
     noted = rows if target else without_costs(rows)
     rows = [row for row in rows if not row.refused]
-    shown = {row.group.runs: row for row in noted if not row.refused}
+    curves = curves_of(noted)
+    shown = {group.runs for group in curves}
     together = [group for group in all_groups if group.runs in shown]
-    looks = looks_of(together)
+    looks = looks_of(curves_of(without_costs(rows)))
     places = len({group.where for group in together})
-    # a row's label counts the runs that reached the target: "LEAD (3/5)"
-    curves = [replace(group, label=shown[group.runs].label) for group in together] if places == 1 else together
     drawings = [*_progress_pictures(curves, next(iter(aim)), target, forecasts), *_cost_pictures(rows, looks, aim)]
-    for metric in dict.fromkeys(metric for run in runs for metric in run.own_metrics):
-        figure = convergence(curves, "rounds", metric, to=target)
-        drawings.append(Picture(f"metric-{metric}", figure, f"{metric} against rounds.{_seeds_note(curves)}"))
-    if any((run.trace.get("consensus", np.empty(0)) > 0).any() for run in runs):
-        figure = convergence(curves, "rounds", "consensus", to=target)
-        caption = "Consensus error: mean squared distance of the agents from their average."
-        drawings.append(Picture("consensus", figure, caption + _seeds_note(curves) + _panels_note(places)))
+    for name, metric in other_metrics(curves).items():
+        caption = f"{metric_in_words(metric)} against rounds.{seeds_note(curves)}{_panels_note(places)}"
+        drawings.append(Picture(name, convergence(curves, "rounds", metric, to=target), caption))
     if _tuning_needs_remark(all_groups, together):
         _remark(
             drawings, "all methods were tuned; untuned runs are drawn where they cost less, or the target was missed"
         )
     if footnotes:
-        lines = [*notes.footnotes(together), *notes.cautions(noted, reasons=False)]
+        lines = notes.for_caption(noted, aim)
         drawn_labels = {row.group.label for row in noted}
         if costlier := [group.label for group in all_groups if group.label not in drawn_labels]:
             lines.append(f"Not shown, as the same method costs less with other settings: {listed(costlier)}.")
@@ -102,7 +97,33 @@ def pictures(
     if heat_maps.compares_graphs(noted):
         figure = heat_maps.heat_map(runs, to=target, footnotes=footnotes)
         drawings.insert(0, Picture("heatmap", figure, "Methods against graphs. The best of each row is framed."))
-    return drawings + _setting_pictures(runs)
+    return drawings + setting_pictures(runs)
+
+
+def curves_of(rows: Sequence[Row]) -> list[Group]:
+    """Return the groups to draw. In a single setting, their labels count the runs that reached the target."""
+    started = [row for row in rows if not row.refused]
+    if len({row.group.where for row in started}) > 1:
+        return [row.group for row in started]
+    return [replace(row.group, label=row.label) for row in started]
+
+
+def other_metrics(curves: Sequence[Group]) -> dict[str, str]:
+    """Return the metrics that get a figure although they are not the target's, by the name of that figure."""
+    runs = [run for group in curves for run in group.runs]
+    metrics = {f"metric-{metric}": metric for run in runs for metric in run.own_metrics}
+    if any((run.trace.get("consensus", np.empty(0)) > 0).any() for run in runs):
+        metrics["consensus"] = "consensus"
+    return metrics
+
+
+def metric_in_words(metric: str) -> str:
+    """Return the name of a metric at the start of a caption."""
+    return {
+        "grad_norm_sq": "Squared norm of the gradient at the average iterate",
+        "grad_norm_sq_worst": "Squared norm of the gradient at the worst agent's model",
+        "consensus": "Consensus error (mean squared distance of the agents from their average)",
+    }.get(metric, metric)
 
 
 def _tuning_needs_remark(all_groups: Sequence[Group], shown: Sequence[Group]) -> bool:
@@ -110,7 +131,7 @@ def _tuning_needs_remark(all_groups: Sequence[Group], shown: Sequence[Group]) ->
 
     A label says "tuned" only if its method also has an untuned group.
     """
-    tuned = [group for group in all_groups if any(run.name.endswith(TUNED) for run in group.runs)]
+    tuned = [group for group in all_groups if group.is_tuned]
     if {group.method for group in tuned} != {group.method for group in all_groups}:
         return False
     also_untuned = {group.method for group in all_groups if group not in tuned}
@@ -121,20 +142,14 @@ def _progress_pictures(
     curves: Sequence[Group], metric: str, target: Mapping[str, float], forecasts: bool
 ) -> list[Picture]:
     """Draw a metric in an overview, and against each cost."""
-    what = {
-        "grad_norm_sq": "squared norm of the gradient at the average iterate",
-        "grad_norm_sq_worst": "squared norm of the gradient at the worst agent's model",
-    }.get(metric, metric)
     places = len({group.where for group in curves})
-    seeds_note = _seeds_note(curves)
+    seeds = seeds_note(curves)
     panels_note = _panels_note(places)
     figure = overview(curves, metric, to=target)
     over = "four costs" if places == 1 else AXES["bytes_per_agent"]
-    drawings = [Picture("overview", figure, f"Progress ({what}) against {over}.{seeds_note}{panels_note}")]
+    drawings = [Picture("overview", figure, f"{metric_in_words(metric)} against {over}.{seeds}{panels_note}")]
     for axis, label in AXES.items():
-        if places > 1 and axis.startswith("bytes"):  # the overview has it
-            continue
-        caption = f"Progress against {label}.{seeds_note}"
+        caption = f"Progress against {label}.{seeds}"
         if forecasts and _expects(curves, axis, metric):
             caption += " Thin dashed lines: rates predicted by the step-size search."
         figure = convergence(curves, axis, metric, to=target, forecasts=forecasts)
@@ -142,7 +157,7 @@ def _progress_pictures(
     return drawings
 
 
-def _seeds_note(curves: Sequence[Group]) -> str:
+def seeds_note(curves: Sequence[Group]) -> str:
     """Return what a caption adds if runs were repeated with other seeds."""
     repeated = any(len(group.runs) > 1 for group in curves)
     return " Lines are medians over seeds, bands are quartiles." if repeated else ""
@@ -170,7 +185,7 @@ def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], target: Ma
     return drawings
 
 
-def _setting_pictures(runs: Sequence[Run]) -> list[Picture]:
+def setting_pictures(runs: Sequence[Run]) -> list[Picture]:
     """Draw the distinct graphs and data partitions of the runs, each for one seed."""
     graphs = _examples([run for run in runs if setting_plots.graph_facts(run)], ("graph.",), "graph.topology")
     splits = _examples([run for run in runs if setting_plots.has_partition(run)], ("data.",), "data.split")
@@ -213,8 +228,9 @@ def convergence(
     *,
     to: Mapping[str, float] | None = None,
     forecasts: bool = True,
+    width: float | None = None,
 ) -> Figure:
-    """Draw a metric against a cost: in one panel a column wide, or in a small panel for each graph and problem."""
+    """Draw a metric against a cost, in a panel for each graph and problem. `width` is in inches."""
     if axis not in AXES:
         raise ConfigError(unknown("axis", axis, AXES))
     # a single agent sends nothing
@@ -227,9 +243,13 @@ def convergence(
     omitted += [group.label for group in together if group.label not in {one.label for one in drawn}]
     looks = looks_of(together)
     places, columns = _grid(places)
-    rows, width = math.ceil(len(places) / columns), COLUMN if len(places) == 1 else PAGE
+    width = width or (COLUMN if len(places) == 1 else PAGE)
+    if width < 1.5 * columns:  # three panels would leave a gap in two columns
+        columns = 1 if len(places) == 3 else 2
+    rows = math.ceil(len(places) / columns)
+    row_height = 1.6 if width > 1.5 * COLUMN else 1.15
     with styled():
-        figure = blank(width, (2.35 if rows == 1 else 0.5 + 1.6 * rows) + 0.155 * legend_rows(looks, width))
+        figure = blank(width, (2.35 if rows == 1 else 0.5 + row_height * rows) + 0.155 * legend_rows(looks, width))
         frame = figure if len(places) == 1 else figure.add_subfigure(figure.add_gridspec()[0])  # above the legend
         panels = frame.subplots(rows, columns, sharey=True, squeeze=False)
         handles: list[Any] = []
@@ -246,7 +266,7 @@ def convergence(
             if len(places) > 1:
                 panel.set_title(words_above(place[0].where, (width - 0.7) / columns), pad=3)
                 panel.set_xlabel("")
-                _thin_ticks(panel, 7 - columns)
+                _thin_ticks(panel, min(7 - columns, round(1.5 * width / columns)))
         if len(places) == 1:
             panels[0, 0].set_ylabel(metric_label(metric))
         else:
@@ -411,7 +431,7 @@ def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], level: float | Non
     if level is not None and shown:
         panel.axhline(level, color="0.35", linewidth=0.7, dashes=(4, 3), zorder=1)
         panel.annotate(f"target {level:g}", (1, level), (-1, -2.5), xycoords=("axes fraction", "data"),
-                       textcoords="offset points", ha="right", va="top", fontsize=6.5, color="0.35", zorder=2.4,
+                       textcoords="offset points", ha="right", va="top", fontsize=7, color="0.35", zorder=2.4,
                        bbox={"facecolor": "white", "alpha": 0.8, "linewidth": 0, "pad": 0.5})  # fmt: skip
     if not linear:
         decades = math.log10(panel.get_ylim()[1] / panel.get_ylim()[0])

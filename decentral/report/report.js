@@ -47,8 +47,8 @@ function plot(box, x, y, values, series, hooks, live) {
 
 // Progress over a cost
 
-const positions = (group, axis) => axis === "rounds" ? group.rounds
-  : typeof group.x[axis] === "number" ? group.rounds.map(k => k * group.x[axis]) : group.x[axis];
+const positions = (group, axis) =>
+  typeof group.x[axis] === "number" ? group.rounds.map(k => k * group.x[axis]) : group.x[axis];
 
 /** Interpolate a curve, stored as 1000 log10 of its values, at the points of a grid. It is null outside its range. */
 function along(x, line, grid) {

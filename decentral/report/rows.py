@@ -1,10 +1,13 @@
-"""The rows of a comparison: the costs of each group of runs to reach a target."""
+"""The summary of a comparison: each group's costs to reach a target, its counts of seeds, and who wins in each setting.
+
+The terminal, LaTeX, the page and the figures all read these rows, and aggregate nothing themselves.
+"""
 
 from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
@@ -13,12 +16,14 @@ import numpy as np
 from decentral.errors import ConfigError, unknown
 from decentral.report.groups import Group, groups
 from decentral.report.runs import COSTS, Run, Source, as_runs
-from decentral.report.targets import best_value, chosen
+from decentral.report.targets import best_value, chosen, finite
 from decentral.report.tidy import spent
 
 SORTS = (*COSTS, "bytes", "best", "study")
 MORE = 1e200  # stands for the cost of a run that did not reach the target: more than that of any other
-DIVERGED, NOT_REACHED = "diverged", "not reached"
+TIE = 0.05
+"""The relative difference below which two costs count as equal."""
+DIVERGED, NOT_REACHED, OWN_TARGET = "diverged", "not reached", "own target"
 
 
 @dataclass(frozen=True)
@@ -29,9 +34,10 @@ class Row:
         group: The runs.
         costs: For each run, its costs by name, such as "rounds" and "bytes_per_agent". It is empty if the run missed the target.
         best: The median over the runs of the best recorded value of the target's first metric, or None.
-        ratio: The bytes relative to the cheapest row with the same `Group.place`, as a median over the seeds. It is None if
-            the row sent nothing, or missed the target with at least half of the seeds for which any row reached it.
+        ratio: The entry of `ratios` for the bytes per agent, or None.
         metrics: The metrics of the target.
+        ratios: For each cost, the median divided by the smallest median among the rows with the same `Group.place`.
+            A cost is missing if the row has no median of it, or that median is 0.
     """
 
     group: Group
@@ -39,6 +45,11 @@ class Row:
     best: float | None
     ratio: float | None = None
     metrics: tuple[str, ...] = ()
+    ratios: dict[str, float] = field(default_factory=dict)
+
+    def wins(self, cost: str) -> bool:
+        """Return whether this row is the cheapest in its setting, or ties with the cheapest."""
+        return self.ratios.get(cost, np.inf) < 1 + TIE
 
     @property
     def best_is_largest(self) -> bool:
@@ -55,21 +66,26 @@ class Row:
         return all(run.refused for run in self.group.runs)
 
     @property
-    def label(self) -> str:
-        """The label of the group, followed by a count such as "(3/5)" if only some of its runs reached the target."""
+    def count(self) -> str:
+        """A text such as "(3/5)" if only some of the runs reached the target, and otherwise ""."""
         if 0 < self.reached < len(self.costs):
-            return f"{self.group.label} ({self.reached}/{len(self.costs)})"
-        return self.group.label
+            return f"({self.reached}/{len(self.costs)})"
+        return ""
+
+    @property
+    def label(self) -> str:
+        """The label of the group, followed by the `count`."""
+        return f"{self.group.label} {self.count}".rstrip()
 
     @property
     def miss(self) -> str:
         """What became of most of the runs that missed the target, such as "diverged" or "not reached"."""
         if self.refused:
             return "refused"
-        words = {"diverged": DIVERGED, "failed": "crashed"}
+        words = {"diverged": DIVERGED, "failed": "crashed", "target": OWN_TARGET}
         outcomes = [words.get(run.status, NOT_REACHED) for run, spent in self.told if not spent]
         if outcomes:
-            return max(outcomes, key=outcomes.count)
+            return max(sorted(outcomes), key=outcomes.count)
         return "no record" if self.reached else "unfinished"
 
     @property
@@ -95,6 +111,20 @@ class Row:
     def median(self, cost: str) -> float | None:
         """Return the median of a cost in `spread`."""
         return self.spread[cost][1]
+
+    def final_values(self, metric: str) -> list[float]:
+        """Return the last value of a metric in each run that has one. It is infinitely bad after a divergence or a crash.
+
+        A run that stopped at its own target for this metric has none: it would only show by how much the last round overshot.
+        """
+        values = []
+        for run, _ in self.told:
+            recorded = finite(run, metric)
+            if run.status in ("diverged", "failed"):
+                values.append(run.sign(metric) * np.inf)
+            elif recorded.size and not (run.status == "target" and metric in run.fact("target", default={})):
+                values.append(float(recorded[-1]))
+        return values
 
 
 def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None, *, sort: str = "rounds") -> list[Row]:
@@ -129,51 +159,30 @@ def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None
         value = best if needed is None or cost == "best" else row.median(cost)
         return needed is None, best if value is None else value, best
 
+    places = itertools.groupby(rows, lambda row: row.group.place)
+    return with_ratios([row for _, place in places for row in sorted(place, key=order)])
+
+
+def with_ratios(rows: Sequence[Row]) -> list[Row]:
+    """Return the rows with their `ratios` among each other. A row that spent nothing, such as one agent alone, cannot win."""
+    least: dict[tuple[str, str], float] = {}
+    for row, cost in itertools.product(rows, COSTS):
+        if median := row.median(cost):
+            least[row.group.where, cost] = min(median, least.get((row.group.where, cost), median))
     found = []
-    for _, together in itertools.groupby(rows, lambda row: row.group.place):
-        place = sorted(together, key=order)
-        spending = paired_costs(place, "bytes_per_agent")
-        cheapest = min(spending, key=lambda label: np.median([*spending[label].values()]), default="")
-        for row in place:
-            ratio = cost_ratio(spending[row.group.label], spending[cheapest]) if row.group.label in spending else None
-            found.append(replace(row, ratio=ratio))
+    for row in rows:
+        ratios = {cost: median / least[row.group.where, cost] for cost in COSTS if (median := row.median(cost))}
+        found.append(replace(row, ratios=ratios, ratio=ratios.get("bytes_per_agent")))
     return found
+
+
+def marked_best(rows: Sequence[Row], row: Row, cost: str) -> bool:
+    """Return whether a table shows this cost of a row in bold: the row wins, and is not alone in its setting."""
+    if cost == "ratio":
+        cost = "bytes_per_agent"
+    return row.wins(cost) and any(other is not row and other.group.place == row.group.place for other in rows)
 
 
 def without_costs(rows: Sequence[Row]) -> list[Row]:
     """The rows for figures without a target, whose labels and notes must not speak of reaching one."""
-    return [replace(row, costs=tuple({} for _ in row.costs)) for row in rows]
-
-
-def paired_costs(rows: Sequence[Row], cost: str) -> dict[str, dict[Any, float]]:
-    """Return one cost of each run, indexed by label and then by (place, seed). A run that missed the target costs `MORE`.
-
-    Pairs (place, seed) for which no label reached the target are omitted, and then the labels that missed it in half of the rest.
-    """
-    found: dict[str, dict[Any, float]] = {}
-    for row in rows:
-        seeds = dict(zip(row.group.runs, row.group.seeds, strict=True))
-        for run, costs in row.told:
-            value, seed = costs.get(cost), seeds[run]
-            if value == 0:  # one agent alone sends nothing
-                continue
-            found.setdefault(row.group.label, {})[repr(row.group.place), seed] = (
-                MORE if value is None else max(value, 1)
-            )
-    possible = {pair for costs in found.values() for pair, value in costs.items() if value < MORE}
-    found = {
-        label: {pair: value for pair, value in costs.items() if pair in possible} for label, costs in found.items()
-    }
-    return {label: costs for label, costs in found.items() if costs and np.median([*costs.values()]) < MORE / 4}
-
-
-def cost_ratio(costs: Mapping[Any, float], others: Mapping[Any, float]) -> float:
-    """Return the median of `paired_ratios`, or the ratio of the medians if there is no pair."""
-    return float(
-        np.median(paired_ratios(costs, others) or np.median([*costs.values()]) / np.median([*others.values()]))
-    )
-
-
-def paired_ratios(costs: Mapping[Any, float], others: Mapping[Any, float]) -> list[float]:
-    """Return the ratios of costs with the same place and seed, where at least one of the two runs reached the target."""
-    return [cost / others[pair] for pair, cost in costs.items() if pair in others and min(cost, others[pair]) < MORE]
+    return [replace(row, costs=tuple({} for _ in row.costs), ratios={}) for row in rows]

@@ -107,6 +107,21 @@ class Run:
         recorded = str(self.fact("label", default=self.fact("algorithm", default=self.name)))
         return recorded.removesuffix(" (our variant)")  # version 0.2.0 recorded this for lt-admm-cc-inner
 
+    @property
+    def is_tuned(self) -> bool:
+        """Whether its step sizes come from `decentral tune`."""
+        return self.name.endswith(TUNED)
+
+    @property
+    def graph_name(self) -> str:
+        """The name of the graph: `graph.label`, the stem of its file, or its family and size. All seeds have the same."""
+        if label := self.settings.get("graph.label"):
+            return str(label)
+        topology = str(self.settings.get("graph.topology"))
+        if topology.startswith("file:"):
+            return Path(re.sub(r"^file:|\.(gz|bz2|xz|zip)$", "", topology)).stem
+        return re.sub(r",seed=\d+", "", str(self.fact("graph", "name", default="")))
+
     @cached_property
     def _method(self) -> Any:
         """The built-in method with the recorded parameters, or None. It supplies what older releases did not record."""
@@ -163,8 +178,7 @@ class Run:
     def searched(self) -> set[str]:
         """The `freedoms` that the configuration leaves to a search, whatever became of that search and of the run."""
         found = set(self.fact("open_freedoms", default=()))
-        is_tuned = self.name.endswith(TUNED)
-        if "algorithm.dual_step" in self.settings and (is_tuned or self.settings["algorithm.dual_step"] == "auto"):
+        if "algorithm.dual_step" in self.settings and (self.is_tuned or self.settings["algorithm.dual_step"] == "auto"):
             found.add("a longer dual step")
         if self.search_failed or self.began_again or "open_freedoms" not in self.record:
             auto = {key.removeprefix("algorithm.") for key, value in self.settings.items() if value == "auto"}

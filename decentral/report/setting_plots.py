@@ -40,7 +40,7 @@ def draw_graph(panel: Axes, run: Run) -> None:
     agents, edges, samples = drawable
     positions = _positions(agents, edges)
     panel.set_axis_off()
-    panel.set_title(str(run.fact("graph", "name", default="")), parse_math=False)
+    panel.set_title(run.graph_name, parse_math=False)
     panel.set_aspect("equal")
     panel.margins(0.12)
     ends = positions[np.array(edges, dtype=int).reshape(-1, 2)]
@@ -144,7 +144,7 @@ def graph_caption(run: Run) -> str:
     edges, diameter = run.fact("graph", "edges"), run.fact("graph", "diameter")
     facts = [f"{run.fact('graph', 'agents')} agents", "1 edge" if edges == 1 else f"{edges} edges"]
     facts += [f"diameter {diameter}"] if diameter is not None else []
-    return f"The graph {run.fact('graph', 'name', default='')}: {', '.join(facts)}."
+    return f"The graph {run.graph_name}: {', '.join(facts)}."
 
 
 def split_caption(run: Run) -> str:

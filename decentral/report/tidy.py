@@ -57,6 +57,8 @@ def tidy(runs: Sequence[Run], to: Mapping[str, float] | None = None) -> dict[str
         "title": [run.title for run in runs],
     }
     varied = {f"config.{key}" if key in columns else key: values for key, values in varying(runs).items()}
+    if "graph.label" in varied:
+        varied["graph.label"] = [run.graph_name for run in runs]
     return {"method": [run.label for run in runs], **varied, **columns}
 
 

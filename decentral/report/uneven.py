@@ -6,13 +6,15 @@ The configurations decide, so a run counts even if it diverged, crashed or misse
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import numpy as np
 
+from decentral.algorithms.base import UNRELAXED
 from decentral.metrics.names import WORST
-from decentral.report.groups import SETTING, TUNED, Group, listed
-from decentral.report.runs import Run
+from decentral.report.groups import SETTING, Group, listed
+from decentral.report.runs import COMPRESSOR, Run, flat
 from decentral.report.targets import first_row
 
 ALIKE = 1.05
@@ -26,21 +28,32 @@ APART = 0.1
 CONDITIONS = ("x0", "dtype", "time", "faults")
 """The keys and tables that affect the costs, although they belong neither to the method nor to the `SETTING`."""
 STEP = "algorithm.step_size"
+MOMENTA = "momentum mixing_momentum outer_momentum beta1 estimator.momentum estimator.beta1 estimator.outer_momentum"
+PLAIN_VALUES: dict[str, dict[str, float]] = {
+    "local steps": {"local_steps": 1, "probability": 1, "estimator.steps": 1},
+    "momentum": dict.fromkeys(MOMENTA.split(), 0),
+    "over-relaxation": UNRELAXED,
+    "a longer dual step": {"dual_step": 1},
+}
+"""For each freedom, the keys of [algorithm] that give it, with the values that do not."""
 
 Methods = Mapping[str, Sequence[Run]]
 
 
 def uneven(together: Sequence[Group], to: Mapping[str, float]) -> list[str]:
-    """Return a note for each reason, such as "only LEAD used momentum". The list is empty for an even comparison."""
+    """Return a note for each reason, with the key that removes it. The list is empty for an even comparison.
+
+    An example is "only LEAD used momentum: set algorithm.momentum = 0".
+    """
     places: dict[str, dict[str, list[Run]]] = {}
     for group in together:
         begun = [run for run in group.runs if not run.refused]
         if begun:
             places.setdefault(group.where, {}).setdefault(group.method, []).extend(begun)
-    used = {freedom for group in together for run in group.runs if not run.refused for freedom in run.freedoms or ()}
+    started = [run for group in together for run in group.runs if not run.refused]
     notes: dict[str, str] = {}
     for methods in places.values():
-        found = [*_samples(methods), *_freedoms(methods, used), *_estimators(methods), *_conditions(methods)]
+        found = [*_samples(methods), *_freedoms(methods, started), *_estimators(methods), *_conditions(methods)]
         for reason, text in (*found, *_compression(methods)):
             notes.setdefault(reason, text)
     return [*_settings(together), *notes.values(), *_coarse_records(together, to), *_disagreement(together, to)]
@@ -55,7 +68,7 @@ def _settings(together: Sequence[Group]) -> Iterator[str]:
                 values.setdefault(key, {}).setdefault(group.method, set()).add(repr(value))
     differing = [key for key, by_method in values.items() if len(set(map(frozenset, by_method.values()))) > 1]
     if differing:
-        yield f"the methods ran with different values of {listed(differing)}"
+        yield f"the methods ran with different values of {listed(differing)}: give all the same"
 
 
 def _coarse_records(together: Sequence[Group], to: Mapping[str, float]) -> Iterator[str]:
@@ -82,7 +95,10 @@ def _samples(methods: Methods) -> Iterator[tuple[str, str]]:
     drawn = {name: counts for name, counts in drawn.items() if counts}
     skipping = [name for name, runs in methods.items() if any(0 < _exchanges(run) < 0.9 for run in runs)]
     if skipping and len(skipping) < len(methods):
-        yield "rounds", f"{listed(skipping)} counts rounds without an exchange too: compare bytes, not rounds"
+        yield (
+            "rounds",
+            f"{listed(skipping)} counts rounds without an exchange too, by design: compare bytes, not rounds",
+        )
     counts = {count for own in drawn.values() for count in own}
     if all(any(1 / ALIKE <= count / one <= ALIKE for one in own) for count in counts for own in drawn.values()):
         return
@@ -93,7 +109,10 @@ def _samples(methods: Methods) -> Iterator[tuple[str, str]]:
         alike.setdefault(text, []).append(name)
     parts = [f"{text} for {listed(names)}" for text, names in alike.items()]
     shown = parts if len(parts) <= 4 else [*parts[:2], "…", parts[-1]]
-    yield "samples", f"samples per round differ: {'; '.join(shown)}"
+    remedy = "set study.samples_per_round"
+    if any(_estimator(run) == "full" for run in every):
+        remedy += ', with an algorithm.estimator that has a batch, such as "saga"'
+    yield "samples", f"samples per round differ ({'; '.join(shown)}): {remedy}"
 
 
 def _estimators(methods: Methods) -> Iterator[tuple[str, str]]:
@@ -104,7 +123,7 @@ def _estimators(methods: Methods) -> Iterator[tuple[str, str]]:
             users.setdefault(" or ".join(sorted(used)), []).append(name)
     if len(users) > 1:
         parts = [f"{used} for {listed(names)}" for used, names in sorted(users.items())]
-        yield "estimators", f"algorithm.estimator differs: {'; '.join(parts)}"
+        yield "estimators", f"algorithm.estimator differs ({'; '.join(parts)}): give all the same"
 
 
 def _estimator(run: Run) -> str:
@@ -117,10 +136,10 @@ def _conditions(methods: Methods) -> Iterator[tuple[str, str]]:
     known = [runs for runs in methods.values() if all(run.settings for run in runs)]
     for key in CONDITIONS:
         if len({frozenset(_settings_under(key, run) for run in runs) for runs in known}) > 1:
-            yield key, f"the methods ran with different values of {key}"
+            yield key, f"the methods ran with different values of {key}: give all the same"
     seeds = [{run.settings.get("seed") for run in runs} for runs in known]
     if seeds and not set.intersection(*seeds):
-        yield "seed", "the methods have no seed in common, so random data and graphs differ"
+        yield "seed", "the methods have no seed in common, so random data and graphs differ: give all the same seed"
 
 
 def _settings_under(top_key: str, run: Run) -> str:
@@ -137,16 +156,16 @@ def _only(methods: Methods, has: Callable[[Run], bool]) -> list[str]:
     return names if len(names) < len(methods) else []
 
 
-def _freedoms(methods: Methods, used: set[str]) -> Iterator[tuple[str, str]]:
+def _freedoms(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, str]]:
     """Yield a topic and a note for each advantage that only some methods had, such as momentum or tuning.
 
-    `used` has the freedoms that any run of the comparison took. A method whose search declined one counts as having it.
+    Only the freedoms that one of the `started` runs took count. A method whose search declined one counts as having it.
     """
     if scheduled := _only(methods, lambda run: bool(run.schedule)):
-        yield "schedule", f"only {listed(scheduled)} used a step-size schedule"
+        yield "schedule", f"only {listed(scheduled)} used a step-size schedule: give all the same [schedule]"
     known = {name: runs for name, runs in methods.items() if any(run.freedoms is not None for run in runs)}
     advantages: dict[str, list[str]] = {}
-    for freedom in sorted(used):
+    for freedom in sorted({freedom for run in started for freedom in run.freedoms or ()}):
         searching = [name for name, runs in known.items() if _searched(runs, freedom)]
         using = [name for name, runs in known.items() if any(freedom in (run.freedoms or ()) for run in runs)]
         names = [name for name in known if name in (*searching, *using)]
@@ -154,14 +173,38 @@ def _freedoms(methods: Methods, used: set[str]) -> Iterator[tuple[str, str]]:
             verb = "used or searched" if searching else "used"
             advantages.setdefault(f"only {listed(names)} {verb}", []).append(freedom)
     for who, what in advantages.items():
-        yield repr(what), f"{who} {listed(what)}"
+        yield repr(what), f"{who} {listed(what)}: {_remedy(what, started)}"
     stepping = {name: runs for name, runs in methods.items() if all(STEP in run.settings for run in runs)}
-    is_tuned = any(run.name.endswith(TUNED) for runs in methods.values() for run in runs)
+    is_tuned = any(run.is_tuned for runs in methods.values() for run in runs)
     if not is_tuned and (names := _only(stepping, lambda run: run.settings[STEP] == "auto")):
         fixed = listed(name for name in stepping if name not in names)
-        yield "auto", f'the step size was "auto" only for {listed(names)}, and given for {fixed}'
-    if names := _only(methods, lambda run: run.name.endswith(TUNED)):
-        yield "tuned", f"only {listed(names)} {'were' if names[1:] else 'was'} tuned"
+        yield (
+            "auto",
+            f'algorithm.step_size was "auto" only for {listed(names)}, and given for {fixed}: tune all methods',
+        )
+    if names := _only(methods, lambda run: run.is_tuned):
+        verb = "were" if names[1:] else "was"
+        yield "tuned", f"only {listed(names)} {verb} tuned: let decentral tune choose algorithm.step_size for all"
+
+
+def _remedy(freedoms: Sequence[str], runs: Sequence[Run]) -> str:
+    """Name the settings with which no run would use these freedoms."""
+    settings = []
+    for freedom, run in itertools.product(freedoms, runs):
+        used = flat(run.fact("parameters", default={}))
+        used = used or {key.removeprefix("algorithm."): value for key, value in run.settings.items() if value != "auto"}
+        for key, plain in PLAIN_VALUES.get(freedom, {}).items():
+            if freedom not in (run.freedoms or ()) or used.get(key, plain) == plain:
+                continue
+            if freedom == "over-relaxation" and used[key] < plain:
+                continue
+            if freedom == "over-relaxation" and run.settings.get(f"algorithm.{key}") == "auto":
+                settings.append("published = true")
+            else:
+                settings.append(f"algorithm.{key} = {plain:g}")
+    if not settings:
+        return "the methods differ by design"
+    return f"set {' and '.join(sorted(set(settings)))}, unless the methods are to differ by design"
 
 
 def _searched(runs: Sequence[Run], freedom: str) -> bool:
@@ -177,11 +220,14 @@ def _compression(methods: Methods) -> Iterator[tuple[str, str]]:
     known = {name: runs for name, runs in methods.items() if all(run.settings for run in runs)}
     if names := _only(known, lambda run: bool(run.compressor)):
         plain = listed(name for name in known if name not in names)
-        yield "compression", f"the bytes of {plain} are uncompressed, and those of {listed(names)} compressed"
+        remedy = "give all the same algorithm.compressor"
+        if any(COMPRESSOR not in run.settings for runs in known.values() for run in runs):
+            remedy = "the methods differ by design"
+        yield "compression", f"the bytes of {plain} are uncompressed, and those of {listed(names)} compressed: {remedy}"
     elif len(used_by := {name: sorted({run.compressor for run in runs}) for name, runs in known.items()}) > 1:
         first, *others = used_by.values()
         if any(own != first for own in others):
-            yield "compression", "the methods used different compressors, which affects their bytes"
+            yield "compression", "the methods used different compressors: give all the same algorithm.compressor"
 
 
 def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterator[str]:
@@ -189,7 +235,7 @@ def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterato
     if any(metric == "consensus" or metric.endswith(("_worst", "_agents")) for metric in to):
         return
     metric = next((metric for metric in to if metric in WORST), None)
-    advice = f"use the target {WORST[metric]}={to[metric]:g}" if metric else "add consensus to the target"
+    advice = f"set target.{WORST[metric]} = {to[metric]:g}" if metric else "add target.consensus"
     measures = [(_worst_over_level, BEHIND, "the worst agent was at least {:,.0f} times above it")] if metric else []
     for measure, limit, words in [
         *measures,

@@ -2,39 +2,65 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from decentral.report.groups import TUNED, listed, method_titles
-from decentral.report.rows import MORE, Row, cost_ratio, paired_costs, paired_ratios
+import numpy as np
+
+from decentral.report.groups import listed, method_titles
+from decentral.report.rows import MORE, TIE, Row, with_ratios
 from decentral.report.targets import finite, target_text
 from decentral.storage.records import DONE
 
 NOUNS = {"bytes": "bytes_per_agent", "rounds": "rounds", "gradients": "gradients"}
 """The costs that the summary compares, by the word that it uses for them."""
 NEARLY = 0.9
-"""The share of all settings and seeds that a label must have to be ranked."""
-TIE = 0.05
-"""The relative difference below which two costs count as equal."""
+"""The share of all settings that a label must have to be ranked."""
 
 
 @dataclass(frozen=True)
 class Ranking:
-    """The labels in the order of one cost, cheapest first."""
+    """The labels in the order of one cost, cheapest first.
+
+    Attributes:
+        noun: The key of the cost in `NOUNS`.
+        costs: For each label, its `Row.ratios` of this cost by setting. A miss costs `MORE`.
+        samples: For each label, the costs in which exceptions are counted: `costs`, or with one setting those of its seeds.
+        unit: What a sample is: "settings" or "seeds".
+        order: The labels.
+    """
 
     noun: str
-    costs: dict[str, dict[Any, float]]
+    costs: dict[str, dict[str, float]]
+    samples: dict[str, dict[Any, float]]
+    unit: str
     order: list[str]
 
     def ratio(self, label: str, other: str = "") -> float:
-        """How many times more a label spends than another, by default the cheapest."""
-        return cost_ratio(self.costs[label], self.costs[other or self.order[0]])
+        """How many times more a label spends than another, by default the cheapest: the median over the settings."""
+        return _median_ratio(self.costs[label], self.costs[other or self.order[0]])
+
+    def sample_ratios(self, label: str, other: str) -> list[float]:
+        return _ratios(self.samples[label], self.samples[other])
 
     @property
     def leaders(self) -> list[str]:
         """The cheapest label and those that tie with it."""
         return [label for label in self.order if self.ratio(label) < 1 + TIE]
+
+
+def _ratios(costs: Mapping[Any, float], others: Mapping[Any, float]) -> list[float]:
+    """Return the ratios of the costs with the same key, where at least one of the two is no miss."""
+    return [cost / others[key] for key, cost in costs.items() if key in others and min(cost, others[key]) < MORE]
+
+
+def _median_ratio(costs: Mapping[Any, float], others: Mapping[Any, float]) -> float:
+    """Return the median of `_ratios` on a logarithmic scale, so that exchanging the arguments gives its reciprocal."""
+    ratios = sorted(_ratios(costs, others)) or [1.0]
+    low, high = ratios[(len(ratios) - 1) // 2], ratios[len(ratios) // 2]
+    return low if low == high else float(np.sqrt(low) * np.sqrt(high))
 
 
 @dataclass(frozen=True)
@@ -49,10 +75,13 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     """Return at most two sentences, such as ``LEAD needs 2.6 times fewer bytes than NIDS, median of 5 seeds.``
 
     The first names the leader in the cost `first`. The second places a user's own method, and names a method that leads
-    in another cost. Runs with the same setting and seed are compared, and seeds that contradict a claim are counted in it.
+    in another cost. A factor is the ratio of two medians of the table, and with several settings the median of these ratios.
+    Settings or seeds that contradict a claim are counted in it.
     A method that stopped at a looser target of its own is not compared.
     """
-    tuned = [row for row in rows if _tuned(row)]
+    # The rows may be a selection from a table, and their order must not break ties.
+    rows = with_ratios(sorted(rows, key=lambda row: (row.group.label, row.group.where)))
+    tuned = [row for row in rows if row.group.is_tuned]
     if to and (other := [own for row in tuned for run in row.group.runs if (own := run.fact("target")) and own != to]):
         target = target_text(other[0], tuned[0].group.middle.maximize)
         return (
@@ -61,7 +90,7 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     ended = all(_has_ended(row, to or {}) for row in rows)
     stopped = {row.group.label for row in rows if _stopped_early(row)}
     rows = [row for row in rows if row.group.label not in stopped]
-    claims = _claims(rows, tuned, first)
+    claims = _claims(rows, first)
     if not claims:
         return _sole_success(rows) if ended and not stopped else ""
     (ranking, lead), *others = claims
@@ -80,27 +109,39 @@ def _stopped_early(row: Row) -> bool:
     return any(run.status == "target" and not spent for run, spent in zip(row.group.runs, row.costs, strict=True))
 
 
-def _claims(rows: Sequence[Row], tuned: Sequence[Row], first: str) -> list[tuple[Ranking, Claim]]:
+def _claims(rows: Sequence[Row], first: str) -> list[tuple[Ranking, Claim]]:
     """A claim for the first cost that can be ranked, and for each further cost in which another label leads."""
     methods = {row.group.label: row.group.method for row in rows}
-    unit = "runs" if any(row.group.place for row in rows) else "seeds"
     claims: list[tuple[Ranking, Claim]] = []
     for noun in sorted(NOUNS, key=lambda noun: noun != first):
-        costs = paired_costs(rows, NOUNS[noun])
-        if len({row.group.label for row in tuned}) > 1:
-            costs = _at_their_best(costs, tuned, methods)
-        ranking = _ranked(noun, costs)
+        ranking = _ranked(noun, _at_their_best(rows, NOUNS[noun]))
         winner = claims[0][0].order[0] if claims else ""
         if len(ranking.order) > 1 and winner not in ranking.leaders:
-            claims.append((ranking, _claim(ranking, _rivals(ranking, methods, winner), unit, opening=not claims)))
+            claims.append((ranking, _claim(ranking, _rivals(ranking, methods, winner), opening=not claims)))
     return claims
 
 
-def _ranked(noun: str, costs: dict[str, dict[Any, float]]) -> Ranking:
-    everywhere = {pair for own in costs.values() for pair in own}
-    costs = {label: own for label, own in costs.items() if len(own) >= NEARLY * len(everywhere)}
-    least = {pair: min(own.get(pair, MORE) for own in costs.values()) for own in costs.values() for pair in own}
-    return Ranking(noun, costs, sorted(costs, key=lambda label: cost_ratio(costs[label], least)))
+def _ranked(noun: str, rows: Sequence[Row]) -> Ranking:
+    """Rank the labels that ran in nearly all settings, and have a median in most of those where any label has one."""
+    cost = NOUNS[noun]
+    decided = {row.group.where for row in rows if cost in row.ratios}
+    costs: dict[str, dict[str, float]] = {}
+    seeds: dict[str, dict[Any, float]] = {}
+    for row in rows:
+        if row.group.where in decided and row.told and row.median(cost) != 0:
+            costs.setdefault(row.group.label, {})[row.group.where] = row.ratios.get(cost, MORE)
+            seed_of = dict(zip(row.group.runs, row.group.seeds, strict=True))
+            seeds[row.group.label] = {seed_of[run]: spent.get(cost) or MORE for run, spent in row.told}
+    logarithms = {label: np.log(sorted(own.values())) for label, own in costs.items()}
+    ranked = [
+        label
+        for label, own in costs.items()
+        if len(own) >= NEARLY * len(decided) and 2 * list(own.values()).count(MORE) < len(own)
+    ]
+    ranked.sort(key=lambda label: (np.median(logarithms[label]), logarithms[label].mean()))
+    if len(decided) > 1:
+        return Ranking(noun, costs, costs, "settings", ranked)
+    return Ranking(noun, costs, seeds, "seeds", ranked)
 
 
 def _rivals(ranking: Ranking, methods: Mapping[str, str], winner: str) -> list[str]:
@@ -119,27 +160,27 @@ def _ties(ratio: float, other: float) -> bool:
     return abs(ratio / other - 1) < TIE
 
 
-def _claim(ranking: Ranking, rivals: Sequence[str], unit: str, opening: bool) -> Claim:
-    leaders, costs = ranking.leaders, ranking.costs
+def _claim(ranking: Ranking, rivals: Sequence[str], opening: bool) -> Claim:
+    leaders, samples = ranking.leaders, ranking.samples
     if rivals:
         times = ranking.ratio(rivals[0])
-        leaders = [label for label in leaders if _ties(ranking.ratio(rivals[0], label), times)]
         verb = "needs" if len(leaders) == 1 else "need"
         text = f"{listed(leaders)} {verb} {times:.2g} times fewer {ranking.noun} than {listed(rivals)}"
     else:
         text = f"{listed(leaders)} need about as many {ranking.noun}"
-    pairs = len(paired_ratios(costs[ranking.order[0]], costs[rivals[0] if rivals else ranking.order[1]]))
-    sample = f"{pairs} {unit}"
-    if opening and pairs > 1:
-        text, sample = f"{text}, median of {sample}", "them"
+    other = rivals[0] if rivals else ranking.order[1]
+    count = len(samples[ranking.order[0]].keys() & samples[other].keys())
+    sample = f"{count} {ranking.unit}"
+    if opening and count > 1:
+        text = f"{text}, median of {sample}"
     lost = {
-        pair
+        key
         for label in leaders
-        for pair, own in costs[label].items()
-        if any(costs[rival].get(pair, MORE) < own for rival in rivals)
+        for key, own in samples[label].items()
+        if any(samples[rival].get(key, MORE) < own for rival in rivals)
     }
     if lost:
-        text += f", but more in {len(lost)} of {sample}"
+        text += f", but more in {len(lost)} of the {sample}"
     return Claim(text, [*leaders, *rivals])
 
 
@@ -157,7 +198,7 @@ def _own_standing(rows: Sequence[Row], ranking: Ranking, lead: Claim) -> Iterato
         if label not in leaders:
             others += baselines[:1]
         if others:
-            parts = [_against(ranking.costs[label], ranking.costs[other], ranking.noun, other) for other in others]
+            parts = [_against(ranking, label, other) for other in others]
             yield f"{label} needs {', and '.join(parts)}"
 
 
@@ -184,9 +225,9 @@ def _sole_success(rows: Sequence[Row]) -> str:
     return f"Only {title} reaches the target{count}."
 
 
-def _against(costs: Mapping[Any, float], others: Mapping[Any, float], noun: str, other: str) -> str:
+def _against(ranking: Ranking, label: str, other: str) -> str:
     """E.g. "1.3 times fewer bytes than LEAD, but more in 1 of 5"."""
-    times, ratios = cost_ratio(costs, others), paired_ratios(costs, others)
+    times, ratios, noun = ranking.ratio(label, other), ranking.sample_ratios(label, other), ranking.noun
     if 1 / (1 + TIE) < times < 1 + TIE:
         return f"about as many {noun} as {other}"
     text = f"{times:.2g} times as many {noun} as" if times > 1 else f"{1 / times:.2g} times fewer {noun} than"
@@ -195,35 +236,33 @@ def _against(costs: Mapping[Any, float], others: Mapping[Any, float], noun: str,
     return f"{text} {other}"
 
 
-def _tuned(row: Row) -> bool:
-    return row.group.runs[0].name.endswith(TUNED)
-
-
 def in_the_verdict(rows: Sequence[Row]) -> list[Row]:
-    """Return the rows without those of a tuned method, tuned or untuned, that `summary` uses for no cost.
+    """Return the rows that the figures show.
 
-    A method keeps all of its rows if those that are used miss the target with some seeds.
+    If several methods were tuned, a method's tuned or untuned row in a setting is left out if it is the cheapest in no cost.
+    It stays if the cheapest row misses the target with some seeds.
     """
-    tuned, methods = [row for row in rows if _tuned(row)], {row.group.label: row.group.method for row in rows}
-    if len({row.group.label for row in tuned}) < 2:
+    kept = []
+    for _, same in itertools.groupby(rows, lambda row: row.group.where):
+        place = with_ratios(list(same))
+        used = {row.group: row for cost in NOUNS.values() for row in _at_their_best(place, cost)}
+        decided = {group.method for group, row in used.items() if row.reached == len(row.costs)}
+        kept += [row for row in place if row.group in used or row.group.method not in decided]
+    return kept
+
+
+def _at_their_best(rows: Sequence[Row], cost: str) -> list[Row]:
+    """If several labels were tuned, return the rows of each, or else those of a cheaper untuned label of its method."""
+    tuned = {row.group.label: row.group.method for row in rows if row.group.is_tuned}
+    if len(tuned) < 2:
         return list(rows)
-    counted: dict[str, dict[Any, float]] = {}
-    for cost in NOUNS.values():
-        counted |= _at_their_best(paired_costs(rows, cost), tuned, methods)
-    decided = {methods[label] for label, costs in counted.items() if MORE not in costs.values()}
-    return [row for row in rows if row.group.label in counted or row.group.method not in decided]
-
-
-def _at_their_best(
-    spending: dict[str, dict[Any, float]], tuned: Sequence[Row], methods: Mapping[str, str]
-) -> dict[str, dict[Any, float]]:
-    """Select from `paired_costs` each tuned label, or instead the cheapest untuned label of its method with the same seeds."""
-    labels, found = dict.fromkeys(row.group.label for row in tuned if row.group.label in methods), {}
-    for label in labels:
-        own = spending.get(label)
-        untuned = [other for other in spending if other not in labels and methods[other] == methods[label]]
-        rivals = [label, *(other for other in untuned if own.keys() == spending[other].keys())] if own else untuned
-        if rivals:
-            least = min(rivals, key=lambda other: cost_ratio(spending[other], spending[rivals[0]]))
-            found[least] = spending[least]
-    return found
+    costs: dict[str, dict[Any, float]] = {}
+    for row in rows:
+        costs.setdefault(row.group.label, {})[row.group.where, frozenset(row.group.seeds)] = row.ratios.get(cost, MORE)
+    chosen = set()
+    for label, method in tuned.items():
+        untuned = sorted({row.group.label for row in rows if row.group.method == method} - tuned.keys())
+        rivals = [label, *(other for other in untuned if costs[other].keys() == costs[label].keys())]
+        ratios = {rival: _median_ratio(costs[rival], costs[label]) for rival in rivals}
+        chosen.add(min(rivals, key=ratios.__getitem__))
+    return [row for row in rows if row.group.label in chosen]

@@ -32,7 +32,7 @@ from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints, save_p
 from decentral.storage.events import Events
 from decentral.storage.folder import Lock, now
 from decentral.storage.recorder import Recorder, unwritable, write_record
-from decentral.storage.records import Row, change_notice, read_record
+from decentral.storage.records import DONE, Row, change_notice, read_record
 from decentral.storage.verification import share_verifying
 
 log = logs.Logger(__name__)
@@ -253,6 +253,24 @@ class Output:
                 arrays[name] = whole
         return arrays
 
+    def _warn_of_other_mean(self, x: Array) -> list[str]:
+        """Return a warning if the agents of the problem "consensus" have left the mean of their starts. COLLECTIVE.
+
+        No metric shows that, because the loss is zero everywhere.
+        """
+        hood, start = self.setup.hood, self.setup.start
+        if self.experiment.problem["name"] != "consensus" or self.experiment.gone:
+            return []
+        with self.overhead.counting("storage"):
+            drift = final.norm_of_mean(x - hood.give(np.asarray(start)), hood)
+            largest = float(hood.max(np.linalg.norm(start, axis=1).max(keepdims=True))[0])
+        if not drift > 1e-4 * largest:
+            return []
+        return [
+            f"the agents' mean has moved by {drift:.2g} from that of their starting points: with these keys, "
+            f'{self.setup.method.label} does not compute the average. "d-psgd" and "choco-sgd" do'
+        ]
+
     def finish(self, status: str, ending: Ending, x: Array | None, k: int, seconds: float, more: Iterable[str]) -> str:
         """Write final.npz and the last run.json, and return why that failed, or "". COLLECTIVE.
 
@@ -271,6 +289,8 @@ class Output:
         if x is not None and status == "target":
             with self.overhead.counting("storage"):
                 facts["model_norm"] = final.norm_of_mean(x, hood)
+        if x is not None and status in DONE:
+            more = [*more, *self._warn_of_other_mean(x)]
         traffic = self.traffic()
         if self.recorder:
             if self._last_best:

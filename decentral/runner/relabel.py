@@ -1,4 +1,4 @@
-"""Update the `algorithm.label` of a stored run. The label is not in the digest, so changing it does not repeat the run."""
+"""Update `algorithm.label` and `graph.label` of a stored run. They are not in the digest, so changing them does not repeat the run."""
 
 from __future__ import annotations
 
@@ -19,25 +19,26 @@ log = logs.Logger(__name__)
 
 
 def relabel(e: Experiment) -> None:
-    """Write the label of `e` to config.toml and run.json, if the stored run has another label. Warn if that fails."""
-    if "label" in e.algorithm and e.label is None:  # a parameter of a user's method
-        return
+    """Write the labels of `e` to config.toml and run.json, if the stored run has others. Warn if that fails."""
+    labels = {"algorithm": e.algorithm.get("label"), "graph": e.graph.label or None}
     try:
         config = tomllib.loads((e.folder / "config.toml").read_text(encoding="utf-8"))
     except (OSError, ValueError, RecursionError):
         return
-    if "algorithm" not in config or config["algorithm"].get("label") == e.label or read_record(e.folder) is None:
+    changed = [table for table, label in labels.items() if table in config and config[table].get("label") != label]
+    if not changed or read_record(e.folder) is None:
         return
     lock = Lock(e.folder)
     try:
         lock.take(patience=0)
         record = json.loads((e.folder / "run.json").read_text(encoding="utf-8"))
-        _set_label(record.get("parameters", {}), e.label)
+        _set_label(record.get("parameters", {}), labels["algorithm"])
         write_record(e.folder, record)
-        _set_label(config["algorithm"], e.label)
+        for table in changed:
+            _set_label(config[table], labels[table])
         write_text(e.folder / "config.toml", tomli_w.dumps(config))  # last, so that an interrupted update is repeated
     except (ConfigError, OSError) as error:
-        log.warning(f"cannot update algorithm.label in {e.folder}, so the run keeps its earlier label: {error}")
+        log.warning(f"cannot update {changed[0]}.label in {e.folder}, so the run keeps its earlier label: {error}")
     finally:
         lock.release()
 

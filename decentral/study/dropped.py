@@ -45,6 +45,7 @@ def dropped_keys(
     lost = {key: value for key, value in flat(shared).items() if not _is_set(key, remaining)}
     lost |= {key: value for key, value in given.items() if key not in taken}
     lost.pop("algorithm.label", None)
+    lost.pop("graph.label", None)
     if not lost:
         return
     actual = flat(experiment.table())

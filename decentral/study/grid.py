@@ -52,6 +52,8 @@ from decentral.storage.records import read_record
 from decentral.study.dropped import Dropped, dropped_keys, notes_on
 
 MOST_RUNS = 100_000
+LABELS = {"algorithm.label": "algorithm.name", "graph.label": "graph.topology"}
+"""A list of labels in study.vary adds no runs, but names the values of this other key."""
 
 
 class StudyTable(Struct, frozen=True):
@@ -88,11 +90,13 @@ class Study:
         folder: The folder that contains the run folders.
         runs: The runs. Those that share graph, data and problem are consecutive.
         dropped: Notes on the keys that some runs do not get, each with the names of these runs' folders.
+        samples_per_round: The value of that key, or 0.
     """
 
     folder: Path
     runs: list[Planned]
     dropped: dict[str, list[str]] = dataclass_field(default_factory=dict)
+    samples_per_round: int = 0
 
     @property
     def folders(self) -> list[Path]:
@@ -110,7 +114,11 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
     Raises:
         ConfigError: If the table [study] or the configuration of a run is invalid.
     """
-    path, tables = Path(path), read(path)
+    return from_tables(read(path), overrides, Path(path))
+
+
+def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Path) -> Study:
+    """Do what `load` does with the content of a file. `path` gives the default name, and the folder of `study.base`."""
     of_study = [one for one in overrides if (one if isinstance(one, str) else one[0]).startswith("study.")]
     overrides = [one for one in overrides if one not in of_study]
     list(override(tables, of_study))
@@ -152,7 +160,7 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
             data.refuse_unknown(name)
     _check_labels([run.experiment for run in runs.values()])
     ordered = sorted(runs.values(), key=lambda run: run.experiment.setting)
-    return Study(first.folder.parent / first.name, ordered, notes_on(dropped))
+    return Study(first.folder.parent / first.name, ordered, notes_on(dropped), study.samples_per_round)
 
 
 def _shared_tables(base: Mapping[str, Any], overrides: Sequence[Override]) -> dict[str, Any]:
@@ -170,7 +178,7 @@ def _check_size(study: StudyTable) -> None:
     factors = {"seeds": study.seeds if isinstance(study.seeds, int) else len(study.seeds)}
     factors["cases"] = max(len(study.cases), 1)
     for key, values in _leaves(study.vary):
-        if isinstance(values, list) and key != "algorithm.label":
+        if isinstance(values, list) and key not in LABELS:
             factors[f"values of {key}"] = len(values)
     runs = math.prod(factors.values())
     if runs > MOST_RUNS:
@@ -192,27 +200,30 @@ def _check_labels(experiments: Sequence[Experiment]) -> None:
             )
 
 
-def _labeled_key(vary: Mapping[str, list[Any]]) -> str:
-    """The key of study.vary whose values the list algorithm.label names, in order. Raises ConfigError if there is none."""
-    keys = [key for key in vary if key.startswith("algorithm.") and key != "algorithm.label"]
-    keys = ["algorithm.name"] if "algorithm.name" in keys else keys
-    if len(keys) != 1 or len(vary[keys[0]]) != len(vary["algorithm.label"]):
+def _labeled_key(vary: Mapping[str, list[Any]], label: str) -> str:
+    """The key of study.vary whose values a list of `LABELS` names, in order. Raises ConfigError if there is none."""
+    table = label.partition(".")[0]
+    keys = [key for key in vary if key.partition(".")[0] == table and key != label]
+    if LABELS[label] in keys:
+        keys = [LABELS[label]]
+    if len(keys) != 1 or len(vary[keys[0]]) != len(vary[label]):
         raise ConfigError(
-            f"study.vary.algorithm.label = {json.dumps(vary['algorithm.label'], ensure_ascii=False)}: give one label "
-            "for each value of study.vary.algorithm.name, or of the only key of [algorithm] that varies; or use study.cases"
+            f"study.vary.{label} = {json.dumps(vary[label], ensure_ascii=False)}: give one label for each value of "
+            f"study.vary.{LABELS[label]}, or of the only key of [{table}] that varies; or use study.cases"
         )
     return keys[0]
 
 
 def _products(vary: Mapping[str, list[Any]], base: Experiment) -> Iterator[dict[str, Any]]:
     """Yield every combination of the values. Labels are not combined: each goes with the value at its index in another list."""
-    parameter = "label" in base.algorithm and base.label is None  # a user-defined method has a field named label
-    labeled = _labeled_key(vary) if "algorithm.label" in vary and not parameter else None
-    factors = [key for key in vary if not (labeled and key == "algorithm.label")]
+    labels = [label for label in LABELS if label in vary]
+    if "label" in base.algorithm and base.label is None:  # a user-defined method has a field named label
+        labels = [label for label in labels if label != "algorithm.label"]
+    labeled = {label: _labeled_key(vary, label) for label in labels}
+    factors = [key for key in vary if key not in labeled]
     for indices in itertools.product(*(range(len(vary[key])) for key in factors)):
         places = dict(zip(factors, indices, strict=True))
-        if labeled:
-            places["algorithm.label"] = places[labeled]
+        places |= {label: places[key] for label, key in labeled.items()}
         yield {key: vary[key][place] for key, place in places.items()}
 
 

@@ -24,11 +24,12 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from decentral import formats
+from decentral.algorithms.base import freedoms
 from decentral.autotune.step_sizes import SINGLE
 from decentral.errors import ConfigError, DecentralError
 from decentral.experiment import Experiment, parse
 from decentral.experiment.parsing import value_of
-from decentral.experiment.published import ceilings, has_paper
+from decentral.experiment.published import ceilings, is_bound
 from decentral.experiment.samples import local_steps_key, with_samples
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
@@ -143,10 +144,15 @@ class Tuning:
     def _departure(self, path: str, values: list[str]) -> str:
         """With ``published = true``, how a value of this key would take the method further from its paper; else ""."""
         method = self.base.method()[0]
-        if not (self.base.published and has_paper(method)):
+        if not (self.base.published and is_bound(method)):
             return ""
-        found = [parse(self.base.table(), [f"{path}={value}"]).method()[0].departure for value in values]
-        return next((text for text in found if text and text != method.departure), "")
+        for value in values:
+            other = parse(self.base.table(), [f"{path}={value}"]).method()[0]
+            if other.departure not in ("", method.departure):
+                return str(other.departure)
+            if "over-relaxation" in freedoms(other) - freedoms(method):
+                return "over-relaxed"
+        return ""
 
     def hold_samples(self, samples: int) -> None:
         """Set the batch of each trial so that a round uses this many samples. Raise ConfigError if some trial cannot."""
@@ -365,6 +371,11 @@ class Tuning:
     def untuned(self) -> Experiment:
         """The first trial as a configuration to run, in which step sizes on "auto" stay on "auto"."""
         return self._to_run(self.base)
+
+    @property
+    def winner(self) -> Experiment:
+        """`tuned`, or `untuned` if no trial was better: what "auto" chose for one seed may miss the target with another."""
+        return self.tuned if self.best["set"] else self.untuned
 
     def _to_run(self, chosen: Experiment) -> Experiment:
         """The configuration of a trial with the output folder and the transport of the given experiment."""

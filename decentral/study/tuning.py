@@ -24,8 +24,7 @@ from decentral.logs import byte_text
 from decentral.metrics.names import METRICS, TEST_GROUPS
 from decentral.neighborhood.ranks import Ranks, kernel_threads
 from decentral.report.compare import number
-from decentral.report.groups import TUNED
-from decentral.report.runs import Run, is_of_task
+from decentral.report.runs import TUNED, Run, is_of_task
 from decentral.report.targets import direction_notes
 from decentral.storage.folder import write_text
 from decentral.study.grid import MOST_RUNS
@@ -78,7 +77,27 @@ def tune(
     Raises:
         ConfigError: If an argument is invalid, or a method has nothing to tune.
     """
-    if experiment.schedule.a:
+    names = dict.fromkeys(methods or [experiment.algorithm["name"]])
+    cases = [(experiment, name) for name in names]
+    tunings, workers = prepare(cases, trials, goal, vary, workers, join, samples_per_round)
+    for tuning in tunings:
+        tuning.open()
+    run_trials(tunings, workers, join, printer)
+    return tunings
+
+
+def prepare(
+    cases: Sequence[tuple[Experiment, str]],
+    trials: int,
+    goal: str,
+    vary: Sequence[str],
+    workers: int,
+    join: bool,
+    samples_per_round: int,
+) -> tuple[list[Tuning], int]:
+    """Check the arguments of `tune`. Return a `Tuning` for each pair of a configuration and a method, and the workers."""
+    experiment = cases[0][0]
+    if any(case.schedule.a for case, _ in cases):
         raise ConfigError("schedule.a fixes the step size: leave it out, and step_size is tuned in place of a/b")
     if trials > MOST_RUNS:
         raise ConfigError(f"--trials {trials}: give at most {MOST_RUNS:,}")
@@ -95,19 +114,23 @@ def tune(
             raise ConfigError(f"{name} = {given}: give an integer, at least {least}")
     workers = workers or _default_workers(experiment, goal)
     alone = workers == 1 and not join and launched() <= 1
-    names = list(dict.fromkeys(methods or [experiment.algorithm["name"]]))
-    tunings = [Tuning(experiment, name, trials, goal, alone) for name in names]
+    tunings = [Tuning(case, method, trials, goal, alone) for case, method in cases]
     _set_search_space(tunings, vary, samples_per_round)
+    return tunings, workers
+
+
+def run_trials(tunings: list[Tuning], workers: int, join: bool, printer: Progress | None) -> None:
+    """Run the unfinished trials of tunings that are open, and confirm the best. See `tune` for the arguments."""
+    experiment, trials, goal = tunings[0].given, tunings[0].trials, tunings[0].goal
     listener = logs.to_callback(printer.say) if printer else logs.to_warnings
     for tuning in tunings:
-        tuning.open()
         if tuning.other_version and not join:
             with logs.listening(listener):
                 log.warning(tuning.other_version)
     if experiment.kind.reuse_warning and not join and any(tuning.done() for tuning in tunings):
         with logs.listening(listener):
             warn_of_reuse(experiment, tunings[0].folder)
-    processes = min(workers, trials * len(names))
+    processes = min(workers, trials * len(tunings))
     helpers = [worker(_work, tunings, trials, True, None, place=(w, workers)) for w in range(1, processes)]
     try:
         with take_turn(0, workers):
@@ -132,7 +155,6 @@ def tune(
     if not join:
         with logs.listening(listener):
             _warn_of_direction(tunings)
-    return tunings
 
 
 def _warn_of_direction(tunings: Sequence[Tuning]) -> None:
@@ -210,8 +232,7 @@ def write_results(tunings: Sequence[Tuning], command: str) -> tuple[Path, Path]:
     """
     given, folder = tunings[0].given, tunings[0].folder
     header = "".join(f"# {line}\n" for line in command.splitlines())
-    # the step sizes that "auto" chose for one seed may miss the target with another
-    winners = [tuning.tuned if tuning.best["set"] else tuning.untuned for tuning in tunings]
+    winners = [tuning.winner for tuning in tunings]
     cases = []
     for tuning, winner in zip(tunings, winners, strict=True):
         first, best = tuning.done()[0], tuning.best

@@ -23,6 +23,7 @@ from typing import Any
 
 import tomli_w
 from msgspec.structs import replace
+from threadpoolctl import threadpool_limits
 
 from decentral import logs, runner
 from decentral.errors import ConfigError, DecentralError, import_failure
@@ -89,7 +90,9 @@ def work_off(
                 process.terminate()  # an interrupted run writes a checkpoint
 
     processes = [start(w) for w in range(workers)]
-    handlers = {number: signal.signal(number, stop) for number in (signal.SIGINT, signal.SIGTERM)}
+    handlers = {}
+    with suppress(ValueError):  # only the main thread can handle signals
+        handlers = {number: signal.signal(number, stop) for number in (signal.SIGINT, signal.SIGTERM)}
     left = dict(enumerate(runs))
     before_pass = len(runs) + 1
     ended: Counter[str] = Counter()
@@ -228,6 +231,7 @@ def _worker_main(work: Callable[..., None], arguments: tuple[Any, ...]) -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     os.environ["DECENTRAL_THREADS"] = "1"
+    threadpool_limits(1)  # a notebook has loaded NumPy with a thread for each core
     for name in (*SIZE, *RANK):  # a run of a worker is a run in one process, whatever started the worker
         os.environ.pop(name, None)
     try:

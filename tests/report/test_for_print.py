@@ -96,7 +96,7 @@ def test_each_graph_is_drawn_once_and_each_family_first(made):
     for graph, size, seed in itertools.product(GRAPHS, (3, 4), (0, 1)):
         facts = {"name": f"{graph}:{size}", "agents": size, "arcs": [[seed, 2]]}
         runs.append(made("LT-ADMM", on(graph, size), seed, graph=facts, data={}))
-    titles = [picture.figure.axes[0].get_title() for picture in plots._setting_pictures(runs)]
+    titles = [picture.figure.axes[0].get_title() for picture in plots.setting_pictures(runs)]
     assert titles == [f"{graph}:{size}" for size in (3, 4) for graph in GRAPHS]
 
 
@@ -160,7 +160,7 @@ def test_the_problem_is_described_without_code(made):
 
 def test_a_schedule_for_one_method_is_uneven(made):
     runs = [made("LEAD", "schedule.b = 9.0"), made("DPDC")]
-    assert "only LEAD used a step-size schedule" in uneven(groups(runs), TO)
+    assert "only LEAD used a step-size schedule: give all the same [schedule]" in uneven(groups(runs), TO)
 
 
 def test_the_page_leads_with_the_published_methods(made):

@@ -58,7 +58,7 @@ def test_a_study_has_its_methods_as_columns(sizes):
     rounds = {row.group.label: f"{row.median('rounds'):.0f}" for row in rows}
     text = latex(rows, TO, ["rounds"])
     assert "& LEAD & DPDC \\\\" in text and "bytes" not in text
-    assert text.count(f"& {rounds['LEAD']} & {rounds['DPDC']} \\\\") == 6
+    assert text.count(f"& \\textbf{{{rounds['LEAD']}}} & {rounds['DPDC']} \\\\") == 6
     assert "method & rounds \\\\" in latex(rows, TO, ["rounds"], methods="rows")
 
 

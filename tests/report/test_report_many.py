@@ -71,7 +71,7 @@ def test_tables_have_the_spectral_gap_and_how_far_a_miss_came(
     show(rows := table(study, never), never)
     assert "spectral gap 0.33" in capsys.readouterr().out
     assert f"-- & -- & -- & {rows[0].best:.1e} " in latex(rows, never, methods="rows", width="page")
-    assert "best" not in latex(table(study), {"gap": 1e-3})
+    assert "& best" not in latex(table(study), {"gap": 1e-3})
     mixed = [replace(row, group=replace(row.group, place={"graph.agents": k % 2})) for k, row in enumerate(rows)]
     mixed.sort(key=lambda row: row.group.where)  # two graphs below each heading
     show(mixed, never)
@@ -184,7 +184,7 @@ def fabricate(rounds: dict[str, list[int | None]]) -> list[Row]:
     ]  # fmt: skip
 
 
-def test_the_summary_compares_seed_by_seed() -> None:
+def test_the_summary_compares_the_medians() -> None:
     rows = fabricate({"A": [10, 20, 30], "B": [30, 50, 60], "C": [1, None, None]})
     assert (
         summary(rows)
@@ -340,11 +340,11 @@ def made_up(name: str, method: str, rounds: tuple[int, ...]) -> Row:
 
 def test_the_summary_counts_the_seeds_that_contradict_it() -> None:
     rows = [made_up("A", "A", (10, 10, 10, 30, 0)), made_up("B", "B", (20,) * 5)]
-    said = "A needs 2 times fewer bytes than B, median of 5 seeds, but more in 2 of them."
+    said = "A needs 2 times fewer bytes than B, median of 5 seeds, but more in 2 of the 5 seeds."
     assert summary(rows) == f"{said} A missed the target with 1 of 5 seeds."
     assert [row.label for row in rows] == ["A (4/5)", "B"]
     rows = [made_up("A", "A", (20, 20, 20)), made_up("B", "B", (40, 40, 40)), made_up("C", "C", (41, 41, 5))]
-    assert summary(rows).endswith("than B and C, median of 3 seeds, but more in 1 of them.")
+    assert summary(rows).endswith("than B and C, median of 3 seeds, but more in 1 of the 3 seeds.")
 
 
 @pytest.mark.parametrize(("tuned", "named"), [((20, 0, 0), "B,"), ((40, 40, 40), "B,"), ((20, 20, 0), "B-tuned,")])
@@ -369,7 +369,7 @@ def test_agents_that_disagree_at_the_target_get_a_note(tmp_path: Path) -> None:
         to = run.record["target"]
         return " ".join([*(text for _, text in sentences(table([run]), to)), *uneven(groups([run]), to)])
 
-    assert "use the target grad_norm_sq_worst=0.01" in said("ring:16") and not said("complete:16")
+    assert "set target.grad_norm_sq_worst = 0.01" in said("ring:16") and not said("complete:16")
     assert " of consensus" in said("ring:16", consensus=1e-9)  # the floor that keeps it from the target
 
 

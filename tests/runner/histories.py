@@ -104,6 +104,7 @@ EDITS = {
     **each("graph.topology", "path"),
     **each("graph.agents", 4),
     **each("graph.seed", 5),
+    **each("graph.label", "Campus", None),
     **each("graph.weights", "lazy"),
     **each("network.loss", 0.2, None),
     **each("network.burst", 2.0, loss=0.2),

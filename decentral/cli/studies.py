@@ -1,0 +1,148 @@
+"""Run a study with its progress and outcome printed, from the command line or from Python."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from decentral import host
+from decentral.cli import status, tables
+from decentral.cli.printing import Printer
+from decentral.errors import ConfigError
+from decentral.experiment.notebook import graph_table, tables_of
+from decentral.experiment.parsing import as_plain_data
+from decentral.launcher import launched, launched_rank
+from decentral.report.extras import need
+from decentral.report.tidy import results
+from decentral.storage.recorder import unwritable
+from decentral.study import grid
+from decentral.study.tuned_study import Search, tune_study
+from decentral.study.workers import work_off
+
+if TYPE_CHECKING:
+    from pandas import DataFrame
+
+
+def run_study(
+    study: str | os.PathLike[str] | Mapping[str, Any],
+    *,
+    workers: int = 0,
+    trials: int = 0,
+    goal: str = "rounds",
+    quiet: bool = False,
+) -> DataFrame:
+    """Run the unfinished runs of a study, as `decentral study` does, and return their results.
+
+    Args:
+        study: A study file, or its content as a dictionary. That takes the arguments of `configure` and the key "study".
+            The graphs that it varies may be networkx graphs.
+        workers: The number of processes. 0 uses one per core.
+        trials: If it is not 0, each method first gets this many trials in each setting, as with `decentral tune`.
+        goal: What the trials minimize, as in `tune`.
+        quiet: Whether to print only the outcome, and no progress.
+
+    Returns:
+        The frame of `results`, with one row per run. Its `attrs["folder"]` is the folder of the study.
+
+    Raises:
+        ConfigError: If the study is invalid, or pandas is not installed. A run that fails has a row with the reason.
+
+    Example:
+        >>> frame = decentral.run_study({
+        ...     "problem": "quadratic",
+        ...     "target": {"grad_norm_sq": 1e-8},
+        ...     "study": {"vary": {"algorithm": ["nids", "extra"], "graph": ["ring:6", "star:6"]}},
+        ... })  # doctest: +ELLIPSIS
+        outcome   4 runs: 4 reached the target
+        ...
+        >>> frame["reached"].all().item()
+        True
+    """
+    need("pandas", "decentral.run_study", "")
+    if launched() > 1:
+        raise ConfigError("run_study starts its own processes: on MPI ranks, use decentral launch study FILE")
+    if isinstance(study, Mapping):
+        plan = _from_mapping(study)
+    elif isinstance(study, str | os.PathLike):
+        plan = grid.load(Path(study))
+    else:
+        raise ConfigError(f"study is of type {type(study).__name__}: give the path of a study file, or a dictionary")
+    print_dropped(plan)
+    if trials:
+        plan = grid.load(tune(plan, Search(trials, goal), workers, Printer(quiet)))
+    if execute(plan, plan.runs, count_workers(workers), quiet) > 128:
+        raise KeyboardInterrupt
+    frame = results(plan.folder)
+    frame.attrs["folder"] = str(plan.folder)
+    return frame
+
+
+def _from_mapping(content: Mapping[str, Any]) -> grid.Study:
+    """Build a study from Python values. Graph objects and arrays are saved to files."""
+    keys = dict(content)
+    study = keys.pop("study", None)
+    if not isinstance(study, Mapping):
+        raise ConfigError('the dictionary needs a key "study", e.g. {"vary": {"graph": ["ring:8", "star:8"]}}')
+
+    def saved(graph: Any) -> Any:
+        return graph if isinstance(graph, str) else graph_table(graph, keys)
+
+    study = dict(study)
+    vary, cases = study.get("vary"), study.get("cases")
+    if isinstance(vary, dict) and isinstance(vary.get("graph"), list | tuple):
+        study["vary"] = vary | {"graph": [saved(graph) for graph in vary["graph"]]}
+    if isinstance(cases, list) and all(isinstance(case, dict) for case in cases):
+        study["cases"] = [case | {"graph": saved(case["graph"])} if "graph" in case else case for case in cases]
+    base, overrides = tables_of(keys)
+    return grid.from_tables(as_plain_data(base | {"study": study}), overrides, Path("study"))
+
+
+def count_workers(workers: int) -> int:
+    """Return the number of processes of this rank, for the option --workers."""
+    if workers < 0:
+        raise ConfigError(f"--workers {workers}: give an integer, at least 1")
+    return workers or (1 if launched() > 1 else host.count())
+
+
+def print_dropped(plan: grid.Study) -> None:
+    if launched_rank() == 0:
+        for note in plan.dropped:
+            print(f"note      {note}")
+
+
+def tune(plan: grid.Study, search: Search, workers: int, printer: Printer) -> Path:
+    """Tune a study, print the result, and return the file of the study with new seeds."""
+    try:
+        tuned = tune_study(plan, search, workers, join=False, printer=printer)
+    finally:
+        printer.stop()
+    file = tuned.write()
+    tables.print_tuned_study(tuned, file)
+    return file
+
+
+def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet: bool) -> int:
+    """Execute these runs of a study together with the other ranks, and print the outcome. Returns the exit status."""
+    rank, size = launched_rank(), max(1, launched())
+    printer = Printer(quiet or rank > 0)
+    try:
+        plan.folder.mkdir(parents=True, exist_ok=True)
+        stale = grid.begin(plan) if rank == 0 else 0
+    except OSError as error:
+        raise ConfigError(f"{unwritable(plan.folder, error)}. Set out to a writable folder") from None
+    try:
+        signal, ended = work_off([run.experiment for run in runs], workers, (rank, size), printer.runs)
+    finally:
+        printer.stop()
+    if rank == 0:
+        try:
+            notes = grid.summary(plan)
+        except OSError as error:
+            raise unwritable(plan.folder, error) from None
+        status.report(status.Status(status.Event.ENDED, str(plan.folder)))
+        tables.print_study(plan.folder, ended, len(runs), notes, stale)
+    if signal:
+        return 128 + signal
+    return int(rank == 0 and (ended["failed"] + ended["refused"] > 0 or ended.total() < len(runs)))

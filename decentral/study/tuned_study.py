@@ -1,0 +1,99 @@
+"""Tune each method of a study in each of its settings, and write the study that repeats the winners with new seeds."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import tomli_w
+from msgspec.structs import replace
+
+from decentral.errors import ConfigError
+from decentral.experiment import Experiment
+from decentral.report.runs import TUNED
+from decentral.storage.folder import write_text
+from decentral.study.grid import Study
+from decentral.study.trials import OTHER_SEEDS, Tuning
+from decentral.study.tuning import Progress, prepare, run_trials
+
+DEFAULT_SEEDS = 5
+
+
+@dataclass(frozen=True)
+class Search:
+    """The arguments of `tune` that define its trials."""
+
+    trials: int
+    goal: str
+    vary: Sequence[str] = ()
+    samples_per_round: int = 0
+
+
+@dataclass(frozen=True)
+class TunedStudy:
+    """The tuning of a study.
+
+    Attributes:
+        tunings: One for each run of the study's first seed, in the order of its file.
+        refused: Why some of them had no trials. Their runs stay as they are configured.
+        seeds: The seeds of the final study, which no trial has used.
+    """
+
+    tunings: list[Tuning]
+    refused: dict[Tuning, str]
+    seeds: list[int]
+
+    def write(self) -> Path:
+        """Write the final study beside the trials, and return its file."""
+        first = self.tunings[0]
+        cases = [self._final(tuning).table() for tuning in self.tunings]
+        for case in cases:
+            del case["seed"]
+        common = [key for key in cases[0] if all(case.get(key) == cases[0][key] for case in cases)]
+        shared = {key: cases[0][key] for key in common if key not in ("algorithm", "name")}
+        cases = [{key: value for key, value in case.items() if key not in shared} for case in cases]
+        varied = dict.fromkeys(path.rpartition(".")[2] for tuning in self.tunings for path in tuning.varied)
+        name = "-".join([first.given.name + TUNED, first.goal, *varied])
+        text = tomli_w.dumps(shared | {"study": {"name": name, "seeds": self.seeds, "cases": cases}})
+        file = first.folder / f"{name}.toml"
+        write_text(
+            file, f"# The best of {first.trials} trials for each method in each setting, with new seeds.\n\n{text}"
+        )
+        return file
+
+    def _final(self, tuning: Tuning) -> Experiment:
+        if tuning not in self.refused:
+            return replace(tuning.winner, name=tuning.name + TUNED)
+        # A method that is refused in one setting keeps the label that it has in the others.
+        tuned_elsewhere = any(other.name == tuning.name and other not in self.refused for other in self.tunings)
+        return replace(tuning.untuned, name=tuning.name + TUNED if tuned_elsewhere else tuning.name)
+
+
+def tune_study(study: Study, search: Search, workers: int, join: bool, printer: Progress | None) -> TunedStudy:
+    """Give each run of a study's first seed the same number of trials. See `tune` for the other arguments.
+
+    Raises:
+        ConfigError: If an argument is invalid, or no run can be tuned.
+    """
+    planned = [run.experiment for run in sorted(study.runs, key=lambda run: run.position)]
+    seed = planned[0].seed
+    place = {"name": study.folder.name, "out": str(study.folder.parent)}
+    cases = [(replace(e, **place), e.algorithm["name"]) for e in planned if e.seed == seed]
+    samples = search.samples_per_round or study.samples_per_round
+    tunings, workers = prepare(cases, search.trials, search.goal, search.vary, workers, join, samples)
+    refused = {}
+    for tuning in tunings:
+        try:
+            tuning.open()
+        except ConfigError as error:  # as in a study, one refused run does not stop the others
+            refused[tuning] = str(error)
+    if len(refused) == len(tunings):
+        raise ConfigError(refused[tunings[0]])
+    run_trials([tuning for tuning in tunings if tuning not in refused], workers, join, printer)
+    count = len({e.seed for e in planned})
+    if count == 1:
+        count = DEFAULT_SEEDS
+    unused = (seed + offset for offset in itertools.count(1) if offset not in OTHER_SEEDS)
+    return TunedStudy(tunings, refused, list(itertools.islice(unused, count)))

@@ -1,0 +1,150 @@
+"""The summary of generated runs equals that of pandas, in any order of the runs, and each view shows the same."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from rich.console import Console
+
+from decentral.report import Run, heat_map, html, show, summary, table
+from decentral.report.compare import number
+from decentral.report.latex import latex
+
+pytestmark = pytest.mark.core
+TO = {"gap": 1e-6}
+METHODS, GRAPHS = "ABCD", ("ring", "star", "torus")
+LIMIT = 60
+# 20 ties with itself, and 40 with 41.
+OUTCOMES = st.sampled_from([5, 20, 20, 20, 30, 40, 41, 55, "finished", "diverged"])
+
+
+def examples(count):
+    return settings(max_examples=count, derandomize=True, deadline=None, database=None)
+
+
+@st.composite
+def studies(draw, graphs=(1, 3)):
+    """A frame with a row per run. `outcome` is the rounds to the target, or how the run missed it."""
+    names = [METHODS[: draw(st.integers(2, 4))], GRAPHS[: draw(st.integers(*graphs))], range(draw(st.integers(1, 4)))]
+    frame = pd.MultiIndex.from_product([list(n) for n in names], names=["method", "graph", "seed"]).to_frame(
+        index=False
+    )
+    frame["outcome"] = pd.Series([draw(OUTCOMES) for _ in frame.index], dtype=object)
+    frame["bytes_per_round"] = [draw(st.sampled_from([8, 8, 12, 16])) for _ in frame.index]
+    frame["rounds"] = pd.to_numeric(frame["outcome"], errors="coerce").fillna(1e30)
+    frame["bytes_per_agent"] = frame["rounds"] * frame["bytes_per_round"]
+    return frame
+
+
+def run_of(line):
+    status = "target" if isinstance(line.outcome, int) else line.outcome
+    rounds = np.arange(1.0 + {"target": line.outcome, "finished": LIMIT, "diverged": 3}[status])
+    gap = {"target": 0.99e-6, "finished": 1e-3, "diverged": 1e9}[status] ** (rounds / rounds[-1])
+    trace = {"round": rounds, "gradients": rounds, "modelled_seconds": rounds, "seconds": rounds, "gap": gap}
+    trace["wire_bytes"] = 4 * line.bytes_per_round * rounds
+    config = f'seed = {line.seed}\nalgorithm.name = "{line.method}"\ngraph.topology = "{line.graph}"\n'
+    record = {"status": status, "label": line.method, "target": TO, "graph": {"agents": 4, "edges": 4}}
+    return Run(Path(f"{line.method}-{line.graph}-{line.seed}"), config, record, trace)
+
+
+def runs_of(frame):
+    return [run_of(line) for line in frame.itertuples()]
+
+
+def expected(frame, cost):
+    """The median, the count of successes and the winners, by graph and method."""
+    by_cell = frame.groupby(["graph", "method"])[cost]
+    cells = pd.DataFrame({"median": by_cell.median(), "reached": by_cell.agg(lambda costs: (costs < 1e29).sum())})
+    cells["median"] = cells["median"].where(cells["median"] < 1e20)
+    cells["wins"] = cells["median"] / cells.groupby("graph")["median"].transform("min") < 1.05
+    return cells
+
+
+def key_of(row):
+    return row.group.runs[0].settings["graph.topology"], row.group.method
+
+
+@examples(60)
+@given(studies(), st.randoms(use_true_random=False))
+def test_the_summary_equals_pandas_in_any_order(frame, random):
+    runs = runs_of(frame)
+    shuffled = random.sample(runs, len(runs))
+    for cost in "rounds", "bytes_per_agent":
+        cells = expected(frame, cost)
+        for rows in table(runs), table(shuffled, sort="study"):
+            assert len(rows) == len(cells)
+            for row in rows:
+                median, reached, wins = cells.loc[key_of(row)]
+                assert row.median(cost) == (None if np.isnan(median) else median)
+                assert (row.reached, row.wins(cost)) == (reached, wins)
+    assert summary(table(runs), TO) == summary(table(shuffled, sort="study"), TO)
+
+
+@examples(60)
+@given(studies())
+def test_the_verdict_has_the_winners_and_the_factor_of_the_table(frame):
+    said = summary(table(runs_of(frame)), TO)
+    claim = re.match(r"([A-D, and]+) needs? ([\d.]+) times fewer bytes than ([A-D])", said)
+    if claim is None:
+        assert "times fewer bytes" not in said
+        return
+    cells = expected(frame, "bytes_per_agent")
+    leaders = re.findall("[A-D]", claim[1])
+    medians = cells["median"].unstack().fillna(np.inf)
+    factor = np.exp(np.log(medians[claim[3]] / medians[leaders[0]]).median())
+    assert claim[2] == f"{factor:.2g}"
+    if len(medians) == 1:
+        assert set(leaders) == {method for _, method in cells.index[cells["wins"]]}
+
+
+@examples(15)
+@given(studies(graphs=(2, 3)))
+def test_each_view_shows_the_summary(frame):
+    runs, cells = runs_of(frame), expected(frame, "rounds")
+    rows, seeds = table(runs, sort="study"), frame["seed"].nunique()
+    assert [key_of(row) for row in rows] == list(cells.index)
+    texts = [number(median) for median in cells["median"]]
+    counts = [f"({reached}/{seeds})" if 0 < reached < seeds else "" for reached in cells["reached"]]
+    wins = cells["wins"].tolist()
+
+    terminal = io.StringIO()
+    show(rows, TO, Console(file=terminal, width=80), columns=["rounds"], remarks=False)
+    printed = re.findall(r"(?m)^ [A-D] +(\(\S+\))? +(\S+) *$", terminal.getvalue())
+    assert printed == list(zip(counts, texts, strict=True))
+
+    lines = re.findall(r"& [A-D] ?(\(\S+\))? & (\\textbf\{)?([\d.]+|-)", latex(rows, TO, ["rounds"], "rows"))
+    assert [(count, bool(bold), text) for count, bold, text in lines] == list(zip(counts, wins, texts, strict=True))
+
+    page = html.page(runs, [], TO)
+    lines = re.findall(r'<th>[A-D] ?(\(\S+\))?</th><td data-value="[^"]*"( class="least")?>([^<]+)', page)
+    assert [(count, bool(bold), text) for count, bold, text in lines] == list(zip(counts, wins, texts, strict=True))
+    plotted = json.loads(re.search(r'id="data">(.*?)</script>', page)[1])["groups"]
+    for group, median in zip(plotted, cells["median"].dropna().reindex(cells.index), strict=True):
+        x = group["x"]["rounds"]
+        assert np.isnan(median) or (x[-1] if isinstance(x, list) else x * group["rounds"][-1]) == pytest.approx(
+            median, rel=1e-3
+        )
+
+    if cells["median"].notna().any():
+        drawn = heat_map(runs, "rounds", footnotes=False).axes[0].texts
+        assert [text.get_fontweight() == "bold" for text in drawn] == wins
+        for cell, text, count in zip(drawn, texts, counts, strict=True):
+            assert cell.get_text().endswith(count) and (text == "-" or cell.get_text().split()[0] == text)
+
+
+@examples(40)
+@given(studies())
+def test_a_curve_ends_on_the_target_at_the_median_cost(frame):
+    for row in table(runs_of(frame)):
+        for cost in "rounds", "bytes_per_agent":
+            if median := row.median(cost):
+                assert row.group.along(cost)[-1] == pytest.approx(median)
+                assert row.group.quartiles("gap")[1, -1] == pytest.approx(1e-6, rel=0.02)
