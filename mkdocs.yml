@@ -4,9 +4,36 @@ site_description: Decentralized training with compressed messages, in one proces
 use_directory_urls: false # the built pages also work from the file system
 
 theme:
-  name: readthedocs
-  highlightjs: false # it would be loaded from the internet
-  navigation_depth: 2
+  name: material
+  font: false # it would be loaded from the internet
+  icon:
+    logo: material/graph-outline
+  features: [content.code.copy, navigation.footer, navigation.sections, search.highlight, toc.integrate]
+
+extra:
+  polyfills: [theme/iframe-worker.js]
+extra_css: [theme/manual.css]
+
+plugins:
+  - search
+  - offline
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            heading_level: 3
+            show_root_heading: true
+            show_root_full_path: true
+            show_source: false
+            separate_signature: true
+            line_length: 100
+            members_order: source
+            filters: ["!^_"]
+            docstring_section_style: list
+            docstring_options:
+              warn_unknown_params: false # `configure` takes keys that its signature does not list
+              warn_missing_types: false
 
 hooks:
   - docs/hooks.py
@@ -26,16 +53,22 @@ validation:
   anchors: warn
 
 markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
   - toc:
       permalink: true
 
 nav:
-  - Overview: index.md
+  - Home: index.md
   - Getting started:
       - installation.md
       - quickstart.md
-      - recipes.md
       - choosing.md
+      - recipes.md
+  - Tutorials:
+      - tutorials/train.md
+      - tutorials/topology.md
+      - tutorials/compare.md
   - Experiments:
       - algorithms.md
       - lt-admm-cc.md
@@ -55,9 +88,9 @@ nav:
       - compress.md
       - pytorch.md
       - pytorch-faults.md
-  - Neural networks:
       - frameworks.md
       - sharded.md
+  - Neural networks:
       - tasks.md
       - networks.md
       - pruning.md
@@ -71,8 +104,8 @@ nav:
       - performance.md
       - limitations.md
   - Reference:
-      - configuration.md
-      - cli.md
+      - Configuration: configuration.md
+      - Command line: cli.md
       - python-api.md
       - glossary.md
   - Extending:

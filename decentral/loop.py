@@ -131,6 +131,21 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
 
     Yields:
         k and the state after k rounds, beginning with the initial state at `setup.first` or the checkpoint's round.
+
+    Examples:
+        Each round overwrites the arrays of the state, so copy what you keep.
+
+        >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
+        >>> setup = decentral.setup(experiment)
+        >>> means = [state.x.mean(axis=0) for k, state in decentral.rounds(setup, 10)]
+        >>> len(means), setup.hood.wire_bytes > 0
+        (11, True)
+
+        To run another method in the same setting, replace it. Its "auto" step sizes then come from formulas.
+
+        >>> from dataclasses import replace
+        >>> other = replace(setup, method=decentral.algorithms.build({"name": "extra"}))
+        >>> *_, (k, state) = decentral.rounds(other, 10)
     """
     method, hood, oracle = setup.method, setup.hood, setup.oracle
     if getattr(compressor_of(method), "name", None) == "auto":

@@ -1,12 +1,11 @@
-"""Write the reference pages of the manual: configuration.md, cli.md and python-api.md.
+"""Write configuration.md and cli.md of the manual.
 
-Run ``python docs/generate.py`` after changing a configuration key, a command or a public docstring.
+Run ``python docs/generate.py`` after changing a configuration key or a command.
 """
 
 from __future__ import annotations
 
 import argparse
-import ast
 import dataclasses
 import inspect
 import json
@@ -14,7 +13,6 @@ import re
 import tomllib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from importlib import import_module
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, Literal, NamedTuple, NewType, Union, get_args, get_origin, get_type_hints
@@ -23,7 +21,7 @@ import msgspec
 
 import decentral
 import topologies
-from decentral import algorithms, compressors, data, errors, estimators, problems
+from decentral import algorithms, compressors, data, estimators, problems
 from decentral.cli.parser import build_parser
 from decentral.data.dataset import prepare
 from decentral.data.files import read_file
@@ -254,7 +252,7 @@ An unknown key is an error, and the message suggests the nearest known key.
 - A name can replace a table that has no other keys: `algorithm = "lead"`, `split = "sorted"`.
 - A value `"auto"` is [chosen when the run starts](step-sizes.md). It stands for a number unless another type is given.
 - Paths are relative to the working directory, except `study.base`.
-- [`decentral.configure`](python-api.md#decentralconfigure) takes the same keys in Python.
+- [`decentral.configure`](python-api.md#running-experiments) takes the same keys in Python.
 
 This page writes `key=default`, with the type unless the default shows it. Each component names the shared keys that it
 takes, and repeats their default or type only where it differs.
@@ -369,125 +367,7 @@ def cli() -> Iterator[str]:
     yield from ["# Command line", CLI, table(["command", "purpose"], rows), EXIT_STATUS]
 
 
-# --- Python API ---
-
-API = """\
-Each heading is the name to import, and `help(name)` describes its arguments, results and errors. All MPI ranks must make a
-call that it marks as collective. `decentral.torch` needs the `torch` extra, and each integration needs its framework.
-The package logs to the logger `"decentral"` of the standard `logging` module.
-
-The names on this page are public, and keep working in every later release. A module that was added after 0.6.0 is internal
-unless this manual lists it, and may change in any release."""
-UTILITIES = ["data.fetch", "data.load", "launcher.local_rank", "report.draw", "report.heat_map"]
-"""The functions outside `decentral.__all__` that the guides use."""
-EXTENSION_POINTS = [
-    "algorithms.build",
-    "algorithms.base.Algorithm",
-    "algorithms.facts.Facts",
-    "neighborhood.Neighborhood",
-    "estimators.Oracle",
-    "estimators.Memory",
-    "compressors.build",
-    "compressors.base.Compressor",
-    "compressors.base.expect",
-    "compressors.base.refuse_non_finite",
-    "compressors.base.whole",
-    "errors.damaged",
-    "problems.Problem",
-    "problems.linear_models.LinearModel",
-]
-"""The names that the guides to extending the package use."""
-INTEGRATIONS = ["transformers", "accelerate", "lightning"]
-ALIASES = [
-    "state.Agents",
-    "state.Known",
-    "state.Arcs",
-    "algorithms.base.Number",
-    "algorithms.base.AUTO",
-    "algorithms.base.Codec",
-    "algorithms.base.PLAIN",
-]
-"""Types and constants, which have no docstring at run time."""
-MEMBERS = {
-    "Experiment": ["folder", "digest", "metrics", "table", "toml"],
-    "Graph": ["from_networkx", "to_networkx", "edges", "neighbors", "distances", "diameter", "without"],
-}
-"""The documented members of classes that also have internal ones."""
-WITH_METHODS = ["Peers"]
-"""The classes whose methods are listed."""
-
-
-def signature(function: Callable[..., Any]) -> str:
-    """Return the name and the parameters of a function, without annotations."""
-    shown = []
-    for parameter in inspect.signature(function).parameters.values():
-        is_function = callable(parameter.default) and parameter.default is not REQUIRED
-        if parameter.name != "self":
-            shown.append(parameter.replace(annotation=REQUIRED, default=... if is_function else parameter.default))
-    return f"`{function.__name__}{inspect.Signature(shown)}`".replace("=Ellipsis", "=...")
-
-
-def resolve(path: str) -> Any:
-    """Return the object with this dotted path."""
-    module, _, name = path.rpartition(".")
-    thing = getattr(import_module(module), name)
-    return getattr(thing, name) if inspect.ismodule(thing) else thing  # `mixing` is a callable module
-
-
-def members(kind: type) -> Iterator[str]:
-    """Yield the names of a class's public members, or a list of its methods and the names of the others."""
-    declared = MEMBERS.get(kind.__name__, [*inspect.get_annotations(kind), *vars(kind)])
-    names = [name for name in dict.fromkeys(declared) if not name.startswith("_")]
-    methods = [name for name in names if kind.__name__ in WITH_METHODS and inspect.isfunction(vars(kind).get(name))]
-    if others := [f"`{name}`" for name in names if name not in methods]:
-        yield f"Members: {', '.join(others)}."
-    if functions := [getattr(kind, name) for name in methods]:
-        yield "\n".join(f"- {signature(function)}: {first_sentence(function.__doc__)}" for function in functions)
-
-
-def documented(path: str) -> Iterator[str]:
-    """Yield the section of a function or class. Exceptions and constants have none."""
-    thing = resolve(path)
-    if inspect.isfunction(thing):
-        yield from [f"## {path}", signature(thing), first_sentence(thing.__doc__)]
-    elif inspect.isclass(thing) and not issubclass(thing, BaseException):
-        yield from [f"## {path}", first_sentence(thing.__doc__), *members(thing)]
-
-
-def integrations() -> Iterator[str]:
-    """Yield an item for each class of the integrations. It reads their source, so no framework need be installed."""
-    for framework in INTEGRATIONS:
-        path = DOCS.parent / "decentral" / "integrations" / f"{framework}.py"
-        for kind in ast.parse(path.read_text(encoding="utf-8")).body:
-            if isinstance(kind, ast.ClassDef) and not kind.name.startswith("_"):
-                yield f"- `decentral.integrations.{framework}.{kind.name}`: {first_sentence(ast.get_docstring(kind))}"
-
-
-def python_api() -> Iterator[str]:
-    """Yield the paragraphs of python-api.md. tests/compat/interface.py protects every dotted name on that page."""
-    yield from ["# Python API", API]
-    for name in [*sorted(decentral.__all__, key=str.lower), *UTILITIES]:
-        yield from documented(f"decentral.{name}")
-    for name in sorted(import_module("decentral.torch").__all__, key=str.lower):
-        yield from documented(f"decentral.torch.{name}")
-    yield from ["## Integrations", "\n".join(integrations())]
-
-    paths = [f"decentral.{name}" for name in EXTENSION_POINTS]
-    yield "## Extension points"
-    yield "\n".join(f"- `{path}`: {first_sentence(resolve(path).__doc__)}" for path in paths)
-    aliases = ", ".join(f"`decentral.{name}`" for name in ALIASES)
-    yield f"[Adding an algorithm](extending/algorithm.md) explains these types and constants: {aliases}."
-
-    kinds = [kind for kind in vars(errors).values() if inspect.isclass(kind) and kind.__module__ == errors.__name__]
-    yield from ["## Exceptions", "All are in `decentral.errors`. The base class is also `decentral.DecentralError`."]
-    yield "\n".join(
-        f"- `{kind.__name__}({kind.__base__.__name__})`: {first_sentence(kind.__doc__)}"
-        for kind in kinds
-        if issubclass(kind, BaseException)
-    )
-
-
-PAGES = {"configuration.md": configuration, "cli.md": cli, "python-api.md": python_api}
+PAGES = {"configuration.md": configuration, "cli.md": cli}
 
 
 def render(name: str) -> str:

@@ -17,6 +17,7 @@ from mkdocs.structure.files import File, Files
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 IMAGES = (".png", ".svg", ".jpg", ".pdf")
+LANGUAGES = {".py": "python", ".toml": "toml", ".sh": "bash"}
 CODE_OR_LINK = re.compile(r"(?ms)^ *```.*?^ *```|`[^`\n]*`|\]\((?!\w+:)([^)#\s]+)(#[^)]*)?\)")
 log = logging.getLogger("mkdocs.hooks")
 
@@ -56,7 +57,7 @@ def markdown(path: Path, linked: list[Path]) -> str:
         )
     else:
         text = path.read_text(encoding="utf-8")
-    return f"# `{path.relative_to(ROOT).as_posix()}`\n\n``````text\n{text}\n``````\n"
+    return f"# `{path.relative_to(ROOT).as_posix()}`\n\n``````{LANGUAGES.get(path.suffix, 'text')}\n{text}\n``````\n"
 
 
 def on_config(config: MkDocsConfig) -> None:

@@ -6,9 +6,11 @@ only a `Neighborhood` for messages and an `Oracle` for gradients.
 
 from __future__ import annotations
 
+import sys
 from abc import abstractmethod
 from contextlib import suppress
 from dataclasses import fields, replace
+from inspect import cleandoc
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, cast
 
 import numpy as np
@@ -16,6 +18,7 @@ import numpy as np
 from decentral.algorithms.checks import *  # noqa: F403  # user-defined methods import them from here
 from decentral.compressors import Identity
 from decentral.neighborhood import Neighborhood
+from decentral.problems.network import OptimizerRule
 from decentral.random import some_of
 from decentral.state import Agents, Array, Known
 
@@ -23,6 +26,7 @@ if TYPE_CHECKING:
     from decentral.algorithms.facts import Facts
     from decentral.compressors import Compressor
     from decentral.estimators import Oracle
+    from decentral.graph.weights import MixingMatrix
 
     Number = float
     Count = int
@@ -61,8 +65,14 @@ class Algorithm(Protocol):
     """Base class of decentralized optimization methods.
 
     A subclass is a frozen dataclass whose fields are its hyperparameters and its configuration keys. It implements
-    `init` and `round`, and overrides the class attributes whose defaults do not apply. The optional fields
-    ``step_size``, ``local_steps``, ``clients`` and ``compressor`` are recognized by name.
+    `init` and `round`, and overrides the class attributes and optional methods whose defaults do not apply.
+
+    Fields with these names have a meaning outside the method:
+
+    - ``step_size``, ``mixing_step``, ``dual_step``, ``reference_step``, ``penalty`` and ``relaxation`` are searched if "auto".
+    - ``local_steps``, ``probability``, ``fixed_steps``, ``distill_steps`` and ``warm_start`` decide the gradients of a round.
+    - ``compressor`` is built from the configuration, and ``clients`` and ``cohort_rounds`` sample the agents.
+    - ``gossip``, ``delay``, ``weighted`` and ``weights`` mean what they do in the built-in methods that have them.
 
     A dataclass that does not derive from `Algorithm` is also accepted if it implements `tuned`, `check`, `init` and
     `round`. It gets the same defaults for the class attributes.
@@ -103,12 +113,50 @@ class Algorithm(Protocol):
     step_units: ClassVar[tuple[str, ...] | None] = None
     """The arrays of the state that are proportional to ``step_size`` at the optimum, or None to refuse a schedule.
 
-    A schedule scales them with the step size, and then calls ``rescale(s, ratio, hood)`` if the method has it.
+    A schedule scales them with the step size, and then calls `rescale`.
     """
     proximal: ClassVar[str] = ""
     """The method's display name on a nonsmooth problem, if `round` calls ``abilities.proximal_step``. "" refuses one."""
     takes_masses: ClassVar[bool] = False
     """Whether `round` stays exact with ``graph.weights = "uniform"``, where the oracle divides by `Neighborhood.masses`."""
+    divides_steps: ClassVar[bool] = False
+    """Whether `round` divides by the masses itself, so that the oracle must not."""
+    averages_by_samples: ClassVar[bool] = False
+    """Whether `round` applies the weights of ``data.weighting = "samples"`` itself, so that the oracle must not."""
+    adamw_keeps_weights: ClassVar[bool] = False
+    """Whether the method's own AdamW leaves those weights in effect. Otherwise they are refused."""
+    asynchronous: ClassVar[bool] = False
+    """Whether the method keeps its edge variables through lost messages, by `Neighborhood.unless_lost`."""
+    matchings: ClassVar[bool] = False
+    """Whether the method uses the matchings of the graph in turn, with one partner per round. Stragglers are then refused."""
+    trees: ClassVar[bool] = False
+    """Whether the method needs a graph without cycles, on which `check_algorithm` then tests it."""
+    relaxed: ClassVar[bool] = True
+    """Whether a ``mixing_step`` above 1 or a ``relaxation`` above 1/2 over-relaxes the method."""
+    published_on: ClassVar[str] = ""
+    """The only topology of the method's paper, if it has one. A run on any other is a variant."""
+
+    def __init_subclass__(cls, **keywords: Any) -> None:
+        """Give a built-in method the equations of its module, so that `help` shows them."""
+        super().__init_subclass__(**keywords)
+        if cls.__module__.startswith("decentral.algorithms."):
+            cls.__doc__ = "\n\n".join(filter(None, [cleandoc(cls.__doc__ or ""), sys.modules[cls.__module__].__doc__]))
+
+    @property
+    def optimizer_rule(self) -> OptimizerRule:
+        """How the method's own optimizer uses the gradients of a network. By default it takes plain gradient steps."""
+        return OptimizerRule()
+
+    def rescale(self, s: Any, ratio: float, hood: Neighborhood) -> None:
+        """Adapt the state `s` to a step size that is `ratio` times the last one, beyond the `step_units`. `hood` is as in `round`."""
+
+    def check_mixing(self, mixing: MixingMatrix) -> list[str]:
+        """Return warnings, like `check`, that need the whole `mixing` matrix. By default there are none."""
+        return []
+
+    def dual_step_excess(self, facts: Facts) -> float | None:
+        """Return ``dual_step`` divided by the largest that the search should try with these `facts`, or None for no limit."""
+        return None
 
     def tuned(self, facts: Facts) -> Algorithm:
         """Choose a value for each hyperparameter that is "auto". The step-size search starts from these values.
@@ -167,6 +215,10 @@ class Algorithm(Protocol):
         """
 
 
+OPTIONAL = ("optimizer_rule", "rescale", "check_mixing", "dual_step_excess")
+"""The methods of `Algorithm` that any class gets, like its attributes."""
+
+
 class _Default:
     """A default of `Algorithm` on another class. A `__getattr__` of that class, as in a wrapper, takes precedence."""
 
@@ -176,7 +228,10 @@ class _Default:
     def __get__(self, instance: Any, owner: type) -> Any:
         with suppress(AttributeError):
             return instance.__getattr__(self.name)
-        return owner.__name__ if self.name in ("name", "label") else getattr(Algorithm, self.name)
+        if self.name in ("name", "label"):
+            return owner.__name__
+        default = getattr(Algorithm, self.name)
+        return default.__get__(instance, owner) if self.name in OPTIONAL else default
 
 
 def with_defaults(method: Any) -> Any:
@@ -186,7 +241,7 @@ def with_defaults(method: Any) -> Any:
     and fields, whose instances compare equal to its own; an instance is copied into that subclass.
     """
     kind: Any = method if isinstance(method, type) else type(method)
-    missing = {name: _Default() for name in Algorithm.__annotations__ if not hasattr(kind, name)}
+    missing = {name: _Default() for name in (*Algorithm.__annotations__, *OPTIONAL) if not hasattr(kind, name)}
     if not missing:
         return method
     members = {

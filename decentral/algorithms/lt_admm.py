@@ -76,7 +76,7 @@ def relaxation_limit(method: Any, facts: Facts) -> float:
     limit the oscillation starts small and hardly decays, so that a short trial does not show it.
     """
     alpha = auto(method.relaxation, 0.5)
-    if alpha <= 0.5 or not getattr(method, "relaxed", True) or not facts.degree_max:
+    if alpha <= 0.5 or not method.relaxed or not facts.degree_max:
         return inf
     degree = facts.degree_per_mass or facts.degree_max
     return RELAXATION_MARGIN * alpha / (2 * alpha - 1) * facts.l_u / (2 * degree)

@@ -123,12 +123,12 @@ class LTADMMCC(Algorithm):
         return 1 if self.form in "DE" else 2
 
     @property
-    def asynchronous(self) -> bool:
+    def asynchronous(self) -> bool:  # type: ignore[override]
         """Whether the form survives a lost message. The others keep one reference of x for all neighbors."""
         return self.form == "D"
 
     @property
-    def relaxed(self) -> bool:
+    def relaxed(self) -> bool:  # type: ignore[override]
         """Whether the form uses `relaxation`."""
         return self.form not in ("A", "B")
 

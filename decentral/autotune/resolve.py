@@ -69,8 +69,7 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     numbers = ranks.share(lambda: _formulas(method, searches.facts, str(searches.setup.hood.dtype)))
     warnings = _theory_warnings(replace(method, **numbers), searches.facts)  # searched values are not checked
     warnings += warn_unused_weights(method, searches.setup.hood.mixing.name)
-    if hasattr(method, "check_mixing"):
-        warnings += method.check_mixing(searches.setup.hood.mixing)
+    warnings += method.check_mixing(searches.setup.hood.mixing)
     chosen, first = FORMULAS, None
     failed: dict[str, Any] = {}  # the values of the first attempt
     forecast = ""

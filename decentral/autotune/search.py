@@ -94,13 +94,13 @@ class Search:
         return method
 
     def _dual_step_excess(self, method: Any) -> float:
-        if is_auto(self.method, "relaxation") and hasattr(method, "dual_step_excess"):
-            return float(method.dual_step_excess(self.facts))
+        if is_auto(self.method, "relaxation"):
+            return float(method.dual_step_excess(self.facts) or 0.0)
         return 0.0
 
     def _skips_relaxation(self, method: Any) -> bool:
         """Whether the relaxation is too large for the dual step, or below 1/2 although there is no noise to damp."""
-        if not hasattr(method, "dual_step_excess") or not is_auto(self.method, "relaxation"):
+        if not is_auto(self.method, "relaxation") or method.dual_step_excess(self.facts) is None:
             return False
         if not self.compressed and method.relaxation < 0.49:
             return True

@@ -28,7 +28,7 @@ def _algorithms() -> Iterator[tuple[str, str]]:
         for name, method in methods.items():
             if method.common == federated:
                 messages = "compressed" if "compressor" in method.__dataclass_fields__ else "plain"
-                takes_any = method.changing or hasattr(method, "asynchronous")
+                takes_any = method.changing or bool(method.asynchronous)  # a property counts as true
                 graphs = "client mean" if federated else "any graph" if takes_any else "fixed graph"
                 first, label = name, method.label
                 if len(label) > width - 2:  # it gets a line of its own, so that the columns stay aligned

@@ -258,7 +258,7 @@ def _network_preview(e: Experiment, problem: Any, ranks: int) -> str:
     cost = _measure_round(short, short.method.vectors)
     compressor = compressor_of(short.method)
     scale = compressor.nbytes(problem.d, short.hood.dtype) / compressor.nbytes(short.problem.d, short.hood.dtype)
-    if getattr(method, "matchings", False):  # An agent uses one of its arcs in a round.
+    if method.matchings:  # An agent uses one of its arcs in a round.
         scale *= graph.n_agents / max(weights.sent, 1)
     if clients := getattr(method, "clients", 0):
         scale *= clients / graph.n_agents

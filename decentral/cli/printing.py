@@ -225,9 +225,9 @@ def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
         print(f"          {metrics}")
         spent = f"modelled time {row['modelled_seconds']:,.6g}, {row['seconds']:.3g} s"
         print(f"          {row['gradients']:,.0f} gradients per agent, {per_arc}{spent}")
+    _print_traffic(outcome.record)
     if best := outcome.record.get("best"):
         print(f"best      {metric_text(best['metric'], best['value'])} in round {best['round']}")
-    _print_traffic(outcome.record)
     _print_advice(outcome)
     print(f"folder    {outcome.folder}")
     if outcome.status in ("interrupted", "failed"):

@@ -59,7 +59,7 @@ class RankCosts:
         # An agent's message goes once to each rank that has neighbors of it.
         senders, receivers = np.unique([tails, placement[graph.head[crosses]]], axis=1)
         self.halo = self._count(receivers)
-        is_per_arc = footprint.state["arcs"] or graph.changes or getattr(method, "matchings", False)
+        is_per_arc = footprint.state["arcs"] or graph.changes or method.matchings
         in_use = weights.sent / max(graph.n_arcs, 1)  # below 1 on a time-varying graph
         self.messages = in_use * self._count(placement[tails if is_per_arc else senders])
 

@@ -49,12 +49,12 @@ def run_study(
     Raises:
         ConfigError: If the study is invalid, or pandas is not installed. A run that fails has a row with the reason.
 
-    Example:
+    Examples:
         >>> frame = decentral.run_study({
         ...     "problem": "quadratic",
         ...     "target": {"grad_norm_sq": 1e-8},
         ...     "study": {"vary": {"algorithm": ["nids", "extra"], "graph": ["ring:6", "star:6"]}},
-        ... })  # doctest: +ELLIPSIS
+        ... }, quiet=True)
         outcome   4 runs: 4 reached the target
         ...
         >>> frame["reached"].all().item()

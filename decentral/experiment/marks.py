@@ -41,7 +41,7 @@ def origin_of(component: Any) -> str:
 def described(method: Any, topology: str = "") -> dict[str, str]:
     """The `KEYS` of a method. One with the attribute `published_on` is a variant on any other `topology`."""
     origin, compressor = origin_of(method), compressor_of(method)
-    elsewhere = f"on {topology}" if topology and getattr(method, "published_on", topology) != topology else ""
+    elsewhere = f"on {topology}" if topology and method.published_on not in ("", topology) else ""
     return {
         "origin": origin,
         "variant": ", ".join(filter(None, [method.departure, elsewhere])) if origin else "",

@@ -68,6 +68,12 @@ def configure(**keys: Any) -> Experiment:
 
     Raises:
         DecentralError: If a key or value is invalid.
+
+    Examples:
+        >>> import networkx as nx
+        >>> experiment = decentral.configure(algorithm="lead", compressor="quantize:4", graph=nx.wheel_graph(6), data="iris")
+        >>> experiment.algorithm["compressor"]["bits"]
+        4
     """
     if "study" in keys:
         raise ConfigError("configure builds one experiment: give a table with the key study to decentral.run_study")

@@ -52,6 +52,12 @@ def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | N
 
     Raises:
         ConfigError: If the file cannot be read, or a key or value is invalid.
+
+    Examples:
+        >>> from pathlib import Path
+        >>> _ = Path("ring.toml").write_text('algorithm = "lead"')
+        >>> decentral.load("ring.toml", ["graph=ring:16"]).graph.agents
+        16
     """
     return parse(read(path), overrides, Path(path).stem, say)
 

@@ -58,7 +58,7 @@ def freedoms_of(method: Any, estimator: Any) -> list[str]:
 def open_freedoms(experiment: Experiment, method: Any) -> list[str]:
     """The freedoms that a search may take for a method, because the configuration has their keys on "auto"."""
     auto = {key for key, value in experiment.algorithm.items() if value == "auto"}
-    relaxation = bool(auto & UNRELAXED.keys()) and getattr(method, "relaxed", True)
+    relaxation = bool(auto & UNRELAXED.keys()) and method.relaxed
     if experiment.published and is_bound(method):
         relaxation = False
     searched = {

@@ -28,7 +28,7 @@ def row_spacing(e: Experiment, resolved: ResolvedRun, method: Any, d: int, weigh
         return spacing
     agents = weights.graph.n_agents
     messages = weights.sent / agents
-    if getattr(method, "matchings", False):
+    if method.matchings:
         messages = 1
     per_round = messages * method.vectors * compressor_of(method).nbytes(d, resolved.dtype)
     per_row = 2 * d * np.dtype(resolved.dtype).itemsize * (agents - 1) / agents

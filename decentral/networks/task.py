@@ -38,6 +38,39 @@ class Task:
 
     Raises:
         ProblemError: If an argument cannot be used.
+
+    Notes:
+        Steps call `model.train()` and metrics `model.eval()`. Afterwards each layer has its own mode again. The module
+        keeps its types. The method computes in float64 for a float64 module, and otherwise in float32. The mean model
+        has the mean of the agents' buffers, and pooled statistics for BatchNorm. With `device = "cuda"`, the module
+        and the tensors of each batch move to the GPU. Only an agent's own rank calls `train` if it is a function.
+
+        Test batches and micro-batches count by their `weight`. A batch of weight 0 is skipped, and so is one in which a
+        metric is NaN, with a warning. The default weight leaves out the first label of each sequence if the model shifts
+        them. A last micro-batch of one sample joins the previous one if the model has BatchNorm.
+
+        `scores` get the predictions in order, on the CPU of every rank. Rows of different lengths are padded with -100.
+        Their names come from scoring the initial model. A site whose score is NaN is left out of the mean.
+
+        With AdamW, `param_groups` act as in `torch.optim`. Other methods get `lr_scale * (gradient + weight_decay *
+        parameter)`. A parameter without a gradient in a step is not decayed, but its momentum goes on, with a warning.
+
+        A run of a Task object leaves its weights unchanged, and is repeated rather than reused. Call `torch.manual_seed`
+        before you build it, so that all ranks and a resumed script have the same task.
+
+        Iterable Datasets, the estimators "full" and "saga", the method "kta", `decentral.predict`
+        and `decentral prune` are refused.
+
+    Examples:
+        >>> import torch
+        >>> x = torch.randn(64, 3)
+        >>> samples = torch.utils.data.TensorDataset(x, x.sum(dim=1, keepdim=True))
+        >>> def loss(model, batch):
+        ...     return torch.nn.functional.mse_loss(model(batch[0]), batch[1])
+        >>> task = decentral.torch.Task(torch.nn.Linear(3, 1), samples, test=samples, loss=loss)
+        >>> outcome = decentral.run({"task": task, "algorithm": "lt-admm-cc", "step_size": 0.05, "graph": "ring:4", "rounds": 30})
+        >>> outcome.row["test_loss"] < 0.01
+        True
     """
 
     model: Any

@@ -22,7 +22,6 @@ from decentral.metrics import own_metrics
 from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
 from decentral.problems import Problem, kind_of
-from decentral.problems.network import OptimizerRule
 from decentral.problems.pooled import weights_of
 from decentral.state import Array, kinds
 
@@ -40,7 +39,7 @@ def check_graph(e: Experiment, method: Algorithm, graph: Graph) -> None:
             f"{method.label} {why}, and {graph.name} changes from round to round: set algorithm.name = {instead}"
         )
     # A common model needs all agents in each mean, and a straggler would always miss the same matchings.
-    needs_every_round = not method.changing or method.common or getattr(method, "matchings", False)
+    needs_every_round = not method.changing or method.common or method.matchings
     if e.transport.patience and (graph.changes is not None or needs_every_round):
         raise ConfigError(
             f"transport.patience lets stragglers skip rounds, and {method.label} on {graph.name} does not allow it: "
@@ -107,7 +106,7 @@ def check_network(e: Experiment, method: Algorithm) -> None:
         if hasattr(method, "clients"):
             instead += ", and sample agents with algorithm.clients"
         raise ConfigError(f"{given} makes edges fail, and {method.label} {why}: {instead}")
-    if e.network.sleep and getattr(method, "matchings", False) and getattr(method, "delay", False):
+    if e.network.sleep and method.matchings and getattr(method, "delay", False):
         raise ConfigError(
             f"with network.sleep = {e.network.sleep:g}, an agent of {method.label} could sleep through a delayed exchange that "
             "its partner applies: leave out algorithm.delay"
@@ -185,8 +184,8 @@ def with_first_step(e: Experiment, method: Any) -> Any:
 
 def _check_weighting(e: Experiment, method: Algorithm, problem: Problem) -> None:
     given = 'data.weighting = "samples"'
-    steps_with_adamw = getattr(method, "optimizer_rule", OptimizerRule()).is_adamw
-    if steps_with_adamw and not getattr(method, "adamw_keeps_weights", False):
+    steps_with_adamw = method.optimizer_rule.is_adamw
+    if steps_with_adamw and not method.adamw_keeps_weights:
         raise ConfigError(
             f"{given} multiplies each agent's gradient by its weight, which the agent's own AdamW in {method.label} would "
             'cancel: use "lt-admm-cc-inner", "all-reduce", or "fedavg" with the estimator "adamw"'

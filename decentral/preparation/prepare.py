@@ -83,6 +83,12 @@ def setup(
 
     Raises:
         DecentralError: If the configuration or the data cannot be used. All ranks raise the same error.
+
+    Examples:
+        >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
+        >>> setup = decentral.setup(experiment)
+        >>> setup.graph.n_agents, setup.method.step_size > 0
+        (4, True)
     """
     ranks = ranks or Ranks.start()
     with logs.listening(logs.to_callback(say), mute=ranks.rank > 0):

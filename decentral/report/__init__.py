@@ -65,6 +65,12 @@ def report(
     Raises:
         ConfigError: If there is nothing to show, the folder is not writable, or a file that is not part of a report
             would be overwritten.
+
+    Examples:
+        >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
+        >>> page = decentral.report.report(decentral.run(experiment), "figures", width="column")
+        >>> (page.parent / "rounds.pdf").exists()
+        True
     """
     need("jinja2", "the report page")  # before seconds of drawing
     for format in formats:

@@ -51,6 +51,13 @@ def draw(
 
     Raises:
         ConfigError: If a name is unknown, the runs do not have this figure, or the number of axes is wrong.
+
+    Examples:
+        >>> import matplotlib.pyplot as plt
+        >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
+        >>> figure, axes = plt.subplots()
+        >>> notes = decentral.report.draw("rounds", decentral.run(experiment), axes)
+        >>> figure.savefig("rounds.pdf")
     """
     if figure not in FIGURES:
         raise ConfigError(unknown("figure", figure, FIGURES))

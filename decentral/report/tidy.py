@@ -187,6 +187,12 @@ def results(*places: str | os.PathLike[str], to: Mapping[str, float] | None = No
 
     Raises:
         ConfigError: If a place contains no run, or pandas is not installed.
+
+    Examples:
+        >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
+        >>> frame = decentral.results(decentral.run(experiment).folder)
+        >>> frame[["method", "reached"]].values.tolist()
+        [['NIDS', True]]
     """
     try:
         from pandas import DataFrame

@@ -172,7 +172,7 @@ def _claim(ranking: Ranking, rivals: Sequence[str], opening: bool) -> Claim:
     count = len(samples[ranking.order[0]].keys() & samples[other].keys())
     sample = f"{count} {ranking.unit}"
     if opening and count > 1:
-        text = f"{text}, median of {sample}"
+        text, sample = f"{text}, median of {sample}", "them"
     lost = {
         key
         for label in leaders
@@ -180,7 +180,7 @@ def _claim(ranking: Ranking, rivals: Sequence[str], opening: bool) -> Claim:
         if any(samples[rival].get(key, MORE) < own for rival in rivals)
     }
     if lost:
-        text += f", but more in {len(lost)} of the {sample}"
+        text += f", but more in {len(lost)} of {sample}"
     return Claim(text, [*leaders, *rivals])
 
 

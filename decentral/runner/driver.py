@@ -79,6 +79,12 @@ def run(
     Raises:
         DecentralError: If the configuration, the data or the run folder cannot be used. All ranks raise the same error.
             Under MPI, a rank that fails alone ends all ranks with exit status 1.
+
+    Examples:
+        >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
+        >>> outcome = decentral.run(experiment)
+        >>> outcome.status, len(outcome.x)  # a model for each agent
+        ('target', 4)
     """
     if isinstance(experiment, dict):
         from decentral.experiment.notebook import configure  # loads networkx

@@ -48,6 +48,12 @@ def export(
 
     Raises:
         ConfigError: If the run has no such model, its frozen weights have changed, or the file cannot be written.
+
+    Examples:
+        >>> from safetensors.torch import load_file
+        >>> network = {"problem": {"name": "torch", "model": "mlp"}, "data": "iris"}
+        >>> outcome = decentral.run(network | {"algorithm": "d-psgd", "step_size": 0.1, "graph": "ring:4", "rounds": 5})
+        >>> weights = load_file(decentral.export(outcome.folder, "model.safetensors"))  # for model.load_state_dict
     """
     folder = Path(run)
     record = read_record(folder)

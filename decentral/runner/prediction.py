@@ -41,6 +41,14 @@ def predict(run: Outcome | str | Path, rows: Any) -> Array:
     Raises:
         ConfigError: If the run has no final model or was not trained on rows and targets, or `rows` lacks the columns of the
             training data or has a value that is not a finite number.
+
+    Examples:
+        >>> import numpy as np
+        >>> X = np.linspace(-1, 1, 40)[:, None]
+        >>> y = np.where(X[:, 0] > 0, "high", "low")
+        >>> outcome = decentral.run(decentral.configure(algorithm="nids", graph="ring:4", data=(X, y), rounds=50))
+        >>> decentral.predict(outcome, [[-0.8], [0.7]]).tolist()
+        ['low', 'high']
     """
     folder = Path(run if isinstance(run, str | Path) else run.folder)
     record = read_record(folder)

@@ -241,7 +241,7 @@ class Tuning:
     def _step_sizes(self, prepared: Setup) -> dict[str, float]:
         """Return the initial value of each step size that the pattern search moves, by its key."""
         names = ["step_size", *(name for name in SINGLE if self.base.algorithm.get(name) == "auto")]
-        if self.base.published and not getattr(prepared.method, "relaxed", True):
+        if self.base.published and not prepared.method.relaxed:
             names = [name for name in names if name != "relaxation"]
         steps = {f"algorithm.{name}": prepared.parameters.get(name) for name in names}
         return {path: value for path, value in steps.items() if value is not None and path not in self.varied}

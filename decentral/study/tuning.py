@@ -76,6 +76,12 @@ def tune(
 
     Raises:
         ConfigError: If an argument is invalid, or a method has nothing to tune.
+
+    Examples:
+        >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
+        >>> nids, extra = decentral.tune(experiment, ["nids", "extra"], trials=3, workers=1)
+        >>> decentral.run(extra.tuned).status
+        'target'
     """
     names = dict.fromkeys(methods or [experiment.algorithm["name"]])
     cases = [(experiment, name) for name in names]

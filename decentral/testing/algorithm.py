@@ -290,6 +290,9 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
 
     Raises:
         ContractError: Lists every violated rule.
+
+    Examples:
+        >>> decentral.check_algorithm("lead", compressor={"name": "quantize"})  # or "my_method.py:Mine"
     """
     method = method_from(algorithm, parameters)
     found = [

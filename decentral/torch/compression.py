@@ -95,6 +95,13 @@ def compress(model: Model, bits: int = 4, process_group: Any = None, exclude: It
 
     Raises:
         ConfigError: If the model is not under DistributedDataParallel, or has an option with which the hook cannot work.
+
+    Examples:
+        >>> import torch
+        >>> torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)
+        >>> model = decentral.torch.compress(torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(4, 1)), bits=4)
+        >>> model(torch.randn(8, 4)).sum().backward()
+        >>> torch.distributed.destroy_process_group()
     """
     attach(model, CompressionState(bits, process_group), exclude)
     return model

@@ -62,8 +62,7 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
         )
         method, warnings = by_formulas(method, facts, ranks, experiment.dtype)
         warnings += warn_unused_weights(method, hood.mixing.name)
-        if hasattr(method, "check_mixing"):
-            warnings += method.check_mixing(hood.mixing)
+        warnings += method.check_mixing(hood.mixing)
     for warning in warnings:
         log.warning(warning)
     return Connection(method, hood, facts)

@@ -65,6 +65,19 @@ def join(
     Raises:
         DecentralError: If an argument is invalid, the model cannot be trained, the ranks differ in their models or
             settings, or the script was started by torchrun.
+
+    Examples:
+        Start the script with `decentral launch -n 4 train.py`, and give each rank its own data.
+
+        >>> import torch
+        >>> model = torch.nn.Linear(4, 1)
+        >>> optimizer = torch.optim.AdamW(model.parameters())
+        >>> peers = decentral.torch.join(model, optimizer)
+        >>> for _ in range(3):
+        ...     optimizer.zero_grad()
+        ...     model(torch.randn(8, 4)).square().mean().backward()
+        ...     optimizer.step()  # also exchanges with a partner
+        >>> peers.close(average=True)
     """
     refuse_torchrun()
     job, optimizer = the_job(), unwrapped(optimizer)

@@ -8,12 +8,14 @@ The fenced blocks of a page run in order, in one process and one namespace.
 - A ``bash`` or ``console`` block is checked by ``bash -n``, and the files of the repository that it names must exist. Its
   ``decentral`` commands are parsed and run, without their launcher. So are ``python -c`` and scripts that the page wrote.
   Other programs, benchmarks, the demo, and commands whose input is missing because of those are not run.
+- The output in a ``console`` block of a tutorial must be printed, apart from its numbers and the lines that are "…".
 - After a line ``<!-- not run: reason -->``, a block gets only the checks that do not run it.
 """
 
 from __future__ import annotations
 
 import glob
+import io
 import itertools
 import re
 import runpy
@@ -23,6 +25,7 @@ import sys
 import textwrap
 import tomllib
 import warnings
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -39,8 +42,8 @@ FENCE = re.compile(
     r"(?ms)^ *(?:<!-- (?:not run: (?P<reason>[^\n]+)|file: (?P<file>\S+)) -->\s*)?"
     r"^(?P<indent> *)```(?P<language>\w*)\n(?P<code>.*?)^(?P=indent)```$"
 )
-DRAWS = "reports.md"
-"""The only page whose `decentral report` is run, because drawing takes seconds."""
+DRAWS = ("reports.md", "train.md", "topology.md", "compare.md")
+"""The only pages whose `decentral report` is run, because drawing takes seconds."""
 TRAINING = """
 import torch
 from torch.utils.data import DataLoader, DistributedSampler, TensorDataset
@@ -100,6 +103,17 @@ def downloads(experiment: decentral.Experiment) -> bool:
     return recipe is not None and not recipe.bundled
 
 
+def check_output(block: Block, printed: str) -> None:
+    """Raise AssertionError if a block shows words that its commands did not print. Numbers may differ between processors."""
+
+    def words(text: str) -> str:
+        return " ".join(re.sub(r"[-–0-9a-f.,+]*\d[-–0-9a-f.,+]*|─+", " ", text).split())
+
+    for line in block.code.splitlines():
+        if not line.startswith(("$ ", "…")):
+            assert words(line) in words(printed), f"The commands did not print: {line}"
+
+
 class Page:
     """The state that the blocks of one page share."""
 
@@ -117,8 +131,12 @@ class Page:
         elif block.language == "toml":
             self.toml(block)
         elif block.language in ("bash", "console"):
-            for words in commands(block):
-                self.shell(words, block.run)
+            with redirect_stdout(io.StringIO()) as printed:
+                for words in commands(block):
+                    self.shell(words, block.run)
+            print(printed.getvalue())
+            if block.language == "console" and block.run and self.path.parent.name == "tutorials":
+                check_output(block, printed.getvalue())
 
     def python(self, block: Block) -> None:
         code = compile("\n" * block.line + block.code, str(self.path), "exec", dont_inherit=True)
@@ -180,7 +198,7 @@ class Page:
             path = given if given.exists() else ROOT / given
             if not path.exists():
                 assert not run, f"The page does not show {given}."
-            elif name == "study":
+            elif name == "study" or (name == "tune" and "study" in tomllib.loads(path.read_text(encoding="utf-8"))):
                 study.load(path, options.set)
                 run = run and given.exists()  # the studies of the repository take minutes
             elif downloads(experiment := decentral.load(path, options.set)) and run:
@@ -193,7 +211,7 @@ class Page:
             arguments = [one for word in arguments for one in sorted(glob.glob(word)) or [word]]
             missing = [word for word in arguments[1:] if word.startswith("results/") and not Path(word).exists()]
             assert self.skipped or not missing, f"No command of the page writes {missing}."
-            run = not missing and (name != "report" or self.path.name == DRAWS)
+            run = not missing and (name != "report" or self.path.name in DRAWS)
         if run:
             assert main(arguments) == 0, f"decentral {shlex.join(arguments)} failed."
 

@@ -24,6 +24,13 @@ def test_examples_run(page: Path, tmp_path: Path) -> None:
     assert result.returncode == 0, result.stderr[-4000:]
 
 
+def test_a_tutorial_shows_only_what_is_printed() -> None:
+    block = examples.Block(1, "console", "$ decentral run a.toml\n…\noutcome   finished after 30 rounds\n", True, None)
+    examples.check_output(block, "folder results\noutcome finished after 31 rounds")
+    with pytest.raises(AssertionError, match="did not print"):
+        examples.check_output(block, "outcome   diverged after 30 rounds")
+
+
 @pytest.mark.parametrize(
     ("text", "message"),
     [

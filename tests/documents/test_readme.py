@@ -56,10 +56,8 @@ def generator() -> dict[str, Any]:
     return runpy.run_path(str(ROOT / "docs" / "generate.py"))
 
 
-@pytest.mark.parametrize("page", ["configuration.md", "cli.md", "python-api.md"])
+@pytest.mark.parametrize("page", ["configuration.md", "cli.md"])
 def test_generated_page_is_current(page: str) -> None:
-    if page == "python-api.md":
-        pytest.importorskip("torch", reason="PyTorch is not installed")
     is_current = generator()["render"](page) == read(f"docs/{page}")
     assert is_current, f"docs/{page} is out of date. Run: python docs/generate.py"
 

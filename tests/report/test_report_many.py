@@ -340,11 +340,11 @@ def made_up(name: str, method: str, rounds: tuple[int, ...]) -> Row:
 
 def test_the_summary_counts_the_seeds_that_contradict_it() -> None:
     rows = [made_up("A", "A", (10, 10, 10, 30, 0)), made_up("B", "B", (20,) * 5)]
-    said = "A needs 2 times fewer bytes than B, median of 5 seeds, but more in 2 of the 5 seeds."
+    said = "A needs 2 times fewer bytes than B, median of 5 seeds, but more in 2 of them."
     assert summary(rows) == f"{said} A missed the target with 1 of 5 seeds."
     assert [row.label for row in rows] == ["A (4/5)", "B"]
     rows = [made_up("A", "A", (20, 20, 20)), made_up("B", "B", (40, 40, 40)), made_up("C", "C", (41, 41, 5))]
-    assert summary(rows).endswith("than B and C, median of 3 seeds, but more in 1 of the 3 seeds.")
+    assert summary(rows).endswith("than B and C, median of 3 seeds, but more in 1 of them.")
 
 
 @pytest.mark.parametrize(("tuned", "named"), [((20, 0, 0), "B,"), ((40, 40, 40), "B,"), ((20, 20, 0), "B-tuned,")])

@@ -1,4 +1,9 @@
-"""`decentral check` on several ranks: one report on the hosts, the folders and the network, and a self-test."""
+"""`decentral check` on several ranks: one report on the hosts, the folders and the network, and a self-test.
+
+Latency is half of a round trip, and bandwidth is that of the slower direction. A host measures at most 12 internal and 12 external
+links. Without a configuration, the suggested compressor is for LT-ADMM-CC on a ring with the slowest link. That leaves out the time
+of gradients, so a real model gains less.
+"""
 
 from __future__ import annotations
 
