@@ -17,6 +17,7 @@ from mkdocs.structure.files import File, Files
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 IMAGES = (".png", ".svg", ".jpg", ".pdf")
+NOT_SEARCHED = "---\nsearch:\n  exclude: true\n---\n"
 LANGUAGES = {".py": "python", ".toml": "toml", ".sh": "bash"}
 CODE_OR_LINK = re.compile(r"(?ms)^ *```.*?^ *```|`[^`\n]*`|\]\((?!\w+:)([^)#\s]+)(#[^)]*)?\)")
 log = logging.getLogger("mkdocs.hooks")
@@ -57,7 +58,7 @@ def markdown(path: Path, linked: list[Path]) -> str:
         )
     else:
         text = path.read_text(encoding="utf-8")
-    return f"# `{path.relative_to(ROOT).as_posix()}`\n\n``````{LANGUAGES.get(path.suffix, 'text')}\n{text}\n``````\n"
+    return f"{NOT_SEARCHED}# `{path.relative_to(ROOT).as_posix()}`\n\n``````{LANGUAGES.get(path.suffix, 'text')}\n{text}\n``````\n"
 
 
 def on_config(config: MkDocsConfig) -> None:

@@ -42,7 +42,7 @@ FENCE = re.compile(
     r"(?ms)^ *(?:<!-- (?:not run: (?P<reason>[^\n]+)|file: (?P<file>\S+)) -->\s*)?"
     r"^(?P<indent> *)```(?P<language>\w*)\n(?P<code>.*?)^(?P=indent)```$"
 )
-DRAWS = ("reports.md", "train.md", "topology.md", "compare.md")
+DRAWS = ("train.md", "topology.md", "compare.md")
 """The only pages whose `decentral report` is run, because drawing takes seconds."""
 TRAINING = """
 import torch

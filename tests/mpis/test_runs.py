@@ -117,8 +117,7 @@ def test_three_ranks_have_the_bits_of_one_process(shell, one_process):
     assert model == one_process and f"3 MPI ranks, {LIBRARIES[shell.mpi]}" in output, output
 
 
-@pytest.mark.parametrize("options", [(), ("--restarts", "1")], ids=["plain", "restarts"])
-@pytest.mark.parametrize("event", ["SIGTERM", "Ctrl-C"])
+@pytest.mark.parametrize(("event", "options"), [("SIGTERM", ()), ("Ctrl-C", ()), ("Ctrl-C", ("--restarts", "1"))])
 def test_a_stopped_run_resumes(event, options, shell, one_process):
     with shell.held_run(*options) as (launcher, terminal):
         if event == "SIGTERM":

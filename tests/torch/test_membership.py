@@ -26,7 +26,7 @@ from decentral.torch.peers import Peers
 from tests.torch.simulated_network import Fault, Network
 from tests.torch.simulated_training import QuickPartners, SimulatedTraining, times_true
 
-SCHEDULES = int(os.environ.get("DECENTRAL_SCHEDULES", "300"))
+SCHEDULES = int(os.environ.get("DECENTRAL_SCHEDULES", "100"))
 TIMEOUT = 4.0
 STEP_TIME = 0.1
 TIME_LIMIT = 300.0

@@ -153,8 +153,9 @@ def test_a_directed_script(name: str, check: Check) -> None:
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
-def test_the_scripts_on_two_ranks() -> None:
-    arguments = "-m", "pytest", "-q", "-p", "no:cacheprovider", "--with-mpi", "-m", "mpi", __file__
-    status, out, err = mpirun(2, *arguments, seconds=240 + 10 * len(seeds()))
+def test_the_directed_scripts_on_two_ranks() -> None:
+    """The pass on three ranks runs these and the random ones."""
+    arguments = "-m", "pytest", "-q", "-p", "no:cacheprovider", "--with-mpi", "-m", "mpi", "-k", "directed", __file__
+    status, out, err = mpirun(2, *arguments, seconds=300)
     assert status == 0, out + err
     assert " passed" in out
