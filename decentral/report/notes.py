@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
@@ -15,6 +16,7 @@ from decentral.report.targets import direction_notes, finite, grown, stays, why_
 from decentral.report.twins import twins
 from decentral.report.uneven import uneven
 
+STEP = re.compile(r"algorithm\.(step_size|\w+_step|relaxation)")
 FEW = 12  # most labels that get separate notes on missed targets
 COMMON = ("algorithm.estimator.", "algorithm.compressor.", "schedule.", "time.", "x0", "dtype", "published", "epochs")
 """How the keys start that mean the same for all methods, and are not among those of graph, problem and data."""
@@ -72,7 +74,7 @@ def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
         run = group.middle
         keys = set(group.tuned)
         if group.is_tuned:
-            keys |= {key for key, value in run.settings.items() if value == "auto" or key == "algorithm.step_size"}
+            keys |= {key for key, value in run.settings.items() if value == "auto" or STEP.fullmatch(key)}
         used = flat(run.fact("parameters", default={}), "algorithm.")
         given, searched = [], []
         for key in filter(keys.__contains__, run.settings):

@@ -256,14 +256,16 @@ class Output:
     def _warn_of_other_mean(self, x: Array) -> list[str]:
         """Return a warning if the agents of the problem "consensus" have left the mean of their starts. COLLECTIVE.
 
-        No metric shows that, because the loss is zero everywhere.
+        No metric shows that, because the loss is zero everywhere. The first few entries stand for a large model.
         """
-        hood, start = self.setup.hood, self.setup.start
+        hood = self.setup.hood
         if self.experiment.problem["name"] != "consensus" or self.experiment.gone:
             return []
+        start = np.asarray(self.setup.start[:, :8], np.float64)
         with self.overhead.counting("storage"):
-            drift = final.norm_of_mean(x - hood.give(np.asarray(start)), hood)
-            largest = float(hood.max(np.linalg.norm(start, axis=1).max(keepdims=True))[0])
+            moved = hood.sum((hood.take(x[:, :8]) - start).sum(axis=0)) / hood.graph.n_agents
+            largest = float(hood.max(np.abs(start).max(keepdims=True).ravel())[0])
+        drift = float(np.abs(moved).max())
         if not drift > 1e-4 * largest:
             return []
         return [

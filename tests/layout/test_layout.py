@@ -97,7 +97,7 @@ def test_identities(graph: str, how: str) -> None:
 @pytest.mark.parametrize(("name", "c", "e"), CASES, ids=lambda v: v["name"] if isinstance(v, dict) else str(v))
 def test_same_bits_as_in_process(name: str, c: dict | None, e: dict, how: str) -> None:
     cls = algorithms.load(name)
-    graph = nx.path_graph(10) if hasattr(cls, "trees") else GRAPHS["random" if how == "random" else "ring"]
+    graph = nx.path_graph(10) if cls.trees else GRAPHS["random" if how == "random" else "ring"]
     hood, one = mpi_hood(graph, how), hood_of(graph)
     method = cls(**({"compressor": compressor(c)} if c else {}))
     states, bytes_sent = [], []

@@ -67,7 +67,7 @@ def test_every_method_keeps_the_numbers_that_it_was_tuned_to() -> None:
         for graph in ("ring:5", "path:5")
     )
     for name in algorithms.NAMES:
-        facts = line if hasattr(algorithms.load(name), "trees") else ring
+        facts = line if algorithms.load(name).trees else ring
         tuned = algorithms.build({"name": name}).tuned(facts)
         assert tuned.tuned(facts) == tuned
 

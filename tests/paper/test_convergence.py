@@ -196,7 +196,7 @@ def test_defaults_converge_everywhere(name: str, problem: str) -> None:
     """step_size = "auto" and friends reach the optimum (a stationary point) of every problem without tuning."""
     p = problems()[problem]
     cls = algorithms.load(name)
-    hood = hood_of(nx.path_graph(10) if hasattr(cls, "trees") else nx.erdos_renyi_graph(10, 0.4, seed=1))
+    hood = hood_of(nx.path_graph(10) if cls.trees else nx.erdos_renyi_graph(10, 0.4, seed=1))
     own_scale = hasattr(cls, "scale_decay")  # these want an absolute quantizer, and one bit is the hardest
     c = (
         {"compressor": compressor({"name": "absolute", "bits": 1}) if own_scale else q(8)}

@@ -234,7 +234,7 @@ def test_float32_is_float64_rounded() -> None:
 @pytest.mark.parametrize("name", algorithms.NAMES)
 def test_a_given_step_size_is_all_that_a_method_needs_to_know(name: str) -> None:
     """L and μ are NaN; NaN steps are found out."""
-    graph = nx.path_graph(4) if hasattr(algorithms.load(name), "trees") else nx.cycle_graph(4)
+    graph = nx.path_graph(4) if algorithms.load(name).trees else nx.cycle_graph(4)
     hood, formula = hood_of(graph), Softmax(*data(), classes=3, l2=0.1)
     facts = dataclasses.replace(facts_of(hood, formula, "sgd", 3), L=math.nan, mu=math.nan, L_max=math.nan)
     for known in (facts, dataclasses.replace(facts, estimator="full")):

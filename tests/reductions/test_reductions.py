@@ -217,7 +217,7 @@ def test_relay_sgd_with_two_agents_is_centralized_gradient_descent() -> None:
     close(relay, np.array(central)[:, None, :].repeat(2, axis=1))
 
 
-@pytest.mark.parametrize("name", [name for name in algorithms.NAMES if not hasattr(algorithms.load(name), "matchings")])
+@pytest.mark.parametrize("name", [name for name in algorithms.NAMES if not algorithms.load(name).matchings])
 def test_relabeling_agents_relabels_iterates(name: str) -> None:
     """This holds with a deterministic compressor."""
     cls = algorithms.load(name)
@@ -227,7 +227,7 @@ def test_relabeling_agents_relabels_iterates(name: str) -> None:
         else {}
     )
     perm = np.random.default_rng(5).permutation(10)
-    graph = nx.path_graph(10) if hasattr(cls, "trees") else nx.erdos_renyi_graph(10, 0.4, seed=1)
+    graph = nx.path_graph(10) if cls.trees else nx.erdos_renyi_graph(10, 0.4, seed=1)
     first, second = p100(), p100(own=perm)
     hood, other = hood_of(graph), hood_of(nx.relabel_nodes(graph, {int(p_): i for i, p_ in enumerate(perm)}))
     m = cls(**p).tuned(facts_of(hood, first))

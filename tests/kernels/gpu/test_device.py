@@ -122,7 +122,7 @@ def on_device(where, dtype=np.float64, graph=None):
 
 def both(cuda, name):
     """Return a neighborhood on the CPU and one on the device. The graph is a ring, or a path if the method needs a tree."""
-    graph = nx.path_graph(10) if hasattr(algorithms.load(name), "trees") else nx.cycle_graph(10)
+    graph = nx.path_graph(10) if algorithms.load(name).trees else nx.cycle_graph(10)
     return hood_of(graph), on_device(cuda, graph=graph)
 
 
