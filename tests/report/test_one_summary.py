@@ -99,8 +99,9 @@ def test_the_verdict_has_the_winners_and_the_factor_of_the_table(frame):
     cells = expected(frame, "bytes_per_agent")
     leaders = re.findall("[A-D]", claim[1])
     medians = cells["median"].unstack().fillna(np.inf)
-    factor = np.exp(np.log(medians[claim[3]] / medians[leaders[0]]).median())
-    assert claim[2] == f"{factor:.2g}"
+    with np.errstate(divide="ignore"):  # a leader may miss the target on some graphs
+        factor = np.exp(np.log(medians[claim[3]] / medians[leaders[0]]).median())
+    assert claim[2] in {f"{factor * (1 + error):.2g}" for error in (-1e-12, 1e-12)}  # 11.5 may round either way
     if len(medians) == 1:
         assert set(leaders) == {method for _, method in cells.index[cells["wins"]]}
 
