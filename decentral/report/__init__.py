@@ -78,8 +78,6 @@ def report(
             raise ConfigError(unknown("figure format", format, figures.FORMATS))
     runs = as_runs(runs)
     target = dict(to or shared_target(runs))
-    if not any(run.rows for run in runs):
-        raise ConfigError("nothing to draw: no run has recorded a round yet")
     files: dict[str, bytes] = {}
     if width is None:
         pictures = plots.pictures(runs, target, footnotes, forecasts)

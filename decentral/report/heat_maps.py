@@ -58,7 +58,7 @@ def heat_map(
 ) -> Figure:
     """Draw methods against graphs, with the cost in each cell and a frame around the best method of each graph.
 
-    Methods within 5 % of the best are framed too. The color is the ratio to the best.
+    Costs within 5 % of the best are framed too. The color is the ratio to the best.
     If there is no target, or no method reached it, a cell has the final value of a metric, which is the test error if that was recorded.
 
     Args:
@@ -67,7 +67,7 @@ def heat_map(
         to: The target. By default it is that of the runs.
         metric: A recorded metric whose final value replaces the cost.
         footnotes: Whether the figure has notes below it.
-        width: The width in inches of a figure for a paper, which has no title. By default the width follows the methods.
+        width: The width in inches of a figure for a paper, whose title is short. By default the width follows the methods.
 
     Raises:
         ConfigError: If a name is unknown, or the runs do not compare several methods on several graphs.

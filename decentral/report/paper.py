@@ -23,6 +23,7 @@ from decentral.report.verdict import in_the_verdict
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
+HEADER = f"% Written by {MARK}, which replaces this file each time. Edit a copy."
 POINTS_PER_INCH = 72.27  # TeX's points
 SMALLEST_FONT = 7.0
 NARROWEST_CELL = 0.4  # inches, in a heat map
@@ -30,6 +31,7 @@ NARROWEST_CELL = 0.4  # inches, in a heat map
 
 def pictures(runs: Sequence[Run], to: Mapping[str, float], width: str | float) -> list[Picture]:
     """Draw the figures at a width such as "column". The caption of each has all of its notes."""
+    plots.require_rounds(runs)
     inches, aim = points_of(width) / POINTS_PER_INCH, chosen(runs, to)
     rows = in_the_verdict(table(runs, to, sort="study"))
     noted = rows if to else without_costs(rows)
@@ -106,7 +108,7 @@ def latex_files(
         parts = [rf"\caption{{{for_latex(caption)}}}\label{{{kind[:3]}:{name}}}\smallskip", content]
         if kind == "figure":
             parts.reverse()
-        return "\n".join([f"% {MARK}", rf"\begin{{{kind}{star}}}", *parts, rf"\end{{{kind}{star}}}", ""])
+        return "\n".join([HEADER, rf"\begin{{{kind}{star}}}", *parts, rf"\end{{{kind}{star}}}", ""])
 
     files = {"table.tex": float_of("table", "costs", f"Costs {_aim(rows, aim)}.", latex(rows, aim, width=width))}
     if tuned := tuned_latex(rows, width):

@@ -64,8 +64,7 @@ def pictures(
         ConfigError: If no run has recorded a round.
     """
     runs = as_runs(runs)
-    if not any(run.rows for run in runs):
-        raise ConfigError("nothing to draw: no run has recorded a round yet")
+    require_rounds(runs)
     target, all_groups = dict(to or {}), groups(runs)
     rows, aim = in_the_verdict(table(runs, target, sort="study")), chosen(runs, target)
     noted = rows if target else without_costs(rows)
@@ -98,6 +97,12 @@ def pictures(
         figure = heat_maps.heat_map(runs, to=target, footnotes=footnotes)
         drawings.insert(0, Picture("heatmap", figure, "Methods against graphs. The best of each row is framed."))
     return drawings + setting_pictures(runs)
+
+
+def require_rounds(runs: Sequence[Run]) -> None:
+    """Raise ConfigError if no run has recorded a round."""
+    if not any(run.rows for run in runs):
+        raise ConfigError("nothing to draw: no run has recorded a round yet")
 
 
 def curves_of(rows: Sequence[Row]) -> list[Group]:

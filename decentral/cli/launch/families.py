@@ -2,7 +2,7 @@
 
 |          | needs                                    | answers SIGTERM               | answers SIGINT             |
 | -------- | ---------------------------------------- | ----------------------------- | -------------------------- |
-| Open MPI | flags for root and for oversubscription  | kills the ranks in a second   | like SIGTERM               |
+| Open MPI | flags for root and for oversubscription  | kills the ranks at once       | like SIGTERM               |
 | Hydra    | nothing                                  | passes it on, and waits       | kills the ranks at the 2nd |
 | Intel    | `mpiexec.hydra` in place of its `mpirun` | like Hydra                    | like Hydra                 |
 | srun     | the `--mpi` protocol of the MPI library  | kills the ranks               | kills at two in a second   |
