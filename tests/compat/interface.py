@@ -581,10 +581,14 @@ def accepted(context, key, candidates):
 
 def key_items(context, key, hint, default):
     """Yield a line for each literal value of a key, and one for each of its other types."""
+    from decentral.algorithms.schedule import Share
+
     for option in typing.get_args(hint) if typing.get_origin(hint) in (typing.Union, UnionType) else [hint]:
         kind = typing.get_origin(option) or option
         if kind is typing.Literal:
             yield from (accepted(context, key, [value]) for value in typing.get_args(option))
+        elif kind is Share:
+            yield accepted(context, key, ["10%"])
         elif kind is not NoneType:
             yield accepted(context, key, [default] * (type(default) is kind) + SAMPLES[kind])
 
@@ -600,6 +604,8 @@ def field_items(context, table, cls):
         fields = {f.name: (f.type, f.default) for f in msgspec.structs.fields(cls)}
     for name, (hint, default) in fields.items():
         key = f"{table}.{name}".lstrip(".")
+        if typing.get_origin(hint) is typing.Annotated:  # with the key's role
+            hint = typing.get_args(hint)[0]
         if key == "algorithm.compressor":
             yield line({**context, key: "quantize"})
         elif dataclasses.is_dataclass(hint) or hasattr(hint, "__struct_fields__"):
@@ -625,6 +631,7 @@ def config_items():
 
     yield from field_items({}, "", Experiment)
     yield line({"faults": [{"round": 1, "agents": [0]}]})
+    yield line({"schedule.milestones": ["50%"]})
     yield line({"transport.calls": "auto"})  # found in the run folders of earlier commits
     shorthands = {"algorithm": "lead", "problem": "logistic", "data": "synthetic", "graph": "ring:16"}
     yield from (line({key: value}) for key, value in shorthands.items())
@@ -713,6 +720,7 @@ def choice_items():
     for path in (
         "report.compare:SORTS",
         "report.figures:FORMATS",
+        "report.latex:WIDTHS",
         "tuning:COSTS",
         "pruning:SCORES",
         "pruning:REFINED",
