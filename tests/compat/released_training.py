@@ -31,12 +31,14 @@ class Case:
     ranks : the numbers of ranks that have a state
     keys : the arguments of `join`
     scheduled : whether the learning rate falls. 793cd3e cannot resume a schedule on another number of ranks
+    saved_after : the steps before the state is saved
     """
 
     ranks: tuple[int, ...]
     optimizer: str = "adamw"
     keys: dict[str, Any] = field(default_factory=dict)
     scheduled: bool = True
+    saved_after: int = SAVED_AFTER
 
 
 CASES_793CD3E = {
@@ -92,12 +94,32 @@ CASES_F23449F2 = {
     "gradients-admm": Case((3,), "none", {"algorithm": "lt-admm-cc", "graph": "path", "compressor": "quantize:2"}),
     "gradients-lead": Case((2,), "none", {"algorithm": "lead", "compressor": "quantize:2"}),  # with other formulas
 }
+ADMM = {"algorithm": "lt-admm-cc", "compressor": "quantize:4", "local_steps": 3}
+"""Its third round begins after 6 steps. From that round on, `join` copies only the arrays that a round changes early."""
+CASES_C1652CCE = {
+    "adamw": Case((2,)),
+    "admm": Case((1, 2), keys={"algorithm": "lt-admm-cc"}),  # "lt-admm-cc-inner"
+    "admm-delay": Case((2,), keys={"algorithm": "lt-admm-cc-inner", "delay": True}),
+    "primal-dual-delay": Case((2,), keys={"algorithm": "primal-dual", "delay": True}),
+    "admm-published": Case((2,), keys={"algorithm": "lt-admm-cc", "published": True}),  # form A with an optimizer
+    "E-before-first-gradient": Case((1, 2), "none", ADMM, saved_after=6),
+    "E-after-first-gradient": Case((2,), "none", ADMM, saved_after=7),
+    "E-before-last-gradient": Case((3,), "none", ADMM | {"graph": "path"}, saved_after=8),
+    "E-second-round": Case((2,), "none", ADMM, saved_after=3),
+    "E-one-local-step": Case((2,), "none", ADMM | {"local_steps": 1}),
+    "A-before-first-gradient": Case((2,), "none", ADMM | {"form": "A"}, saved_after=6),
+    "A-after-first-gradient": Case((2,), "none", ADMM | {"form": "A"}, saved_after=7),
+    "D-before-first-gradient": Case((2,), "none", ADMM | {"form": "D"}, saved_after=6),
+    "lt-admm": Case((2,), "none", {"algorithm": "lt-admm", "local_steps": 3}, saved_after=6),
+    "diging": Case((2,), "none", {"algorithm": "diging"}),
+}
 CASES = {
     "793cd3e": CASES_793CD3E,
     "054a11c": CASES_054A11C,
     "8c025a1": CASES_8C025A1,
     "0359691": CASES_0359691,
     "f23449f2": CASES_F23449F2,
+    "c1652cce": CASES_C1652CCE,
 }
 RESIZED = {
     "793cd3e": {1: [("adamw", 2)], 2: [("adamw", 3), ("sgd", 1)], 3: [("adamw", 2), ("lead", 2)]},
@@ -105,6 +127,7 @@ RESIZED = {
     "8c025a1": {1: [], 2: [], 3: []},
     "0359691": {1: [], 2: [], 3: []},
     "f23449f2": {1: [], 2: [], 3: []},
+    "c1652cce": {1: [], 2: [], 3: []},
 }
 """For each release and number of ranks, the states of another number that it continues."""
 
@@ -143,6 +166,7 @@ class Script:
     def __init__(self, release: str, name: str, seed: int):
         case = CASES[release][name]
         self.name = name
+        self.saved_after = case.saved_after
         self.model = make_model(name, seed)
         self.optimizers = make_optimizers(case.optimizer, self.model)
         self.others = list(self.optimizers)
@@ -171,10 +195,10 @@ class Script:
 
     def save(self, folder: Path) -> None:
         if self.name == "without-frozen":
-            self.peers.save(folder, *self.others, done=SAVED_AFTER, frozen=False)
+            self.peers.save(folder, *self.others, done=self.saved_after, frozen=False)
             return
         if self.name != "state-dict":
-            self.peers.save(folder, *self.others, done=SAVED_AFTER)
+            self.peers.save(folder, *self.others, done=self.saved_after)
             return
         content = {
             "peers": self.peers.state_dict(),
@@ -188,7 +212,7 @@ class Script:
     def resume(self, folder: Path) -> None:
         if self.name != "state-dict":
             done = self.peers.resume(folder, *self.others)
-            assert done == SAVED_AFTER
+            assert done == self.saved_after
             return
         content = torch.load(folder / f"rank-{self.peers.rank}.pt", weights_only=True)
         self.model.load_state_dict(content["model"])
@@ -199,7 +223,7 @@ class Script:
 
     def finish(self) -> np.ndarray:
         """Make the steps after the save, and return the parameters and buffers of the mean model."""
-        self.train(SAVED_AFTER, STEPS)
+        self.train(self.saved_after, STEPS)
         mean = self.peers.average()
         entries = [tensor.double().reshape(-1) for tensor in mean.state_dict().values()]
         end = torch.cat(entries).numpy()
@@ -213,7 +237,7 @@ def folder_of(name: str, ranks: int) -> Path:
 
 def uninterrupted_end(release: str, name: str, ranks: int) -> np.ndarray:
     script = Script(release, name, seed=0)
-    script.train(0, SAVED_AFTER)
+    script.train(0, script.saved_after)
     script.save(folder_of(name, ranks))
     return script.finish()
 
