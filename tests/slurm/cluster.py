@@ -43,8 +43,9 @@ MessageTimeout=60
 KillWait=60
 MinJobAge=3600
 ReturnToService=2
-NodeName=node1 NodeAddr=10.0.0.1 CPUs=64
-NodeName=node2 NodeAddr=10.0.0.2 CPUs=64
+GresTypes=gpu
+NodeName=node1 NodeAddr=10.0.0.1 CPUs=64 Gres=gpu:dummy:2
+NodeName=node2 NodeAddr=10.0.0.2 CPUs=64 Gres=gpu:dummy:2
 PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE State=UP
 """
 
@@ -87,6 +88,7 @@ class Cluster:
         (folder / "hosts").write_text("127.0.0.1 localhost\n10.0.0.1 node1\n10.0.0.2 node2\n")
         (folder / "munge.key").touch(0o600)
         (folder / "munge.key").write_bytes(os.urandom(128))
+        (folder / "gres.conf").write_text("Name=gpu Type=dummy File=/dev/null,/dev/zero\n")
         (folder / "slurm.conf").write_text(CONFIGURATION.format(folder=folder, mpi_default=mpi_default))
         self.variables = {
             "PATH": PATH,

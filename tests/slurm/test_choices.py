@@ -71,6 +71,29 @@ def test_intel_speaks_the_protocol_of_its_library(chosen, mpi: str, library: str
     assert f"--mpi={expected} " in chosen("run a.toml", mpi=mpi, I_MPI_PMI_LIBRARY=library)
 
 
+@pytest.mark.parametrize(
+    "name",
+    ["GPUS", "GPUS_PER_NODE", "GPUS_PER_TASK", "GPUS_PER_SOCKET", "NTASKS_PER_GPU", "GRES", "STEP_GRES", "TRES_PER_TASK"],
+)  # fmt: skip
+def test_the_probe_asks_for_no_gpu(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Slurm refuses --gres=none beside another request."""
+    (tmp_path / "srun").write_text(f"#!/bin/bash\n[[ $* == *--gres=none* && -z $SLURM_{name} ]]\n")
+    (tmp_path / "srun").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv(f"SLURM_{name}", "4")
+    assert slurm.can_start("pmix")
+
+
+def test_a_smaller_step_asks_for_the_gpus_that_each_node_has(monkeypatch: pytest.MonkeyPatch) -> None:
+    job = (
+        "JOB_GRES=gpu:5\n Nodes=a Mem=0 GRES=gpu:a100:2(IDX:0-1),gpu:v100:1(IDX:2)\n Nodes=b Mem=0 GRES=gpu:2(IDX:0-1)"
+    )
+    monkeypatch.setattr(slurm, "_output", lambda *_: job)
+    variables = {"SLURM_GPUS": "5", "SLURM_NTASKS_PER_GPU": "2", "SLURM_JOB_GPUS": "0,1,2"}
+    assert slurm.with_gpus_per_node(variables) == {"SLURM_JOB_GPUS": "0,1,2", "SLURM_GPUS_PER_NODE": "2"}
+    assert slurm.with_gpus_per_node({"SLURM_GPUS_PER_NODE": "1"}) == {"SLURM_GPUS_PER_NODE": "1"}
+
+
 def test_the_user_chooses(chosen) -> None:
     assert "--mpi=pmi2 " in chosen("run a.toml", SLURM_MPI_TYPE="pmi2")
     assert " -n 2 " in chosen("-n 2 run a.toml")

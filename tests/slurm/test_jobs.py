@@ -246,6 +246,20 @@ def mpirun_starts_where_pmix_is_listed_but_missing(user: User) -> None:
 
 
 @case
+def ranks_see_the_gpus_of_any_request(user: User) -> None:
+    (user.folder / "gpus.sh").write_text(
+        f"#!/bin/bash\n. {sys.prefix}/bin/activate\n"
+        'for options in "" "--map-by node" "-n 1"; do\n'  # srun, mpirun, and a step on one of the nodes
+        "  decentral launch $options sh -c 'echo sees $CUDA_VISIBLE_DEVICES.'\n"
+        "done\n"
+    )
+    for request in "--gpus=4", "--gpus-per-node=2", "--gpus-per-task=2":
+        job = user.submit(*TWO_NODES, request, "gpus.sh")
+        assert job.wait() == "COMPLETED" and job.log().count("--mpi=pmix") == 2, job.log()
+        assert job.log().count("sees 0,1.") == 5, job.log()
+
+
+@case
 def check_sees_both_nodes(user: User) -> None:
     job = user.submit(*TWO_NODES, SCRIPT, "check")
     assert job.wait() == "COMPLETED", job.log()

@@ -47,6 +47,9 @@ def launcher(request: Request, path: str) -> Mpirun:
         chosen = families.mpirun_in_slurm(found, request, path)
     else:
         chosen = families.mpirun(found, request, path)
+    # mpirun starts one task per node, and Open MPI leaves out its own node.
+    if slurm.in_job() and (protocol is None or request.ranks < slurm.nodes()):
+        chosen = chosen._replace(variables=slurm.with_gpus_per_node(chosen.variables))
     if not command and fits:  # a training loop. PyTorch prefers MKL's variable to that of OpenMP
         variables = {name: value for name, value in chosen.variables.items() if name not in ONE_THREAD}
         chosen = chosen._replace(variables=variables | {"OMP_NUM_THREADS": str(slurm.cpus_per_task() or 1)})

@@ -10,6 +10,8 @@ import time
 ANSWER_SECONDS = 60
 EXPORT_ALL = {"SLURM_EXPORT_ENV": "ALL"}
 """srun inherits `sbatch --export=NONE`, and would keep the job script's modules and variables from the ranks."""
+GPU_REQUEST = re.compile(r"SLURM_(GPUS|GPUS_PER_.*|GPU_.*|.*_PER_GPU|.*_PER_TRES|TRES_.*|GRES.*|STEP_GRES)")
+"""The variables from which srun takes a request for GPUs."""
 
 
 def in_job() -> bool:
@@ -32,7 +34,11 @@ def array_index() -> str:
 
 def tasks() -> int:
     """How many tasks the job has asked for."""
-    return _number("SLURM_NTASKS") or (_number("SLURM_JOB_NUM_NODES") or 1) * (_number("SLURM_NTASKS_PER_NODE") or 1)
+    return _number("SLURM_NTASKS") or nodes() * (_number("SLURM_NTASKS_PER_NODE") or 1)
+
+
+def nodes() -> int:
+    return _number("SLURM_JOB_NUM_NODES") or 1
 
 
 def cpus_per_task() -> int:
@@ -99,8 +105,29 @@ def default_protocol() -> str:
 
 def can_start(protocol: str) -> bool:
     """Try a protocol. Slurm lists pmix even where the library that it needs is missing."""
-    done = _call("srun", f"--mpi={protocol}", "--nodes=1", "--ntasks=1", "true", SLURM_OVERLAP="1", **EXPORT_ALL)
+    options = (f"--mpi={protocol}", "--nodes=1", "--ntasks=1", "--gres=none")  # One node may lack the job's GPUs.
+    done = _call("srun", *options, "true", SLURM_OVERLAP="1", **EXPORT_ALL)
     return done is None or done.returncode == 0
+
+
+def with_gpus_per_node(variables: dict[str, str]) -> dict[str, str]:
+    """Replace a request for GPUs per job or per task by one for as many as each node has.
+
+    A step inherits the job's request. It fails if its nodes have fewer than --gpus, and gets too few with fewer tasks.
+    """
+    if not any(map(variables.get, ("SLURM_GPUS", "SLURM_GPUS_PER_TASK", "SLURM_NTASKS_PER_GPU"))):
+        return variables
+    lines = re.findall(r" Nodes=.* GRES=(\S*)", _output("scontrol", "--details", "show", "job", job_id()))
+    counts = []
+    for resources in lines:  # such as gpu:a100:2(IDX:0-1)
+        counts.append(sum(map(int, re.findall(r"\bgpu:(?:[^:(,]+:)?(\d+)\(", resources))))
+    if not counts or 0 in counts:
+        return variables
+    return _without_gpu_request(variables) | {"SLURM_GPUS_PER_NODE": str(min(counts))}
+
+
+def _without_gpu_request(variables: dict[str, str]) -> dict[str, str]:
+    return {name: value for name, value in variables.items() if not GPU_REQUEST.fullmatch(name)}
 
 
 def _number(variable: str) -> int:
@@ -118,11 +145,11 @@ def _output(*command: str) -> str:
 
 
 def _call(*command: str, **more: str) -> subprocess.CompletedProcess[str] | None:
-    """Run a command of Slurm, without the user's filters and formats. None if it is missing or does not answer."""
+    """Run a command of Slurm, without the user's filters, formats and GPU request. None if it is missing or does not answer."""
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("SQUEUE_", "SCANCEL_"))}
     try:
         return subprocess.run(
-            command, env=variables | more, stdin=subprocess.DEVNULL, capture_output=True,
+            command, env=_without_gpu_request(variables) | more, stdin=subprocess.DEVNULL, capture_output=True,
             text=True, errors="replace", timeout=ANSWER_SECONDS,
         )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired):
