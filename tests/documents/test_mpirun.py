@@ -94,6 +94,26 @@ def test_a_rank_yields_where_the_container_has_no_core_for_it(launched, limit: s
     assert cores == 1 or launched(cores - 1, "true", limit=limit)[1].endswith("yield=")
 
 
+@pytest.mark.parametrize(
+    ("typed", "is_free"),
+    [
+        ("run yes.toml", True),
+        ("run no.toml --set transport.device_buffers=yes", True),
+        ("yes.py", True),
+        ("check --gpu", True),
+        ("run no.toml", False),
+        ("check", False),
+    ],
+)
+def test_gpu_memory_may_use_any_transport(machine: Path, typed: str, is_free: bool) -> None:
+    Path("yes.toml").write_text('[transport]\ndevice_buffers = "yes"')
+    Path("yes.py").write_text('decentral.run({"transport": {"device_buffers": choice}})')
+    Path("no.toml").write_text('[transport]\ndevice_buffers = "no"  # device_buffers = "yes"')
+    request = parse(["-n", "2", "decentral", *typed.split()])
+    found = families.mpirun(families.identify(os.environ["PATH"]), request, os.environ["PATH"])
+    assert found.variables.keys().isdisjoint(["OMPI_MCA_pml", "OMPI_MCA_btl"]) == is_free
+
+
 def test_exported_settings_of_open_mpi_stay(machine: Path) -> None:
     own = {"OMPI_MCA_pml": "ucx", "OMPI_MCA_mpi_yield_when_idle": "0", "PRTE_MCA_oob_tcp_keepalive_time": "99"}
     os.environ.update(own)

@@ -23,7 +23,7 @@ from pathlib import Path
 
 from decentral.cli.launch import slurm
 from decentral.cli.launch.mpirun import HOSTFILES, SCHEDULERS, Mpirun, Stop, cannot_start, cores, find, rank_variables
-from decentral.cli.launch.program import continues_after_loss
+from decentral.cli.launch.program import continues_after_loss, may_send_gpu_memory
 from decentral.cli.launch.request import Request
 from decentral.errors import ConfigError, install_command
 
@@ -136,7 +136,8 @@ def _open_mpi(found: Installation, request: Request, variables: dict[str, str]) 
         flags += ["--oversubscribe"]
     if is_local and "bind-to" not in given:
         flags += ["--bind-to", "none"]
-    if is_local and found.open_mpi_version >= 5:  # shared memory suffices, and looking for networks takes time
+    # Shared memory suffices, and looking for networks takes time. GPU memory needs smcuda or UCX.
+    if is_local and found.open_mpi_version >= 5 and not may_send_gpu_memory(request.command):
         defaults |= {"OMPI_MCA_pml": "ob1", "OMPI_MCA_btl": "self,sm"}
     if is_local and request.ranks >= cores():  # a waiting rank gives its core to a working one
         defaults["OMPI_MCA_mpi_yield_when_idle"] = "1"

@@ -15,6 +15,7 @@ from decentral.errors import ConfigError, nearest
 
 STUDY = re.compile(r"""(?m)^[ \t]*(\[+[ \t]*["']?study["']?[ \t]*[].]|study[ \t]*[.=])""")
 CONTINUES = re.compile(r"""(?m)^[^#\n]*\bon_loss["']?[ \t]*=[ \t]*["']continue["']""")
+DEVICE_BUFFERS = re.compile(r"(?m)^[^#\n]*\bdevice_buffers\b(?!\W+(no|auto)\b)")
 
 
 def own_command() -> tuple[str, ...]:
@@ -66,6 +67,14 @@ def continues_after_loss(command: Sequence[str]) -> bool:
         or (word.lower().endswith((".toml", ".py")) and CONTINUES.search(_text(word)))
         for word in command
     )
+
+
+def may_send_gpu_memory(command: Sequence[str]) -> bool:
+    """Whether the command is `check --gpu`, or an override, a configuration or a script in it sets device_buffers."""
+    if subcommand(command) == "check" and "--gpu" in command:
+        return True
+    files = [_text(word) for word in command if word.lower().endswith((".toml", ".py"))]
+    return any(map(DEVICE_BUFFERS.search, [*command, *files]))
 
 
 def _text(file: str) -> str:
