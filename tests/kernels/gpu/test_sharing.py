@@ -1,6 +1,8 @@
 """The warning about idle GPUs, on two hosts."""
 
+import os
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -19,3 +21,31 @@ def test_only_sharing_beside_an_idle_gpu_warns(monkeypatch, on_a, on_b, visible,
     monkeypatch.setattr(gpu_sharing, "log", SimpleNamespace(warning=warnings.append))
     gpu_sharing.warn_of_idle_gpus(SimpleNamespace(rank=0, allgather=lambda _: every), 0, visible)
     assert ["on a, while a GPU on b" in text for text in warnings] == [True] * warns
+
+
+@pytest.mark.parametrize(
+    "job, steps, warns",
+    [
+        ({"SLURM_JOB_GPUS": "0,1,2,3", "SLURM_GPUS_ON_NODE": "1"}, "0000", True),
+        ({"SLURM_GPUS_ON_NODE": "4"}, "0000", True),
+        ({"SLURM_JOB_GPUS": "0,1,2,3"}, "0123", False),
+        ({"SLURM_JOB_GPUS": "0,1"}, "0011", False),
+        ({"SLURM_JOB_GPUS": "3"}, "3333", False),
+        ({"SLURM_JOB_GPUS": "0,1,2,3"}, "0", False),
+        ({}, "0000", False),
+    ],
+)
+def test_gpus_of_the_job_count_although_no_rank_sees_them(monkeypatch, job, steps, warns):
+    """Each rank sees one GPU as number 0. `steps` has Slurm's numbers of these GPUs."""
+    every = []
+    warnings = []
+
+    def allgather(own):
+        every.append(own)
+        return every
+
+    monkeypatch.setattr(gpu_sharing, "log", SimpleNamespace(warning=warnings.append))
+    for rank in reversed(range(len(steps))):  # Rank 0 comes last, and so gets all entries.
+        with mock.patch.dict(os.environ, job | {"CUDA_VISIBLE_DEVICES": "0", "SLURM_STEP_GPUS": steps[rank]}):
+            gpu_sharing.warn_of_idle_gpus(SimpleNamespace(rank=rank, allgather=allgather), 0, 1)
+    assert ["only 1 of the job's 4 GPUs" in text for text in warnings] == [True] * warns
