@@ -34,7 +34,9 @@ KERNEL absolute_encode(u64 seed, u32 round, u32 tag, const i64 *ids, const Real 
         Real x = v[row * d + e];
         if (!finite(magnitude(x))) bad[row] = 1;
         x = less(beyond, x) ? beyond : less(x, negative(beyond)) ? negative(beyond) : x;
-        const Real u = mul_add((Real)(int)(random[half / 2] >> 16 * (half % 2) & 0xFFFF), (Real)0x1p-16, offset);
+        /* A variable index would put `random` into local memory. */
+        const u32 low = half & 2 ? random[1] : random[0], high = half & 2 ? random[3] : random[2];
+        const Real u = mul_add((Real)(int)((half & 4 ? high : low) >> 16 * (half % 2) & 0xFFFF), (Real)0x1p-16, offset);
         const u32 code = (u32)max(0, min(round_down(add(divide(x, step), u)) + top / 2, top));
         packed |= shift < 0 ? code >> -shift : code << shift;
     }

@@ -117,8 +117,9 @@ INLINE float restored(float x) {
 
 /* Encode v (rows, d), or v − minus where that is not null. */
 template <typename Real, int BITS>
-KERNEL eden_encode(const u32 *seeds, const Real *v, const Real *minus, u8 *payload, i64 rows, i64 d, i64 row_bytes,
-                   int size, int *bad) {
+__global__ void __launch_bounds__(THREADS, 4) /* with no count of blocks, the assembler spills at 2 bits */
+    eden_encode(const u32 *seeds, const Real *v, const Real *minus, u8 *payload, i64 rows, i64 d, i64 row_bytes,
+                int size, int *bad) {
     __shared__ float entries[WARPS][2 * eden::LARGEST_BLOCK];
     i64 row, block;
     if (!own_tile(rows, d / size, &row, &block)) return;
@@ -161,8 +162,10 @@ KERNEL eden_decode(const u8 *payload, Real *u, Real *out, Real step, i64 rows, i
         const u32 code = unpack_row<BITS>(lane < BITS ? load_word(payload + from, row_bytes - from) : 0);
         float level = 0;
 #pragma unroll
-        for (u32 i = 0; i < 1 << (BITS - 1); i++)
-            if (code % (1 << (BITS - 1)) == i) level = eden::level<BITS>(i);
+        for (u32 i = 0; i < 1 << (BITS - 1); i++) {
+            const float candidate = eden::level<BITS>(i); /* Under a condition, `i` would become the variable `code`. */
+            level = code % (1 << (BITS - 1)) == i ? candidate : level;
+        }
         x[e + lane] = eden::flip(mul(level, scale), code << (32 - BITS));
     }
     eden::rotate(x, size, seed, block, true);

@@ -180,8 +180,9 @@ INLINE void decode_tile(const u8 *payload, i64 start, i64 d, i64 block, int top,
 
 /* q = gain C; out (rows, d) = q, or with ADVANCE out = u + q (where it is not null), u ← u + η q */
 template <typename Real, int WIDTH, bool ADVANCE>
-KERNEL quantize_decode(const u8 *payload, Real *u, Real *out, Real eta, i64 rows, i64 d, i64 block, i64 row_bytes, int top,
-                       Real gain, int *bad) {
+__global__ void __launch_bounds__(THREADS, ADVANCE ? 1 : 4) /* with no count of blocks, the assembler spills at some widths */
+    quantize_decode(const u8 *payload, Real *u, Real *out, Real eta, i64 rows, i64 d, i64 block, i64 row_bytes, int top,
+                    Real gain, int *bad) {
     i64 row, tile;
     if (!own_tile(rows, ceil_div(d, TILE), &row, &tile)) return;
     const i64 start = tile * TILE, at = row * d + start;

@@ -1,7 +1,7 @@
-"""The CUDA kernels compile with CuPy's options, without a device: no warnings, nothing spilled, no subnormal flushed.
+"""The CUDA kernels compile with CuPy's options, without a device: no warnings, no local memory, no subnormal flushed.
 
-`pytest -s` shows what the assembler says of each. The oldest and the newest architecture get a part
-of the kernels each; with DECENTRAL_TEST_ARCHS="70 75 80 86 89 90", each of these gets all.
+`pytest -s` shows what the assembler says of each. Three architectures get a part of the kernels each;
+with DECENTRAL_TEST_ARCHS="70 75 80 86 89 90", each of these gets all, at every width.
 """
 
 import ctypes
@@ -83,11 +83,9 @@ def compiled(tmp_path):
 
 
 def figures(log):
-    """(entry, registers, bytes spilled) of every kernel in an assembler's log."""
-    entry = (
-        r"Compiling entry function '(\w+)'.*?(\d+) bytes spill stores, (\d+) bytes spill loads.*?Used (\d+) registers"
-    )
-    return [(name, int(r), int(a) + int(b)) for name, a, b, r in re.findall(entry, log, re.DOTALL)]
+    """(entry, registers, bytes of stack) of every kernel in an assembler's log. The stack has spills and indexed arrays."""
+    entry = r"Compiling entry function '(\w+)'.*?(\d+) bytes stack frame.*?Used (\d+) registers"
+    return [(name, int(registers), int(stack)) for name, stack, registers in re.findall(entry, log, re.DOTALL)]
 
 
 def part_of(every, real, first):
@@ -96,10 +94,16 @@ def part_of(every, real, first):
     return [n for i, n in enumerate(templates) if i % 2 == first or n.startswith(("primal_dual", "pairs", "eden"))]
 
 
-@pytest.mark.parametrize("arch", ARCHS or ["70", "90"])
-def test_kernels_compile_and_nothing_is_spilled(compiled, kernel_names, arch, pytestconfig):
+@pytest.mark.parametrize("arch", ARCHS or ["70", "80", "90"])
+def test_kernels_compile_and_use_no_local_memory(compiled, kernel_names, arch, pytestconfig):
     names = list(kernel_names((4,), ["true"]))
-    if not ARCHS:
+    if ARCHS:
+        names = list(kernel_names())
+    elif arch == "80":  # the widths at which the assembler is closest to a spill
+        names = [n for n in kernel_names((1, 2, 3)) if n.startswith(("eden_decode<float", "absolute_encode"))]
+        names += ["eden_encode<float, 2>", "quantize_decode<double, 7, false>", "quantize_decode<double, 10, false>"]
+        names += [n for n in kernel_names(()) if n.startswith("pairs")]  # Their constants must be used.
+    else:
         plain = [n for n in names if "<" not in n]
         names = [*plain, *part_of(names, "float", 0)] if arch == "70" else part_of(names, "double", 1)
         names = [n for n in names if "quantize_encode<double" not in n]  # the slowest to compile
@@ -113,9 +117,9 @@ def test_kernels_compile_and_nothing_is_spilled(compiled, kernel_names, arch, py
     assert not re.search("warning(?!.*are deprecated)", log), log  # CUDA 12.9 says so of sm_70
     found = figures(log)
     assert sorted(name for name, _, _ in found) == sorted(map(cuda_source.symbol, names)), log
-    for name, registers, spilled in sorted(found):
-        print(f"sm_{arch} {name:50} {registers:3} registers, {spilled} bytes spilled")
-    assert all(spilled == 0 for _, _, spilled in found)
+    for name, registers, stack in sorted(found):
+        print(f"sm_{arch} {name:50} {registers:3} registers, {stack} bytes of stack")
+    assert [name for name, _, stack in found if stack] == []
 
 
 def test_no_kernel_flushes_subnormals(compiled, kernel_names):
