@@ -10,6 +10,7 @@ diverged run may therefore continue for some rounds, and its error names the las
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from typing import Any
 
@@ -20,6 +21,7 @@ from decentral.errors import ConfigError, NonFiniteError, damaged, install_comma
 from decentral.kernels import gpu
 
 Array = np.ndarray[Any, Any]
+UNWRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.ENOTDIR)
 SEARCHES = 16
 """The last top-k thresholds are cached for this many sequences of calls."""
 worker = 0
@@ -73,11 +75,20 @@ def count_gpus(name: str) -> int:
             cause = " ".join(str(error.__cause__ or error).split())
             problem = f"cannot be imported ({cause}): uninstall it, then {install_advice()}"
         raise ConfigError(f"computing on {name} needs CuPy, which {problem}") from None
+    except OSError as error:
+        check_cache(error)
+        raise ConfigError(f"computing on {name} needs CuPy, which cannot be imported ({error})") from None
     try:
         return int(runtime.getDeviceCount())
     except Exception as error:  # CuPy raises its own classes if there is no driver or no device.
         reason = f"{error}{_likely_cause(str(error), runtime)}"
         raise ConfigError(f"no GPU is available ({reason})") from None
+
+
+def check_cache(error: Exception) -> None:
+    """Raise ConfigError if this error of CuPy means that it cannot use a file of its cache."""
+    if isinstance(error, OSError) and error.errno in UNWRITABLE:
+        raise ConfigError(f"CuPy cannot store its kernels ({error.strerror}): {gpu.CACHE_ADVICE}") from None
 
 
 def install_advice() -> str:

@@ -9,20 +9,27 @@ None. Decoders return whether all rows are valid. To avoid the wait, pass ``bad`
 
 Arrays must be C-contiguous. Wrong shapes and dtypes raise ValueError, but the contents of index arrays are not checked.
 Each kernel is compiled at its first call for one dtype and code width, which takes seconds. CuPy caches the result in
-~/.cupy/kernel_cache.
+CUPY_CACHE_DIR, by default ~/.cupy/kernel_cache.
 """
 
 from __future__ import annotations
 
+import atexit
 import math
+import os
+import shutil
+import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
 import numpy as np
 
+from decentral import logs
 from decentral.kernels.cuda_source import program, symbol
 from decentral.kernels.cuda_source import source as source
 from decentral.kernels.primal_dual import BLOCK
@@ -37,15 +44,33 @@ OPTIONS = ("-std=c++17", "--fmad=false")  # CuPy appends -ftz=true: see tile.cuh
 REALS = {"f": "float", "d": "double"}
 INTEGERS = "lq"  # int64
 NULL = np.uint64(0)
+CACHE_ADVICE = "set CUPY_CACHE_DIR to a folder that you can write"
 
 Array = Any
+log = logs.Logger(__name__, stderr=True)
 _records: list[list[str]] = []
 
 
 @cache
 def cupy() -> Any:
     """Import and return CuPy."""
+    if "cupy" in sys.modules or find_spec("cupy"):
+        _provide_cache()
     return import_module("cupy")
+
+
+def _provide_cache() -> None:
+    """Keep compiled kernels in memory if CuPy cannot write them to its folder, which it creates during its import."""
+    folder = os.environ.get("CUPY_CACHE_DIR", os.path.expanduser("~/.cupy/kernel_cache"))
+    try:
+        os.makedirs(folder, exist_ok=True)
+        with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+            file.write(bytes(4096))  # This fails on a full disk.
+    except OSError as error:
+        empty = tempfile.mkdtemp(prefix="cupy-")
+        atexit.register(shutil.rmtree, empty, ignore_errors=True)
+        os.environ.update(CUPY_CACHE_DIR=empty, CUPY_CACHE_IN_MEMORY="1")
+        log.warning(f"CuPy's cache cannot be written ({error.strerror}), so each run compiles anew: {CACHE_ADVICE}")
 
 
 @cache

@@ -58,6 +58,7 @@ def choose(name: str, local_rank: int = 0, rank: int = 0, cublas: bool = False) 
         try:
             (device.give(np.ones(2)) + 1.0).get()  # type: ignore[attr-defined]
         except Exception as error:  # CuPy's classes, and OSError or RuntimeError for a missing library
+            devices.check_cache(error)
             raise ConfigError(
                 f"CuPy cannot compute on {device}: {first_error(error)}. It needs NVRTC and the CUDA headers, in a version that "
                 f"supports this GPU and its driver: {_advice()}"
@@ -109,6 +110,7 @@ def check(case: Case, functions: Any = gpu) -> Verdict:
             except (MemoryError, ConfigError):
                 raise
             except Exception as error:  # CuPy's classes
+                devices.check_cache(error)
                 compiles = "Compile" not in type(error).__name__
                 what = "fails to run" if compiles else "does not compile"
                 names = launched if compiles else launched[-1:]  # the error of a launch may arrive after later launches

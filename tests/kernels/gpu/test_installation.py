@@ -1,7 +1,10 @@
 """The extras install a CuPy that can compile, and an installation that cannot work gets one line of advice."""
 
 import ast
+import errno
 import re
+import subprocess
+import sys
 from pathlib import Path
 from unittest.mock import MagicMock
 
@@ -89,3 +92,46 @@ def test_a_missing_cublas_is_one_error(cupy, tmp_path, monkeypatch, capsys):  # 
             start()
     assert not capsys.readouterr().out
     assert gpu_kernels.choose("cuda") is not None  # as `join` does, whose gradients come from PyTorch
+
+
+CACHING_CUPY = """
+import os, tempfile
+folder = os.environ.get("CUPY_CACHE_DIR", os.path.expanduser("~/.cupy/kernel_cache"))
+os.makedirs(folder, exist_ok=True)  # at the import
+if not os.environ.get("CUPY_CACHE_IN_MEMORY"):  # at the first kernel
+    tempfile.NamedTemporaryFile(dir=folder).close()
+"""
+
+
+@pytest.mark.parametrize(
+    "variable, folder, warns",
+    [
+        ("HOME", "file/home", True),
+        ("CUPY_CACHE_DIR", "file", True),
+        ("CUPY_CACHE_DIR", "/proc", True),  # It exists, and not even root can create a file there.
+        ("CUPY_CACHE_DIR", "new", False),
+    ],
+)
+def test_cupy_works_without_a_writable_cache(tmp_path, variable, folder, warns):
+    (tmp_path / "cupy.py").write_text(CACHING_CUPY)
+    (tmp_path / "file").touch()
+    variables = {"TMPDIR": str(tmp_path), "PYTHONPATH": str(ROOT), variable: str(tmp_path / folder)}
+    command = [sys.executable, "-c", "from decentral.kernels import gpu; gpu.cupy()"]
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 0, done.stderr
+    assert ("set CUPY_CACHE_DIR" in done.stderr) == warns
+    assert not list(tmp_path.glob("cupy-*"))
+
+
+@pytest.mark.parametrize("step", ["import", "first operation", "kernel"])
+def test_a_cache_that_fills_up_is_one_error(cupy, tmp_path, monkeypatch, step):  # noqa: F811
+    full = MagicMock(side_effect=OSError(errno.EDQUOT, "Disk quota exceeded"))
+    places = {
+        "import": (gpu, "cupy"),
+        "first operation": (strict.ndarray, "__array_ufunc__"),
+        "kernel": (gpu, "kernel"),
+    }
+    cupy()
+    with monkeypatch.context() as patch, pytest.raises(ConfigError, match=r"quota exceeded\): set CUPY_CACHE_DIR"):
+        patch.setattr(*places[step], full)
+        run(tmp_path, "cuda")
