@@ -47,15 +47,31 @@ class Buffers:
     @torch.no_grad()
     def save(self, row: Tensor) -> None:
         """Copy the module's buffers into a row."""
-        for name, place in self.places.items():
-            row[place] = self._buffer(name).reshape(-1)
+        for buffers, places in self._groups():
+            values = torch.cat([buffer.reshape(-1) for buffer in buffers]).to(row)
+            targets = [row[place] for place in places]
+            torch._foreach_copy_(targets, values.split([len(target) for target in targets]))
 
     def load(self, row: Tensor) -> None:
         """Copy a row into the module's buffers."""
+        for buffers, places in self._groups():
+            values = row.to(buffers[0].device)
+            if not buffers[0].is_floating_point():
+                values = values.round()
+            targets = [buffer.new_empty(buffer.numel()) for buffer in buffers]
+            torch._foreach_copy_(targets, [values[place] for place in places])
+            for buffer, target in zip(buffers, targets, strict=True):
+                buffer.data = target.view(buffer.shape)
+
+    def _groups(self) -> list[tuple[list[Tensor], list[slice]]]:
+        """Return the buffers and their columns by type and device. A GPU copies such a group in a few launches."""
+        groups: dict[tuple[torch.dtype, torch.device], tuple[list[Tensor], list[slice]]] = {}
         for name, place in self.places.items():
             buffer = self._buffer(name)
-            values = row[place] if buffer.is_floating_point() else row[place].round()
-            buffer.data = values.to(buffer, copy=True).view(buffer.shape)
+            buffers, places = groups.setdefault((buffer.dtype, buffer.device), ([], []))
+            buffers.append(buffer)
+            places.append(place)
+        return list(groups.values())
 
     def _buffer(self, name: str) -> Tensor:
         buffer = self.module.get_buffer(name)
