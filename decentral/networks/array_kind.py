@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from decentral import data
 from decentral.errors import ConfigError
@@ -12,12 +12,16 @@ from decentral.networks import task_digest, weights
 from decentral.networks.array_problem import TorchModule
 from decentral.networks.keys import UNREADABLE
 from decentral.networks.targets import for_loss
-from decentral.networks.tensors import tensor_of
+from decentral.networks.tensors import tensor_of, warn_of_missing_device
 from decentral.problems.kind import Configuration
 from decentral.problems.network import Network, NetworkKind
 from decentral.registry.sources import is_reference
 from decentral.state import Array
 from decentral.storage.layout import Layout
+
+if TYPE_CHECKING:
+    from decentral.kernels.devices import Device
+    from decentral.neighborhood.ranks import Ranks
 
 
 class ModuleKind(NetworkKind):
@@ -41,6 +45,11 @@ class ModuleKind(NetworkKind):
 
 class ArrayKind(ModuleKind):
     """The module of `problem.model`, on the samples of [data]."""
+
+    def prepare(self, problem: TorchModule, e: Configuration, ranks: Ranks, device: Device | None) -> None:
+        if e.device == "cpu" and problem.was_on_gpu:
+            warn_of_missing_device("the model")
+        super().prepare(problem, e, ranks, device)
 
     def fitted(self, dataset: data.Dataset, e: Configuration) -> data.Dataset:
         if "loss" not in e.problem:  # a subclass with other keys

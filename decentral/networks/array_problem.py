@@ -44,7 +44,7 @@ from decentral.kernels import gpu
 from decentral.metrics.running_statistics import own_samples, pooled
 from decentral.networks.keys import MODELS, TorchLoss, function_of
 from decentral.networks.losses import cross_entropy, mse, soft_cross_entropy
-from decentral.networks.tensors import import_torch, layers_of, parts_of_row, tensor_of, torch_device
+from decentral.networks.tensors import import_torch, is_on_gpu, layers_of, parts_of_row, tensor_of, torch_device
 from decentral.problems.base import OwnData, samples_of, sizes_of
 from decentral.problems.network import Network
 from decentral.random import Key, minibatches, sample_batches
@@ -133,6 +133,7 @@ class TorchModule(Network):
         self.readout: Readout | None = None
         self.model_sizes: list[int] | None = None
         self.model_digest = ""  # of what a function of the user has returned
+        self.was_on_gpu = False  # the same module
         torch.set_num_threads(kernels.threads if self.n * self.d >= LARGE else 1)
         self._check()
         self._groups = list(self._equal_sizes())
@@ -173,13 +174,15 @@ class TorchModule(Network):
         if classes == 2:
             y = y > 0  # Binary labels are stored as ±1.
         targets = y.astype(np.int64 if classes else X.dtype)
-        module = module.to(getattr(torch, own.dtype))
+        was_on_gpu = is_on_gpu(module)
+        module = module.to("cpu", getattr(torch, own.dtype))  # It is checked on the CPU, also for a run on a GPU.
         if isinstance(loss, torch.nn.Module):
             loss = loss.to(getattr(torch, own.dtype))
         create = partial(cls, X, targets, own.ptr, module, loss, table.l2, classes, crop=table.crop, flip=table.flip)
         problem = call_seeded(own.seed + 1, create)  # Lazy layers draw their weights here.
         problem.model_sizes = sizes
         problem.model_digest = digest
+        problem.was_on_gpu = was_on_gpu
         if loss is mse and own.classes:
             problem.readout = Readout(threshold=0.0)
         return problem

@@ -19,7 +19,7 @@ from decentral.networks.task_evaluator import TaskEvaluator
 from decentral.networks.task_loading import is_object, load_task
 from decentral.networks.task_problem import INITIAL_MODEL, TaskProblem
 from decentral.networks.task_shares import Share, labels_of, site_share, test_source
-from decentral.networks.tensors import import_torch
+from decentral.networks.tensors import import_torch, is_on_gpu, warn_of_missing_device
 from decentral.problems.kind import SITE, Configuration, Evaluator
 from decentral.problems.network import sparse_interval
 from decentral.registry import named
@@ -88,6 +88,10 @@ class TaskKind(ModuleKind):
         """Evaluate one batch on the run's device, and collect the sizes of all agents' shares. COLLECTIVE."""
         import_torch().set_num_threads(_threads(e))
         _check_same_task(problem, ranks)
+        if e.device == "cpu" and is_on_gpu(problem.module):
+            warn_of_missing_device("the model")
+        elif e.device == "cpu":
+            problem.reader.warns_of_gpu = True
 
         def try_on_device() -> None:
             if device is not None:

@@ -8,7 +8,7 @@ from decentral import host, kernels
 from decentral.errors import ConfigError
 from decentral.networks import task_digest
 from decentral.networks.task import Task, users_code
-from decentral.networks.tensors import import_torch, torch_device
+from decentral.networks.tensors import device_in_torch, import_torch
 from decentral.registry import own_function
 from decentral.registry.seeding import seeded
 
@@ -49,7 +49,7 @@ def load_task(e: Configuration) -> Task:
         return _objects[name]
     gpu = None
     if e.device != "cpu" and kernels.device is not None:
-        gpu = torch_device(kernels.device)
+        gpu = device_in_torch(kernels.device)
     with seeded(seed, gpu):
         make = own_function(name, what)
     # An import draws only the first time, so it must not shift these draws. Rounding depends on the number of threads.

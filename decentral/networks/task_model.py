@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from copy import copy
 from functools import partial
 from typing import Any, NamedTuple
@@ -191,11 +191,15 @@ class TaskModel:
                 (term.factor * loss).backward()
             return loss.detach()
 
-    def _differentiable(self) -> AbstractContextManager[Any]:
+    @contextmanager
+    def _differentiable(self) -> Iterator[None]:
         """cuDNN has no backward pass for recurrent layers in evaluation mode."""
-        if self.module.training or self.device.type != "cuda":
-            return nullcontext()
-        return torch.backends.cudnn.flags(enabled=False)
+        with ExitStack() as restore:
+            if not self.module.training and self.device.type == "cuda":
+                cudnn = torch.backends.cudnn  # Its `flags` fails if the user has set a precision per operation.
+                restore.callback(setattr, cudnn, "enabled", cudnn.enabled)
+                cudnn.enabled = False
+            yield
 
     @torch.no_grad()
     def loss(self, batch: Any, seed: int) -> float:

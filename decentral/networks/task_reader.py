@@ -12,7 +12,7 @@ import multiprocessing.util
 import os
 import signal
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from copy import copy
 from itertools import accumulate, pairwise, tee
 from typing import Any, TypeVar
@@ -24,6 +24,7 @@ from torch.utils.data import DataLoader, default_collate
 from decentral.errors import DecentralError
 from decentral.networks.task import Task, users_code
 from decentral.networks.task_shares import Request
+from decentral.networks.tensors import is_on_gpu, warn_of_missing_device
 from decentral.registry.seeding import seeded
 
 T = TypeVar("T")
@@ -76,6 +77,7 @@ class Reader:
 
     Attributes:
         expected: The request of the next batch, or None at the end of the plan.
+        warns_of_gpu: Whether to warn of the first batch that is on a GPU.
     """
 
     def __init__(self, task: Task, datasets: dict[int, Any], workers: int):
@@ -87,6 +89,7 @@ class Reader:
         self._batches: Any = None
         self._requests: Iterator[Request] = iter(())
         self.expected: Request | None = None
+        self.warns_of_gpu = False
         if workers:
             _readers.add(self)
             multiprocessing.util.Finalize(None, _close_readers, exitpriority=0)  # A study's process skips `atexit`.
@@ -117,6 +120,9 @@ class Reader:
             batch = next(self._batches)
         if isinstance(batch, DecentralError):
             raise batch
+        if self.warns_of_gpu and is_on_gpu(batch):
+            self.warns_of_gpu = False
+            warn_of_missing_device("a batch")
         return batch
 
     def read(self, requests: Iterable[Request]) -> Iterator[tuple[Request, Any]]:
@@ -177,6 +183,10 @@ def _ignore_signals(worker: int) -> None:
 def copied_to(batch: Any, device: torch.device) -> Any:
     """Return a copy of a batch on a device. The user's function may change it, as in `batch.pop("labels")`."""
     if isinstance(batch, torch.Tensor):
+        if batch.is_cpu and device.type == "cuda":
+            with suppress(RuntimeError):  # Some tensors cannot be pinned, such as expanded ones.
+                batch = batch.pin_memory()
+            return batch.to(device, non_blocking=True)  # PyTorch keeps the pinned memory until it has been read.
         return batch.to(device, copy=True)
     if isinstance(batch, MutableMapping):
         mapping = copy(batch)

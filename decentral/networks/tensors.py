@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import dataclasses
+from collections.abc import Iterator, Mapping
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from decentral import logs
 from decentral.errors import ConfigError, install_command
 from decentral.kernels import gpu
 from decentral.state import Array
@@ -17,6 +19,12 @@ if TYPE_CHECKING:
     from torch import Tensor
 
     from decentral.kernels.devices import Device
+
+log = logs.Logger(__name__)
+TELLS_DEFAULT = "2.13"
+"""From this version of PyTorch on, cuDNN's default is known to differ from a choice of TF32."""
+_own_precision: tuple[str, ...] = ()
+"""The precision that `_limit_tf32` last gave to cuDNN."""
 
 
 def import_torch() -> Any:
@@ -36,25 +44,78 @@ def tensor_of(a: Array) -> Tensor:
     return torch.from_numpy(a) if isinstance(a, np.ndarray) else torch.from_dlpack(a)
 
 
-def torch_device(device: Device) -> torch.device:
-    """Return a run's GPU as PyTorch names it, or raise ConfigError if PyTorch cannot use it.
+def is_on_gpu(value: Any) -> bool:
+    """Return whether a module or a batch has a tensor on a GPU."""
+    if isinstance(value, import_torch().nn.Module):
+        value = [*value.parameters(), *value.buffers()]
+    elif isinstance(value, Mapping):
+        value = list(value.values())
+    elif dataclasses.is_dataclass(value):
+        value = [getattr(value, field.name) for field in dataclasses.fields(value)]
+    if isinstance(value, list | tuple):
+        return any(map(is_on_gpu, value))
+    return getattr(value, "is_cuda", False) is True
 
-    By default cuDNN rounds float32 to TF32. This makes it follow the user's choice for matrix products.
-    """
+
+def warn_of_missing_device(what: str) -> None:
+    log.warning(
+        f'{what} has tensors on a GPU, but the run has device = "cpu", which computes its rounds on the CPU. '
+        'Set device = "cuda", which also spreads the ranks over the GPUs, or create the tensors on the CPU'
+    )
+
+
+def torch_device(device: Device) -> torch.device:
+    """Like `device_in_torch`, and choose the precision of cuDNN. Call it after the user's code has built the model."""
+    place = device_in_torch(device)
+    _limit_tf32()
+    return place
+
+
+def device_in_torch(device: Device) -> torch.device:
+    """Return a run's GPU as PyTorch names it, or raise ConfigError if PyTorch cannot use it."""
     torch = import_torch()
     array = device.empty((1,), np.float32)
     try:
-        place = tensor_of(array).device
+        return tensor_of(array).device
     except (AssertionError, RuntimeError) as error:
         reason = str(error).partition("\n")[0]
         raise ConfigError(
             f"PyTorch {torch.__version__} cannot use {device} ({reason}): install a CUDA build of PyTorch that suits "
             'the driver (https://pytorch.org/get-started), or set device = "cpu"'
         ) from None
+
+
+def _limit_tf32() -> None:
+    """By default cuDNN rounds float32 to TF32. Make it follow the matrix products, unless the user has chosen for it."""
+    global _own_precision
+    torch = import_torch()
+    if _cudnn_precision(torch.backends.cudnn) != _own_precision and not _cudnn_has_default():
+        return
     matmul = torch.backends.cuda.matmul
     wants_tf32 = matmul.fp32_precision == "tf32" if hasattr(matmul, "fp32_precision") else matmul.allow_tf32
     torch.backends.cudnn.allow_tf32 = wants_tf32
-    return place
+    _own_precision = _cudnn_precision(torch.backends.cudnn)
+
+
+def _cudnn_precision(cudnn: Any) -> tuple[str, ...]:
+    if hasattr(cudnn, "conv"):
+        return cudnn.conv.fp32_precision, cudnn.rnn.fp32_precision
+    if cudnn.allow_tf32:
+        return "tf32", "tf32"
+    return "ieee", "ieee"
+
+
+def _cudnn_has_default() -> bool:
+    torch = import_torch()
+    cudnn = torch.backends.cudnn
+    if _cudnn_precision(cudnn) != ("tf32", "tf32") or getattr(cudnn, "fp32_precision", "none") != "none":
+        return False
+    if torch.__version__ < TELLS_DEFAULT:
+        return not _own_precision
+    cudnn.fp32_precision = "ieee"  # This overrides the default, and no precision that the user has set.
+    is_default = _cudnn_precision(cudnn) == ("ieee", "ieee")
+    cudnn.fp32_precision = "none"
+    return is_default
 
 
 def share_with_torch(device: Device) -> None:
@@ -63,7 +124,9 @@ def share_with_torch(device: Device) -> None:
     With two pools, the temporaries of a round and the activations of a step could not reuse each other's memory.
     """
     cuda = import_torch().cuda
-    cuda.set_device(torch_device(device))
+    cuda.set_device(device_in_torch(device))
+    if import_torch().__version__ < TELLS_DEFAULT:
+        _limit_tf32()  # The user's function then makes a visible change if it turns TF32 on.
 
     def allocate(size: int, number: int) -> int:
         try:

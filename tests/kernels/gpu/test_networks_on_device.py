@@ -7,8 +7,9 @@ import pytest
 
 import decentral
 from decentral.autotune import learning_rate
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, RunWarning
 from decentral.kernels import devices
+from decentral.networks import tensors
 from decentral.networks.array_problem import TorchModule, cross_entropy
 from decentral.networks.task import Task
 from decentral.networks.task_problem import TaskKeys, TaskProblem
@@ -40,10 +41,11 @@ def of_task():
 
 @pytest.mark.parametrize("problem", [of_arrays, of_task])
 @pytest.mark.parametrize("asked", [False, True])
-def test_tf32_only_on_request(request, problem, asked):
+def test_tf32_only_on_request(request, monkeypatch, problem, asked):
     for backend, value in ((torch.backends.cudnn, True), (torch.backends.cuda.matmul, asked)):
         request.addfinalizer(partial(setattr, backend, "allow_tf32", backend.allow_tf32))
         backend.allow_tf32 = value
+    monkeypatch.setattr(tensors, "_cudnn_has_default", lambda: True)  # PyTorch cannot return to its default.
     problem().to_device(request.getfixturevalue("cuda"))
     assert torch.backends.cudnn.allow_tf32 == asked
 
@@ -93,3 +95,14 @@ def test_a_trial_that_diverges_on_one_rank_fails_on_all(compressor):
     before = loss(learning_rate.TrialOracle)
     assert loss(Poisoned) == np.inf
     assert loss(learning_rate.TrialOracle) == before < np.inf
+
+
+def test_a_model_on_a_gpu_without_the_key_device_warns(on_gpu, tmp_path, monkeypatch):
+    def make(features, outputs):
+        return torch.nn.Sequential(torch.nn.BatchNorm1d(features), torch.nn.Linear(features, outputs)).to("cuda:1")
+
+    monkeypatch.setattr("decentral.networks.modules.function_of", lambda *_: make)
+    algorithm = {"name": "d-psgd", "step_size": 0.1, "estimator": {"name": "sgd", "batch": 4}}
+    table = {"problem": {"name": "torch", "model": "mlp"}, "data": "iris", "graph": "path:2", "algorithm": algorithm}
+    with on_gpu(), pytest.warns(RunWarning, match='the model has tensors on a GPU.*Set device = "cuda"'):
+        decentral.run(table | {"rounds": 1, "out": str(tmp_path)})

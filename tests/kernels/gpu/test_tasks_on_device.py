@@ -1,5 +1,6 @@
 """Configured runs of tasks, on stand-ins that refuse a tensor on the wrong device."""
 
+import warnings
 from contextlib import contextmanager
 from dataclasses import replace
 from types import SimpleNamespace
@@ -9,8 +10,11 @@ import pytest
 
 import decentral
 from decentral.cli.preview import preview
+from decentral.errors import RunWarning
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
+from decentral.networks.task_buffers import Buffers  # noqa: E402
+from decentral.networks.task_reader import copied_to  # noqa: E402
 from tests.kernels.gpu import torch_cuda  # noqa: E402
 from tests.tasks import jobs  # noqa: E402
 
@@ -179,9 +183,64 @@ def test_a_lazy_layer_on_the_gpu_gets_its_batch_there_and_tf32_follows_the_users
         return decentral.torch.Task(model, jobs.points(20), loss=jobs.cross_entropy)
 
     monkeypatch.setattr("decentral.networks.task_loading.own_function", lambda *_: make)
+    monkeypatch.setattr("decentral.networks.tensors._cudnn_has_default", lambda: True)  # whatever other tests have set
     try:
         with gpu():
             assert jobs.run(graph="path:2", device="cuda:1").status == "finished"
             assert torch.backends.cudnn.allow_tf32
     finally:
         torch.set_float32_matmul_precision("highest")
+
+
+def partly_on_gpu(part):
+    task = jobs.noisy()
+    X, y = jobs.points(20).tensors
+    samples = torch.utils.data.TensorDataset(X, y.to("cuda:1"))
+    if part == "model":
+        task.model.to("cuda:1")
+    elif part == "buffer":
+        task.model.register_buffer("mask", torch.ones(3, device="cuda:1"), persistent=False)
+    elif part == "site":
+        task = replace(task, train=lambda agent: samples, labels=None)
+    else:
+        task = replace(task, labels=None, **{part: samples})
+    return task
+
+
+@pytest.mark.parametrize("part", ["model", "buffer", "train", "test", "site"])
+@pytest.mark.parametrize("device", ["cpu", "cuda:1"])
+def test_tensors_on_a_gpu_warn_once_without_the_key_device(gpu, part, device):
+    problem = {"task": f"{__file__}:partly_on_gpu", "params": {"part": part}}
+    with gpu(), warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", RunWarning)
+        jobs.run(problem=problem, graph="path:2", rounds=1, device=device)
+    assert sum('Set device = "cuda"' in str(warning.message) for warning in caught) == (device == "cpu")
+
+
+def test_a_batch_goes_to_the_gpu_from_pinned_memory_without_waiting(gpu):
+    pinned = torch.ones(3)
+    calls = []
+    with gpu(), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(torch.Tensor, "pin_memory", lambda tensor: pinned)
+        patch.setattr(torch.Tensor, "to", lambda tensor, device, **options: calls.append((tensor is pinned, options)))
+        copied_to({"x": [torch.ones(3)]}, torch_cuda.DEVICE)
+        copied_to({"x": [torch.ones(3)]}, torch.device("cpu"))
+    assert calls == [(True, {"non_blocking": True}), (False, {"copy": True})]
+
+
+def test_the_operations_on_buffers_do_not_grow_with_the_layers():
+    class Count(torch.utils._python_dispatch.TorchDispatchMode):
+        launches = 0
+
+        def __torch_dispatch__(self, operation, types, arguments=(), options=None):
+            self.launches += not operation.is_view and "empty" not in str(operation)
+            return operation(*arguments, **(options or {}))
+
+    def launches(layers):
+        buffers = Buffers(torch.nn.Sequential(*(torch.nn.BatchNorm1d(4) for _ in range(layers))), torch.float32)
+        with Count() as count:
+            buffers.load(buffers.start_row)
+            buffers.save(buffers.start_row)
+        return count.launches
+
+    assert launches(53) == launches(2) < 10
