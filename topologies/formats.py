@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import io
 import json
 import re
@@ -185,7 +186,10 @@ def matrix_market(text: str, file: Path, options: Options) -> Links:
     if entries > len(content):
         raise ValueError(f"it declares {entries:,} entries, but the file is too short to hold them")
     _check_size(rows, entries)
-    a = mmread(io.BytesIO(content))
+    keywords: dict[str, Any] = {}
+    if "spmatrix" in inspect.signature(mmread).parameters:  # SciPy 1.12 lacks it, and 1.18 warns of its default.
+        keywords["spmatrix"] = False
+    a = mmread(io.BytesIO(content), **keywords)
     links = of_matrix(a, file, options) if layout == "array" else _sparse(a)
     links.format, links.nodes = "Matrix Market", [str(i + 1) for i in range(rows)]
     return links

@@ -163,6 +163,15 @@ def test_what_the_libraries_write_is_read_also_compressed(tmp_path: Path) -> Non
         assert build(str(file)).edges.tolist() == Graph.from_networkx(source).edges.tolist(), file.name
 
 
+def test_matrix_market_does_not_rely_on_a_default_of_scipy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def without_default(source, *, spmatrix):
+        return scipy.sparse.coo_array([[0, 1], [1, 0]])
+
+    monkeypatch.setattr(scipy.io, "mmread", without_default)
+    text = "%%MatrixMarket matrix coordinate pattern symmetric\n2 2 1\n2 1\n"
+    assert build(saved(tmp_path, "a.mtx", text)).edges.tolist() == [[0, 1]]
+
+
 def test_show_says_what_was_merged_and_who_is_who(tmp_path: Path) -> None:
     text = card(build(saved(tmp_path, "a.csv", "a,b\nb,a\nb,c\nb,c\nc,c\n")), ["metropolis"])
     assert "edge list; 1 self loop dropped; 1 parallel link merged; 1 edge given in both directions merged" in text
