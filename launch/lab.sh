@@ -2,28 +2,35 @@
 # Hosts on one machine, to try what happens on a cluster. Each has a network, a name and shared memory of its own. TCP joins them.
 #
 #   launch/lab.sh up 3 --rate 200mbit                             # lab1, lab2 and lab3; a host sends at most at this rate
+#   launch/lab.sh up 3 --latency 20ms                             # the one-way delay between any two hosts; also with --rate
 #   launch/lab.sh run -n 8 python -m decentral run config.toml    # on all hosts, as launch/mpirun.sh does on one
 #   launch/lab.sh on lab2 hostname                                # a command on one host
 #   launch/lab.sh kill lab2                                       # all that runs there, as if its power failed for a moment
 #   launch/lab.sh down lab2                                       # it does not come back
 #   launch/lab.sh down
 #
-# It needs root, iproute2 and Open MPI 5. The hosts share the disk. LAB=name makes another lab beside the first: name1, name2, …
+# It needs root, iproute2 and Open MPI 5, and for --latency vde-wirefilter. The hosts share the disk.
+# LAB=name makes another lab beside the first: name1, name2, …
 set -euo pipefail
 die() { echo "lab.sh: $*" >&2; exit 2; }
-usage="usage: launch/lab.sh up HOSTS [--rate 200mbit] | run [--restarts TIMES] -n RANKS command... | on HOST command... | kill HOST | down [HOST]"
+usage="usage: launch/lab.sh up HOSTS [--rate 200mbit] [--latency 20ms] | run [--restarts TIMES] -n RANKS command... | on HOST command... | kill HOST | down [HOST]"
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 lab=${LAB:-lab}
 
 [[ $(id -u) == 0 ]] || die "only root can make hosts: sudo bash launch/lab.sh ${*:-up 3}"
-for tool in ip tc; do command -v $tool >/dev/null || die "there is no $tool: apt-get install iproute2"; done
+need() { for tool in "${@:2}"; do command -v "$tool" >/dev/null || die "there is no $tool: apt-get install $1"; done; } # PACKAGE PROGRAM...
+need iproute2 ip tc
 
 hosts() { ip netns list | grep -o "^$lab[0-9]\+" | sort -V || true; }
 
 down() { # HOST, or all. Its network goes first, so that nobody hears how its processes end.
   for host in ${1:-$(hosts) "$lab"}; do
     ip -n "$host" link set eth0 down 2>/dev/null || true
-    ip netns pids "$host" 2>/dev/null | xargs -r kill -9 2>/dev/null || true
+    for _ in {1..500}; do # until none is left: a process may start another, and takes a moment to end
+      pids=$(ip netns pids "$host" 2>/dev/null) && [[ -n $pids ]] || break
+      kill -9 $pids 2>/dev/null || true
+      sleep 0.01
+    done
     ip netns del "$host" 2>/dev/null || true # its cable goes with it
   done
 }
@@ -34,7 +41,32 @@ burst() { # RATE. The bytes of 4 ms, or a packet: what a host may send at once. 
   echo $((bytes > 16000 ? bytes : 16000))
 }
 
-up() { # HOSTS RATE. The switch has a namespace too, so that no firewall of this machine has a say.
+delay() { # NUMBER MILLISECONDS. Joins a host's port to the switch through a wire that holds back what the host sends.
+  # Many kernels lack netem, so wirefilter is the wire.
+  #   port - bridge "near" - tap "in" - wirefilter - tap "out" - switch
+  ip -n "$lab" -batch - 2>/dev/null <<END || return
+tuntap add in$1 mode tap
+tuntap add out$1 mode tap
+link add near$1 up type bridge
+link set port$1 master near$1
+link set in$1 master near$1 txqueuelen 10000 up
+link set out$1 master switch txqueuelen 10000 up
+END
+  # wirefilter splits its two ends at the first colon, so the first cannot be tap://NAME. It is left empty, and read from the file
+  # of the default network. That file is in a mount that ends with wirefilter, which ends with the switch's namespace.
+  ip netns exec "$lab" unshare --mount bash -ec '
+    mount -t tmpfs lab /dev/shm
+    mkdir /dev/shm/.vde2
+    echo "tap://in$0" >/dev/shm/.vde2/default.switch
+    HOME=/dev/shm wirefilter --daemon -v ":tap://out$0" -d "LR$1"' "$1" "$2" </dev/null &>/dev/null || return
+  for _ in {1..500}; do # a bridge forwards a moment after the wire has opened its tap
+    [[ $(for tap in in out; do ip -n "$lab" -details link show "$tap$1"; done) != *forwarding*forwarding* ]] || return 0
+    sleep 0.01
+  done
+  return 1
+}
+
+up() { # HOSTS RATE MILLISECONDS. The switch has a namespace too, so that no firewall of this machine has a say.
   ip netns add "$lab" 2>/dev/null || die "this machine allows no network namespaces: start a container with --privileged"
   ip -n "$lab" link add switch type bridge
   ip -n "$lab" link set switch up
@@ -46,6 +78,7 @@ up() { # HOSTS RATE. The switch has a namespace too, so that no firewall of this
     ip -n "$lab$i" link set eth0 up
     ip -n "$lab$i" link set lo up
     [[ -z $2 ]] || tc -n "$lab$i" qdisc add dev eth0 root tbf rate "$2" burst "$(burst "$2")" latency 100ms
+    [[ -z $3 ]] || delay $i "$3" || die "wirefilter did not start: --latency needs tap devices (/dev/net/tun)"
   done
 }
 
@@ -58,13 +91,43 @@ on() { # HOST COMMAND... What is mounted here is seen by this command alone, and
     exec "$@"' "$@"
 }
 
+forget_placement() { # Unsets what could move ranks. PRRTE has many synonyms, so only its harmless variables stay.
+  for name in "${!PRTE_MCA_@}" "${!PMIX_MCA_@}" "${!OMPI_MCA_@}"; do
+    case $name in
+      *_verbose | *_keepalive_*) ;;
+      PRTE_* | PMIX_MCA_*_param_files) unset "$name" ;;
+      OMPI_MCA_orte_* | OMPI_MCA_prte_* | OMPI_MCA_rmaps* | OMPI_MCA_ras* | OMPI_MCA_plm* | OMPI_MCA_hwloc_*) unset "$name" ;;
+    esac
+  done
+}
+
 case ${1:-} in
   up)
-    [[ ${2:-} =~ ^[1-9][0-9]*$ && $2 -le 250 && ($# == 2 || ($# == 4 && $3 == --rate && $4 =~ ^[0-9]+[kmg]bit$)) ]] || die "$usage"
+    count= rate= latency=
+    while shift && (($#)); do
+      case $1 in
+        --rate)
+          [[ ${2:-} =~ ^[1-9][0-9]{0,8}[kmg]bit$ ]] || die "--rate must be a positive whole number of kbit, mbit or gbit, such as 200mbit, not '${2:-}'"
+          rate=$2 && shift
+          ;;
+        --latency)
+          [[ ${2:-} =~ ^(0|[1-9][0-9]{0,2}|1000)ms$ ]] || die "--latency must be a whole number from 0ms to 1000ms, such as 20ms, not '${2:-}'"
+          latency=${2%ms} && shift
+          ;;
+        *)
+          [[ $1 != -* && -z $count ]] || die "$usage"
+          [[ $1 =~ ^[1-9][0-9]{0,2}$ && $1 -le 250 ]] || die "HOSTS must be a whole number from 1 to 250, not '$1'"
+          count=$1
+          ;;
+      esac
+    done
+    [[ -n $count ]] || die "$usage"
+    [[ $latency != 0 ]] || latency=
+    [[ -z $latency ]] || need vde-wirefilter wirefilter
     down         # what is left of a lab that was killed
     trap down EXIT # also where it is stopped half-way
     trap 'exit 143' INT TERM
-    up "$2" "${4:-}"
+    up "$count" "$rate" "$latency"
     trap - EXIT
     ;;
   run)
@@ -74,6 +137,9 @@ case ${1:-} in
     count=$(hosts | wc -l)
     ((count)) || die "there are no hosts: launch/lab.sh up 3"
     slots=$(hosts | sed "s/$/ slots=$((($3 + count - 1) / count))/")
+    forget_placement
+    # The hosts are filled in turn, whatever a file of parameters or the allocation of a scheduler says.
+    export PRTE_MCA_rmaps_default_mapping_policy=slot PRTE_MCA_ras=^slurm,pbs,lsf,gridengine
     export PRTE_MCA_prte_default_hostfile=/dev/shm/slots PRTE_MCA_plm=ssh PRTE_MCA_plm_ssh_agent="$here/lab.sh"
     # Each host takes all cores for its own: ranks are bound to none, and give them away while they wait.
     export PRTE_MCA_hwloc_default_binding_policy=none OMPI_MCA_mpi_yield_when_idle=1

@@ -130,6 +130,107 @@ def test_nothing_stays_when_it_is_stopped() -> None:
     assert process.returncode and not namespaces()
 
 
+@pytest.mark.usefixtures("three_hosts")
+def test_exported_variables_do_not_move_ranks() -> None:
+    Path("first").write_text(f"{NAME}1 slots=9\n")
+    Path("by-node.conf").write_text("rmaps_default_ranking_policy = node\n")
+    Path(".prte").mkdir()
+    Path(".prte", "mca-params.conf").write_text("rmaps_default_mapping_policy = :oversubscribe\n")
+    first = os.path.abspath("first")
+    expected = [f"{rank} {NAME}{rank // 3 + 1} 2" for rank in range(9)]
+    for exported in (
+        {},
+        {"PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe"},
+        {"PRTE_MCA_mapby": "node"},
+        {"PRTE_MCA_rmaps_default_ranking_policy": "node"},
+        {"PRTE_MCA_prte_max_vm_size": "1", "PRTE_MCA_prte_default_hostfile": first},
+        {"OMPI_MCA_rmaps_base_mapping_policy": "node", "OMPI_MCA_orte_default_hostfile": first},
+        {"PMIX_MCA_mca_base_param_files": os.path.abspath("by-node.conf")},
+        {"HOME": os.getcwd()},
+        {"SLURM_JOBID": "1", "SLURM_NODELIST": f"{NAME}1", "SLURM_TASKS_PER_NODE": "9"},
+    ):
+        # A variable that moves no rank still arrives. Sometimes mpirun hangs after ranks that end at once.
+        report = "echo $OMPI_COMM_WORLD_RANK $(hostname) $OMPI_MCA_btl_tcp_links; sleep 0.5"
+        status, out, err = lab("run", "-n", "9", "bash", "-c", report, OMPI_MCA_btl_tcp_links="2", **exported)
+        assert (status, sorted(out.splitlines())) == (0, expected), (exported, err)
+
+
+ROUND_TRIP = """
+import socket, sys, time
+for address in sys.argv[1:]:
+    seconds = []
+    for _ in range(3):  # the first also asks for the host's hardware address
+        began = time.monotonic()
+        try:
+            socket.create_connection((address, 9), timeout=30)
+        except ConnectionRefusedError:
+            seconds.append(time.monotonic() - began)
+    print(min(seconds))
+"""
+
+
+def round_trips(source: int, *targets: int) -> list[float]:
+    """The seconds until each target has refused a connection."""
+    status, out, err = lab("on", f"{NAME}{source}", sys.executable, "-c", ROUND_TRIP, *(f"{NAME}{i}" for i in targets))
+    assert status == 0, err
+    return [float(line) for line in out.split()]
+
+
+def is_running(process: str) -> bool:
+    try:
+        return Path("/proc", process, "stat").read_text().rpartition(") ")[2][0] != "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
+@pytest.mark.usefixtures("three_hosts")
+def test_latency(tmp_path: Path) -> None:
+    """It holds between all hosts, also after `kill HOST` and `down HOST`, and `down` leaves no process and no file."""
+    (scratch := tmp_path / "scratch").mkdir()
+    status, _, err = lab("up", "--latency", "25ms", "3", "--rate", "200mbit", TMPDIR=str(scratch))
+    if err.startswith("lab.sh: there is no "):
+        pytest.skip(err)
+    assert status == 0, err
+    assert "rate 200Mbit" in subprocess.check_output(["tc", "-n", f"{NAME}2", "qdisc"], text=True)
+    assert min(round_trips(1, 2, 3) + round_trips(2, 3)) > 0.048  # wirefilter counts whole milliseconds
+    assert lab("kill", f"{NAME}2")[0] == 0 and lab("down", f"{NAME}3")[0] == 0
+    assert f"{NAME}3" not in namespaces() and round_trips(2, 1)[0] > 0.048
+    wires = subprocess.check_output(["ip", "netns", "pids", NAME], text=True).split()
+    assert wires and lab("down")[0] == 0
+    assert not any(map(is_running, wires)) and not list(scratch.iterdir()) and not Path("/dev/shm/.vde2").exists()
+
+
+@pytest.mark.usefixtures("three_hosts")
+def test_a_wire_that_does_not_start_leaves_nothing(tmp_path: Path) -> None:
+    (tmp_path / "wirefilter").symlink_to(str(shutil.which("false")))
+    status, _, err = lab("up", "2", "--latency", "5ms", PATH=f"{tmp_path}:{os.environ['PATH']}")
+    assert (status, err.count("\n"), namespaces()) == (2, 1, []) and "did not start" in err, err
+
+
+@pytest.mark.parametrize(
+    ("arguments", "sentence"),
+    [
+        ("3 --latency 20", "--latency must be a whole number from 0ms to 1000ms, such as 20ms, not '20'"),
+        ("3 --latency 1001ms", "--latency must be"),
+        ("3 --rate 1mbit --latency", "--latency must be"),
+        ("3 --latency 20ms --rate 0mbit", "--rate must be"),
+        ("251", "HOSTS must be"),
+        ("--latency 20ms", "usage:"),
+        ("3 --delay 20ms", "usage:"),
+        ("3 --latency 20ms", "there is no wirefilter: apt-get install vde-wirefilter"),
+    ],
+)
+def test_up_refuses_before_it_changes_anything(arguments: str, sentence: str, tmp_path: Path) -> None:
+    for tool in ("bash", "dirname"):
+        (tmp_path / tool).symlink_to(str(shutil.which(tool)))
+    for tool, body in {"id": "echo 0", "ip": f": >{tmp_path}/called", "tc": ""}.items():
+        (tmp_path / tool).write_text(f"#!/bin/bash\n{body}")
+        (tmp_path / tool).chmod(0o755)
+    status, out, err = lab("up", *arguments.split(), PATH=str(tmp_path))
+    assert (status, out, err.count("\n")) == (2, "", 1) and err.startswith(f"lab.sh: {sentence}"), err
+    assert not (tmp_path / "called").exists()
+
+
 def test_without_root_or_iproute2(tmp_path: Path) -> None:
     for tool in ("bash", "dirname"):
         (tmp_path / tool).symlink_to(str(shutil.which(tool)))
