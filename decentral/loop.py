@@ -13,11 +13,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule, follow_step, nonsmooth_of
+from decentral.algorithms.abilities import (
+    check_masses,
+    check_proximal,
+    check_schedule,
+    declared,
+    follow_step,
+    nonsmooth_of,
+)
 from decentral.algorithms.base import compressor_of, open_choices, with_defaults
 from decentral.algorithms.checks import is_asynchronous
 from decentral.algorithms.schedule import Schedule
@@ -117,7 +125,9 @@ class Setup:
         return self.hood.mixing
 
 
-def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None = None) -> Iterator[tuple[int, Any]]:
+def rounds(
+    setup: Setup, count: int | None = None, checkpoint: Checkpoint | None = None, *, complete: bool = True
+) -> Iterator[tuple[int, Any]]:
     """Iterate over the rounds of a method. Collective under MPI: all ranks must iterate together.
 
     Each round overwrites the arrays of the state, so copy what you keep. Starting the iteration resets the byte and
@@ -128,6 +138,9 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
         setup: The method, neighborhood and oracle.
         count: The last k. Defaults to ``setup.first + setup.rounds``.
         checkpoint: Where to resume. If it has no arrays, only the counters are restored and the method restarts.
+        complete: Whether every yielded state is complete. With False, an exchange may still be in flight, and run beside
+            the next gradient as in `decentral.run`. Call ``setup.hood.settle()`` before you use more than ``state.x``,
+            or leave the loop early. The last state is always complete.
 
     Yields:
         k and the state after k rounds, beginning with the initial state at `setup.first` or the checkpoint's round.
@@ -158,6 +171,7 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
     if setup.schedule is not None:
         check_schedule(method)
         method = _scheduled(setup.method, schedule, setup.first)
+    hood.settle()  # An earlier loop may have been left early.
     hood.take_part(None)
     hood.rest(None)
     hood.keep_arcs(is_asynchronous(method))
@@ -176,18 +190,24 @@ def rounds(setup: Setup, count: int | None = None, checkpoint: Checkpoint | None
             last_step = _scheduled(setup.method, schedule, max(k - 1, setup.first))
             follow_step(last_step, state, last_step.step_size / checkpoint.step_size, hood)
     last = setup.first + setup.rounds if count is None and setup.rounds is not None else count
+    overlaps = not complete and hood.ranks > 1 and declared(method, "overlaps") is True
     while True:
+        is_last = last is not None and k >= last
+        if is_last:
+            hood.settle()
         yield k, state
-        if last is not None and k >= last:
+        if is_last:
             return
         if setup.schedule is not None:
             method = _scheduled(setup.method, schedule, k)
             ratio = schedule.at(k) / schedule.at(max(k - 1, setup.first))
             if ratio != 1:
-                follow_step(method, state, ratio, hood)
+                hood.later(partial(follow_step, method, state, ratio, hood))
         if hood.turn(k):
             undo = None if hood.asleep is None else _undo_for_sleepers(state, hood.asleep, hood, oracle)
+            hood.defers = overlaps and undo is None
             state = method.round(state, k - setup.first, hood, gradients)
+            hood.defers = False
             if undo is not None:
                 undo(state)
         k += 1
@@ -200,6 +220,7 @@ def _scheduled(method: Any, schedule: Schedule, k: int) -> Any:
 
 def _undo_for_sleepers(state: Any, asleep: Array, hood: Neighborhood, oracle: Oracle) -> Callable[[Any], None]:
     """Return a function that restores the state and the gradient counts of sleeping agents, which a round updates too."""
+    hood.settle()
     masks = {"agents": asleep}
     if any(kind == "samples" for _, kind, _ in rows(state)):
         masks["samples"] = np.repeat(asleep, oracle.problem.sizes)

@@ -34,6 +34,7 @@ ALLOWED: dict[str, Callable[[], bool]] = {
     r"needs Open MPI 5": lambda: "Open MPI) 5" not in (output("mpirun", "--version") or ""),
     r"lab\.sh: only root": lambda: os.geteuid() != 0,
     r"lab\.sh: there is no (ip|tc):": lambda: not (shutil.which("ip") and shutil.which("tc")),
+    r"lab\.sh: there is no wirefilter:": lambda: shutil.which("wirefilter") is None,
     r"lab\.sh: this machine allows no network namespaces": lambda: (
         output("unshare", "--net", "--mount", "true") is None
     ),

@@ -39,12 +39,11 @@ THRESHOLDS = [
     ("metrics.rows", "BUFFER", 0),
     ("metrics.rows", "COLUMNS", 7),
     ("neighborhood.base", "PIECE", 16),
-    ("neighborhood.channel", "FRAGMENT", 100),
-    ("neighborhood.channel", "MOST", 128),
+    ("neighborhood.fragments", "FRAGMENT", 100),
+    ("neighborhood.fragments", "MOST", 128),
     ("neighborhood.collectives", "LIMIT", 200),
     ("neighborhood.collectives", "SMALL_MEAN", 0),
     ("neighborhood.mpi", "DECODED", 0),
-    ("neighborhood.mpi", "MOST", 128),
     ("networks.array_model", "CONVOLVED", 0),
     ("networks.array_model", "WIDE", 0),
     ("networks.array_problem", "BLOCK", 7),
@@ -62,7 +61,7 @@ THRESHOLDS = [
     ("storage.npz", "PIECE", 7),
 ]
 VARIABLE = "TESTS_LOW_THRESHOLDS"
-STARTS_MPI = ("neighborhood.channel", "neighborhood.mpi")
+STARTS_MPI = ("neighborhood.mpi",)
 
 
 def needs_torch(module):

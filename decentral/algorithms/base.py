@@ -127,6 +127,8 @@ class Algorithm(Protocol):
     """Whether the method's own AdamW leaves those weights in effect. Otherwise they are refused."""
     asynchronous: ClassVar[bool] = False
     """Whether the method keeps its edge variables through lost messages, by `Neighborhood.unless_lost`."""
+    overlaps: ClassVar[bool] = False
+    """Whether its exchange runs beside a gradient. Only then does `Neighborhood.later` defer work to the next round."""
     matchings: ClassVar[bool] = False
     """Whether the method uses the matchings of the graph in turn, with one partner per round. Stragglers are then refused."""
     trees: ClassVar[bool] = False

@@ -63,6 +63,7 @@ class BEER(Algorithm):
     vectors: ClassVar[int] = 2
     cite: ClassVar[tuple[str, ...]] = ("beer",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    overlaps: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
@@ -94,12 +95,14 @@ class BEER(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         s.x -= self.mixing_step * hood.disagreement(s.h) + self.step_size * s.v
+        sending_h = hood.start_ahead(lambda: hood.to_neighbors(self.compressor, s.x, k, minus=s.h))
         oracle.begin(s.memory, s.x, k + 1)  # round 0's draws were used at x_0
         g = oracle(s.memory, s.x, k + 1)
+        hood.settle()
         s.v -= self.mixing_step * hood.disagreement(s.G)
         s.v += g - s.g
         s.g = g
-        qh = hood.to_neighbors(self.compressor, s.x, k, minus=s.h)
-        qg = hood.to_neighbors(self.compressor, s.v, k, stream=1, minus=s.G)
-        hood.exchange(qh, qg, onto=(s.h, s.G))  # (1), (2)
+        sending_g = hood.start(hood.to_neighbors(self.compressor, s.v, k, stream=1, minus=s.G), second_part=True)
+        hood.finish(sending_h, onto=s.h)  # (1)
+        hood.later(lambda: hood.finish(sending_g, onto=s.G))  # (2)
         return s

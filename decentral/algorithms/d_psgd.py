@@ -53,6 +53,7 @@ class DPSGD(Algorithm):
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("d-psgd",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    overlaps: ClassVar[bool] = True
     proximal: ClassVar[str] = "Proximal D-PSGD"
 
     def __post_init__(self) -> None:
@@ -84,10 +85,11 @@ class DPSGD(Algorithm):
         return State(x, oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
+        sending = hood.start_ahead(lambda: hood.to_neighbors(PLAIN, s.x, k))
         oracle.begin(s.memory, s.x, k)
         eta = self.step_size / (1 + self.decay * k)
         g = eta * oracle(s.memory, s.x, k)
-        s.x -= scaled(self.mixing_step, hood.exchange(hood.to_neighbors(PLAIN, s.x, k), then=hood.disagreement))
+        s.x -= scaled(self.mixing_step, hood.finish(sending, then=hood.disagreement))
         s.x -= g
         proximal_step(oracle, s.x, eta)
         return s
@@ -100,6 +102,7 @@ class ATC(DPSGD):
     label: ClassVar[str] = "ATC diffusion"
     origin: ClassVar[str] = "paper"
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    overlaps: ClassVar[bool] = False
 
     def tuned(self, facts: Facts) -> ATC:
         return replace(self, step_size=auto(self.step_size, 0.3 * facts.step), mixing_step=auto(self.mixing_step, 1.0))

@@ -94,6 +94,7 @@ class DPDC(Algorithm):
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("dpdc",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    overlaps: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "penalty", "dual_step", "reference_step")
@@ -120,18 +121,18 @@ class DPDC(Algorithm):
         return State(x, np.zeros_like(x), first_references(self, x, hood), None, oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
-        q = hood.to_neighbors(self.compressor, s.x, k, minus=s.a)
-        Lxh = hood.exchange(q, onto=s.a, step=self.reference_step, then=self._laplacian(hood))  # (1) of a + q, and (3)
-        return self._step(s, k, Lxh, oracle)
+        sending = hood.start(hood.to_neighbors(self.compressor, s.x, k, minus=s.a))
+        oracle.begin(s.memory, s.x, k)
+        g = oracle(s.memory, s.x, k)
+        Lxh = hood.finish(sending, onto=s.a, step=self.reference_step, then=self._laplacian(hood))  # (1) of a + q, (3)
+        return self._step(s, g, Lxh)
 
     def _laplacian(self, hood: Neighborhood) -> Callable[[Known], Agents]:
         if self.weighted:
             return hood.disagreement
         return hood.laplacian
 
-    def _step(self, s: State, k: int, Lxh: Agents, oracle: Oracle) -> State:
-        oracle.begin(s.memory, s.x, k)
-        g = oracle(s.memory, s.x, k)
+    def _step(self, s: State, g: Agents, Lxh: Agents) -> State:
         s.x -= self.step_size * blend(self.penalty, Lxh, self.dual_step, s.v, 1.0, g)
         s.v += self.step_size * self.dual_step * Lxh  # (2)
         return s
@@ -147,6 +148,7 @@ class DPDC2(DPDC):
     origin: ClassVar[str] = "paper"
     vectors: ClassVar[int] = 2
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    overlaps: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -159,15 +161,19 @@ class DPDC2(DPDC):
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         assert s.e is not None
         v = s.x - hood.own(s.a)
-        w = self.error_decay * s.e + v
-        q, qh = hood.exchange(
+        s.e = self.error_decay * s.e + v
+        sending = hood.start(
             hood.to_neighbors(self.compressor, v, k),
-            hood.to_neighbors(self.compressor, w, k),  # the same draws: with σ = 0 both payloads are equal
+            hood.to_neighbors(self.compressor, s.e, k),  # the same draws: with σ = 0 both payloads are equal
         )
-        s.e = w - hood.own(qh)
+        del v  # It would otherwise stay in memory beside the gradient.
+        oracle.begin(s.memory, s.x, k)
+        g = oracle(s.memory, s.x, k)
+        q, qh = hood.finish(sending)
+        s.e -= hood.own(qh)
         Lxh = self._laplacian(hood)(s.a + qh)
         s.a += self.reference_step * q
-        return self._step(s, k, Lxh, oracle)
+        return self._step(s, g, Lxh)
 
 
 @dataclass(frozen=True)
@@ -180,6 +186,7 @@ class DPDC3(DPDC):
     label: ClassVar[str] = "DPDC-3"
     origin: ClassVar[str] = "paper"
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    overlaps: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -203,6 +210,8 @@ class DPDC3(DPDC):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         scale = scale_at(self, k, s.x.dtype)
-        q = hood.exchange(hood.to_neighbors(self.compressor, (s.x - hood.own(s.a)) / scale, k))
-        s.a += scale * q
-        return self._step(s, k, self._laplacian(hood)(s.a), oracle)
+        sending = hood.start(hood.to_neighbors(self.compressor, (s.x - hood.own(s.a)) / scale, k))
+        oracle.begin(s.memory, s.x, k)
+        g = oracle(s.memory, s.x, k)
+        s.a += scale * hood.finish(sending)
+        return self._step(s, g, self._laplacian(hood)(s.a))

@@ -54,6 +54,7 @@ class EXTRA(Algorithm):
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("extra",)
     step_units: ClassVar[tuple[str, ...] | None] = ("p",)
+    overlaps: ClassVar[bool] = True
     takes_masses: ClassVar[bool] = True
     proximal: ClassVar[str] = "PG-EXTRA"
 
@@ -85,9 +86,10 @@ class EXTRA(Algorithm):
         return State(x, np.zeros_like(x), oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
+        sending = hood.start_ahead(lambda: hood.to_neighbors(PLAIN, s.x, k))
         oracle.begin(s.memory, s.x, k)
         g = oracle(s.memory, s.x, k)
-        t = scaled(self.mixing_step, hood.exchange(hood.to_neighbors(PLAIN, s.x, k), then=hood.disagreement))
+        t = scaled(self.mixing_step, hood.finish(sending, then=hood.disagreement))
         s.x -= self.step_size * g + t + s.p
         s.p += 0.5 * t  # (1)
         proximal_step(oracle, s.x, self.step_size)

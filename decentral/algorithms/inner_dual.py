@@ -81,6 +81,7 @@ class InnerDual(Algorithm):
             if self.optimizer == "adamw":
                 segments = segments_of(oracle.problem, s.x, self)
             if self.delay and k and not t:
+                hood.settle()
                 self._pull(s, k - 1, hood)
             if t == K - 1 and s.raw is not None:
                 roots = np.empty_like(s.raw)
@@ -92,6 +93,7 @@ class InnerDual(Algorithm):
             P = P / hood.give(_largest_scales(runs, P))
         self._exchange(s, P, eta * K, k, hood)
         if not self.delay:
+            hood.settle()
             self._pull(s, k, hood)
         return s
 
@@ -141,7 +143,7 @@ class InnerDual(Algorithm):
         return None
 
     def _exchange(self, s: Any, P: Agents, T: float, k: int, hood: Neighborhood) -> None:
-        """Make the exchange of round k. P (n, blocks) is that of (4), and T is the sum of the round's step sizes."""
+        """Make or start the exchange of round k. P (n, blocks) is that of (4), and T is the sum of the round's step sizes."""
         raise NotImplementedError
 
     def _pull(self, s: Any, k: int, hood: Neighborhood) -> None:

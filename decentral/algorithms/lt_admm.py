@@ -12,7 +12,7 @@ Parameters local_steps ≥ 1: τ.  step_size > 0: γ.  penalty > 0: ρ.  dual_st
            searches it.  Only β ρ matters.
 Start      z_ij = ρ x_i, so that c_i = 0 in the first round. Any z is admissible, but z = 0 would multiply the model
            by 1 − τ β ρ d_i.
-Per round  τ gradients, one exchange of d numbers on each arc.
+Per round  τ gradients, one exchange of d numbers on each arc. It does not write x, so it runs beside the next gradient.
 Converges  linearly to the optimum for strongly convex f_i with full or variance-reduced gradients, no client drift for any τ.
            On an unreliable network or a time-varying graph, (5) is made only where m_ji arrives.
            With masses m_i, the step γ g + β c of (2) is divided by m_i, and l_u is that of M⁻¹ Lap.
@@ -25,6 +25,7 @@ References
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from math import inf
 from typing import Any, ClassVar
@@ -52,15 +53,33 @@ class State:
     memory: Memory | None
 
 
-def local_training(method: Any, s: Any, c: Agents, k: int, oracle: Oracle) -> None:
-    """(2), (3): τ steps φ ← φ − γ g(φ) − β c from x, in place on s.x."""
+def local_training(
+    method: Any, s: Any, correction: Callable[[], Agents], k: int, hood: Neighborhood, oracle: Oracle
+) -> None:
+    """(2), (3): τ steps φ ← φ − γ g(φ) − β c from x, in place on s.x.
+
+    `correction` returns c, which needs the previous exchange. The first gradient does not, so it comes first.
+    """
+    c = None
+    if hood.in_user_loop:  # c belongs to the x of the round's start.
+        c = hood.per_mass(correction())
     oracle.begin(s.memory, s.x, k)
     for t in range(method.local_steps):
         for part, g in in_parts(oracle, s.memory, s.x, k, t):
+            if c is None:
+                hood.settle()
+                c = hood.per_mass(correction())
             x = s.x[part]
             blend(-method.step_size, g, -method.dual_step, c[part], 1.0, x, out=x)  # φ − (γ g + β c), in one pass
             del g  # It would otherwise stay in memory beside the next gradient.
+        hood.settle()  # A rank without samples has no parts.
         proximal_step(oracle, s.x, method.step_size)
+
+
+def edge_correction(penalty: float, x: Agents, z: Arcs, hood: Neighborhood) -> Agents:
+    """(1): c_i = ρ d_i x_i − Σ_j z_ij, without a temporary."""
+    total = hood.total(z)
+    return blend(-1.0, total, 0.0, total, penalty * hood.degree, x, out=total)
 
 
 def rescale_edges(s: Any, penalty: float, ratio: float, hood: Neighborhood) -> None:
@@ -133,6 +152,7 @@ class LTADMM(Algorithm):
     auto_choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
     step_units: ClassVar[tuple[str, ...] | None] = ()
     takes_masses: ClassVar[bool] = True
+    overlaps: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_local_steps(self)
@@ -162,9 +182,13 @@ class LTADMM(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         rho, alpha = self.penalty, self.relaxation
-        c = rho * hood.degree * s.x - hood.total(s.z)  # (1)
-        local_training(self, s, hood.per_mass(c), k, oracle)  # (2), (3)
-        m = hood.exchange(hood.along_arcs(PLAIN, s.z, k, minus=hood.spread(2 * rho * s.x)))  # (4)
-        with hood.unless_lost(received=[s.z]):
-            blend(1 - alpha, s.z, -alpha, m, out=s.z)  # (5)
+        local_training(self, s, lambda: edge_correction(rho, s.x, s.z, hood), k, hood, oracle)  # (1), (2), (3)
+        sending = hood.start(hood.along_arcs(PLAIN, s.z, k, minus=hood.spread(2 * rho * s.x)))  # (4)
+
+        def receive() -> None:
+            m = hood.finish(sending)
+            with hood.unless_lost(received=[s.z]):
+                blend(1 - alpha, s.z, -alpha, m, out=s.z)  # (5)
+
+        hood.later(receive)
         return s

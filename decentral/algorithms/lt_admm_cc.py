@@ -28,7 +28,8 @@ Parameters local_steps ≥ 1: τ.  step_size > 0: γ.  dual_step > 0: β.  penal
            1/(1 + ω) on "auto".  form.  relaxation in (0, 1]: α of forms C, D, E.  compressor: C, unbiased.
 Start      z_ij = ρ x_i as in `lt_admm`, and each reference equals what it tracks. `published` keeps this start,
            because the paper's is not known to us.
-Per round  τ gradient estimates; two compressed vectors on each arc (D, E: one).
+Per round  τ gradient estimates; two compressed vectors on each arc (D, E: one). No form writes x in its exchange,
+           so that runs beside the next gradient.
 Converges  linearly to the optimum for strongly convex f_i with full or variance-reduced gradients; to a neighborhood with SGD.
 Reduces    identity compressor: LT-ADMM, any η, all forms at α = 1/2 (tests/reductions).
 Differs    the algorithm box of the paper was not at hand: placement of η and the compression of z by itself are inferred
@@ -54,6 +55,7 @@ from decentral.algorithms.lt_admm import (
     USUAL_C,
     check_c,
     coupling,
+    edge_correction,
     local_training,
     relaxation_limit,
     rescale_edges,
@@ -62,7 +64,6 @@ from decentral.algorithms.lt_admm import (
 from decentral.algorithms.stability import largest_coupling, typical_variance
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
-from decentral.estimators.scaled import unscaled
 from decentral.kernels.columns import column_ranges
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Arcs, Known, blend
@@ -111,6 +112,7 @@ class LTADMMCC(Algorithm):
     step_units: ClassVar[tuple[str, ...] | None] = ()
     proximal: ClassVar[str] = "LT-ADMM-CC"
     takes_masses: ClassVar[bool] = True
+    overlaps: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_local_steps(self)
@@ -217,48 +219,77 @@ class LTADMMCC(Algorithm):
         s.r -= change
 
     def round(self, s: Any, k: int, hood: Neighborhood, oracle: Oracle) -> State | Sums:
+        local_training(self, s, lambda: self._correction(s, hood), k, hood, oracle)  # (2)
         if self.form == "E":
-            # With α = 1/2, (8) forgets p, so c can have its memory. But `join` may save the state within a round.
-            spare = s.p if self.relaxation == 0.5 and isinstance(unscaled(oracle), Oracle) else None
-            c = blend(-1.0, s.p, 1.0, s.dual, self.penalty * hood.degree, s.x, out=spare)  # (9)
+            self._exchange_e(s, k, hood)
+        elif self.form == "D":
+            self._exchange_d(s, k, hood)
         else:
-            c = self.penalty * hood.degree * (s.x if s.xh is None else s.xh)  # (1)
-            c -= hood.total(s.z)
-        local_training(self, s, hood.per_mass(c), k, oracle)  # (2)
-        del c  # The exchange needs its memory.
-        update: Any = {"D": self._update_d, "E": self._update_e}.get(self.form, self._update_abc)
-        update(s, k, hood)
+            self._exchange_abc(s, k, hood)
         return s  # type: ignore[no-any-return]
 
-    def _update_abc(self, s: State, k: int, hood: Neighborhood) -> None:
+    def _correction(self, s: Any, hood: Neighborhood) -> Agents:
+        if self.form != "E":
+            return edge_correction(self.penalty, s.xh if self.form == "B" else s.x, s.z, hood)  # (1)
+        # With α = 1/2, (8) forgets p, so c can have its memory. But a user's loop may save the state within a round.
+        spare = None
+        if self.relaxation == 0.5 and not hood.in_user_loop:
+            spare = s.p
+        return blend(-1.0, s.p, 1.0, s.dual, self.penalty * hood.degree, s.x, out=spare)  # (9)
+
+    def _exchange_abc(self, s: State, k: int, hood: Neighborhood) -> None:
         C, eta, rho, alpha = self.compressor, self.reference_step, self.penalty, self.relaxation
         assert s.u is not None and s.s is not None and s.r is not None
+        references = s.u, s.r
         qz = hood.along_arcs(C, s.z, k, minus=s.s, step=eta)
         qx = hood.to_neighbors(C, s.x, k, minus=s.u)  # (3)
-        xh, zh_in = hood.exchange(qx, qz, onto=(s.u, s.r), step=eta)  # x̂, ẑ_ji (4), (5)
-        if self.form == "C":
-            blend(1 - alpha, s.z, -alpha, zh_in, 2 * alpha * rho, xh, hood.head, out=s.z)
-        else:
-            blend(0.5, qz.estimate, -0.5, zh_in, rho, xh, hood.head, out=s.z)  # (6)
-        if s.xh is not None:
-            s.xh = hood.own(xh).copy()
+        sending = hood.start(qx, qz)
+        zh = s.z
+        if self.form != "C":
+            zh = qz.estimate  # ẑ_ij (4)
+            if zh is not s.s:
+                s.z = zh  # (6) no longer needs z, so only one of the two stays in memory.
+        del qz.estimate
 
-    def _update_d(self, s: State, k: int, hood: Neighborhood) -> None:
+        def receive() -> None:
+            xh, zh_in = hood.finish(sending, onto=references, step=eta)  # x̂, ẑ_ji (4), (5)
+            if self.form == "C":
+                blend(1 - alpha, s.z, -alpha, zh_in, 2 * alpha * rho, xh, hood.head, out=s.z)
+            else:
+                blend(0.5, zh, -0.5, zh_in, rho, xh, hood.head, out=s.z)  # (6)
+            if s.xh is not None:
+                s.xh[...] = hood.own(xh)
+
+        hood.later(receive)
+
+    def _exchange_d(self, s: State, k: int, hood: Neighborhood) -> None:
         alpha, eta = self.relaxation, self.reference_step
         assert s.s is not None and s.r is not None
+        replica = s.r
         m_out = s.z - hood.spread(2 * self.penalty * s.x)
-        with hood.unless_lost(received=[s.z, s.r], sent=[s.s]):
+        with hood.unless_lost(received=[], sent=[s.s]):
             message = hood.along_arcs(self.compressor, m_out, k, minus=s.s, step=eta)
-            m_in = hood.exchange(message, onto=s.r, step=eta)
-            blend(1 - alpha, s.z, -alpha, m_in, out=s.z)
+        del m_out, message.estimate
+        sending = hood.start(message)
 
-    def _update_e(self, s: Sums, k: int, hood: Neighborhood) -> None:
+        def receive() -> None:
+            with hood.unless_lost(received=[s.z, replica]):
+                m_in = hood.finish(sending, onto=replica, step=eta)
+                blend(1 - alpha, s.z, -alpha, m_in, out=s.z)
+
+        hood.later(receive)
+
+    def _exchange_e(self, s: Sums, k: int, hood: Neighborhood) -> None:
         alpha, rho = self.relaxation, self.penalty
-        message = hood.to_neighbors(self.compressor, s.x, k, minus=s.u)  # (3)
-        for columns, xh in hood.exchange_in_pieces(message, s.u, self.reference_step):  # (4), (5)
-            dual = s.dual[:, columns]
-            p = s.p[:, columns]
-            laplacian = hood.laplacian(xh)
-            blend(1.0, dual, alpha * rho, laplacian, out=dual)  # (7)
-            # (8): Σ_j (x̂_i + x̂_j) = 2 d_i x̂_i − Σ_j (x̂_i − x̂_j)
-            blend(1 - 2 * alpha, p, -alpha * rho, laplacian, 2 * alpha * rho * hood.degree, hood.own(xh), out=p)
+        sending = hood.start(hood.to_neighbors(self.compressor, s.x, k, minus=s.u))  # (3)
+
+        def receive() -> None:
+            for columns, xh in hood.finish_in_pieces(sending, s.u, self.reference_step):  # (4), (5)
+                dual = s.dual[:, columns]
+                p = s.p[:, columns]
+                laplacian = hood.laplacian(xh)
+                blend(1.0, dual, alpha * rho, laplacian, out=dual)  # (7)
+                # (8): Σ_j (x̂_i + x̂_j) = 2 d_i x̂_i − Σ_j (x̂_i − x̂_j)
+                blend(1 - 2 * alpha, p, -alpha * rho, laplacian, 2 * alpha * rho * hood.degree, hood.own(xh), out=p)
+
+        hood.later(receive)

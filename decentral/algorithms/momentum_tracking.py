@@ -61,6 +61,7 @@ class MomentumTracking(Algorithm):
     cite: ClassVar[tuple[str, ...]] = ("momentum-tracking",)
     usual_step: ClassVar[float] = 0.01
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    overlaps: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size")
@@ -86,16 +87,21 @@ class MomentumTracking(Algorithm):
         return State(x, np.zeros_like(x), np.zeros_like(x), oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
+        sending_x = hood.start_ahead(lambda: hood.to_neighbors(PLAIN, s.x, k))
         oracle.begin(s.memory, s.x, k)
         g = oracle(s.memory, s.x, k) + self.weight_decay * s.x
+        hood.settle()
         if k == 0 and self.warm_start:
             s.u[...] = s.c[...] = (g - hood.mean(hood.to_neighbors(PLAIN, g, k, stream=2))) / (1 - self.momentum)  # (1)
             hood.vectors -= 1  # not an exchange with the neighbors; its bytes count
         s.u *= self.momentum
         s.u += g  # (2)
         y = s.u - s.c
-        qx, qy = hood.to_neighbors(PLAIN, s.x, k), hood.to_neighbors(PLAIN, y, k, stream=1)
-        tx, ty = hood.exchange(qx, qy, then=hood.disagreement)
-        s.x -= tx + scheduled(self, k) * y  # (3)
-        s.c += ty  # (4)
+        sending_y = hood.start(hood.to_neighbors(PLAIN, y, k, stream=1), second_part=True)
+        s.x -= hood.finish(sending_x, then=hood.disagreement) + scheduled(self, k) * y  # (3)
+
+        def receive() -> None:
+            s.c += hood.finish(sending_y, then=hood.disagreement)  # (4)
+
+        hood.later(receive)
         return s

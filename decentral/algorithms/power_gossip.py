@@ -29,6 +29,7 @@ References
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import cache, partial
 from typing import ClassVar
 
 import numpy as np
@@ -77,6 +78,7 @@ class PowerGossip(Algorithm):
     floor: ClassVar[str | None] = "constant step sizes leave a bias on heterogeneous data"
     cite: ClassVar[tuple[str, ...]] = ("powergossip",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    overlaps: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
@@ -100,27 +102,46 @@ class PowerGossip(Algorithm):
         return State(x, p, q, hood.give(sign), oracle.init(x))
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
+        matrices, vectors = tensors_of(oracle)
+        transposed = k * self.iterations % 2 == 1
+        products = cache(partial(self._products, s, hood, matrices, vectors, transposed))
+        sending = hood.start_ahead(lambda: hood.along_arcs(PLAIN, products(), k))
         oracle.begin(s.memory, s.x, k)
         g = oracle(s.memory, s.x, k)
-        matrices, vectors = tensors_of(oracle)
-        for e in range(self.iterations if matrices else 1):
-            self._iterate(s, k, hood, matrices, [] if e else vectors, (k * self.iterations + e) % 2 == 1)
+        self._mix(s, hood.finish(sending) - products(), hood, matrices, vectors, transposed)
+        for _ in range(1, self.iterations if matrices else 1):
+            transposed = not transposed
+            a = self._products(s, hood, matrices, [], transposed)
+            self._mix(s, hood.exchange(hood.along_arcs(PLAIN, a, k)) - a, hood, matrices, [], transposed)
         s.x -= self.step_size * g  # (4)
         return s
 
-    def _iterate(
-        self, s: State, k: int, hood: Neighborhood, matrices: list[Matrix], vectors: list[slice], transposed: bool
+    def _products(
+        self, s: State, hood: Neighborhood, matrices: list[Matrix], vectors: list[slice], transposed: bool
+    ) -> Arcs:
+        """(1) for all matrices, followed by these vectors: the message along each arc."""
+        x = hood.spread(s.x)
+        parts = []
+        for matrix in matrices:
+            unit, _ = _sides(s, matrix, transposed)
+            parts.append((matrix.of(x) * unit).sum(axis=1 if transposed else 2))
+        return np.concatenate([*parts, *(x[:, at] for at in vectors)], axis=1)
+
+    def _mix(
+        self,
+        s: State,
+        difference: Arcs,
+        hood: Neighborhood,
+        matrices: list[Matrix],
+        vectors: list[slice],
+        transposed: bool,
     ) -> None:
-        """(1) to (3) for all matrices, and the mixing of these vectors, with one message along each arc."""
-        x, weight = hood.spread(s.x), self.mixing_step * hood.weights[:, None]
+        """(2) and (3) for all matrices, and the mixing of these vectors, from the differences of the `_products`."""
+        weight = self.mixing_step * hood.weights[:, None]
         # For each matrix: the unit vector that multiplies it, shaped for broadcasting, and the one that (3) replaces.
         sides = [_sides(s, matrix, transposed) for matrix in matrices]
-        parts = [
-            (m.of(x) * unit).sum(axis=1 if transposed else 2) for m, (unit, _) in zip(matrices, sides, strict=True)
-        ]
-        a = np.concatenate([*parts, *(x[:, at] for at in vectors)], axis=1)  # (1)
-        difference, start = hood.exchange(hood.along_arcs(PLAIN, a, k)) - a, 0
-        move = np.zeros_like(x)
+        start = 0
+        move = hood.zeros_arcs(s.x)
         for matrix, (unit, other) in zip(matrices, sides, strict=True):
             part = difference[:, start : (start := start + other.shape[1])]
             outer = unit * ((weight * part)[:, None, :] if transposed else (weight * part)[:, :, None])

@@ -36,7 +36,7 @@ Parameters step_size > 0: η.  local_steps ≥ 1: K.  optimizer: "adamw", or "sg
            mixing_step ≥ 0: γ. "auto" is 0.1 to 1: see `_mixing_step`. 0 selects the recursion of releases up to 0.4.0, which
            has γ = 1 on the edges whose gain is 0, and does not mix on the others.
            penalty > 0: ρ, a factor on κ in `LTADMMCCInner`. "auto" is 4/3 where strong mixing allows it, and otherwise 1.
-           delay: apply (6) and (7) after the next gradient has been computed, so that an exchange can overlap that computation.
+           delay: apply (6) and (7) after the next gradient has been computed, so that the exchange runs beside it.
            compressor: C; see `suits`. The default sends 4.25 bits per entry, including its scales and G.
            `LTADMMCCInner` also takes `eden`.
 Per round  K gradients; one message to all neighbors. Starting points that differ are first exchanged uncompressed.
@@ -109,6 +109,10 @@ class _DualInOptimizer(InnerDual):
     compressor: Codec = FOUR_BITS
     cite: ClassVar[tuple[str, ...]] = ("adamw", "lt-admm-cc")
 
+    @property
+    def overlaps(self) -> bool:  # type: ignore[override]
+        return self.delay
+
     @staticmethod
     def takes(compressor: Codec) -> bool:
         """Return whether this method is known to work with a compressor."""
@@ -143,10 +147,14 @@ class _DualInOptimizer(InnerDual):
         G = P * (self.gain_factor() / T if T else 0.0)
         q = hood.to_neighbors(self.codec(), s.x, k, minus=s.xh)
         plain = hood.to_neighbors(PLAIN, G.astype(np.float32), k, 1)
-        _, gains = hood.exchange(q, plain, onto=(s.xh, None))  # type: ignore[arg-type]
-        s.gains[...] = gains
+        sending = hood.start(q, plain)
         # G travels with q and has 1/256 of its entries: its bytes count, but it is not a second vector.
         hood.vectors -= 1
+
+        def receive() -> None:
+            _, s.gains[...] = hood.finish(sending, onto=(s.xh, None))  # type: ignore[arg-type]
+
+        hood.later(receive)
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,8 @@ Parameters step_size > 0: η, O((1 − λ₂)²/L) in the worst case; "auto" is 
 Per round  one gradient, two vectors to all neighbors.
 Converges  linearly to the optimum with full gradients.
 Reduces    DIGing: BEER with identity.
-Differs    DIGing sends x and y of one round in one message; ATC tracking needs two messages, as y waits for the new x.
+Differs    DIGing sends x and y of one round as one message, of which y arrives beside the gradient. ATC tracking needs two
+           messages, as y waits for the new x.
 
 References
     Nedić, Olshevsky, Shi. Achieving geometric convergence for distributed optimization over time-varying graphs. SIOPT 2017.
@@ -48,6 +49,7 @@ class DIGing(Algorithm):
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("diging",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    overlaps: ClassVar[bool] = True
     takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
@@ -71,12 +73,12 @@ class DIGing(Algorithm):
         return State(x, g.copy(), g, memory)
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
-        qx, qy = hood.to_neighbors(PLAIN, s.x, k), hood.to_neighbors(PLAIN, s.y, k, stream=1)
-        tx, ty = hood.exchange(qx, qy, then=hood.disagreement)
-        s.x -= scaled(self.mixing_step, tx) + self.step_size * s.y
+        sending_x = hood.start(hood.to_neighbors(PLAIN, s.x, k))
+        sending_y = hood.start(hood.to_neighbors(PLAIN, s.y, k, stream=1), second_part=True)
+        s.x -= scaled(self.mixing_step, hood.finish(sending_x, then=hood.disagreement)) + self.step_size * s.y
         oracle.begin(s.memory, s.x, k + 1)  # round 0's draws were used at x_0
         g = oracle(s.memory, s.x, k + 1)
-        s.y -= scaled(self.mixing_step, ty)
+        s.y -= scaled(self.mixing_step, hood.finish(sending_y, then=hood.disagreement))
         s.y += g - s.g
         s.g = g
         return s
@@ -89,6 +91,7 @@ class ATCTracking(DIGing):
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("atc-tracking",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
+    overlaps: ClassVar[bool] = False
     takes_masses: ClassVar[bool] = True
 
     def tuned(self, facts: Facts) -> ATCTracking:

@@ -22,6 +22,7 @@ import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from copy import copy
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -31,6 +32,7 @@ from decentral import kernels
 from decentral.compressors.base import PIECE
 from decentral.compressors.identity import Identity
 from decentral.errors import ConfigError, NonFiniteError, TransportError
+from decentral.kernels.columns import column_ranges
 from decentral.neighborhood.message import Message
 from decentral.neighborhood.unreliable import Unreliable, arcs_in, failures, on_working_edges, unchanged
 from decentral.random import Key, Purpose
@@ -84,6 +86,9 @@ class Exchange:
 
     def start(self, messages: Messages) -> None:
         """Send the messages."""
+
+    def wait(self) -> None:
+        """Wait until the messages have left and those of the other ranks have arrived. `finish` must still follow."""
 
     def finish(self, messages: Messages) -> list[Blocks]:
         """Wait for the other ranks, and return for each message a tuple with one (offset, encoded rows) per sender.
@@ -233,6 +238,11 @@ class Neighborhood(Layout):
     meter: Meter | None = None
     """It counts the traffic of each arc, if lost messages are sent again or the modelled time needs it."""
 
+    defers = False
+    """Whether `later` defers its work. `decentral.rounds` sets it during a round of a method that `overlaps`."""
+    in_user_loop = False
+    """Whether the gradients come from a user-defined training loop, which may change x while it computes one."""
+
     defer_errors = False
     """If true, rows that are not finite are sent as zeros and set `deferred_error`, instead of raising NonFiniteError."""
     deferred_error: tuple[int, str] | None = None
@@ -259,6 +269,7 @@ class Neighborhood(Layout):
         self._layouts: dict[Any, Layout] = {}
         self._failing: dict[Any, Layout] = {}  # These layouts include the failures of their round.
         self._turned: Any = None  # This is the key of the current layout.
+        self._deferred: list[tuple[Layout, Callable[[], object]]] = []
         self.turn(0)
         self.taking_part = 0
         self.take_part(None)
@@ -307,6 +318,7 @@ class Neighborhood(Layout):
 
     def _use(self, layout: Layout) -> None:
         """Make `layout` the current one. Its attributes are copied, because algorithms read them in their inner loops."""
+        self.layout = layout
         self.now = layout.now
         self.n = layout.n
         self.m = layout.m
@@ -388,6 +400,7 @@ class Neighborhood(Layout):
 
     def forget(self) -> None:
         """Release the buffers of all exchanges. They are allocated again when needed."""
+        self.settle()
         for layout in self._layouts.values():
             for exchange in layout._exchanges.values():
                 exchange.free()
@@ -610,30 +623,38 @@ class Neighborhood(Layout):
     def exchange_in_pieces(self, message: Message, onto: Known, step: float) -> Iterator[tuple[slice, Known]]:
         """Exchange a message of `to_neighbors`, and yield ranges of columns with their part of the result.
 
-        The arguments are those of `exchange`. A rank with one agent and a large model thus never holds all decoded rows.
+        The arguments are those of `exchange`. A rank with one agent and a large model thus needs few temporaries.
         Otherwise there is one range. In both cases, these columns of the local agents' rows are contiguous.
         """
+        yield from self.finish_in_pieces(self.start(message), onto, step)
+
+    def finish_in_pieces(self, started: Any, onto: Known, step: float) -> Iterator[tuple[slice, Known]]:
+        """Complete an exchange that `start` began. The other arguments and the result are those of `exchange_in_pieces`."""
+        (message,), exchange = started
         in_pieces = self._piecewise_decoder(message)
         if in_pieces is None:
-            yield slice(None), self.exchange(message, onto=onto, step=step)
+            yield slice(None), self.finish(started, onto, step)
             return
-        messages, exchange = self.start(message)
-        received = exchange.finish(messages)
+        (received,) = exchange.finish((message,))
         exchange.under_way = False
-        yield from in_pieces(((0, message.payload), *received[0]), onto, step)
+        yield from in_pieces(((0, message.payload), *received), onto, step)
 
     def _piecewise_decoder(self, message: Message) -> Any:
-        """Return the compressor's `advance_in_pieces` if that saves memory, or None. A subclass may have another format."""
+        """Return a function like `Eden.advance_in_pieces` if that saves memory, or None."""
         if message.d <= PIECE or self.n > 1 or self.device is not None:
             return None
         compressor: Any = message.compressor
-        return compressor.advance_in_pieces if "advance_in_pieces" in vars(type(compressor)) else None
+        if "advance_in_pieces" in vars(type(compressor)):  # A subclass may have another format.
+            return compressor.advance_in_pieces
+        return partial(_advance_by_sender, compressor)
 
-    def start(self, *messages: Message) -> Any:
+    def start(self, *messages: Message, second_part: bool = False) -> Any:
         """Start an exchange without waiting for it, so that the caller can compute until it calls `finish`.
 
         Args:
             messages: Results of `to_neighbors` or `along_arcs`.
+            second_part: Whether these belong to another message of the round, and travel apart only to overlap with a
+                gradient. Both then count as one message, with one header.
 
         Returns:
             A handle to pass to `finish`.
@@ -652,20 +673,35 @@ class Neighborhood(Layout):
         self._round = k
         exchange.start(messages)
         transmissions = self.sending
+        nbytes = exchange.wire_bytes
+        if second_part:
+            nbytes -= HEADER
+        else:
+            self.begun += 1
         if self.meter is not None:
             arcs = arcs_in(self.now.graph, self.graph)[self.arcs] if self.sending_arcs is None else self.sending_arcs
-            transmissions = int(self.meter.send(arcs, exchange.wire_bytes).sum())
-        self.wire_bytes += transmissions * exchange.wire_bytes
+            transmissions = int(self.meter.send(arcs, nbytes, second_part).sum())
+        self.wire_bytes += transmissions * nbytes
         self.ideal_bits += transmissions * exchange.ideal_bits
         self.sent += exchange.sent
         self.vectors += len(messages)
-        self.begun += 1
         return messages, exchange
+
+    def start_ahead(self, make_message: Callable[[], Message]) -> Any:
+        """Like `start`, before a gradient that the message does not depend on. `make_message` returns the message.
+
+        It is called only in `finish` if all agents are in one process, which saves memory, and in a user-defined loop.
+        """
+        if self.ranks == 1 or self.in_user_loop:
+            return make_message
+        return self.start(make_message())
 
     def finish(
         self, started: Any, onto: Array | tuple[Array, ...] | None = None, step: float = 1.0, then: Then | None = None
     ) -> Any:
         """Complete an exchange that `start` began. The other arguments and the result are those of `exchange`."""
+        if callable(started):  # from `start_ahead`
+            started = self.start(started())
         messages, exchange = started
         received = exchange.finish(messages)
         exchange.under_way = False
@@ -675,6 +711,34 @@ class Neighborhood(Layout):
         references = (None,) * len(messages) if onto is None else onto
         each = zip(messages, received, references, strict=True)
         return tuple([self._read(m, ((0, m.payload), *blocks), u, step, then) for m, blocks, u in each])
+
+    def later(self, work: Callable[[], object]) -> None:
+        """Call `work`, which finishes an exchange of this round, at the next `settle`. The next gradient may come first.
+
+        `work` sees the edges of this round. It must not send, and not write x or the estimator's memory. It is called
+        at once unless the method declares `overlaps`, and a run on several ranks drives it.
+        """
+        if self.defers or self._deferred:
+            self._deferred.append((self.layout, work))
+        else:
+            work()
+
+    def settle(self) -> None:
+        """Do the work that was passed to `later`, in order. The state of the method is then complete."""
+        if not self._deferred:
+            return
+        current = self.layout
+        deferred, self._deferred = self._deferred, []
+        for layout, work in deferred:
+            self._use(layout)
+            work()
+        self._use(current)
+
+    def wait(self) -> None:
+        """Wait until no message of this round is in flight. The exchanges must still be finished."""
+        for exchange in self._exchanges.values():
+            if exchange.under_way:
+                exchange.wait()
 
     def _read(self, message: Message, blocks: Blocks, u: Array | None, step: float, then: Then | None) -> Array:
         """Decode the local and received blocks of one message, and return the result of `finish` for it."""
@@ -690,6 +754,10 @@ class Neighborhood(Layout):
                 for columns, estimate in in_pieces(blocks, u, step):
                     sums[:, columns] = self._differences(estimate, weights)
                 return sums
+        if u is not None and step == 1 and message.kind == "agents" and message.d > PIECE and self.device is None:
+            for first, rows in blocks:  # This needs no copy of all payloads.
+                compressor.advance(rows, u[first : first + len(rows)], step)
+            return u if then is None else then(u)
         payload = blocks[0][1] if len(blocks) == 1 else np.concatenate([rows for _, rows in blocks])
         if message.kind == "arcs":
             payload = np.take(payload, self.reverse, axis=0)
@@ -957,6 +1025,13 @@ class Neighborhood(Layout):
 
     def close(self) -> None:
         """Release the buffers and the communicator of the transport. This call is COLLECTIVE."""
+
+
+def _advance_by_sender(compressor: Compressor, blocks: Blocks, u: Known, step: float) -> Iterator[tuple[slice, Known]]:
+    """Apply `Compressor.advance` to the rows of each rank, and yield ranges of columns with their part of the result."""
+    estimates = [compressor.advance(rows, u[first : first + len(rows)], step) for first, rows in blocks]
+    for columns in column_ranges(u):
+        yield columns, np.concatenate([estimate[:, columns] for estimate in estimates])
 
 
 class InProcess(Neighborhood):

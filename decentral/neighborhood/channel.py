@@ -1,53 +1,32 @@
 """A channel sends bytes to all neighboring ranks in order, while the caller computes.
 
-Over TCP, Open MPI interleaves long messages, so that the first arrives as late as the last. Short messages leave in
-order, so long ones are split into fragments there. A message is sent once the receiver has announced a buffer for it,
-because MPI would otherwise keep a second copy.
+A long message travels in `fragments`. It is sent once the receiver has announced a buffer for it, because MPI would
+otherwise keep a second copy.
 
-MPI makes progress only during MPI calls, so a background thread calls it while messages are in flight. Below
-MPI_THREAD_MULTIPLE there is no such thread. Each message is then posted whole and at once, so that any later call
-advances it.
+Below MPI_THREAD_MULTIPLE no background thread calls MPI. Each message is then posted whole and at once, so that any
+later call advances it.
 """
 
 from __future__ import annotations
 
-import atexit
 import math
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any
 
 import numpy as np
 
-from decentral.neighborhood.mpi import MOST, MPI, SLOWEST, SURVIVES, THREADS, may_use_tcp
+from decentral.neighborhood.fragments import POSTED, split
+from decentral.neighborhood.mpi import MPI, SLOWEST, SURVIVES, THREADS, wants_fragments
+from decentral.neighborhood.progress import POLL, progress
 from decentral.neighborhood.watchdog import watch
 from decentral.state import Array
 
-FRAGMENT = 65_000
-"""A fragment has at most this many bytes, which is below Open MPI's limit for eager messages over TCP."""
-POSTED = 500
-"""A channel or mailbox posts at most this many sends, and as many receives. Some networks abort on a full queue."""
-POLL = 2e-3
-"""The background thread polls at this interval in seconds. A waiting caller polls at least as often."""
 SPIN = 2e-4
 """A waiting caller polls without a pause for this many seconds. Then it sleeps for a tenth of the time it has waited."""
-
-
-def wants_fragments() -> bool:
-    """Return whether this rank should split long messages into pieces of `FRAGMENT` bytes, which keeps them in order.
-
-    This is the case if Open MPI may use TCP, and the background thread, which posts the pieces, may call MPI.
-    """
-    return THREADS and may_use_tcp()
-
-
-def split(message: Array, fragmented: bool) -> list[Array]:
-    """Split a byte array into views of at most `FRAGMENT` bytes, or `MOST` if not `fragmented`. An empty array gives one."""
-    size = FRAGMENT if fragmented else MOST
-    return [message[at : at + size] for at in range(0, max(len(message), 1), size)]
 
 
 class Link:
@@ -233,44 +212,3 @@ class Channel:
         finally:
             watch.waiting = before
             self.waited += time.monotonic() - begun
-
-
-class Moving(Protocol):
-    def advance(self) -> bool:
-        """Let MPI make progress, and return whether this should be called again."""
-
-
-class Progress:
-    """The background thread that calls MPI, so that messages advance during computation."""
-
-    def __init__(self) -> None:
-        self._channels: set[Moving] = set()
-        self._wake, self._over = threading.Event(), False
-        self._thread = threading.Thread(target=self._run, daemon=True, name="decentral-progress")
-        if THREADS:
-            self._thread.start()
-            atexit.register(self._stop)  # This runs before MPI is finalized.
-
-    def serve(self, channel: Moving) -> None:
-        if THREADS:
-            self._channels.add(channel)
-            self._wake.set()
-
-    def _run(self) -> None:
-        while self._wake.wait() and not self._over:
-            self._wake.clear()
-            for _ in range(len(self._channels)):
-                self._advance(self._channels.pop())
-            time.sleep(POLL)
-
-    def _advance(self, channel: Moving) -> None:
-        if channel.advance():
-            self.serve(channel)
-
-    def _stop(self) -> None:
-        self._over = True
-        self._wake.set()
-        self._thread.join(1.0)
-
-
-progress = Progress()

@@ -18,8 +18,9 @@ from typing import Any
 import numpy as np
 
 from decentral.neighborhood import serialization
-from decentral.neighborhood.channel import POSTED, progress, split, wants_fragments
-from decentral.neighborhood.mpi import MPI, SURVIVES
+from decentral.neighborhood.fragments import POSTED, split
+from decentral.neighborhood.mpi import MPI, SURVIVES, wants_fragments
+from decentral.neighborhood.progress import progress
 from decentral.neighborhood.tags import Tag
 from decentral.state import Array
 

@@ -46,9 +46,10 @@ class Meter:
             uniform = np.maximum(draws[lost] / self._first_lost, 2.0**-32)
             self.attempts[lost] += (np.log(uniform) / math.log(self._lost_again)).astype(np.int64)
 
-    def send(self, arcs: Array, nbytes: int | Array) -> Array:
-        """Count one message on each of these distinct arcs, and return the number of attempts of each."""
+    def send(self, arcs: Array, nbytes: int | Array, second_part: bool = False) -> Array:
+        """Count one message, or its `second_part`, on each of these distinct arcs. Return the number of attempts of each."""
         attempts: Array = self.attempts[arcs]
-        self.transmissions[arcs] += attempts
+        if not second_part:
+            self.transmissions[arcs] += attempts
         self.nbytes[arcs] += attempts * nbytes
         return attempts

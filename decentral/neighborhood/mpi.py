@@ -7,6 +7,8 @@ In an exchange, each neighboring rank gets one message, which is sent by a persi
 An agent's row is sent once, however many of its neighbors are on that rank. An arc's row goes to the rank of the agent at
 its head. Both ranks know the layout, so no indices are sent. The receiver compares the header with its own, and raises
 TransportError if the kind, compressor, width, variable or round differs.
+
+The rows of a long message follow their header through the `Courier`, straight from the payload.
 """
 
 from __future__ import annotations
@@ -39,9 +41,10 @@ with warnings.catch_warnings():  # `world` reports a launcher of another MPI lib
 
 from decentral.errors import TransportError, rebuild_mpi4py
 from decentral.kernels.cuda_aware import supports_cuda
-from decentral.neighborhood import collectives, overhead
-from decentral.neighborhood.base import HEADER, Exchange, Messages, Neighborhood, in_order
+from decentral.neighborhood import collectives, fragments, overhead
+from decentral.neighborhood.base import HEADER, Exchange, Messages, Neighborhood, Peer, in_order
 from decentral.neighborhood.gpu_sharing import warn_of_idle_gpus
+from decentral.neighborhood.progress import progress
 from decentral.neighborhood.watchdog import watch
 from decentral.state import Array
 
@@ -55,16 +58,13 @@ if TYPE_CHECKING:
 _HEADER = struct.Struct("<QQ")  # It holds a digest of the message forms, and the round.
 assert _HEADER.size == HEADER
 TAG = 1
-UNIT = 16
-MOST = 1 << 30
-"""From this many bytes on, a request counts in blocks of `UNIT` bytes, because MPI counts in 32 bits."""
 SURVIVES = survivable()
 """Whether the job can continue after ranks die."""
 DECODED = 1 << 23
 """A mean of compressed rows decodes this many bytes at a time, or one row."""
 SLOWEST = 1e7
 """The timeout of a long message assumes at least this bandwidth, in bytes per second."""
-_made: set[ByMPI] = set()
+_made: set[Transfer] = set()
 """This set keeps alive the exchanges that hold MPI buffers.
 
 After a failure they stay in it, because MPI may still write to them.
@@ -113,6 +113,8 @@ def _begin() -> str:
     watch.heartbeats = granted == "multiple"
     watch.comm = MPI.COMM_WORLD
     atexit.register(watch.stop)
+    if granted == "multiple":
+        progress.start()
     return granted
 
 
@@ -121,11 +123,16 @@ THREADS = THREAD_LEVEL == "multiple"
 """Whether a second thread may call MPI."""
 
 
+def wants_fragments() -> bool:
+    """Return whether Open MPI may use TCP, and the background thread, which posts the `fragments`, may call MPI."""
+    return THREADS and may_use_tcp()
+
+
 def without_threads() -> str:
     """Return the warning for a thread level below MPI_THREAD_MULTIPLE."""
     return (
         f"MPI grants the thread level {THREAD_LEVEL.upper()}, so no background thread calls it. Results are the same, but a "
-        "rank that hangs on another host is noticed only during a round, and messages of decentral.torch may not overlap "
+        "rank that hangs on another host is noticed only during a round, and messages may not overlap "
         "with computation. To get MULTIPLE, ask for it where the script starts MPI, unset MPI4PY_RC_THREAD_LEVEL, or on a "
         "Cray set MPICH_MAX_THREAD_SAFETY=multiple"
     )
@@ -144,11 +151,13 @@ class Watched:
     def start_max(self, values: Array) -> Callable[[], Array]:
         """Start a maximum over the ranks, and return a function that waits for it. This call is COLLECTIVE."""
         buffers = np.array([values, values])  # The function keeps both alive.
-        request = self.Iallreduce(buffers[0], buffers[1], op=MPI.MAX)
+        requests = [self.Iallreduce(buffers[0], buffers[1], op=MPI.MAX)]
+        courier = fragments.Courier(self.comm)
+        courier.follow(requests)  # Otherwise each step of the reduction would wait for some rank's next MPI call.
 
         def wait() -> Array:
             with watch(self.where()):
-                request.Wait()
+                courier.wait(requests)
             return np.asarray(buffers[1])
 
         return wait
@@ -170,95 +179,59 @@ class Watched:
         return call
 
 
-class ByMPI(Exchange):
-    """An exchange of messages over MPI, with a buffer and a persistent request in each direction for each neighboring rank.
+class Transfer(Exchange):
+    """The bytes that this rank exchanges with some others at one time. A subclass says what they hold.
 
-    Creating it is not collective.
+    Each message has a persistent request. That of a long message carries only the header.
+
+    Attributes:
+        requests: The persistent requests.
+        parcels: The rest of the long messages that are in flight.
+        long_receives: The rank and the buffer for each part of the incoming long messages.
+        uses_courier: Whether a message is long or goes to another host. Others need no thread, which would cost time.
     """
 
-    def __init__(self, hood: MPINeighborhood, messages: Messages):
-        super().__init__(hood, messages)
-        self.digest = zlib.crc32(repr((self.what, [m.round - messages[0].round for m in messages])).encode())
-        self.header = b""  # This is the header of the exchange in progress.
+    def __init__(self, hood: MPINeighborhood, ranks: list[int]):
+        self.hood = hood
+        self.peers = len(ranks)
         self.requests: list[Any] = []
-        self.outgoing: dict[bytes, Any] = {}  # Ranks that need the same rows share a buffer.
-        self.incoming: list[Any] = []
-        self.staged: list[tuple[Any, int, Any]] = []  # Each holds a destination, a message index and row indices.
-        self.came: list[Any] = [()] * len(messages)  # `finish` returns these blocks.
-        for peer in hood.peers:
-            needed = b"".join([peer.give[m.kind].tobytes() for m in messages])
-            if needed not in self.outgoing:
-                self.outgoing[needed], places = self._buffer([(len(peer.give[m.kind]), m.row_bytes) for m in messages])
-                for i, (message, place) in enumerate(zip(messages, places, strict=True)):
-                    rows = contiguous(peer.give[message.kind])
-                    self.staged.append((place, i, hood.give(rows) if hood.buffers_there else rows))
-            buffer, places = self._buffer([(peer.get[m.kind], m.row_bytes) for m in messages])
-            self.incoming.append(buffer)
-            for i, (message, place) in enumerate(zip(messages, places, strict=True)):
-                before = sum(len(rows) for _, rows in self.came[i]) + (hood.n if message.kind == "agents" else hood.m)
-                self.came[i] += ((before, place),)
-            self.requests.append(hood.comm.Recv_init(_whole(buffer), peer.rank, TAG))
-            self.requests.append(hood.comm.Send_init(_whole(self.outgoing[needed]), peer.rank, TAG))
-            self.sent += self.outgoing[needed].nbytes
-        # These are host views of the outgoing headers, and of the incoming ones.
-        self.fronts = [
-            [memoryview(bytearray(HEADER)) if hood.buffers_there else b[:HEADER].data for b in buffers]
-            for buffers in (self.outgoing.values(), self.incoming)
-        ]
+        self.parcels: list[fragments.Parcel] = []
+        self.long_receives: list[tuple[int, Any]] = []
+        self.uses_courier = not hood.remote.isdisjoint(ranks)
         _made.add(self)
 
-    def _buffer(self, parts: list[tuple[int, int]]) -> tuple[Any, list[Any]]:
-        """Allocate a buffer for a header and parts of shape (rows, row_bytes). Return it with a view of each part."""
-        end, starts = HEADER, []
-        for count, size in parts:
-            aligned = math.gcd(size, 8) or 1  # The kernels need aligned numbers.
-            starts.append(-(-end // aligned) * aligned)
-            end = starts[-1] + count * size
-        nbytes, device = -(-end // UNIT) * UNIT, self.hood.device
-        whole = np.empty(nbytes, np.uint8) if device is None else device.buffer(nbytes, self.hood.buffers_there)
-        whole[end:] = 0
-        places = [
-            whole[at : at + count * size].reshape(count, size) for at, (count, size) in zip(starts, parts, strict=True)
-        ]
-        return whole[:end] if end < MOST else whole, places
+    def _is_long(self, nbytes: int) -> bool:
+        """Return whether a message with this payload is long, and note that it needs the courier."""
+        is_long = HEADER + nbytes > fragments.FRAGMENT
+        self.uses_courier |= is_long
+        return is_long
 
-    def start(self, messages: Messages) -> None:
-        hood, payloads = self.hood, [m.payload for m in messages]
-        if hood.device is not None and not hood.buffers_there:
-            payloads = hood.fetch(*payloads)
-        for place, i, rows in self.staged:
-            place[...] = payloads[i][rows]
-        self.header = _HEADER.pack(self.digest, messages[0].round)
-        for front in self.fronts[0]:
-            front[:] = self.header
-        if hood.buffers_there:
-            for buffer in self.outgoing.values():
-                buffer[:HEADER] = hood.give(np.frombuffer(self.header, np.uint8))
-            hood.fetch()  # The device must finish writing before MPI reads.
+    def _post(self, long_sends: list[tuple[int, Any]]) -> None:
+        """Start the requests, and the long messages. `long_sends` is like `long_receives`."""
         MPI.Prequest.Startall(self.requests)
-
-    def finish(self, messages: Messages) -> list[Blocks]:
-        """Wait for the neighbors' messages and return their rows. Raise TransportError if a header is unexpected."""
-        hood = self.hood
-        self._wait(messages[0].round)
-        if hood.buffers_there:
-            for front, head in zip(self.fronts[1], hood.fetch(*[b[:HEADER] for b in self.incoming]), strict=True):
-                front[:] = head.data
-        for front in self.fronts[1]:
-            if front != self.header:
-                raise self._mismatch()
-        if hood.device is None or hood.buffers_there:
-            return self.came
-        return [tuple([(at, hood.give(rows)) for at, rows in blocks]) for blocks in self.came]
+        if not self.uses_courier:
+            return
+        hood, courier = self.hood, self.hood.courier
+        for queue, parts in ((courier.receive, self.long_receives), (courier.send, long_sends)):
+            for rank, part in parts:
+                self.parcels.append(queue(rank, part.reshape(-1), hood.is_fragmented(rank), self.peers))
+        courier.follow(self.requests, in_background=not hood.buffers_there)  # The thread has no CUDA context.
 
     def _wait(self, k: int) -> None:
-        """Wait until the requests of round k are complete."""
+        """Wait until the messages of round k are complete. Raise TransportError if a header is unexpected."""
         hood, begun = self.hood, time.monotonic()
         watch.waiting = begun, k + hood.first, self
         try:
-            MPI.Request.Waitall(self.requests)
-            if SURVIVES and hood.comm.comm.Is_revoked():  # The data may be missing.
-                raise MPI.Exception(MPI.ERR_REVOKED)
+            if self.uses_courier:
+                hood.courier.wait(requests=self.requests)
+            else:
+                MPI.Request.Waitall(self.requests)
+            _raise_if_revoked(hood.comm.comm)
+            self._check_headers()  # The rest of an unexpected message may never come.
+            if self.parcels:
+                hood.courier.wait(parcels=self.parcels)
+                self.parcels = []
+                _raise_if_revoked(hood.comm.comm)
         except MPI.Exception as error:
             if error.Get_error_class() not in (MPI.ERR_TRUNCATE, MPI.ERR_IN_STATUS) or lost(error):
                 raise
@@ -268,6 +241,144 @@ class ByMPI(Exchange):
         finally:
             watch.waiting = None  # The caller may catch an error and continue.
             hood.waited += time.monotonic() - begun
+
+    def _check_headers(self) -> None:
+        raise NotImplementedError
+
+    def _incomplete(self) -> set[int]:
+        """Return the ranks with which a long message is still in flight."""
+        return {parcel.lane.rank for parcel in self.parcels if not parcel.is_complete}
+
+    @property
+    def slowest(self) -> float:
+        """Return the seconds that sending takes at `SLOWEST` bytes per second. The watchdog adds them to its timeout."""
+        return self.sent / SLOWEST
+
+    def free(self) -> None:
+        for request in self.requests:
+            request.Free()
+        _made.discard(self)
+
+
+def _raise_if_revoked(comm: Any) -> None:
+    if SURVIVES and comm.Is_revoked():  # The data may be missing.
+        raise MPI.Exception(MPI.ERR_REVOKED)
+
+
+class ByMPI(Transfer):
+    """A reusable exchange of messages with all neighboring ranks. Creating it is not collective."""
+
+    def __init__(self, hood: MPINeighborhood, messages: Messages):
+        Exchange.__init__(self, hood, messages)
+        super().__init__(hood, [peer.rank for peer in hood.peers])
+        self.digest = zlib.crc32(repr((self.what, [m.round - messages[0].round for m in messages])).encode())
+        self.round = -1  # This is the round of the exchange in progress, and the next its header.
+        self.header = b""
+        self.outgoing: list[Any] = []
+        self.incoming: list[Any] = []
+        self.staged: list[tuple[Any, int, Any]] = []  # Each holds a destination, a message index and row indices.
+        self.unstaged: list[tuple[list[int], int, Any]] = []  # These long messages have ranks as their destination.
+        self.came: list[Any] = [()] * len(messages)  # `finish` returns these blocks.
+        alike: dict[bytes, list[Peer]] = {}  # Ranks that need the same rows share a buffer.
+        for peer in hood.peers:
+            self._prepare_receive(peer, messages)
+            needed = b"".join([peer.give[m.kind].tobytes() for m in messages])
+            alike.setdefault(needed, []).append(peer)
+        for peers in alike.values():
+            self._prepare_sends(peers, messages)
+        # These are host views of the outgoing headers, and of the incoming ones.
+        self.fronts = [
+            [memoryview(bytearray(HEADER)) if hood.buffers_there else b[:HEADER].data for b in buffers]
+            for buffers in (self.outgoing, self.incoming)
+        ]
+
+    def _prepare_receive(self, peer: Peer, messages: Messages) -> None:
+        hood = self.hood
+        shapes = [(peer.get[m.kind], m.row_bytes) for m in messages]
+        buffer, places = self._buffer(shapes)
+        if self._is_long(sum(map(math.prod, shapes))):
+            buffer = buffer[:HEADER]
+            self.long_receives += [(peer.rank, place) for place in places]
+        self.incoming.append(buffer)
+        self.requests.append(hood.comm.Recv_init([buffer, MPI.BYTE], peer.rank, TAG))
+        for i, (message, place) in enumerate(zip(messages, places, strict=True)):
+            before = sum(len(rows) for _, rows in self.came[i]) + (hood.n if message.kind == "agents" else hood.m)
+            self.came[i] += ((before, place),)
+
+    def _prepare_sends(self, peers: list[Peer], messages: Messages) -> None:
+        """Prepare the messages to ranks that need the same rows."""
+        hood = self.hood
+        needed = [peers[0].give[m.kind] for m in messages]
+        shapes = [(len(rows), m.row_bytes) for rows, m in zip(needed, messages, strict=True)]
+        indices = [contiguous(rows) for rows in needed]
+        if hood.buffers_there:
+            indices = [hood.give(rows) for rows in indices]
+        nbytes = sum(map(math.prod, shapes))
+        ranks = [peer.rank for peer in peers]
+        if self._is_long(nbytes):
+            buffer, _ = self._buffer([])
+            self.unstaged += [(ranks, i, rows) for i, rows in enumerate(indices)]
+            self.sent += len(ranks) * nbytes
+        else:
+            buffer, places = self._buffer(shapes)
+            self.staged += [(places[i], i, rows) for i, rows in enumerate(indices)]
+        self.outgoing.append(buffer)
+        self.requests += [hood.comm.Send_init([buffer, MPI.BYTE], rank, TAG) for rank in ranks]
+        self.sent += len(ranks) * buffer.nbytes
+
+    def _buffer(self, parts: list[tuple[int, int]]) -> tuple[Any, list[Any]]:
+        """Allocate a buffer for a header and parts of shape (rows, row_bytes). Return it with a view of each part."""
+        end, starts = HEADER, []
+        for count, size in parts:
+            aligned = math.gcd(size, 8) or 1  # The kernels need aligned numbers.
+            starts.append(-(-end // aligned) * aligned)
+            end = starts[-1] + count * size
+        device = self.hood.device
+        whole = np.empty(end, np.uint8) if device is None else device.buffer(end, self.hood.buffers_there)
+        places = [
+            whole[at : at + count * size].reshape(count, size) for at, (count, size) in zip(starts, parts, strict=True)
+        ]
+        return whole, places
+
+    def start(self, messages: Messages) -> None:
+        hood, payloads = self.hood, [m.payload for m in messages]
+        if hood.device is not None and not hood.buffers_there:
+            payloads = hood.fetch(*payloads)
+        for place, i, rows in self.staged:
+            place[...] = payloads[i][rows]
+        long_sends = []
+        for ranks, i, rows in self.unstaged:
+            part = payloads[i][rows].reshape(-1)
+            long_sends += [(rank, part) for rank in ranks]
+        self.round = messages[0].round
+        self.header = _HEADER.pack(self.digest, self.round)
+        for front in self.fronts[0]:
+            front[:] = self.header
+        if hood.buffers_there:
+            for buffer in self.outgoing:
+                buffer[:HEADER] = hood.give(np.frombuffer(self.header, np.uint8))
+            hood.fetch()  # The device must finish writing before MPI reads.
+        self._post(long_sends)
+
+    def wait(self) -> None:
+        self._wait(self.round)
+
+    def finish(self, messages: Messages) -> list[Blocks]:
+        """Wait for the neighbors' messages and return their rows. Raise TransportError if a header is unexpected."""
+        hood = self.hood
+        self._wait(self.round)
+        if hood.device is None or hood.buffers_there:
+            return self.came
+        return [tuple([(at, hood.give(rows)) for at, rows in blocks]) for blocks in self.came]
+
+    def _check_headers(self) -> None:
+        hood = self.hood
+        if hood.buffers_there:
+            for front, head in zip(self.fronts[1], hood.fetch(*[b[:HEADER] for b in self.incoming]), strict=True):
+                front[:] = head.data
+        for front in self.fronts[1]:
+            if front != self.header:
+                raise self._mismatch()
 
     def _mismatch(self) -> TransportError:
         """Return the error for the first received message whose header is unexpected."""
@@ -282,29 +393,20 @@ class ByMPI(Exchange):
 
     def late(self) -> dict[int, str]:
         """Map each rank whose message has not arrived to its arcs as text, such as "3→0, 4→1", for the timeout error."""
-        hood, found = self.hood, {}
-        graph, ids = hood.now.graph, hood.graph.ids
-        for peer, front in zip(hood.peers, self.fronts[1], strict=True):
-            if front != self.header:
-                arcs = hood.arcs[peer.give["arcs"]]
+        layout, found = self.hood.layout, {}
+        graph, ids = layout.now.graph, self.hood.graph.ids
+        incomplete = self._incomplete()
+        for peer, front in zip(layout.peers, self.fronts[1], strict=True):
+            if front != self.header or peer.rank in incomplete:
+                arcs = layout.arcs[peer.give["arcs"]]
                 words = [f"{ids[graph.head[a]]}→{ids[graph.tail[a]]}" for a in arcs[:4]]
                 if len(arcs) > 4:
                     words.append("…")
                 found[peer.rank] = ", ".join(words)
         return found
 
-    @property
-    def slowest(self) -> float:
-        """Return the seconds that sending takes at `SLOWEST` bytes per second. The watchdog adds them to its timeout."""
-        return self.sent / SLOWEST
 
-    def free(self) -> None:
-        for request in self.requests:
-            request.Free()
-        _made.discard(self)
-
-
-class Swap(ByMPI):
+class Swap(Transfer):
     """A single exchange in which each of some ranks returns as many bytes as it gets. It is not reused, as the lengths vary.
 
     Args:
@@ -315,54 +417,58 @@ class Swap(ByMPI):
     """
 
     def __init__(self, hood: MPINeighborhood, parts: dict[int, list[Array]], arcs: dict[int, str], k: int):
-        self.hood, self.arcs, self.round = hood, arcs, k
+        super().__init__(hood, list(parts))
+        self.arcs, self.round = arcs, k
         self.what = "the bytes of partners"
-        self.requests = []
         self.buffers: dict[int, tuple[Array, Array]] = {}  # Each rank has a send and a receive buffer.
+        self.long_sends: list[tuple[int, Array]] = []
         for rank, vectors in parts.items():
             lengths = [len(vector) for vector in vectors]
             header = np.frombuffer(_HEADER.pack(zlib.crc32(repr(lengths).encode()), k), np.uint8)
-            padding = np.zeros(-sum(lengths) % UNIT if HEADER + sum(lengths) >= MOST else 0, np.uint8)
-            outgoing = np.concatenate((header, *vectors, padding))
+            outgoing = np.concatenate((header, *vectors))
             incoming = np.zeros_like(outgoing)
             self.buffers[rank] = outgoing, incoming
-            self.requests.append(hood.comm.Recv_init(_whole(incoming), rank, TAG))
-            self.requests.append(hood.comm.Send_init(_whole(outgoing), rank, TAG))
             self.sent += outgoing.nbytes
-        _made.add(self)
+            if self._is_long(sum(lengths)):
+                self.long_sends.append((rank, outgoing[HEADER:]))
+                self.long_receives.append((rank, incoming[HEADER:]))
+                outgoing, incoming = outgoing[:HEADER], incoming[:HEADER]
+            self.requests.append(hood.comm.Recv_init([incoming, MPI.BYTE], rank, TAG))
+            self.requests.append(hood.comm.Send_init([outgoing, MPI.BYTE], rank, TAG))
 
     def run(self) -> dict[int, Array]:
         """Return the bytes received from each rank. Raise TransportError if their round or lengths are unexpected."""
         self.under_way = True
-        MPI.Prequest.Startall(self.requests)
+        self._post(self.long_sends)
         self._wait(self.round)
         self.free()
-        if wrong := self.late():
+        return {rank: incoming[HEADER:] for rank, (_, incoming) in self.buffers.items()}
+
+    def _unexpected(self) -> list[int]:
+        """Return the ranks whose header is missing, or differs from the own one."""
+        return [
+            rank
+            for rank, (outgoing, incoming) in self.buffers.items()
+            if not np.array_equal(outgoing[:HEADER], incoming[:HEADER])
+        ]
+
+    def _check_headers(self) -> None:
+        if wrong := self._unexpected():
             rank = min(wrong)
             _, k = _HEADER.unpack(self.buffers[rank][1][:HEADER].tobytes())
             raise TransportError(
                 f"rank {self.hood.rank} received from rank {rank} another message than it expects, of round {k} in "
                 f"round {self.round}: a rank is out of step"
             )
-        return {rank: incoming[HEADER:] for rank, (_, incoming) in self.buffers.items()}
 
     def late(self) -> dict[int, str]:
         """Map each rank whose message is missing, or has an unexpected header, to its text in `arcs`."""
-        return {
-            rank: self.arcs[rank]
-            for rank, (outgoing, incoming) in self.buffers.items()
-            if not np.array_equal(outgoing[:HEADER], incoming[:HEADER])
-        }
+        return {rank: self.arcs[rank] for rank in [*self._unexpected(), *self._incomplete()]}
 
 
 def contiguous(rows: Array) -> Any:
     """Return row indices as a slice if they are consecutive, and otherwise unchanged."""
     return slice(int(rows[0]), int(rows[-1]) + 1) if (np.diff(rows) == 1).all() else rows
-
-
-def _whole(buffer: Any) -> list[Any]:
-    """Return the mpi4py buffer specification for all bytes of a buffer."""
-    return [buffer, MPI.BYTE] if buffer.nbytes < MOST else [buffer, buffer.nbytes // UNIT, row_type(UNIT)]
 
 
 @cache
@@ -424,6 +530,14 @@ class MPINeighborhood(Neighborhood):
         # abort all ranks if one dies while a communicator is created.
         self.comm = comm if SURVIVES else comm.Dup()
         self._device_buffers = device_buffers
+        self.courier = fragments.Courier(self.comm.comm)
+        hosts, wishes = zip(*comm.allgather((MPI.Get_processor_name(), wants_fragments())), strict=True)
+        self.remote = {rank for rank, host in enumerate(hosts) if host != hosts[self.rank]}
+        self._all_want_fragments = all(wishes)
+
+    def is_fragmented(self, rank: int) -> bool:
+        """Return whether long messages to and from this rank travel in fragments. Shared memory needs none."""
+        return self._all_want_fragments and rank in self.remote and not self.buffers_there
 
     def to_device(self, device: Device) -> None:
         super().to_device(device)
@@ -558,6 +672,7 @@ class MPINeighborhood(Neighborhood):
         return None if whole is None or every is None else whole[np.argsort(every, kind="stable")]
 
     def close(self) -> None:
+        self.settle()
         if any(exchange.under_way for exchange in _made if exchange.hood is self):
             return  # Some MPI libraries would deliver messages in flight to the next communicator.
         self.forget()
@@ -636,6 +751,8 @@ def agree(comm: Watched, whole: bool) -> bool:
     if not whole:
         watch.comm.Revoke()  # This wakes all ranks that are blocked in MPI calls.
         # MPI aborts if requests are left pending.
+        for exchange in _made:
+            exchange.hood.courier.abandon()
         for request in [request for exchange in _made for request in exchange.requests]:
             with suppress(MPI.Exception):
                 request.Wait()

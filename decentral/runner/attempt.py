@@ -60,7 +60,7 @@ class Attempt:
     Attributes:
         experiment: The configuration of the remaining agents.
         k: The number of completed rounds.
-        state: The method's state after these rounds.
+        state: The method's state after these rounds. Until `_settle`, only its models and its memory are up to date.
         x: The final models of this rank's agents, once the attempt has finished or reached its target.
     """
 
@@ -129,7 +129,7 @@ class Attempt:
     def _rounds(self) -> Ending | None:
         """The loop over rounds. Between heartbeats and recorded rounds it does nothing but call the method."""
         every = self.experiment.record.checkpoint
-        states = rounds(self.setup, self.until, self.output.start)
+        states = rounds(self.setup, self.until, self.output.start, complete=False)
         self.k, self.state = next(states)
         self._first_peak = largest(self._take_first_state())
         if self.metrics.full and (ending := self._flush()):
@@ -168,6 +168,7 @@ class Attempt:
         if news.signal or (news.save and not is_last):
             must_save = True
         if is_meeting or news.flush or must_save:
+            self._settle()
             if ending := self._flush():
                 return ending
             self._flushed_at = time.perf_counter()
@@ -176,6 +177,12 @@ class Attempt:
         if news.signal:
             return self._interrupted(news.signal)
         return None
+
+    def _settle(self) -> None:
+        """Finish the exchange that is in flight. Its time belongs to the rounds, and must not hide behind an evaluation."""
+        began = time.perf_counter()
+        self.hood.settle()
+        self.seconds += time.perf_counter() - began
 
     def _take_first_state(self) -> Array:
         """Check and record the state from which the rounds start, and return its models."""

@@ -11,9 +11,6 @@ from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 
-SLOW_ROUND = 0.2
-"""After a round of more seconds the ranks meet, because a scheduler may not allow another round after its signal."""
-
 
 class News(NamedTuple):
     """What a rank tells the others. The ranks agree on the largest value of each field.
@@ -52,17 +49,25 @@ class Heartbeat:
     def must_meet(self, own: News, anyway: bool) -> bool:
         """Return whether the ranks must now agree in a blocking call, and set `pace` from it. COLLECTIVE.
 
-        They must if any had news at the previous beat, or if all pass `anyway`. No request is then left pending.
+        They must if any had news at the previous beat, if all have received a signal, or if all pass `anyway`. No request
+        is then left pending.
         """
         had_news = False
         if self._pending is not None:
-            had_news, self.pace = self._pending().tolist()
+            had_news, self.pace, _ = self._pending().tolist()
             self._pending = None
         # `survive` holds for one process, and under fault tolerance, where a pending request could abort the survivors.
-        if had_news or anyway or self.pace is None or self.pace > SLOW_ROUND or self.ranks.survive:
+        if had_news or anyway or self.pace is None or self.ranks.survive:
             return True
-        self._pending = self.ranks.comm.start_max(np.array([own.is_urgent, own.pace], np.float64))
-        return False
+        self._pending = self.ranks.comm.start_max(np.array([own.is_urgent, own.pace, not own.signal], np.float64))
+        if not own.signal:
+            return False
+        # A scheduler signals all ranks, and may not allow another round. So a rank with a signal waits for the others.
+        _, _, any_goes_on = self._pending().tolist()
+        if any_goes_on:
+            return False
+        self._pending = None
+        return True
 
     def meet(self, own: News, paces: Array, hood: Neighborhood) -> tuple[News, Array]:
         """Return the news and the `paces` of all ranks, from one blocking all-reduce. COLLECTIVE."""

@@ -14,14 +14,17 @@ from typing import Any, TypeVar
 import numpy as np
 
 from decentral import algorithms, compressors
+from decentral.algorithms.abilities import declared
 from decentral.algorithms.base import Algorithm, compressor_of, with_defaults
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.schedule import Schedule
 from decentral.compressors.base import Blocks
 from decentral.errors import DivergedError
 from decentral.estimators import Full, Oracle
 from decentral.graph import Graph
 from decentral.graph.weights import MixingMatrix, mixing
 from decentral.loop import Setup, rounds
+from decentral.metrics.names import TOLD
 from decentral.neighborhood import InProcess, Neighborhood
 from decentral.neighborhood.base import Exchange, Messages
 from decentral.problems import Logistic, Problem
@@ -280,7 +283,8 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
     """Check that a method satisfies the contract of `Algorithm`.
 
     Runs it on a small problem with six agents, and tests the declared state, determinism, independence of the
-    placement and numbering of agents, resuming from a checkpoint, single precision and convergence.
+    placement and numbering of agents, work that is deferred to the next round, resuming from a checkpoint, single
+    precision and convergence.
 
     Args:
         algorithm: A class, an instance, a registered name, "package.module:Class" or "file.py:Class".
@@ -304,7 +308,7 @@ def check_algorithm(algorithm: Any, *, rounds: int = 12, converges_in: int = 400
         case = Case(method)
         tuned = with_defaults(method.tuned(case.facts()))
         found = broken(
-            (_state, _deterministic, _layouts, _resumes, _renumbering, _single_precision), tuned, case, rounds
+            (_state, _deterministic, _layouts, _overlap, _resumes, _renumbering, _single_precision), tuned, case, rounds
         )
         found += broken((_progress,), tuned, case, converges_in)
     if found:
@@ -396,6 +400,38 @@ def _layouts(method: Any, case: Case, count: int) -> list[str]:
                     text = f"state.{name} differs between 1 and {max(placement) + 1} ranks"
                     found.append(f"{text}: an agent may read the data of other agents only through the neighborhood")
     return list(dict.fromkeys(found))
+
+
+def _overlap(method: Any, case: Case, count: int) -> list[str]:
+    """Work that is passed to hood.later must give the same results if it is deferred until hood.settle()."""
+    if declared(method, "overlaps") is not True:
+        return []
+
+    def history(hood: Neighborhood, complete: bool) -> list[dict[str, Array]]:
+        setup = case.setup(method, hood)
+        setup.rounds = count
+        if hasattr(method, "step_size") and declared(method, "step_units") is not None:
+            setup.schedule = Schedule(cosine=count)  # Its rescaling of the state is deferred too.
+        seen = []
+        for k, state in rounds(setup, complete=complete):
+            # A run records these without waiting for the exchange.
+            arrays = {name: a for name, a in _arrays(state).items() if k == count or name in ("x", *TOLD)}
+            arrays["bytes"] = np.array(hood.wire_bytes)
+            arrays["gradients"] = setup.oracle.evaluations
+            seen.append({name: array.copy() for name, array in arrays.items()})
+        return seen
+
+    def work(hood: Neighborhood) -> list[str]:
+        for k, (expected, found) in enumerate(zip(history(hood, True), history(hood, False), strict=True)):
+            if differing := [name for name in expected if not np.array_equal(expected[name], found[name])]:
+                return [
+                    f"the results of round {k} ({', '.join(differing)}) change if the work of hood.later is deferred: call "
+                    "hood.settle() before you use what that work writes, and do not let it write x, send or compute a gradient"
+                ]
+        return []
+
+    blocks = on_blocks(work, case.graph, [0, 0, 0, 1, 1, 1], seed=case.seed, dtype=case.dtype, weights=case.weights)
+    return blocks[0] or blocks[1]
 
 
 def _resumes(method: Any, case: Case, count: int) -> list[str]:

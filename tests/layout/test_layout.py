@@ -159,7 +159,7 @@ def test_same_bits_on_graphs_that_change(spec: str, how: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("c", "d", "units"),
+    ("c", "d", "split"),
     [  # every pair of values occurs
         (Q3, 70, False),
         (Q3, 9000, True),
@@ -172,12 +172,10 @@ def test_same_bits_on_graphs_that_change(spec: str, how: str) -> None:
     ],
     ids=str,
 )
-def test_same_bits_as_messages_in_process(c: dict, d: int, units: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What one exchange returned stays as it is in the next ones. Long requests are counted in units."""
-    from decentral.neighborhood import mpi
-
-    if units:
-        monkeypatch.setattr(mpi, "MOST", 1000)
+def test_same_bits_as_messages_in_process(c: dict, d: int, split: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What one exchange returned stays as it is in the next ones. Long messages may be split."""
+    if split:
+        monkeypatch.setattr("decentral.neighborhood.fragments.MOST", 1000)
     hood, one = mpi_hood(GRAPHS["random"], "random"), hood_of(GRAPHS["random"])
     q, rng = compressor(c), np.random.default_rng(3)
     found: dict = {one: [], hood: []}

@@ -43,7 +43,7 @@ def ranks(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ra
 
     if request.param:
         monkeypatch.setattr(collectives, "LIMIT", LIMIT)
-        monkeypatch.setattr(mpi, "MOST", LIMIT)
+        monkeypatch.setattr("decentral.neighborhood.fragments.MOST", LIMIT)
         monkeypatch.setattr(mpi.Watched, "__getattr__", limited)
     return Ranks.start()
 

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from decentral.launcher import launched
+from decentral.neighborhood import fragments
 from tests.runner.test_ranks import MPIRUN, mpirun
 
 pytestmark = pytest.mark.core
@@ -57,14 +58,14 @@ def message(rank, number=0):
 def comm(monkeypatch):
     from decentral.neighborhood import channel, mailbox, mpi
 
-    monkeypatch.setattr(channel, "FRAGMENT", 100)
+    monkeypatch.setattr(fragments, "FRAGMENT", 100)
     monkeypatch.setattr(channel, "POSTED", POSTED)
     monkeypatch.setattr(mailbox, "POSTED", POSTED)
     return Counting(mpi.MPI.COMM_WORLD.Dup())
 
 
 def use_tcp(monkeypatch, answer):
-    monkeypatch.setattr("decentral.neighborhood.channel.may_use_tcp", lambda: answer)
+    monkeypatch.setattr("decentral.neighborhood.mpi.may_use_tcp", lambda: answer)
 
 
 @pytest.mark.mpi
@@ -133,13 +134,13 @@ class Polls:
 @pytest.mark.parametrize("late", [0, 1], ids=["late-sender", "late-receiver"])
 def test_a_mailbox_stays_in_the_background_until_all_fragments_are_posted(late, comm, monkeypatch):
     """Rank 0 sends to rank 1. One of them is late, so that the polls of the other complete no fragment."""
-    from decentral.neighborhood import channel, mailbox
+    from decentral.neighborhood import mailbox
 
     polls = Polls()
     monkeypatch.setattr(mailbox, "progress", polls)
-    monkeypatch.setattr(channel, "FRAGMENT", 100_000)  # too long for MPI to complete a send without the receiver
+    monkeypatch.setattr(fragments, "FRAGMENT", 100_000)  # too long for MPI to complete a send without the receiver
     use_tcp(monkeypatch, True)
-    payload = np.random.default_rng(0).integers(0, 256, 3 * POSTED * channel.FRAGMENT, np.uint8)
+    payload = np.random.default_rng(0).integers(0, 256, 3 * POSTED * fragments.FRAGMENT, np.uint8)
     box = mailbox.Mailbox(comm, list(range(comm.size)))
     if comm.rank == 0:
         box.send(1, ("long",), payload)

@@ -165,8 +165,8 @@ DIES = """if True:
     from decentral import runner
     from decentral.launcher import launched_rank
     rounds = runner.rounds
-    def dying(*arguments):
-        for k, state in rounds(*arguments):
+    def dying(*arguments, **named):
+        for k, state in rounds(*arguments, **named):
             if k == 30 and launched_rank() == 0:
                 os.kill(os.getpid(), signal.SIGKILL)
             yield k, state

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from decentral import algorithms
-from decentral.algorithms.base import PLAIN
+from decentral.algorithms.base import PLAIN, Algorithm
 from decentral.algorithms.d_psgd import ATC, DPSGD, State
 from decentral.errors import ConfigError
 from decentral.neighborhood.base import HEADER
@@ -178,3 +178,52 @@ def test_broken(kind: Any, message: str) -> None:
 def test_unknown_name() -> None:
     with pytest.raises(ConfigError, match="d-psgd"):
         check_algorithm("d-psdg")
+
+
+@dataclass
+class Corrected:
+    x: Agents
+    dual: Agents
+    memory: None
+
+
+@dataclass(frozen=True)
+class Deferring(Algorithm):
+    """A primal-dual method whose exchange runs beside the next gradient, unless it has a `fault`."""
+
+    step_size: float = 0.3
+    fault: str = ""
+    overlaps = True
+    floor = "for the test"
+
+    def init(self, x, hood, oracle) -> Corrected:
+        return Corrected(x, np.zeros_like(x), oracle.init(x))
+
+    def round(self, s, k, hood, oracle):
+        dual = s.dual.copy()
+        g = oracle(s.memory, s.x, k)
+        if self.fault != "never settles":
+            hood.settle()
+        if self.fault != "reads early":
+            dual = s.dual
+        s.x -= self.step_size * g + dual
+        sending = hood.start(hood.to_neighbors(PLAIN, s.x, k))
+
+        def receive():
+            disagreement = hood.finish(sending, then=hood.disagreement)
+            s.dual[...] = 0.5 * disagreement
+            if self.fault == "writes x":
+                s.x -= 0.1 * disagreement
+
+        hood.later(receive)
+        return s
+
+
+def test_a_method_may_defer_its_exchange():
+    check_algorithm(Deferring)
+
+
+@pytest.mark.parametrize("fault", ["reads early", "writes x", "never settles"])
+def test_a_result_that_is_read_too_early_is_found(fault):
+    with pytest.raises(ContractError, match=r"hood\.later.*hood\.settle\(\)"):
+        check_algorithm(Deferring, fault=fault)

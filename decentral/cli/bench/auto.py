@@ -23,10 +23,12 @@ from decentral.algorithms.facts import Facts
 from decentral.autotune.compression import candidates, choose, error, predict
 from decentral.cli.bench.workload import TimedOracle, ring, workload
 from decentral.compressors.auto import Auto
+from decentral.compressors.base import Blocks
 from decentral.estimators import Full, Oracle
 from decentral.graph.weights import mixing
 from decentral.loop import Setup, rounds
-from decentral.neighborhood import HEADER, InProcess
+from decentral.neighborhood import InProcess
+from decentral.neighborhood.base import Exchange, Messages
 from decentral.state import Array
 
 NETWORKS: dict[str, tuple[float | None, float | None]] = {
@@ -41,30 +43,36 @@ METHODS = ("lead", "lt-admm-cc")
 MOST, AGENTS, PARTS, RUN = 1000, 8, 5, 2000
 
 
+class Delayed(Exchange):
+    """An exchange that ends when its messages would have arrived."""
+
+    def start(self, messages: Messages) -> None:
+        hood = self.hood
+        most = float(hood.degree.max())
+        self.arrival = time.perf_counter() + most * hood.latency
+        if hood.bandwidth:
+            self.arrival += most * self.wire_bytes / hood.bandwidth
+
+    def finish(self, messages: Messages) -> list[Blocks]:
+        while (left := self.arrival - time.perf_counter()) > 0:
+            if left > 2e-4:  # sleep is no finer
+                time.sleep(left - 1e-4)
+        return super().finish(messages)
+
+
 class Emulated(InProcess):
-    """An emulated network, on which an exchange ends when its messages would have arrived.
+    """An emulated network, in one process.
 
     Attributes:
         latency: The latency of a message in seconds.
         bandwidth: The bytes per second that an agent can send, or None for no limit.
     """
 
+    exchange_type = Delayed
+
     def __init__(self, *args: Any, latency: float = 0.0, bandwidth: float | None = None):
         super().__init__(*args)
         self.latency, self.bandwidth = latency, bandwidth
-
-    def start(self, *messages: Any) -> Any:
-        most = float(self.degree.max())
-        sent = most * (HEADER + sum(m.row_bytes for m in messages))
-        arrival = time.perf_counter() + most * self.latency + (sent / self.bandwidth if self.bandwidth else 0.0)
-        return super().start(*messages), arrival
-
-    def finish(self, started: Any, *how: Any) -> Any:
-        started, arrival = started
-        while (left := arrival - time.perf_counter()) > 0:
-            if left > 2e-4:  # sleep is no finer
-                time.sleep(left - 1e-4)
-        return super().finish(started, *how)
 
 
 def rows(seconds: float) -> list[dict[str, Any]]:

@@ -49,6 +49,7 @@ class Rounds:
             saved: A result of `save` from which to continue, or None to start at the beginning.
         """
         self.problem, self.evaluations, self.hood = setup.problem, np.zeros(setup.hood.n, np.int64), setup.hood
+        self.hood.in_user_loop = True
         self.at, self.k, self.state = setup.start, -1, None  # type: Agents, int, Any
         self.kept: dict[str, Array] = {"x": setup.start.copy()}
         self.given: list[Agents] = []
@@ -135,6 +136,7 @@ class Rounds:
         if self.again:
             g = self.again.pop(0)
         else:
+            self.hood.wait()  # The user's loop may save, join a collective call or end, so nothing stays in flight.
             self.at = x
             g = self.coroutine.parent.switch()
         self.given.append(g)

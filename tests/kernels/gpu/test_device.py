@@ -29,6 +29,7 @@ from decentral.random import Key, Purpose
 from decentral.state import rows
 from tests.cases import ANYWHERE, facts_of, hood_of, logistic_data, p100
 from tests.kernels.gpu import strict
+from tests.runner import in_flight
 
 COMPRESSORS = ({"name": "identity"}, {"name": "quantize", "bits": 7}, {"name": "top-k", "k": 2})
 OTHERS = (
@@ -630,3 +631,13 @@ def test_masses_and_weights_by_samples(cuda, tmp_path, name):
     one, other = (run_of(experiment(tmp_path / device, device=device, **keys)) for device in ("cpu", "cuda"))
     np.testing.assert_allclose(other.x, one.x, atol=1e-12)
     assert other.row["gap"] == pytest.approx(one.row["gap"])
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("device_buffers", ["no", "yes"])
+@pytest.mark.parametrize("event", [*in_flight.EVENTS, in_flight.restart])
+def test_an_event_with_a_long_message_in_flight(emulator, stand_in, tmp_path, monkeypatch, event, device_buffers):
+    monkeypatch.setattr("decentral.neighborhood.fragments.FRAGMENT", 24)
+    stand_in(emulator)
+    keys = {"device": "cuda", "transport": {"device_buffers": device_buffers}}
+    event(tmp_path, monkeypatch, in_flight.DEFERRING["form E"] | {"local_steps": 1}, **keys)

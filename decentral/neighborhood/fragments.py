@@ -1,0 +1,159 @@
+"""Long messages travel in fragments, which the background thread posts and advances.
+
+Above 64 kB, Open MPI's TCP transport first asks the receiver, which costs several latencies. It also interleaves such
+messages, so that the first arrives as late as the last. Fragments leave at once and in order.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from decentral.neighborhood.progress import progress
+from decentral.neighborhood.tags import Tag
+from decentral.state import Array
+
+FRAGMENT = 65_000
+"""A fragment has at most this many bytes, which is below Open MPI's limit for eager messages over TCP."""
+MOST = 1 << 30
+"""Any other request has at most this many bytes, because MPI counts in 32 bits."""
+POSTED = 500
+"""A channel, mailbox or courier posts at most this many sends, and as many receives. Some networks abort on a full queue."""
+
+
+def split(message: Array, fragmented: bool) -> list[Array]:
+    """Split a byte array into views of at most `FRAGMENT` bytes, or `MOST` if not `fragmented`. An empty array gives one."""
+    size = FRAGMENT if fragmented else MOST
+    return [message[at : at + size] for at in range(0, max(len(message), 1), size)]
+
+
+class Lane:
+    """The parts that travel in one direction between this rank and another, in order.
+
+    Attributes:
+        window: The largest number of parts that are posted to MPI at a time.
+        added: The number of parts so far.
+        done: How many of them are complete.
+    """
+
+    def __init__(self, rank: int):
+        self.rank = rank
+        self.window = POSTED
+        self.added = 0
+        self.done = 0
+        self.waiting: deque[tuple[Callable[..., Any], Array]] = (
+            deque()
+        )  # Each part has the call that makes its request.
+        self.posted: deque[Any] = deque()  # A request keeps its buffer alive.
+
+    def advance(self) -> bool:
+        """Post and test requests, and return whether any has completed."""
+        while self.waiting and len(self.posted) < self.window:
+            make_request, part = self.waiting.popleft()
+            # Open MPI ends the job if a send that is not persistent fails after its receiver has died.
+            self.posted.append(make_request(part, self.rank, Tag.LONG_MESSAGE))
+            self.posted[-1].Start()
+        before = self.done
+        while self.posted and self.posted[0].Test():
+            self.posted.popleft().Free()
+            self.done += 1
+        return self.done > before
+
+
+@dataclass(frozen=True)
+class Parcel:
+    """A long message, which is complete once `end` parts of its lane are."""
+
+    lane: Lane
+    end: int
+
+    @property
+    def is_complete(self) -> bool:
+        return self.lane.done >= self.end
+
+
+class Courier:
+    """A courier keeps the messages of one communicator moving while the caller computes.
+
+    MPI reports an error once, perhaps to the background thread. The courier keeps it for the next `wait`.
+    """
+
+    def __init__(self, comm: Any):
+        self.comm = comm
+        self._lanes: dict[tuple[int, str], Lane] = {}
+        self._requests: dict[int, Any] = {}  # those of `follow` that are not complete, by their id
+        self._lock = threading.Lock()
+        self._error: Exception | None = None
+
+    def receive(self, rank: int, buffer: Array, fragmented: bool, peers: int) -> Parcel:
+        """Queue the receiving of a byte array from one of `peers` ranks. It begins with the next `follow`."""
+        parts = [(self.comm.Recv_init, part) for part in split(buffer, fragmented)]
+        return self._queue(rank, "receive", parts, peers)
+
+    def send(self, rank: int, message: Array, fragmented: bool, peers: int) -> Parcel:
+        """Queue the sending of a byte array, like `receive`. The caller must not change it until it is complete."""
+        parts = [(self.comm.Send_init, part) for part in split(message, fragmented)]
+        if len(parts) > _window(peers):
+            # The rest waits until the receiver has a buffer for it, because MPI would otherwise keep a second copy.
+            parts[0] = self.comm.Ssend_init, parts[0][1]
+        return self._queue(rank, "send", parts, peers)
+
+    def _queue(self, rank: int, direction: str, parts: list[tuple[Any, Array]], peers: int) -> Parcel:
+        with self._lock:
+            lane = self._lanes.setdefault((rank, direction), Lane(rank))
+            lane.window = _window(peers)
+            lane.waiting += parts
+            lane.added += len(parts)
+        return Parcel(lane, lane.added)
+
+    def follow(self, requests: Sequence[Any], in_background: bool = True) -> None:
+        """Post the queued messages. Advance them and these started `requests` until they are complete."""
+        with self._lock:
+            self._requests |= {id(request): request for request in requests}
+        if self.advance() and in_background:
+            progress.serve(self)
+
+    def advance(self) -> bool:
+        """Call MPI for as long as it makes progress, and return whether messages are still in flight."""
+        with self._lock:
+            if self._error is not None:
+                return False
+            lanes = [lane for lane in self._lanes.values() if lane.done < lane.added]
+            try:
+                while sum(lane.advance() for lane in lanes):
+                    pass
+                self._requests = {key: request for key, request in self._requests.items() if not request.Test()}
+            except RuntimeError as error:  # mpi4py's exceptions derive from it.
+                self._error = error
+                return False
+            return bool(self._requests) or any(lane.posted for lane in lanes)
+
+    def wait(self, requests: Sequence[Any] = (), parcels: Sequence[Parcel] = ()) -> None:
+        """Wait for requests that were passed to `follow`, and for long messages."""
+        while self._error is None and not self._are_complete(requests, parcels):
+            self.advance()
+        if self._error is not None:
+            raise self._error
+
+    def _are_complete(self, requests: Sequence[Any], parcels: Sequence[Parcel]) -> bool:
+        if any(id(request) in self._requests for request in requests):
+            return False
+        return all(parcel.is_complete for parcel in parcels)
+
+    def abandon(self) -> None:
+        """Wait for all posted requests and ignore their errors. Call it after ranks have died and the communicator is revoked."""
+        with self._lock:
+            posted = [request for lane in self._lanes.values() for request in lane.posted]
+            for request in [*posted, *self._requests.values()]:
+                with suppress(RuntimeError):
+                    request.Wait()
+            self._lanes = {}
+            self._requests = {}
+
+
+def _window(peers: int) -> int:
+    return max(POSTED // peers, 1)
