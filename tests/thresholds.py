@@ -44,6 +44,7 @@ THRESHOLDS = [
     ("neighborhood.collectives", "LIMIT", 200),
     ("neighborhood.collectives", "SMALL_MEAN", 0),
     ("neighborhood.mpi", "DECODED", 0),
+    ("neighborhood.mpi", "LONG_ON_ONE_HOST", 100),
     ("networks.array_model", "CONVOLVED", 0),
     ("networks.array_model", "WIDE", 0),
     ("networks.array_problem", "BLOCK", 7),

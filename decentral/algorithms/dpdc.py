@@ -213,5 +213,8 @@ class DPDC3(DPDC):
         sending = hood.start(hood.to_neighbors(self.compressor, (s.x - hood.own(s.a)) / scale, k))
         oracle.begin(s.memory, s.x, k)
         g = oracle(s.memory, s.x, k)
-        s.a += scale * hood.finish(sending)
+        q = hood.finish(sending)
+        q *= scale
+        s.a += q
+        del q  # The Laplacian needs its memory.
         return self._step(s, g, self._laplacian(hood)(s.a))

@@ -29,7 +29,6 @@ References
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from functools import cache, partial
 from typing import ClassVar
 
 import numpy as np
@@ -41,6 +40,7 @@ from decentral.algorithms.fed_p3 import layers_of
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
+from decentral.neighborhood.message import Message
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Arcs, Array
 
@@ -103,51 +103,46 @@ class PowerGossip(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         matrices, vectors = tensors_of(oracle)
-        transposed = k * self.iterations % 2 == 1
-        products = cache(partial(self._products, s, hood, matrices, vectors, transposed))
-        sending = hood.start_ahead(lambda: hood.along_arcs(PLAIN, products(), k))
+        first = _Iteration(s, matrices, vectors, transposed=k * self.iterations % 2 == 1)
+        sending = hood.start_ahead(lambda: first.message(k, hood))
         oracle.begin(s.memory, s.x, k)
         g = oracle(s.memory, s.x, k)
-        self._mix(s, hood.finish(sending) - products(), hood, matrices, vectors, transposed)
-        for _ in range(1, self.iterations if matrices else 1):
-            transposed = not transposed
-            a = self._products(s, hood, matrices, [], transposed)
-            self._mix(s, hood.exchange(hood.along_arcs(PLAIN, a, k)) - a, hood, matrices, [], transposed)
+        first.mix(hood.finish(sending), self.mixing_step, hood)
+        for e in range(1, self.iterations if matrices else 1):
+            further = _Iteration(s, matrices, [], transposed=(k * self.iterations + e) % 2 == 1)
+            further.mix(hood.exchange(further.message(k, hood)), self.mixing_step, hood)
         s.x -= self.step_size * g  # (4)
         return s
 
-    def _products(
-        self, s: State, hood: Neighborhood, matrices: list[Matrix], vectors: list[slice], transposed: bool
-    ) -> Arcs:
-        """(1) for all matrices, followed by these vectors: the message along each arc."""
-        x = hood.spread(s.x)
-        parts = []
-        for matrix in matrices:
-            unit, _ = _sides(s, matrix, transposed)
-            parts.append((matrix.of(x) * unit).sum(axis=1 if transposed else 2))
-        return np.concatenate([*parts, *(x[:, at] for at in vectors)], axis=1)
 
-    def _mix(
-        self,
-        s: State,
-        difference: Arcs,
-        hood: Neighborhood,
-        matrices: list[Matrix],
-        vectors: list[slice],
-        transposed: bool,
-    ) -> None:
-        """(2) and (3) for all matrices, and the mixing of these vectors, from the differences of the `_products`."""
-        weight = self.mixing_step * hood.weights[:, None]
+class _Iteration:
+    """(1) to (3) for all matrices, and the mixing of these vectors, with one message along each arc."""
+
+    def __init__(self, s: State, matrices: list[Matrix], vectors: list[slice], transposed: bool):
+        self.s, self.matrices, self.vectors, self.transposed = s, matrices, vectors, transposed
         # For each matrix: the unit vector that multiplies it, shaped for broadcasting, and the one that (3) replaces.
-        sides = [_sides(s, matrix, transposed) for matrix in matrices]
+        self.sides = [_sides(s, matrix, transposed) for matrix in matrices]
+
+    def message(self, k: int, hood: Neighborhood) -> Message:
+        x = hood.spread(self.s.x)
+        parts = []
+        for matrix, (unit, _) in zip(self.matrices, self.sides, strict=True):
+            parts.append((matrix.of(x) * unit).sum(axis=1 if self.transposed else 2))
+        self.a = np.concatenate([*parts, *(x[:, at] for at in self.vectors)], axis=1)  # (1)
+        return hood.along_arcs(PLAIN, self.a, k)
+
+    def mix(self, received: Arcs, mixing_step: float, hood: Neighborhood) -> None:
+        s = self.s
+        difference = received - self.a
+        weight = mixing_step * hood.weights[:, None]
         start = 0
         move = hood.zeros_arcs(s.x)
-        for matrix, (unit, other) in zip(matrices, sides, strict=True):
+        for matrix, (unit, other) in zip(self.matrices, self.sides, strict=True):
             part = difference[:, start : (start := start + other.shape[1])]
-            outer = unit * ((weight * part)[:, None, :] if transposed else (weight * part)[:, :, None])
+            outer = unit * ((weight * part)[:, None, :] if self.transposed else (weight * part)[:, :, None])
             move[:, matrix.at] = outer.reshape(hood.m, matrix.at.stop - matrix.at.start)
             other[...] = _normalized(s.sign * part, other)  # (3)
-        for at in vectors:
+        for at in self.vectors:
             move[:, at] = weight * difference[:, start : (start := start + at.stop - at.start)]
         s.x += hood.total(move)  # (2)
 

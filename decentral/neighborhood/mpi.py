@@ -58,6 +58,8 @@ if TYPE_CHECKING:
 _HEADER = struct.Struct("<QQ")  # It holds a digest of the message forms, and the round.
 assert _HEADER.size == HEADER
 TAG = 1
+LONG_ON_ONE_HOST = 1 << 20
+"""From this many bytes on, a message within a host is long. For a shorter one, the background thread costs more than it saves."""
 SURVIVES = survivable()
 """Whether the job can continue after ranks die."""
 DECODED = 1 << 23
@@ -200,9 +202,12 @@ class Transfer(Exchange):
         self.uses_courier = not hood.remote.isdisjoint(ranks)
         _made.add(self)
 
-    def _is_long(self, nbytes: int) -> bool:
-        """Return whether a message with this payload is long, and note that it needs the courier."""
-        is_long = HEADER + nbytes > fragments.FRAGMENT
+    def _is_long(self, rank: int, nbytes: int) -> bool:
+        """Return whether a message with this payload to or from a rank is long, and note that it needs the courier."""
+        limit = LONG_ON_ONE_HOST
+        if rank in self.hood.remote:
+            limit = fragments.FRAGMENT
+        is_long = HEADER + nbytes > limit
         self.uses_courier |= is_long
         return is_long
 
@@ -226,12 +231,14 @@ class Transfer(Exchange):
                 hood.courier.wait(requests=self.requests)
             else:
                 MPI.Request.Waitall(self.requests)
-            _raise_if_revoked(hood.comm.comm)
+            if SURVIVES:
+                _raise_if_revoked(hood.comm.comm)
             self._check_headers()  # The rest of an unexpected message may never come.
             if self.parcels:
                 hood.courier.wait(parcels=self.parcels)
                 self.parcels = []
-                _raise_if_revoked(hood.comm.comm)
+                if SURVIVES:
+                    _raise_if_revoked(hood.comm.comm)
         except MPI.Exception as error:
             if error.Get_error_class() not in (MPI.ERR_TRUNCATE, MPI.ERR_IN_STATUS) or lost(error):
                 raise
@@ -261,7 +268,7 @@ class Transfer(Exchange):
 
 
 def _raise_if_revoked(comm: Any) -> None:
-    if SURVIVES and comm.Is_revoked():  # The data may be missing.
+    if comm.Is_revoked():  # The data may be missing.
         raise MPI.Exception(MPI.ERR_REVOKED)
 
 
@@ -279,11 +286,11 @@ class ByMPI(Transfer):
         self.staged: list[tuple[Any, int, Any]] = []  # Each holds a destination, a message index and row indices.
         self.unstaged: list[tuple[list[int], int, Any]] = []  # These long messages have ranks as their destination.
         self.came: list[Any] = [()] * len(messages)  # `finish` returns these blocks.
-        alike: dict[bytes, list[Peer]] = {}  # Ranks that need the same rows share a buffer.
+        alike: dict[tuple[bytes, bool], list[Peer]] = {}  # Ranks that get the same rows in the same way share a buffer.
         for peer in hood.peers:
             self._prepare_receive(peer, messages)
             needed = b"".join([peer.give[m.kind].tobytes() for m in messages])
-            alike.setdefault(needed, []).append(peer)
+            alike.setdefault((needed, peer.rank in hood.remote), []).append(peer)
         for peers in alike.values():
             self._prepare_sends(peers, messages)
         # These are host views of the outgoing headers, and of the incoming ones.
@@ -296,7 +303,7 @@ class ByMPI(Transfer):
         hood = self.hood
         shapes = [(peer.get[m.kind], m.row_bytes) for m in messages]
         buffer, places = self._buffer(shapes)
-        if self._is_long(sum(map(math.prod, shapes))):
+        if self._is_long(peer.rank, sum(map(math.prod, shapes))):
             buffer = buffer[:HEADER]
             self.long_receives += [(peer.rank, place) for place in places]
         self.incoming.append(buffer)
@@ -306,7 +313,7 @@ class ByMPI(Transfer):
             self.came[i] += ((before, place),)
 
     def _prepare_sends(self, peers: list[Peer], messages: Messages) -> None:
-        """Prepare the messages to ranks that need the same rows."""
+        """Prepare the messages to ranks that get the same rows in the same way."""
         hood = self.hood
         needed = [peers[0].give[m.kind] for m in messages]
         shapes = [(len(rows), m.row_bytes) for rows, m in zip(needed, messages, strict=True)]
@@ -315,7 +322,7 @@ class ByMPI(Transfer):
             indices = [hood.give(rows) for rows in indices]
         nbytes = sum(map(math.prod, shapes))
         ranks = [peer.rank for peer in peers]
-        if self._is_long(nbytes):
+        if self._is_long(ranks[0], nbytes):
             buffer, _ = self._buffer([])
             self.unstaged += [(ranks, i, rows) for i, rows in enumerate(indices)]
             self.sent += len(ranks) * nbytes
@@ -429,7 +436,7 @@ class Swap(Transfer):
             incoming = np.zeros_like(outgoing)
             self.buffers[rank] = outgoing, incoming
             self.sent += outgoing.nbytes
-            if self._is_long(sum(lengths)):
+            if self._is_long(rank, sum(lengths)):
                 self.long_sends.append((rank, outgoing[HEADER:]))
                 self.long_receives.append((rank, incoming[HEADER:]))
                 outgoing, incoming = outgoing[:HEADER], incoming[:HEADER]

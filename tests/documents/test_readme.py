@@ -106,6 +106,14 @@ def test_tables_of_methods_say_which_are_exact() -> None:
         assert algorithms.load(name).common == (name in (*federated, "all-reduce", "diloco", "sparseloco")), name
 
 
+def test_tables_of_methods_say_which_overlap():
+    kinds = ("with compression", "without compression", "for neural networks")
+    for name, cells in rows("algorithms.md", *(f"Methods {kind}" for kind in kinds)).items():
+        assert algorithms.build({"name": name}).overlaps == cells[-2].startswith("yes"), name
+        if hasattr(algorithms.load(name), "delay"):
+            assert algorithms.build({"name": name, "delay": True}).overlaps == (cells[-2] == "with `delay`"), name
+
+
 def test_table_of_compressors_has_their_bytes() -> None:
     table = rows("compressors.md", "Quantizers", "Sparsifiers")
     assert {*table, "auto"} == set(compressors.NAMES)

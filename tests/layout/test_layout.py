@@ -176,6 +176,7 @@ def test_same_bits_as_messages_in_process(c: dict, d: int, split: bool, monkeypa
     """What one exchange returned stays as it is in the next ones. Long messages may be split."""
     if split:
         monkeypatch.setattr("decentral.neighborhood.fragments.MOST", 1000)
+        monkeypatch.setattr("decentral.neighborhood.mpi.LONG_ON_ONE_HOST", 1000)
     hood, one = mpi_hood(GRAPHS["random"], "random"), hood_of(GRAPHS["random"])
     q, rng = compressor(c), np.random.default_rng(3)
     found: dict = {one: [], hood: []}

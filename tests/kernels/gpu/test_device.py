@@ -637,7 +637,7 @@ def test_masses_and_weights_by_samples(cuda, tmp_path, name):
 @pytest.mark.parametrize("device_buffers", ["no", "yes"])
 @pytest.mark.parametrize("event", [*in_flight.EVENTS, in_flight.restart])
 def test_an_event_with_a_long_message_in_flight(emulator, stand_in, tmp_path, monkeypatch, event, device_buffers):
-    monkeypatch.setattr("decentral.neighborhood.fragments.FRAGMENT", 24)
+    monkeypatch.setattr("decentral.neighborhood.mpi.LONG_ON_ONE_HOST", 24)
     stand_in(emulator)
     keys = {"device": "cuda", "transport": {"device_buffers": device_buffers}}
     event(tmp_path, monkeypatch, in_flight.DEFERRING["form E"] | {"local_steps": 1}, **keys)
