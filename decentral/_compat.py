@@ -26,7 +26,7 @@ MOVED = {
     "bench.workload": "cli.bench.workload",
     "changing": "graph.time_varying",
     "checkpoint": "storage.checkpoint runner.checkpoint_choice",
-    "cli": "cli.parser cli.commands",
+    "cli": "cli.parser cli.commands cli.comparing cli.reporting",
     "compression": "autotune.compression",
     "contracts": "testing.components",
     "cores": "host",

@@ -11,6 +11,11 @@ from typing import NoReturn
 from decentral.errors import ConfigError, unknown
 
 
+def split_list(text: str) -> list[str]:
+    """Return the items of an option such as "a, b"."""
+    return [part.strip() for part in text.split(",")]
+
+
 def _set_hint(message: str) -> str:
     """A hint to use --set if the unrecognized option is a configuration key."""
     flag = re.match(r"unrecognized arguments: --([\w.]+)(?=[= ]|$)[= ]?(\S*)", message)

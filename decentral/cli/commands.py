@@ -6,7 +6,6 @@ Each imports what it needs, so that `decentral --help` is quick and `study` can 
 from __future__ import annotations
 
 import gc
-import json
 import os
 import shlex
 import sys
@@ -17,12 +16,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from decentral import logs
+from decentral.cli.arguments import split_list
 from decentral.errors import ConfigError, DecentralError
 from decentral.launcher import launched, launched_rank
 
 if TYPE_CHECKING:
     from decentral.experiment import Experiment
-    from decentral.report import Run
 
 log = logs.Logger(__name__)
 
@@ -37,10 +36,6 @@ def _load(path: str | Path, overrides: list[str]) -> Experiment:
 
     with _logging_to_stderr():
         return load(path, overrides)
-
-
-def _split(text: str) -> list[str]:
-    return [part.strip() for part in text.split(",")]
 
 
 @contextmanager
@@ -139,7 +134,7 @@ def _tune_configuration(options: Namespace) -> None:
     join = launched_rank() > 0
     printer = None if join else Printer(False)
     experiment = _load(options.config, options.set)
-    methods = [name for name in _split(options.methods or "") if name]
+    methods = [name for name in split_list(options.methods or "") if name]
     search = {"trials": options.trials, "goal": options.goal, "vary": options.vary, "workers": options.workers}
     try:
         tunings = tuning.tune(
@@ -194,7 +189,7 @@ def prune(options: Namespace) -> None:
     from decentral.torch.pruning import prune_run
 
     with _logging_to_stderr():
-        models = prune_run(options.folder, _split(options.method), _split(options.sparsity))
+        models = prune_run(options.folder, split_list(options.method), split_list(options.sparsity))
     if launched_rank() == 0:
         print_pruned(models)
 
@@ -252,111 +247,6 @@ def cite(options: Namespace) -> None:
 
     entries = [entry for name in options.names for entry in entries_of(name)]
     print("\n\n".join(dict.fromkeys(entries)))
-
-
-def _timed_runs(options: Namespace) -> list[Run]:
-    """Read the runs with the requested modelled time, and report incomplete studies and other versions."""
-    from decentral.report.modelled_time import Network, timed
-    from decentral.report.runs import other_versions, progress_of, read_runs
-
-    with _logging_to_stderr():
-        for folder in options.folders:
-            started, planned = progress_of(Path(folder))
-            if started < planned:
-                log.info(f"{folder} has {started} of the {planned} runs of its study; the others have not started")
-        network = Network.parse(options.network) if options.network else None
-        runs = read_runs(*options.folders)
-        for note in other_versions(runs):
-            log.info(note)
-    return [timed(run, options.t_g, options.t_c, network, options.t_server) for run in runs]
-
-
-def _print_json(runs: list[Run], targets: list[dict[str, float]]) -> None:
-    """Print the comparison as one JSON object, or as a list of them if there are several targets."""
-    from decentral.report.compare import table
-    from decentral.report.groups import groups
-    from decentral.report.notes import cautions
-    from decentral.report.tidy import tidy, to_json
-    from decentral.report.uneven import uneven
-
-    entries = [
-        to_json(tidy(runs, to), to) | {"uneven": uneven(groups(runs), to), "notes": cautions(table(runs, to))}
-        for to in targets
-    ]
-    print(json.dumps(entries if len(entries) > 1 else entries[0], indent=2, ensure_ascii=False, allow_nan=False))
-
-
-def _print_csv(runs: list[Run], targets: list[dict[str, float]]) -> None:
-    """Print the comparison as CSV, with a row per run and target. Its notes go to the standard error."""
-    from decentral.report.compare import table
-    from decentral.report.groups import groups
-    from decentral.report.notes import cautions
-    from decentral.report.runs import maximized
-    from decentral.report.targets import target_text
-    from decentral.report.tidy import tidy, to_csv
-    from decentral.report.uneven import uneven
-
-    parts = [{"target": [target_text(to, maximized(runs))] * len(runs)} | tidy(runs, to) for to in targets]
-    names = [name for name in parts[0] if name != "target" or len(parts) > 1]
-    print(to_csv({name: [cell for part in parts for cell in part[name]] for name in names}), end="")
-    for reason in dict.fromkeys(reason for to in targets for reason in uneven(groups(runs), to)):
-        print(f"Uneven: {reason}.", file=sys.stderr)
-    for note in dict.fromkeys(note for to in targets for note in cautions(table(runs, to))):
-        print(f"Note: {note}", file=sys.stderr)
-
-
-def compare(options: Namespace) -> None:
-    from decentral.report.compare import show, table
-    from decentral.report.latex import latex
-    from decentral.report.targets import chosen, parse_target
-
-    if not options.latex and (options.methods_as or options.width):
-        raise ConfigError("--methods-as and --width require --latex")
-    if options.columns and (options.csv or options.json):
-        raise ConfigError("--columns applies to tables: --csv and --json always have all columns")
-    columns = _split(options.columns) if options.columns else []
-    runs = _timed_runs(options)
-    targets = [chosen(runs, parse_target(text)) for text in options.to or []] or [chosen(runs, None)]
-    if options.json:
-        _print_json(runs, targets)
-    elif options.csv:
-        _print_csv(runs, targets)
-    else:
-        for to in targets:
-            rows = table(runs, to, sort=options.sort or ("study" if options.latex else "rounds"))
-            if options.latex:
-                print(latex(rows, to, columns, options.methods_as, options.width or "column"))
-            else:
-                show(
-                    rows,
-                    to,
-                    first="bytes" if options.sort in (None, "rounds", "study") else options.sort,
-                    columns=columns,
-                )
-
-
-def report(options: Namespace) -> None:
-    from decentral.report import CONTENTS, parse_target, report
-
-    to = parse_target(options.to) if options.to else None
-    formats = _split(",".join(options.format or ["png"]))
-    page = report(
-        _timed_runs(options),
-        options.out,
-        to,
-        formats,
-        titles=not options.no_titles,
-        footnotes=not options.no_footnotes,
-        forecasts=not options.no_forecasts,
-        width=options.width,
-    )
-    if options.width:
-        print("LaTeX in the same folder as the page: table.tex, and NAME.tex for each NAME.pdf", file=sys.stderr)
-    print(f"figures in the same folder as the page ({', '.join(formats)}):", file=sys.stderr)
-    for names, what in CONTENTS.items():
-        if written := [name for name in names if (page.parent / f"{name}.{formats[0]}").exists()]:
-            print(f"  {what}: {', '.join(written)}", file=sys.stderr)
-    print(page)
 
 
 def init(options: Namespace) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from decentral._version import __version__
-from decentral.cli import commands
+from decentral.cli import commands, comparing, reporting
 from decentral.cli.arguments import Parser
 from decentral.errors import DecentralError, LaunchError
 from decentral.launcher import launched_rank, refuse_torchrun
@@ -74,7 +74,10 @@ def build_parser(arguments: Sequence[str] = ()) -> argparse.ArgumentParser:
         function, summary = COMMANDS[name]
         subparser = subparsers.add_parser(name, help=summary, description=summary, formatter_class=formatter)
         subparser.set_defaults(command=function)
-        _add_arguments(name, subparser)
+        if name in OWN_ARGUMENTS:
+            OWN_ARGUMENTS[name](subparser)
+        else:
+            _add_arguments(name, subparser)
         _add_shared_arguments(name, subparser)
     return parser
 
@@ -90,13 +93,15 @@ COMMANDS: dict[str, tuple[Callable[[argparse.Namespace], int | None], str]] = {
     "prune": (commands.prune, "prune a trained network and evaluate each pruning method"),
     "show": (commands.show, "describe a configuration or a graph without running it"),
     "list": (commands.list_names, "list the components that a configuration can name"),
-    "compare": (commands.compare, "print the cost of each run to reach a target"),
-    "report": (commands.report, "write figures and a self-contained HTML report of runs"),
+    "compare": (comparing.compare, "print the cost of each run to reach a target"),
+    "report": (reporting.report, "write figures and a self-contained HTML report of runs"),
     "data": (commands.data, "list the data sets, or download one with `data fetch NAME`"),
     "check": (commands.check, "check the installation; on MPI ranks, the hosts, folders and network of a cluster"),
     "cite": (commands.cite, "print the BibTeX entries of methods, runs or studies"),
     "bench": (commands.bench, "run a benchmark on this machine"),
 }
+OWN_ARGUMENTS = {"compare": comparing.add_arguments, "report": reporting.add_arguments}
+"""The commands whose modules add their arguments."""
 
 
 def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
@@ -155,8 +160,6 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add("--method", help="with a graph: estimate the step size and the rounds of this method")
         case "list":
             add("what", nargs="?", choices=NAMESPACES, metavar="|".join(NAMESPACES), help="what to list (default: all)")
-        case "compare" | "report":
-            _add_comparison_arguments(command, parser)
         case "data":
             add("action", nargs="?", choices=["fetch"], help="download a data set into the cache")
             add("name", nargs="?", help="the data set to fetch")
@@ -186,46 +189,6 @@ def _add_network_arguments(command: str, parser: argparse.ArgumentParser) -> Non
     add("--method", default="magnitude,wanda,ria,symwanda", metavar="A,B,...", help=text)
     text = "fraction of weights to remove, or a pattern such as 2:4 (default: %(default)s)"
     add("--sparsity", default="0.5", metavar="S,...", help=text)
-
-
-def _add_comparison_arguments(command: str, parser: argparse.ArgumentParser) -> None:
-    """Add the arguments of `compare` or `report`, the commands that read finished runs."""
-    add = parser.add_argument
-    add("folders", nargs="+", help="run folders, folders that contain runs, or glob patterns")
-    match command:
-        case "compare":
-            text = "target, e.g. grad_norm_sq_worst=1e-10 or gap=1e-6,consensus=1e-8; repeat for several tables (default: that of the runs)"
-            add("--to", action="append", metavar="METRIC=LEVEL", help=text)
-            add(
-                "--sort",
-                help="rounds (default), study (default of --latex), gradients, bytes, modelled, seconds or best",
-            )
-            add_format = parser.add_mutually_exclusive_group().add_argument
-            add_format("--csv", action="store_true", help="print CSV, one row per run")
-            add_format("--json", action="store_true", help="print JSON, one entry per run")
-            add_format("--latex", action="store_true", help="print the table as LaTeX")
-            text = "columns of the table: rounds, gradients, bytes, bytes_per_arc, ratio, modelled, seconds, best"
-            add("--columns", metavar="A,B,...", help=text + "; with --latex also quartiles")
-            text = (
-                "with --latex: layout of the methods (default: columns if the graph, problem, data or network varies)"
-            )
-            add("--methods-as", choices=["rows", "columns"], help=text)
-            add("--width", help="with --latex: the width to fit, as column (default), page, or a number of points")
-        case "report":
-            add("--out", type=Path, help="output folder (default: the run's folder, or a new one next to the runs)")
-            add(
-                "--to", metavar="METRIC=LEVEL", help="target, e.g. grad_norm_sq_worst=1e-10 (default: that of the runs)"
-            )
-            add("--format", action="append", help="figure format: png (default), pdf or svg; repeat it, or give a,b,c")
-            text = "for a paper: figures and tables that fit column, page, or a number of points, with LaTeX captions"
-            add("--width", help=text)
-            add("--no-titles", action="store_true", help="omit the titles in the figure files")
-            add("--no-footnotes", action="store_true", help="omit the notes below the figures; the page has them")
-            add("--no-forecasts", action="store_true", help="omit the dashed lines of the expected rates")
-    add("--network", metavar="RATE,LATENCY", help="model the time in seconds on a network, e.g. 200mbit,1ms")
-    add("--t-g", type=float, help="modelled time of the gradient of one sample")
-    add("--t-c", type=float, help="modelled time of exchanging one vector")
-    add("--t-server", type=float, help="modelled time of the hub-server exchange in each cohort of a federated method")
 
 
 def _add_shared_arguments(command: str, parser: argparse.ArgumentParser) -> None:
