@@ -21,11 +21,12 @@ from decentral.report.compare import WIDTH, number
 from decentral.report.groups import groups, in_words
 from decentral.report.runs import Run, is_of_task
 from decentral.report.targets import looser, target_text
+from decentral.report.tuned import COST_GOALS
 from decentral.runner.resume import done
 from decentral.study.grid import Estimate, Planned, estimates
 from decentral.study.trials import Tuning
 from decentral.study.tuned_study import TunedStudy
-from decentral.study.tuning import COSTS, spent, write_results
+from decentral.study.tuning import spent, write_results
 
 if TYPE_CHECKING:
     from decentral.torch.pruning import Pruned
@@ -121,7 +122,9 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
     rows, marked = [("method", "untuned", "tuned", "ratio", "with")], []
     for label, tuning in zip(labels, tunings, strict=True):
         first, best = tuning.done()[0], tuning.best
-        ratio = f"{best['cost'] / first['cost']:.2f}" if first["reached"] and first["cost"] and goal in COSTS else "-"
+        ratio = (
+            f"{best['cost'] / first['cost']:.2f}" if first["reached"] and first["cost"] and goal in COST_GOALS else "-"
+        )
         mark = marks.mark([Run.read(best["folder"]).described]) if Path(best["folder"]).is_dir() else ""
         marked.append((label, mark))
         rows.append((marks.short(label, mark), spent(tuning, first), spent(tuning, best), ratio, _values_text(tuning)))
@@ -139,7 +142,9 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
             print(f"{label}: {note}")
     print(f"files     {tunings[0].folder}/best-*.toml: the best configuration of each method")
     maximize = tunings[0].best.get("maximize", [])
-    until = f"to reach {target_text(tunings[0].base.target, maximize)}" if goal in COSTS else "after the last round"
+    until = (
+        f"to reach {target_text(tunings[0].base.target, maximize)}" if goal in COST_GOALS else "after the last round"
+    )
     verb = "minimize"
     if goal in maximize:
         verb = "maximize"
@@ -149,9 +154,9 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
     print("The best trial may be overfitted to its seed. Compare tuned and untuned runs on five other seeds:")
     weakest = max((tuning.best for tuning in tunings), key=lambda trial: (trial["reached"], trial["cost"]))
     options = []
-    if goal not in COSTS and weakest["reached"] and (weakest["value"] > 0 or is_of_task(goal)):
+    if goal not in COST_GOALS and weakest["reached"] and (weakest["value"] > 0 or is_of_task(goal)):
         options = ["--to", f"{goal}={looser(weakest['value'], 0.05, goal in maximize):.3g}"]
-    if goal in COSTS[1:]:
+    if goal in COST_GOALS[1:]:
         options += ["--sort", goal]
     print(f"next      {shell.command('study', study_file)}")
     print(f"          {shell.command('compare', study_folder, *options)}")

@@ -27,7 +27,7 @@ from dataclasses import field as dataclass_field
 from pathlib import Path
 from typing import Any
 
-from msgspec import Struct, field
+from msgspec import Struct, field, to_builtins
 from msgspec.structs import replace
 
 from decentral import algorithms, compressors, data, formats
@@ -46,6 +46,7 @@ from decentral.report.groups import groups
 from decentral.report.notes import advice
 from decentral.report.runs import LISTED, STUDY, check_study, read_runs
 from decentral.report.tidy import tidy, to_csv
+from decentral.report.tuned import StoredTuning
 from decentral.runner.relabel import relabel
 from decentral.storage.folder import write_text
 from decentral.storage.records import read_record
@@ -63,6 +64,7 @@ class StudyTable(Struct, frozen=True):
     seeds : number of consecutive seeds from the top-level seed, or a list of seeds
     vary, cases : keys with lists of values; tables of keys, each run with every combination of `vary`
     samples_per_round : if not 0, each run gets the batch that makes so many samples per round with its local steps
+    tuned_for, tuned_keys : written by `tune`: its goal, and the keys that it chose for each method
     """
 
     name: str = ""
@@ -71,6 +73,8 @@ class StudyTable(Struct, frozen=True):
     vary: dict[str, Any] = field(default_factory=dict)
     cases: list[dict[str, Any]] = field(default_factory=list)
     samples_per_round: int = 0
+    tuned_for: str = ""
+    tuned_keys: dict[str, list[str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -91,12 +95,14 @@ class Study:
         runs: The runs. Those that share graph, data and problem are consecutive.
         dropped: Notes on the keys that some runs do not get, each with the names of these runs' folders.
         samples_per_round: The value of that key, or 0.
+        tuning: What `decentral tune` says about a study that it wrote.
     """
 
     folder: Path
     runs: list[Planned]
     dropped: dict[str, list[str]] = dataclass_field(default_factory=dict)
     samples_per_round: int = 0
+    tuning: StoredTuning = StoredTuning()
 
     @property
     def folders(self) -> list[Path]:
@@ -160,7 +166,8 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
             data.refuse_unknown(name)
     _check_labels([run.experiment for run in runs.values()])
     ordered = sorted(runs.values(), key=lambda run: run.experiment.setting)
-    return Study(first.folder.parent / first.name, ordered, notes_on(dropped), study.samples_per_round)
+    tuning = StoredTuning(study.tuned_for, study.tuned_keys)
+    return Study(first.folder.parent / first.name, ordered, notes_on(dropped), study.samples_per_round, tuning)
 
 
 def _shared_tables(base: Mapping[str, Any], overrides: Sequence[Override]) -> dict[str, Any]:
@@ -309,7 +316,8 @@ def begin(study: Study) -> int:
         read_record(run.experiment.folder)  # refuses a newer format before any worker meets it
         relabel(run.experiment)
     names = [folder.name for folder in study.folders]
-    write_text(study.folder / STUDY, json.dumps(formats.stamp("study") | {"dropped": study.dropped}) + "\n")
+    content = formats.stamp("study") | {"dropped": study.dropped} | to_builtins(study.tuning)
+    write_text(study.folder / STUDY, json.dumps(content) + "\n")
     write_text(study.folder / LISTED, "\n".join(names) + "\n")
     return sum(path.parent.name not in names for path in study.folder.glob("*/run.json"))
 

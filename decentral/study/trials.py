@@ -38,13 +38,12 @@ from decentral.preparation.prepare import setup
 from decentral.report.extras import need
 from decentral.report.runs import Run, flat
 from decentral.report.targets import DEFAULT_TARGET, finite, first_row, is_linear, stays
+from decentral.report.tuned import COST_GOALS
 from decentral.storage import wrong_start
 from decentral.storage.folder import Lock, busy
 from decentral.storage.recorder import unwritable
 from decentral.study.workers import continued
 
-COSTS = ("rounds", "gradients", "bytes", "modelled", "seconds")
-"""The costs of reaching a target."""
 NEAR, FAR = 1.5, 4.0
 """The initial factor of the pattern search, if the step-size search of "auto" has a prediction and if it has none."""
 SAME = 1.01
@@ -88,7 +87,7 @@ class Tuning:
         self.name = method.rpartition("/")[2].replace(".py:", "-").replace(":", "-")
         self.folder = Path(e.out) / f"{e.name}-tune"
         table = e.table() | {"out": str(self.folder), "name": self.name}
-        if goal not in COSTS:
+        if goal not in COST_GOALS:
             metrics = list(dict.fromkeys([*e.record.metrics, goal]))
             table |= {"target": {}, "record": table["record"] | {"metrics": metrics}}
         elif not e.target:
@@ -439,7 +438,7 @@ class Tuning:
         elif not trial.get("set"):
             trial["set"] = self._next_step_sizes(start)
         trial["rounds"] = self.base.rounds
-        if not self.varied and self.goal in COSTS:  # a trial that needs more rounds than the best cannot win
+        if not self.varied and self.goal in COST_GOALS:  # a trial that needs more rounds than the best cannot win
             needed = [other["rounds"] for other in self.done().values() if other["reached"]]
             trial["rounds"] = min(needed, default=self.base.rounds)
         self.study.set_user_attr(str(n), trial)
@@ -494,13 +493,13 @@ def judged(run: Run, goal: str, target: Mapping[str, float]) -> Trial:
 
     If the run missed the target, its cost is extrapolated from its progress. An undefined goal counts as divergence.
     """
-    metric = next(iter(target)) if goal in COSTS else goal
+    metric = next(iter(target)) if goal in COST_GOALS else goal
     trial = {"folder": str(run.folder), "rounds": run.rounds, "reached": False, "value": float(run.trace[metric][-1])}
     if run.maximize:
         trial["maximize"] = run.maximize
-    if run.status == "diverged" or (goal not in COSTS and not math.isfinite(run.trace[metric][-1])):
+    if run.status == "diverged" or (goal not in COST_GOALS and not math.isfinite(run.trace[metric][-1])):
         return trial | {"cost": DIVERGED}
-    if goal not in COSTS:
+    if goal not in COST_GOALS:
         return trial | {"cost": run.sign(goal) * float(run.trace[goal][-1]), "reached": True}
     spent = run.along("bytes_per_agent" if goal == "bytes" else goal)
     if (row := first_row(run, target)) is not None:

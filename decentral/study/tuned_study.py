@@ -16,7 +16,7 @@ from decentral.report.runs import TUNED
 from decentral.storage.folder import write_text
 from decentral.study.grid import Study
 from decentral.study.trials import OTHER_SEEDS, Tuning
-from decentral.study.tuning import Progress, prepare, run_trials
+from decentral.study.tuning import Progress, prepare, run_trials, study_table
 
 DEFAULT_SEEDS = 5
 
@@ -54,10 +54,9 @@ class TunedStudy:
         common = [key for key in cases[0] if all(case.get(key) == cases[0][key] for case in cases)]
         shared = {key: cases[0][key] for key in common if key not in ("algorithm", "name")}
         cases = [{key: value for key, value in case.items() if key not in shared} for case in cases]
-        varied = dict.fromkeys(path.rpartition(".")[2] for tuning in self.tunings for path in tuning.varied)
-        name = "-".join([first.given.name + TUNED, first.goal, *varied])
-        text = tomli_w.dumps(shared | {"study": {"name": name, "seeds": self.seeds, "cases": cases}})
-        file = first.folder / f"{name}.toml"
+        study = study_table([tuning for tuning in self.tunings if tuning not in self.refused])
+        text = tomli_w.dumps(shared | {"study": study | {"seeds": self.seeds, "cases": cases}})
+        file = first.folder / f"{study['name']}.toml"
         write_text(
             file, f"# The best of {first.trials} trials for each method in each setting, with new seeds.\n\n{text}"
         )

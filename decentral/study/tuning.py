@@ -12,7 +12,7 @@ import os
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 import tomli_w
 
@@ -26,12 +26,16 @@ from decentral.neighborhood.ranks import Ranks, kernel_threads
 from decentral.report.compare import number
 from decentral.report.runs import TUNED, Run, is_of_task
 from decentral.report.targets import direction_notes
+from decentral.report.tuned import COST_GOALS
 from decentral.storage.folder import write_text
 from decentral.study.grid import MOST_RUNS
-from decentral.study.trials import COSTS, Trial, Tuning
+from decentral.study.trials import Trial, Tuning
 from decentral.study.workers import take_turn, warn_of_reuse, worker
 
 log = logs.Logger(__name__)
+
+COSTS = COST_GOALS
+"""The name under which earlier releases offered these goals."""
 
 
 class Progress(Protocol):
@@ -109,8 +113,8 @@ def prepare(
         raise ConfigError(f"--trials {trials}: give at most {MOST_RUNS:,}")
     # A task's own metrics are known only once it is built, so the first trial checks their names.
     is_of_task = experiment.kind.has_own_test_metrics and goal.startswith("test_") and goal not in TEST_GROUPS
-    if goal not in (*COSTS, *METRICS) and not is_of_task:
-        raise ConfigError(unknown("goal", goal, (*COSTS, *METRICS)))
+    if goal not in (*COST_GOALS, *METRICS) and not is_of_task:
+        raise ConfigError(unknown("goal", goal, (*COST_GOALS, *METRICS)))
     for name, given, least in (
         ("trials", trials, 1),
         ("workers", workers, 0),
@@ -141,7 +145,7 @@ def run_trials(tunings: list[Tuning], workers: int, join: bool, printer: Progres
     try:
         with take_turn(0, workers):
             _work(tunings, trials, join, printer)
-            if not join and goal in COSTS:
+            if not join and goal in COST_GOALS:
                 if printer:
                     printer.stop()
                     with logs.listening(listener):
@@ -225,7 +229,7 @@ def spent(tuning: Tuning, trial: Trial) -> str:
     """The cost of a trial as text, in the unit of the goal."""
     if not trial["reached"]:
         return f"not reached: {trial['value']:.3g}"
-    if tuning.goal not in COSTS:
+    if tuning.goal not in COST_GOALS:
         return f"{number(trial['value'])} {tuning.goal}"
     return byte_text(trial["cost"]) if tuning.goal == "bytes" else f"{number(trial['cost'])} {tuning.goal}"
 
@@ -245,20 +249,33 @@ def write_results(tunings: Sequence[Tuning], command: str) -> tuple[Path, Path]:
         namesakes = [other for other in tunings if other.name == tuning.name]
         index = f"-{namesakes.index(tuning) + 1}" if len(namesakes) > 1 else ""
         comment = f"the best of {tuning.trials} trials: {spent(tuning, best)}; untuned: {spent(tuning, first)}"
-        suffix = "-".join([tuning.goal, *(path.rpartition(".")[2] for path in tuning.varied)])
         text = f"{header}# {comment}\n\n{tuning.tuned.toml()}"
-        write_text(folder / f"best-{tuning.name}{index}-{suffix}.toml", text)
+        write_text(folder / f"best-{tuning.name}{index}-{_suffix([tuning])}.toml", text)
         keys = dict.fromkeys(["algorithm", *(path.partition(".")[0] for path in tuning.varied)])
         tuned, untuned = ({key: e.table()[key] for key in keys} for e in (winner, tuning.untuned))
         cases.append({"name": tuning.name + TUNED, **tuned})  # even if unchanged: `compare` ranks the tuned runs
         # a study stops at the target, and would not show that the untuned run leaves it again
         if untuned != tuned and (best.get("lucky") or not first.get("lucky")):
             cases.append(untuned)
-    varied = dict.fromkeys(path.rpartition(".")[2] for tuning in tunings for path in tuning.varied)
-    suffix = "-".join([tunings[0].goal, *varied])
-    file, name = folder / f"other-seeds-{suffix}.toml", f"{given.name}-tuned-{suffix}"
-    study = {"name": name, "seeds": [given.seed + k for k in range(1, 6)], "cases": cases}
+    file = folder / f"other-seeds-{_suffix(tunings)}.toml"
+    study = study_table(tunings) | {"seeds": [given.seed + k for k in range(1, 6)], "cases": cases}
     shared = {key: value for key, value in winners[0].table().items() if key != "algorithm"}  # each case has its own
     text = tomli_w.dumps(shared | {"out": given.out, "study": study})
     write_text(file, f"{header}# the best trial of each method, on seeds that were not used for tuning\n\n{text}")
-    return file, given.folder.parent / name
+    return file, given.folder.parent / study["name"]
+
+
+def study_table(tunings: Sequence[Tuning]) -> dict[str, Any]:
+    """Return the keys of [study] that name the study of the winners, and tell reports how they were tuned."""
+    keys: dict[str, list[str]] = {}
+    for tuning in tunings:
+        method = tuning.base.algorithm["name"]
+        keys[method] = list(dict.fromkeys([*keys.get(method, []), *tuning.values]))
+    name = f"{tunings[0].given.name}{TUNED}-{_suffix(tunings)}"
+    return {"name": name, "tuned_for": tunings[0].goal, "tuned_keys": keys}
+
+
+def _suffix(tunings: Sequence[Tuning]) -> str:
+    """The goal and the varied keys as a part of a file's name."""
+    varied = dict.fromkeys(path.rpartition(".")[2] for tuning in tunings for path in tuning.varied)
+    return "-".join([tunings[0].goal, *varied])
