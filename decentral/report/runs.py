@@ -29,6 +29,8 @@ from decentral.metrics.names import METRICS
 from decentral.roles import flat
 from decentral.storage import wrong_start
 from decentral.storage.records import DONE, change_notice, load_record, read_trace
+from decentral.storage.run_record import RunRecord
+from decentral.storage.upgrade import upgrade
 
 FloatArray = NDArray[np.float64]
 
@@ -75,6 +77,11 @@ class Run:
             return cls(path, config, record, read_trace(path / "trace.csv"))
         except (OSError, ValueError) as error:
             raise ConfigError(f"{path} cannot be read as a run folder: {error}") from error
+
+    @cached_property
+    def run_record(self) -> RunRecord:
+        """`record` with typed fields, and with today's meaning if an older release wrote it."""
+        return upgrade(self.record)
 
     def fact(self, *keys: str, default: Any = None) -> Any:
         """Return the entry of run.json under these nested keys, or the default if it is missing or null."""

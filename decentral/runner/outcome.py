@@ -13,6 +13,8 @@ import numpy as np
 from decentral.state import Array
 from decentral.storage.final import ReadOnFirstUse
 from decentral.storage.records import Row, read_trace
+from decentral.storage.run_record import RunRecord
+from decentral.storage.upgrade import upgrade
 
 
 class Reason(StrEnum):
@@ -113,6 +115,11 @@ class Outcome:
     def __fspath__(self) -> str:
         """An outcome can be given wherever a run folder is expected."""
         return str(self.folder)
+
+    @cached_property
+    def run_record(self) -> RunRecord:
+        """`record` with typed fields, and with today's meaning if an older release wrote it."""
+        return upgrade(self.record)
 
     @property
     def exit_status(self) -> int:

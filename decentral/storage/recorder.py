@@ -25,6 +25,7 @@ from decentral.storage.checkpoint import Checkpoint, round_of
 from decentral.storage.folder import Lock, now, remove_parts, save_arrays, write_text
 from decentral.storage.npz import Stream
 from decentral.storage.records import BEST, COLUMNS, best_facts, read_arrays
+from decentral.storage.run_record import RunRecord
 
 log = logs.Logger(__name__)
 
@@ -213,8 +214,10 @@ def unwritable(folder: Path, error: Exception) -> ConfigError:
     return ConfigError(f'cannot write the run folder "{folder}": {why}')
 
 
-def write_record(folder: Path, record: Mapping[str, Any]) -> None:
+def write_record(folder: Path, record: RunRecord | Mapping[str, Any]) -> None:
     """Write run.json atomically, with one line per key."""
+    if isinstance(record, RunRecord):
+        record = record.content
     lines = (f"  {json.dumps(k)}: {json.dumps(v, ensure_ascii=False, default=_plain)}" for k, v in record.items())
     write_text(folder / "run.json", "{\n" + ",\n".join(lines) + "\n}\n")
 

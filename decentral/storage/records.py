@@ -18,6 +18,8 @@ from decentral.errors import ConfigError
 from decentral.roles import flat
 from decentral.state import Array
 from decentral.storage.folder import abandoned
+from decentral.storage.run_record import RunRecord
+from decentral.storage.upgrade import upgrade
 
 COLUMNS = (
     "round", "gradients", "wire_bytes", "ideal_bits", "vectors", "modelled_seconds", "seconds",
@@ -61,6 +63,11 @@ def read_record(folder: Path) -> dict[str, Any] | None:
     with suppress(OSError, ValueError):
         return load_record(folder)
     return None
+
+
+def read_run_record(folder: Path) -> RunRecord:
+    """Like `load_record`, but the record is empty, and so false, if run.json is missing or unreadable."""
+    return upgrade(read_record(folder) or {})
 
 
 def settled(folder: Path, record: dict[str, Any]) -> dict[str, Any]:

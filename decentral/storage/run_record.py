@@ -1,0 +1,303 @@
+"""The definition of run.json: `RunRecord` and its parts.
+
+Every field has a default, because a run writes its record in steps, and older releases wrote fewer keys. A record of a run
+that failed in its set-up has little more than `status` and `why`. A part that is missing reads as an empty one, which is false.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from decentral import formats
+from decentral.storage.typed_json import JsonObject, optional
+
+
+class GraphFacts(JsonObject):
+    """The graph of the remaining agents. Of a time-varying graph, it describes the union of all rounds."""
+
+    name: str = ""
+    agents: int = 0
+    names: Sequence[str] = optional(())  # the node name of each agent id, lost agents included
+    read: str | None = None  # how the graph's file was read
+    order: str | None = None  # "natural" or "text", where these orders of the names differ
+    edges: int | None = None
+    arcs: Sequence[Sequence[int]] | None = optional(None)  # the edges as pairs of positions, unless there are many
+    degree_min: int | None = None
+    degree_max: int | None = None
+    diameter: int | None = None
+    diameter_bounds: Sequence[int] = optional(())  # if the diameter is only a lower bound
+    l_l: float | None = None  # the smallest positive eigenvalue of the Laplacian
+    l_u: float | None = None  # its largest
+    weights: str | None = None
+    gap: float | None = None  # the spectral gap of the mixing matrix
+    messages: float | None = None  # time-varying only: the messages of a round
+    sends_max: int | None = None  # time-varying only: the most that one agent sends
+    exact: int | None = None  # time-varying only: the rounds after which the average is exact
+    effective_neighbors: float | None = None
+
+
+class ProblemFacts(JsonObject):
+    """The objective."""
+
+    name: str = ""
+    d: int = 0  # the number of parameters
+    L: float | None = None  # smoothness
+    mu: float | None = None  # strong convexity
+    f_star: float | None = None
+    fixed_parts: str | None = optional(None)  # a digest of the tensors of a network that are not trained
+    description: str = ""
+    target_shape: Sequence[int] = optional(())  # of one sample's target, unless that is a scalar
+
+
+class Holding(JsonObject):
+    """The samples of one agent."""
+
+    agent: int = 0
+    samples: int = 0
+    classes: dict[Any, int] = {}  # samples by class
+    test: int | None = optional(None)  # the size of its own test set
+
+
+class DataFacts(JsonObject):
+    """The data set and its split."""
+
+    name: str = ""  # of the data in use, which differ from the configured ones after a fallback
+    rows: int = 0
+    test: int | None = None
+    public: int = 0
+    features: int | None = None
+    columns: Sequence[str] = ()
+    text: bool = False
+    inputs: Sequence[dict[str, Any]] = optional(())  # how the columns of a table become features
+    first_reader: bool = optional(False)  # whether the table was read as the first release read it
+    scale: str | None = None
+    intercept: bool | None = None
+    source: str = ""
+    split: str = ""
+    classes: Sequence[Any] = ()
+    agents: Sequence[Holding] = ()  # may or may not list lost agents: see `RunRecord.holdings`
+
+
+class Cost(JsonObject):
+    """What a round costs an agent, and the times with which the run was modelled."""
+
+    gradients_per_round: float | None = None
+    samples_per_round: float | None = None
+    exchanges_per_round: float | None = None
+    bytes_per_arc_per_round: float | None = None
+    t_g: float | None = None
+    t_c: float | None = None
+    t_server: float = 0.0
+    cohort_rounds: int = 0
+    per_agent: bool = optional(False)  # whether agents or links had times of their own
+    network: str = optional("")  # the network, if the modelled time is in seconds
+
+
+class Inputs(JsonObject):
+    """Digests of what the run's own digest does not cover."""
+
+    digests: dict[str, str] = {}  # of the user's code and of what it returns, by description
+    model_sizes: list[int] | None = None
+    files: dict[str, str] | None = None  # by path; None before 0.7.0
+
+
+class AttemptEntry(JsonObject):
+    """One attempt. Until it ends, it has no `reason`, `round` and `detail`."""
+
+    restart: int = 0  # how often the step sizes had failed before
+    reason: str | None = None
+    round: int | None = None
+    detail: str | None = None
+    parameters: dict[str, Any] = {}
+
+
+class Loss(JsonObject):
+    """The agents and ranks that were lost in one round."""
+
+    round: int = 0
+    agents: Sequence[int] = ()
+    ranks: Sequence[int] = ()
+    edges: int = 0  # of the graph before the loss
+
+
+class AcceptedChange(JsonObject):
+    """One use of --accept-changes."""
+
+    round: int = 0
+    from_: str = ""  # the folder that the run continued from
+    what: Sequence[str] = ()
+    best: dict[str, float] | None = optional(None)  # the best row evaluated again, or {} if that was impossible
+
+
+class BestModel(JsonObject):
+    """The model in best.npz."""
+
+    metric: str = ""
+    round: int = 0
+    value: float = 0.0
+
+
+class Patience(JsonObject):
+    """How long early stopping waits for a better value of the metric."""
+
+    metric: str = ""
+    rows: int = 0
+    rounds: int = 0
+
+
+class FinalLosses(JsonObject):
+    """The loss of the mean model, and the mean and the largest loss of the agents' models, on the same test samples."""
+
+    mean_model: float = 0.0
+    agents: float = 0.0
+    worst: float = 0.0
+
+
+class Rest(JsonObject):
+    """From this round on, each rank computes only in every n-th round."""
+
+    round: int = 0
+    every: Sequence[int] = ()
+
+
+class Advice(JsonObject):
+    """The cause of a failure, and a remedy."""
+
+    text: str = ""
+    set: Sequence[str] = ()  # the remedy, as overrides
+    tried: bool = False  # whether trials established it
+
+
+class RunRecord(JsonObject):
+    """The content of run.json. `decentral.storage.upgrade.upgrade` makes one from the file of any release."""
+
+    # The identity of the run
+    format: int = 1
+    name: str = ""
+    digest: str = ""
+    files: dict[str, str] = {}  # digests of the user's files, by table of the configuration
+    inputs: Inputs = optional(Inputs())
+    versions: dict[str, str] = {}  # by package
+    begun_by: str = optional("")  # the version that began the run, if it was another
+    git: str | None = None
+    command: str = ""
+
+    # How it went
+    status: str = "running"  # or "finished", "target", "diverged", "interrupted", "failed"
+    why: str | None = None  # explains the last three, and early stopping
+    refused: bool = False  # whether it failed because its configuration was not accepted
+    start: str = ""
+    end: str | None = None
+    seconds: float = 0.0
+    rounds_run: int = 0
+    attempts: Sequence[AttemptEntry] = ()
+    restarted: bool = optional(False)  # set by the upgrade of a record without `attempts`
+    lost: Sequence[Loss] = ()
+    rests: Sequence[Rest] = optional(())
+    changes: Sequence[AcceptedChange] = optional(())
+    warnings: Sequence[str] = ()
+    advice: Advice = optional(Advice())
+
+    # The method
+    algorithm: str = ""
+    label: str = ""
+    parameters: dict[str, Any] = {}  # the table [algorithm], with the values chosen for "auto"
+    origin: str | None = None  # "paper", "reading", "ours", or "" for a user's class
+    variant: str = ""  # its departures from the paper
+    compressor_reading: str = ""  # the name of a compressor that is reconstructed
+    retransmits: bool = optional(False)
+    freedoms: Sequence[str] | None = None  # which of local steps, momentum and over-relaxation it used
+    open_freedoms: Sequence[str] | None = None  # which of them the search could choose
+    exact: bool | None = None  # whether it converges to the optimum
+    floor_reason: str | None = None  # why it does not
+    expected_rounds: float | None = None  # the prediction of the step-size search
+    search_failed: bool = False
+    cite: Sequence[str] = ()  # BibTeX entries
+
+    # What was asked for
+    graph: GraphFacts = GraphFacts()
+    problem: ProblemFacts = ProblemFacts()
+    data: DataFacts = DataFacts()
+    notes: Sequence[str] = ()  # on the data
+    target: dict[str, float] | None = None
+    maximize: Sequence[str] = optional(())  # the metrics for which higher is better
+    rounds: int = 0
+    every: int | None = None  # rounds between rows of the trace
+    dtype: str = ""
+    rounds_per_epoch: float | None = optional(None)
+    schedule: dict[str, Any] = optional({})  # the table [schedule], with rounds in place of shares
+    early_stopping: Patience = optional(Patience())
+
+    # Where it ran
+    executor: str = ""  # "mpi" or "in-process"
+    ranks: int = 1
+    hosts: Sequence[str] = ()  # by rank
+    placement: Sequence[Sequence[int]] = ()  # the ids of the remaining agents, by rank
+    mpi_library: str | None = None
+    transport: str = ""
+    device: str = ""
+    kernels: str = ""
+    threads: int = 1
+    gpu_kernels: dict[str, list[str]] = optional({})  # the result of the self-check
+
+    # Results and totals
+    final: str = optional("agents")  # "mean" if final.npz has only the mean model
+    best: BestModel = optional(BestModel())
+    final_losses: FinalLosses = optional(FinalLosses())
+    training_losses: Sequence[float] = optional(())  # the first and the last, if the test loss did not fall
+    model_norm: float | None = optional(None)  # of the mean model, at the target
+    worst_at_target: dict[str, float] = optional({})  # the metrics of the worst agent
+    cost: Cost = Cost()
+    transport_bytes: int = 0
+    down_bytes: int = 0  # from a server to its clients
+    saturated: int = 0  # entries of messages that the quantizer clipped
+    overhead_bytes: dict[str, int] = {}  # for "metrics", "control" and "storage"
+
+    @property
+    def version(self) -> str:
+        """The version of decentral that wrote the record."""
+        return formats.version_of(self.content)
+
+    @property
+    def other_version(self) -> str:
+        """A text such as "decentral 0.1.0 (this is 0.2.0)" if another version began or wrote the run, else ""."""
+        return formats.other_version(self.content)
+
+    @property
+    def began_again(self) -> bool:
+        """Whether the run restarted with other step sizes."""
+        return self.restarted or any(attempt.restart > 0 for attempt in self.attempts)
+
+    @property
+    def stopped_early(self) -> bool:
+        """Whether early stopping ended the run before its last round."""
+        return self.status == "finished" and bool(self.best) and self.rounds_run < self.rounds
+
+    @property
+    def change_notice(self) -> str:
+        """What was changed in the course of the run with --accept-changes, or ""."""
+        return ", ".join(f"{' and '.join(change.what)} changed at round {change.round}" for change in self.changes)
+
+    @property
+    def lost_agents(self) -> list[int]:
+        """The ids of the agents that crashed or were removed."""
+        return [agent for loss in self.lost for agent in loss.agents]
+
+    @property
+    def remaining_agents(self) -> list[int]:
+        """The ids of the other agents, in the order of the graph's positions and of the rows of final.npz."""
+        lost = set(self.lost_agents)
+        return [agent for agent in range(self.graph.agents + len(lost)) if agent not in lost]
+
+    @property
+    def remaining_names(self) -> list[str]:
+        """The node names of the `remaining_agents`, or [] if the nodes have none."""
+        lost = set(self.lost_agents)
+        return [name for agent, name in enumerate(self.graph.names) if agent not in lost]
+
+    @property
+    def holdings(self) -> list[Holding]:
+        """The samples of the `remaining_agents`, in their order."""
+        lost = set(self.lost_agents)
+        return [holding for holding in self.data.agents if holding.agent not in lost]
