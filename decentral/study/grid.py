@@ -33,10 +33,11 @@ from msgspec.structs import replace
 from decentral import algorithms, compressors, data, formats
 from decentral.algorithms.base import open_choices
 from decentral.autotune import step_sizes
-from decentral.errors import ConfigError, DecentralError, import_failure, nearest
+from decentral.errors import ConfigError, DecentralError, import_failure, nearest, unknown
 from decentral.experiment import Experiment, parse, shell
 from decentral.experiment.graphs import topologies
 from decentral.experiment.parsing import SHORT, Override, as_plain_data, override, read
+from decentral.experiment.remedy import short_name
 from decentral.experiment.samples import with_samples
 from decentral.loop import rounds
 from decentral.neighborhood.ranks import Ranks
@@ -63,6 +64,7 @@ class StudyTable(Struct, frozen=True):
     name, base : name of the study's folder below `out`; a configuration file, relative to the study file
     seeds : number of consecutive seeds from the top-level seed, or a list of seeds
     vary, cases : keys with lists of values; tables of keys, each run with every combination of `vary`
+    methods : keys for the runs of one method, by its name; they override `vary` and `cases`
     samples_per_round : if not 0, each run gets the batch that makes so many samples per round with its local steps
     tuned_for, tuned_keys : written by `tune`: its goal, and the keys that it chose for each method
     """
@@ -75,6 +77,7 @@ class StudyTable(Struct, frozen=True):
     samples_per_round: int = 0
     tuned_for: str = ""
     tuned_keys: dict[str, list[str]] = field(default_factory=dict)
+    methods: dict[str, dict[str, Any]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -151,10 +154,16 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     dropped: dict[Dropped, list[str]] = {}
     for seed, (written, taken) in itertools.product(seeds, combinations):
         varied = {"seed": seed, **taken}
-        experiment = parse(base, [*file_overrides, *overrides, *varied.items()], first.name)
+        changes = [*file_overrides, *overrides, *varied.items()]
+        experiment = parse(base, changes, first.name)
+        method = short_name(experiment.algorithm["name"])
+        if method in study.methods:
+            own = _own_keys(study.methods[method])
+            experiment = parse(base, [*changes, *own.items()], first.name)
+            varied |= own
         if study.samples_per_round:
             experiment = with_samples(experiment, study.samples_per_round, "study.samples_per_round")
-        name = varied.pop("name", str(experiment.algorithm["name"]).rpartition(":")[2])
+        name = varied.pop("name", method)
         experiment = replace(experiment, name=name, out=str(first.folder.parent / first.name))
         # an uncompressed method is the same for all bits
         runs.setdefault(experiment.digest, Planned(varied, experiment, len(runs)))
@@ -165,6 +174,7 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
         if name := run.experiment.data.get("name"):
             data.refuse_unknown(name)
     _check_labels([run.experiment for run in runs.values()])
+    _check_methods(study, [run.experiment for run in runs.values()])
     ordered = sorted(runs.values(), key=lambda run: run.experiment.setting)
     tuning = StoredTuning(study.tuned_for, study.tuned_keys)
     return Study(first.folder.parent / first.name, ordered, notes_on(dropped), study.samples_per_round, tuning)
@@ -194,6 +204,20 @@ def _check_size(study: StudyTable) -> None:
             f"the study has {runs:,} runs ({product}), and at most {MOST_RUNS:,} are allowed: vary less, or split it. "
             "study.seeds is a number of seeds, and study.seeds = [7] chooses one"
         )
+
+
+def _own_keys(table: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the dotted keys of one method's table. An empty table, as in network = {}, restores its defaults."""
+    emptied = {key: value for key, value in table.items() if value == {}}
+    return dict(_leaves(table)) | emptied
+
+
+def _check_methods(study: StudyTable, experiments: Sequence[Experiment]) -> None:
+    """Refuse a name in study.methods that no run has."""
+    names = {short_name(e.algorithm["name"]) for e in experiments}
+    for name in study.methods:
+        if name not in names:
+            raise ConfigError(unknown("method in study.methods", name, sorted(names)))
 
 
 def _check_labels(experiments: Sequence[Experiment]) -> None:
