@@ -29,7 +29,8 @@ import numpy as np
 from decentral.algorithms.base import PLAIN, Codec
 from decentral.algorithms.checks import check_local_steps, check_positive, warn_unbiased
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.own_optimizer import LOCAL_FLOOR, OwnOptimizer, check_outer_momentum
+from decentral.algorithms.floors import LOCAL_FLOOR
+from decentral.algorithms.own_optimizer import OwnOptimizer, check_outer_momentum
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents

@@ -31,6 +31,7 @@ from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, aut
 from decentral.algorithms.checks import check_clients, check_local_steps, check_non_negative, check_positive
 from decentral.algorithms.cohorts import check_cohort_rounds
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.floors import LOCAL_FLOOR
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.problems.pooled import weights_of
@@ -58,9 +59,7 @@ class FedAvg(Algorithm):
     label: ClassVar[str] = "FedAvg"
     origin: ClassVar[str] = "paper"
     common: ClassVar[bool] = True
-    floor: ClassVar[str | None] = (
-        "local steps leave a bias on heterogeneous data, proportional to step_size·local_steps"
-    )
+    floor: ClassVar[str | None] = LOCAL_FLOOR
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("fedavg",)
     step_units: ClassVar[tuple[str, ...] | None] = ()

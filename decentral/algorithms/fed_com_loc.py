@@ -29,6 +29,7 @@ from typing import ClassVar, Literal
 
 from decentral.algorithms.base import PLAIN, Codec, begin
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.floors import COMPRESSION_FLOOR
 from decentral.algorithms.scaffnew import Scaffnew, State
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
@@ -44,9 +45,7 @@ class FedComLoc(Scaffnew):
     name: ClassVar[str] = "fedcomloc"
     label: ClassVar[str] = "FedComLoc"
     origin: ClassVar[str] = "paper"
-    floor: ClassVar[str | None] = (
-        "the models themselves are compressed, so the compression error does not vanish at the optimum"
-    )
+    floor: ClassVar[str | None] = COMPRESSION_FLOOR
     sparse: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("fedcomloc",)
     step_units: ClassVar[tuple[str, ...] | None] = ()

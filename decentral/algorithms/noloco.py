@@ -31,7 +31,7 @@ import numpy as np
 
 from decentral.algorithms.base import PLAIN
 from decentral.algorithms.checks import check_local_steps, check_positive
-from decentral.algorithms.own_optimizer import LOCAL_FLOOR, OwnOptimizer, check_outer_momentum
+from decentral.algorithms.own_optimizer import OwnOptimizer, check_outer_momentum
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents
@@ -55,7 +55,7 @@ class NoLoCo(OwnOptimizer):
     label: ClassVar[str] = "NoLoCo"
     origin: ClassVar[str] = "paper"
     published_on: ClassVar[str] = "matchings"
-    floor: ClassVar[str | None] = LOCAL_FLOOR
+    floor: ClassVar[str | None] = "constant step sizes leave a bias on heterogeneous data"
     cite: ClassVar[tuple[str, ...]] = ("noloco",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
 

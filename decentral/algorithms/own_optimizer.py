@@ -25,9 +25,6 @@ from decentral.problems.network import OptimizerRule, Segment
 from decentral.roles import Role
 from decentral.state import Agents
 
-LOCAL_FLOOR = "local steps leave a bias on heterogeneous data, and with AdamW it does not shrink with the step size"
-"""Each agent divides by its own second moment, so that the agents' steps cancel where their gradients do not."""
-
 
 @dataclass(frozen=True)
 class OwnOptimizer(Algorithm):

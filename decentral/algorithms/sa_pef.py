@@ -31,6 +31,7 @@ import numpy as np
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, begin, contraction
 from decentral.algorithms.checks import check_clients, check_local_steps, check_positive, warn_contractive
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.floors import LOCAL_FLOOR
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -58,7 +59,7 @@ class SAPEF(Algorithm):
     label: ClassVar[str] = "SA-PEF"
     origin: ClassVar[str] = "paper"
     common: ClassVar[bool] = True
-    floor: ClassVar[str | None] = "local steps and error feedback leave a bias on heterogeneous data"
+    floor: ClassVar[str | None] = LOCAL_FLOOR
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("sa-pef",)
     step_units: ClassVar[tuple[str, ...] | None] = ()

@@ -37,7 +37,8 @@ import numpy as np
 from decentral.algorithms.base import Codec
 from decentral.algorithms.checks import check_local_steps, check_positive, warn_contractive
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.own_optimizer import LOCAL_FLOOR, OwnOptimizer
+from decentral.algorithms.floors import LOCAL_FLOOR
+from decentral.algorithms.own_optimizer import OwnOptimizer
 from decentral.compressors.block_top_k import BlockTopK
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle

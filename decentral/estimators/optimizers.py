@@ -23,7 +23,7 @@ from decentral.state import Agents, Array
 
 LAST = 0.1
 """The fraction of the step size at which the cosine schedule ends."""
-ADAMW_FLOOR = "steps of AdamW do not shrink near the optimum, and weight decay is not part of the loss"
+ADAMW_FLOOR = "steps of AdamW do not shrink near the optimum"
 """The `floor` of methods that step with AdamW."""
 
 

@@ -1,0 +1,68 @@
+"""Why the error of a run stops falling at constant step sizes. Only causes that its configuration has are named."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from decentral.algorithms.base import compressor_of, local_steps_of
+from decentral.estimators import LOCAL
+from decentral.estimators.optimizers import ADAMW_FLOOR
+
+LOCAL_FLOOR = "local steps leave a bias on heterogeneous data"
+COMPRESSION_FLOOR = "the compression error does not vanish at the optimum"
+CLIENTS_FLOOR = "a random choice of clients leaves a noise floor"
+WEIGHT_DECAY_FLOOR = "weight decay is not part of the loss"
+MINIBATCH_FLOOR = "minibatch gradients without variance reduction leave a noise floor at constant steps"
+SNAPSHOT_FLOOR = "random snapshots leave a noise floor at constant steps"
+CONDITIONAL = (ADAMW_FLOOR, LOCAL_FLOOR, COMPRESSION_FLOOR)
+"""The values of `Algorithm.floor` that describe a method's usual keys. With other keys it may be exact."""
+
+
+def floor_reason(method: Any, estimator: Any, agents: int, has_random_snapshots: bool) -> str | None:
+    """Return the reason for an error floor, or None if the run converges to the optimum.
+
+    The configuration does not tell which of several causes is the largest, so all of them are listed.
+    """
+    causes = [*_of_method(method, agents), *_of_estimator(estimator)]
+    if has_random_snapshots:
+        causes.append(SNAPSHOT_FLOOR)
+    causes = list(dict.fromkeys(causes))
+    if not causes:
+        return None
+    if len(causes) == 1:
+        return causes[0]
+    return f"possible causes: {'; '.join(causes)}"
+
+
+def _of_method(method: Any, agents: int) -> list[str]:
+    if not method.floor:
+        return []
+    causes = []
+    if method.floor not in CONDITIONAL:
+        causes.append(method.floor)
+    if method.floor == LOCAL_FLOOR and local_steps_of(method) > 1:
+        causes.append(LOCAL_FLOOR)
+    if method.floor in CONDITIONAL and method.common:
+        if compressor_of(method).name != "identity":
+            causes.append(COMPRESSION_FLOOR)
+        if 0 < getattr(method, "clients", 0) < agents:
+            causes.append(CLIENTS_FLOOR)
+    if rule := getattr(method, "optimizer_rule", None):
+        if rule.is_adamw:
+            causes.append(ADAMW_FLOOR)
+        if rule.weight_decay:
+            causes.append(WEIGHT_DECAY_FLOOR)
+    return causes
+
+
+def _of_estimator(estimator: Any) -> list[str]:
+    causes = []
+    if estimator.name in ("sgd", *LOCAL):
+        causes.append(MINIBATCH_FLOOR)
+    if estimator.name in LOCAL and estimator.steps > 1:
+        causes.append(LOCAL_FLOOR)
+    if estimator.name == "adamw":
+        causes.append(ADAMW_FLOOR)
+    if getattr(estimator, "weight_decay", 0):
+        causes.append(WEIGHT_DECAY_FLOOR)
+    return causes
