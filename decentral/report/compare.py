@@ -94,11 +94,7 @@ def show(
         console.print(grid)
     for line in footnotes([row.group for row in rows]):
         console.print(text(line))
-    notes = [*untold(rows), *sentences(rows, to)]
-    for row in rows:
-        if lost := max(sum(len(loss["agents"]) for loss in run.fact("lost", default=[])) for run in row.group.runs):
-            agents = "1 agent" if lost == 1 else f"{lost} agents"
-            notes.append((row.group.label, f"lost {agents}, and continued towards the optimum of the remaining agents"))
+    notes = [*untold(rows), *(note.parts for note in sentences(rows, to))]
     notes += [("Note:", caution) for caution in cautions(rows)]
     for label, note in notes:
         console.print(text.assemble((label, "bold"), f" {note}"), soft_wrap="--set" in note)  # options are copied

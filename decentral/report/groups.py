@@ -13,9 +13,9 @@ from zlib import crc32
 import numpy as np
 
 from decentral.experiment import marks
+from decentral.report.keys import varying
 from decentral.report.naming import fold_tuned_values, name_graphs
 from decentral.report.runs import COMPRESSOR, LISTED, SIZES, FloatArray, Run, Source, as_runs
-from decentral.report.tidy import varying
 
 NAMED_VARIANTS = 3  # variants of one method that a footnote explains one by one
 SETTING = ("graph", "problem", "data", "network")  # the tables that define the setting of a comparison

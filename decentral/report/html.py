@@ -64,7 +64,7 @@ def page(runs: Sequence[Run], images: Sequence[tuple[str, str, bytes]], to: Mapp
         tuned=notes.tuned_values(rows),
         footnotes=notes.footnotes(together),
         cautions=notes.cautions(rows),
-        missed=[*notes.untold(rows), *notes.sentences(rows, to)],
+        missed=[*notes.untold(rows), *(note.parts for note in notes.sentences(rows, to))],
         times=_times(runs),
         leading=[figure for figure in figures if figure["name"] == "heatmap"],
         figures=[figure for figure in figures if figure["name"] not in (*COSTS, "heatmap")],

@@ -7,26 +7,28 @@ import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from decentral.experiment import Experiment
-from decentral.networks.task_problem import TaskKeys
 from decentral.report.groups import Group, listed, settings_text, value_in_words
+from decentral.report.keys import role_of
+from decentral.report.note import Note
 from decentral.report.runs import STUDY, Run
-from decentral.roles import Role, Roles, declared
+from decentral.roles import Role
 
 SERVER = "the graph has no effect: the server does not use its edges or weights"
 EDGES = 'only the edges count: the chosen weights have no effect, unless they are "uniform"'
 
 
-def dropped_by_studies(runs: Sequence[Run]) -> Iterator[str]:
+def dropped_by_studies(runs: Sequence[Run]) -> Iterator[Note]:
     """Yield the notes that studies have stored about keys which they dropped for these runs."""
     names = {run.folder.name for run in runs}
     for folder in dict.fromkeys(run.folder.parent for run in runs):
         with suppress(OSError, ValueError, AttributeError):  # not a study, or one of a release without these notes
             notes = json.loads((folder / STUDY).read_text(encoding="utf-8")).get("dropped", {})
-            yield from (note for note, concerned in notes.items() if names.intersection(concerned))
+            for sentence, concerned in notes.items():
+                if names.intersection(concerned):
+                    yield Note("", sentence.removesuffix("."), for_paper=False)
 
 
-def ignored(together: Sequence[Group]) -> list[str]:
+def ignored(together: Sequence[Group]) -> list[Note]:
     """Return notes on the methods that are listed under settings which have no effect on them.
 
     Most are found by their equal curves, so that this covers every key, and a user's methods too.
@@ -44,7 +46,10 @@ def ignored(together: Sequence[Group]) -> list[str]:
                 methods_by_note.setdefault(note, []).extend(labels)
         for note in _equal_curves(own, explained):
             methods_by_note.setdefault(note, []).append(method)
-    return [f"For {listed(methods)}, {note}." for note, methods in methods_by_note.items()]
+    return [
+        Note("", f"For {listed(methods)}, {note}", for_paper=note in (SERVER, EDGES))  # the others name keys
+        for note, methods in methods_by_note.items()
+    ]
 
 
 def _settings(group: Group) -> dict[str, object]:
@@ -66,8 +71,7 @@ def _ignores_weights(group: Group) -> bool:
 
 
 def _may_change_curves(key: str) -> bool:
-    roles = Roles({**declared(Experiment), **declared(TaskKeys, "problem.")})
-    return roles.of(key) not in (Role.STOPPING, Role.EXECUTION)
+    return role_of(key) not in (Role.STOPPING, Role.EXECUTION)
 
 
 def _equal_curves(own: Sequence[Group], explained: tuple[str, ...]) -> Iterator[str]:

@@ -92,7 +92,7 @@ def latex(
         comments.append("This table is taller than a page: choose fewer --columns or runs, or --width page.")
     elif len(_parts(sheet, limit)) > 1:
         comments.append("This table is too wide for one part: choose fewer --columns or runs, or a larger --width.")
-    comments += [f"{who} {what}" for who, what in (*untold(rows), *sentences(rows, to))]
+    comments += [f"{who} {what}" for who, what in (*untold(rows), *(note.parts for note in sentences(rows, to)))]
     comments += [": ".join(filter(None, line)) for line in tuned_values(rows)]
     comments += [note for note in cautions(rows) if note not in cautions(rows, reasons=False)]
     comments += [f"Uneven: {reason}." for reason in uneven(together, to)]

@@ -10,16 +10,27 @@ import numpy as np
 from decentral.experiment import marks
 from decentral.report.groups import NAMED_VARIANTS, Group, in_words, listed
 from decentral.report.ignored import dropped_by_studies, ignored
+from decentral.report.note import Kind, Note
 from decentral.report.rows import Row
 from decentral.report.runs import COMPRESSOR, SIZES, Run, flat
-from decentral.report.targets import direction_notes, finite, grown, stays, why_not
+from decentral.report.targets import direction_notes, finite, grown, shared_target, stays, why_not
 from decentral.report.twins import twins
-from decentral.report.uneven import uneven
+from decentral.report.uneven import uneven_notes
 
 STEP = re.compile(r"algorithm\.(step_size|\w+_step|relaxation)")
 FEW = 12  # most labels that get separate notes on missed targets
 COMMON = ("algorithm.estimator.", "algorithm.compressor.", "schedule.", "time.", "x0", "dtype", "published", "epochs")
 """How the keys start that mean the same for all methods, and are not among those of graph, problem and data."""
+
+
+def notes_on(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
+    """Return all notes on these rows, in the order of the terminal. `to` is empty if the rows have no target."""
+    together = [row.group for row in rows]
+    notes = [Note("", line.removesuffix("."), kind=Kind.MARK) for line in footnotes(together)]
+    notes += [Note(who, finding, kind=Kind.SETTING) for who, finding in untold(rows)]
+    notes += sentences(rows, to)
+    notes += _cautions(rows, to)
+    return notes + uneven_notes(together, to)
 
 
 def footnotes(together: Sequence[Group]) -> list[str]:
@@ -44,24 +55,29 @@ def cautions(rows: Sequence[Row], reasons: bool = True) -> list[str]:
         rows: The rows of the table or figure.
         reasons: Whether to quote the error of a refusal or a crash.
     """
+    notes = _cautions(rows, shared_target([run for row in rows for run in row.group.runs]))
+    if reasons:
+        return [f"{note.text}." for note in notes]
+    return [note.in_paper for note in notes if note.for_paper]
+
+
+def _cautions(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     runs = [run for row in rows for run in row.group.runs]
     return [
         *dict.fromkeys(dropped_by_studies(runs)),
         *ignored([row.group for row in rows]),
-        *twins([row.group for row in rows]),
-        *_silent(rows),
-        *_refusals(rows, reasons),
-        *_crashes(rows, reasons),
+        *(Note("", sentence.removesuffix(".")) for sentence in twins([row.group for row in rows])),
+        *_silent(rows, to),
+        *_refusals(rows),
+        *_crashes(rows),
         *_spoiled(rows),
         *direction_notes(runs, sorted({metric for row in rows for metric in row.metrics})),
     ]
 
 
 def for_caption(rows: Sequence[Row], to: Mapping[str, float]) -> list[str]:
-    """Return the notes of a figure or a printed table: its marks, what would mislead, and what is uneven."""
-    together = [row.group for row in rows]
-    reasons = [f"Uneven: {reason}." for reason in uneven(together, to)]
-    return [*footnotes(together), *cautions(rows, reasons=False), *reasons]
+    """Return the notes of a figure, except those on settings, which its title has."""
+    return [note.in_paper for note in notes_on(rows, to) if note.for_paper and note.kind is not Kind.SETTING]
 
 
 def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
@@ -93,17 +109,18 @@ def _located(row: Row) -> str:
     return f"{row.group.label} on {row.group.where}" if row.group.where else row.group.label
 
 
-def _silent(rows: Sequence[Row]) -> Iterator[str]:
+def _silent(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[Note]:
     def sent_nothing(run: Run) -> bool:
         return run.rounds > 0 and "wire_bytes" in run.trace and run.trace["wire_bytes"][-1] == 0
 
     if silent := [_located(row) for row in rows if any(map(sent_nothing, row.group.runs))]:
-        yield f"{listed(silent)} sent no bytes: no agent communicated with another."
-    if at_start := [_located(row) for row in rows if any(spent.get("rounds") == 0 for spent in row.costs)]:
-        yield f"{listed(at_start)} met the target at the starting point and sent no bytes for it."
+        yield Note(listed(silent), "sent no bytes: no agent communicated with another")
+    at_start = [_located(row) for row in rows if any(spent.get("rounds") == 0 for spent in row.costs)]
+    if to and at_start:
+        yield Note(listed(at_start), "met the target at the starting point and sent no bytes for it")
 
 
-def _refusals(rows: Sequence[Row], reasons: bool) -> Iterator[str]:
+def _refusals(rows: Sequence[Row]) -> Iterator[Note]:
     """Name the rows with runs that were refused. The place is left out for a label that ran nowhere."""
     started = {row.group.label for row in rows if not row.refused}
     names_by_reason: dict[str, list[str]] = {}
@@ -112,30 +129,30 @@ def _refusals(rows: Sequence[Row], reasons: bool) -> Iterator[str]:
             name = _located(row) if row.group.label in started else row.group.label
             if not row.refused:
                 name += f" with {len(refused)} of {len(row.costs)} seeds"
-            why = refused[0].fact("why") if reasons else "the configuration was refused"
-            names_by_reason.setdefault(why, []).append(name)
+            names_by_reason.setdefault(refused[0].fact("why"), []).append(name)
     for why, names in names_by_reason.items():
-        yield f"{listed(names)} did not run: {why}."
+        yield Note(listed(names), f"did not run: {why}", paper_finding="did not run: the configuration was refused")
 
 
-def _crashes(rows: Sequence[Row], reasons: bool) -> Iterator[str]:
+def _crashes(rows: Sequence[Row]) -> Iterator[Note]:
     """Name the methods that crashed before the target. `sentences` names those that crashed after it."""
     for method in dict.fromkeys(row.group.method for row in rows):
         own = [row for row in rows if row.group.method == method]
         outcomes = [pair for row in own for pair in zip(row.group.runs, row.costs, strict=True)]
         if crashed := [run for run, spent in outcomes if run.status == "failed" and not spent and not run.refused]:
-            why = f" ({crashed[0].fact('why', default='no reason was recorded')})" if reasons else ""
+            why = crashed[0].fact("why", default="no reason was recorded")
             count = f" in {len(crashed)} of {len(outcomes)} runs" if len(outcomes) > 1 else ""
-            yield f"{method} crashed{count}{why}. A crash counts as a miss, but says nothing about convergence."
+            meaning = "A crash counts as a miss, but says nothing about convergence"
+            yield Note(method, f"crashed{count} ({why}). {meaning}", paper_finding=f"crashed{count}. {meaning}")
 
 
-def _spoiled(rows: Sequence[Row]) -> Iterator[str]:
+def _spoiled(rows: Sequence[Row]) -> Iterator[Note]:
     notices = [(row.group.method, run.spoiled) for row in rows for run in row.group.runs if run.spoiled]
     for method, notice in dict.fromkeys(notices):
-        yield f"{method}: {notice}. Run it again before you compare it."
+        yield Note(f"{method}:", f"{notice}. Run it again before you compare it", kind=Kind.DOUBT, paper_finding=notice)
     changed = [(_located(row), run.changed) for row in rows for run in row.group.runs if run.changed]
     for name, notice in dict.fromkeys(changed):
-        yield f"{name}: {notice}, so a run from round 0 may end otherwise."
+        yield Note(f"{name}:", f"{notice}, so a run from round 0 may end otherwise", kind=Kind.DOUBT)
 
 
 def advice(together: Sequence[Group]) -> list[tuple[str, str, int]]:
@@ -190,12 +207,20 @@ def _key_in_words(key: str, value: object) -> str:
     return in_words(key.removesuffix(".name"), value)
 
 
-def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, str]]:
-    """Notes on the table as (label, text), e.g. ``LEAD``, ``on ring: not reached: error floor 3.6e-05 (a bias)``.
+def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
+    """Return the notes on what became of the runs: misses, remedies, restarts and lost agents."""
+    remedies = advice([row.group for row in rows])
+    notes = [Note(label, text, kind=Kind.ADVICE, for_paper=False) for label, text, _ in remedies]
+    if to:
+        notes = [*_misses(rows, to), *notes, *_after_the_target(rows, to)]
+    return [*notes, *_restarts(rows), *_other_targets(rows, to), *_lost_agents(rows)]
+
+
+def _misses(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
+    """Notes such as "LEAD on ring: not reached: error floor 3.6e-05 (a bias)".
 
     A label gets one note for the places where all its runs missed the target, and one for those where some did. With more
-    than `FEW` labels the notes are per method. Runs that reached the target and then failed or diverged get a note too,
-    and so does each remedy for a failed run.
+    than `FEW` labels the notes are per method.
     """
     missed = [row for row in rows if row.reached < len(row.costs) and not row.refused]
     many = len({row.group.label for row in missed}) > FEW
@@ -226,31 +251,46 @@ def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, s
             if all(places) and len(places) < 3:
                 named = f"on {' and on '.join(places)}"
             text += f"; some seeds also missed it {named}" if partly else f"; also missed {named}"
-        notes.append((name, text))
-    notes += [(label, text) for label, text, _ in advice([row.group for row in rows])]
-    return notes + _after_the_target(rows, to)
+        notes.append(Note(name, text, kind=Kind.OUTCOME, for_paper=False))
+    return notes
 
 
-def _after_the_target(rows: Sequence[Row], to: Mapping[str, float]) -> list[tuple[str, str]]:
-    """Notes on runs that reached the target and then failed or left it, and on step sizes that distort the costs."""
-    notes = []
+def _after_the_target(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[Note]:
+    """Notes on runs that reached the target and then failed or left it."""
     for row in rows:
         reached = [run for run, spent in zip(row.group.runs, row.costs, strict=True) if spent]
-        label, where = row.group.label, row.group.where
-        then = f"on {where}: reached the target, then" if where else "reached the target, then"
+        events = []
         if failed := [run for run in reached if run.status == "failed"]:
             why = failed[0].fact("why", default="no reason was recorded")
-            notes.append((label, f"{then} failed in {len(failed)} of {len(row.costs)} runs (still counted): {why}"))
+            events.append(f"failed in {len(failed)} of {len(row.costs)} runs (still counted): {why}")
         if later := [run.rounds for run in reached if run.status == "diverged"]:
-            notes.append((label, f"{then} diverged after {min(later):,} rounds"))
+            events.append(f"diverged after {min(later):,} rounds")
         elif left := sum(any(grown(run, metric) for metric in to) and not stays(run, to) for run in reached):
-            notes.append((label, f"{then} left it again in {left} of {len(row.costs)} runs"))
+            events.append(f"left it again in {left} of {len(row.costs)} runs")
+        place = f"on {row.group.where}: " if row.group.where else ""
+        for event in events:
+            yield Note(row.group.label, f"{place}reached the target, then {event}", kind=Kind.OUTCOME, for_paper=False)
+
+
+def _restarts(rows: Sequence[Row]) -> Iterator[Note]:
     if restarted := [row.group.label for row in rows for run in row.group.runs if run.began_again]:
         count = "1 run" if len(restarted) == 1 else f"{len(restarted)} runs"
-        notes.append((listed(restarted), f"restarted with other step sizes in {count}; costs count from the restart"))
+        finding = f"restarted with other step sizes in {count}; costs count from the restart"
+        yield Note(listed(restarted), finding, kind=Kind.OUTCOME)
+
+
+def _other_targets(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[Note]:
     if other := [row.group.label for row in rows if any(_chose_for_stricter_target(run, to) for run in row.group.runs)]:
-        notes.append((listed(other), "used step sizes chosen for another target; a run with this target may be faster"))
-    return notes
+        finding = "used step sizes chosen for another target; a run with this target may be faster"
+        yield Note(listed(other), finding, kind=Kind.OUTCOME, for_paper=False)
+
+
+def _lost_agents(rows: Sequence[Row]) -> Iterator[Note]:
+    for row in rows:
+        if lost := max(sum(len(loss["agents"]) for loss in run.fact("lost", default=[])) for run in row.group.runs):
+            agents = "1 agent" if lost == 1 else f"{lost} agents"
+            finding = f"lost {agents}, and continued towards the optimum of the remaining agents"
+            yield Note(_located(row), finding, kind=Kind.OUTCOME)
 
 
 def _chose_for_stricter_target(run: Run, to: Mapping[str, float]) -> bool:

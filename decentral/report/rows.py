@@ -16,8 +16,7 @@ import numpy as np
 from decentral.errors import ConfigError, unknown
 from decentral.report.groups import Group, groups
 from decentral.report.runs import COSTS, Run, Source, as_runs
-from decentral.report.targets import best_value, chosen, finite
-from decentral.report.tidy import spent
+from decentral.report.targets import best_value, chosen, finite, spent
 
 SORTS = (*COSTS, "bytes", "best", "study")
 MORE = 1e200  # stands for the cost of a run that did not reach the target: more than that of any other

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from typing import Any
 
 import numpy as np
 
 from decentral.errors import ConfigError, unknown
 from decentral.metrics.names import METRICS, WORST
-from decentral.report.runs import FloatArray, Run, is_of_task, maximized, stopped_early
+from decentral.report.note import Kind, Note
+from decentral.report.runs import COSTS, FloatArray, Run, is_of_task, maximized, stopped_early
 from decentral.storage.records import without_old_advice
 
 DEFAULT_TARGET = {"grad_norm_sq": 1e-10}
@@ -119,6 +121,20 @@ def first_row(run: Run, target: Mapping[str, float]) -> int | None:
     return int(np.argmax(reached)) if reached.any() else None
 
 
+def spent(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
+    """Return the `COSTS` of a run to reach the target, with None for unknown ones, or {} if it missed the target."""
+    return costs_in(run, first_row(run, target))
+
+
+def costs_in(run: Run, row: int | None) -> dict[str, Any]:
+    """Return the `COSTS` of a run up to a row of its trace, with None for unknown ones, or {} without a row."""
+    if row is None:
+        return {}
+    values = {name: float(run.along(name)[row]) for name in COSTS}
+    known = {name: value if np.isfinite(value) else None for name, value in values.items()}
+    return known | {"rounds": int(values["rounds"])}
+
+
 def stays(run: Run, target: Mapping[str, float]) -> bool:
     """Whether a run reached the target and stayed near it.
 
@@ -162,7 +178,7 @@ def is_linear(run: Run, metric: str, level: float = 1.0) -> bool:
     return metric in run.maximize or is_signed or level <= 0
 
 
-def direction_notes(runs: Sequence[Run], metrics: Collection[str]) -> list[str]:
+def direction_notes(runs: Sequence[Run], metrics: Collection[str]) -> list[Note]:
     """Warn of each of these metrics of a task that is minimized, although it rose in most runs while test_loss fell."""
     notes = []
     for metric in metrics:
@@ -170,10 +186,9 @@ def direction_notes(runs: Sequence[Run], metrics: Collection[str]) -> list[str]:
             continue
         if sum(np.sign(_change_while_learning(run, metric)) for run in runs) > 0:
             name = metric.removeprefix("test_").removesuffix("_agents").removesuffix("_worst")
-            notes.append(
-                f"{metric} rose while test_loss fell, but lower values count as better. "
-                f'If higher ones are, give Task(maximize=["{name}"]).'
-            )
+            finding = "rose while test_loss fell, but lower values count as better"
+            question = f'If higher ones are, give Task(maximize=["{name}"])'
+            notes.append(Note(metric, f"{finding}. {question}", kind=Kind.DOUBT, for_paper=False))
     return notes
 
 

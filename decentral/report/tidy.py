@@ -9,27 +9,16 @@ import warnings
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-import numpy as np
-
 from decentral.errors import ConfigError, RunWarning
 from decentral.report.escaping import for_spreadsheet
-from decentral.report.runs import COMPRESSOR, COSTS, SIZES, Run, other_versions, read_runs
-from decentral.report.targets import best_value, chosen, direction_notes, first_row, why_not
+from decentral.report.keys import varying
+from decentral.report.runs import COSTS, Run, other_versions, read_runs
+from decentral.report.targets import best_value, chosen, direction_notes, spent, why_not
 
 if TYPE_CHECKING:
     from pandas import DataFrame
 
 GRAPH = ("agents", "edges", "degree_min", "degree_max", "diameter", "gap", "effective_neighbors")
-UNTOLD = ("name", "out", "record")  # keys that say nothing of what was computed
-OMITTED = {
-    "published": False,
-    "problem.l1": 0.0,
-    "network.loss": 0.0,
-    "network.burst": 0.0,
-    "network.sleep": 0.0,
-    "network.retransmit": "auto",
-}
-"""The values of keys that a stored configuration may lack."""
 
 
 def tidy(runs: Sequence[Run], to: Mapping[str, float] | None = None) -> dict[str, list[Any]]:
@@ -94,66 +83,6 @@ def _on_auto(run: Run) -> dict[str, Any]:
     }
 
 
-def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
-    """Return the seed and each configuration key that varies, with its value in each run, or None where it is missing.
-
-    A key of the graph, the data or the network varies if any two runs differ in it. Any other key varies if it differs
-    among runs that have it, or among runs with the same components. Outside [problem], these must be runs of one method:
-    a step size that only one method has does not vary. The keys of `SIZES` also vary if the compressor does.
-    """
-    settings = _with_sizes(runs)
-    if not all(settings):  # a configuration cannot be read
-        return {"seed": [None] * len(runs)}
-    found = {"seed": [setting.get("seed") for setting in settings]}
-    for key in dict.fromkeys(key for setting in settings for key in setting):
-        values = [setting.get(key, OMITTED.get(key)) for setting in settings]
-        if key.partition(".")[0] in UNTOLD or all(value == values[0] for value in values):
-            continue
-        among: dict[Any, set[str]] = {}
-        for run, setting, value in zip(runs, settings, values, strict=True):
-            method, *components = _names(key, run, setting)
-            among.setdefault((method, *components), set()).add(repr(value))
-            if value is not None or key.startswith(("graph.", "data.", "network.")):
-                among.setdefault(method, set()).add(repr(value))
-        if any(len(different) > 1 for different in among.values()) or key in SIZES and COMPRESSOR in found:
-            found[key] = values
-    return found
-
-
-def _with_sizes(runs: Sequence[Run]) -> list[dict[str, Any]]:
-    """Return the settings of the runs, with the number of agents also where a file or a name such as "torus:4x4" sets it."""
-    sizes = {}
-    for run in runs:
-        if not run.settings.get("graph.agents") and not run.fact("lost") and run.fact("graph", "agents"):
-            sizes[run.settings.get("graph.topology")] = run.fact("graph", "agents")
-    settings = [dict(run.settings) for run in runs]
-    for setting in settings:
-        if setting.get("graph.agents") == 0:
-            setting["graph.agents"] = sizes.get(setting.get("graph.topology"))
-    return settings
-
-
-def _names(key: str, run: Run, setting: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the names of the components that a key belongs to. They include the method, unless the key is part of the setting."""
-    parts = key.split(".")
-    tables = [".".join(parts[:k]) for k in range(1, len(parts))]
-    names = [
-        name for table in tables for name in (f"{table}.name", f"{table}.topology", f"{table}.path") if name != key
-    ]
-    of_setting = parts[0] in ("graph", "problem", "data", "network")
-    return ("" if of_setting else run.label, *(str(setting.get(name)) for name in names))
-
-
-def spent(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
-    """Return the `COSTS` of a run to reach the target, with None for unknown ones, or {} if it missed the target."""
-    k = first_row(run, target)
-    if k is None:
-        return {}
-    values = {name: float(run.along(name)[k]) for name in COSTS}
-    known = {name: value if np.isfinite(value) else None for name, value in values.items()}
-    return known | {"rounds": int(values["rounds"])}
-
-
 def to_csv(table: Mapping[str, Sequence[Any]]) -> str:
     """Columns as CSV text with exact numbers; a cell is empty for None, and no text is a formula (`for_spreadsheet`)."""
     out = io.StringIO()
@@ -201,6 +130,11 @@ def results(*places: str | os.PathLike[str], to: Mapping[str, float] | None = No
     runs = read_runs(*places)
     spoiled = dict.fromkeys(f"{run.label}: {run.spoiled}" for run in runs if run.spoiled)
     changed = dict.fromkeys(f"{run.label}: {run.changed}" for run in runs if run.changed)
-    for note in [*other_versions(runs), *spoiled, *changed, *direction_notes(runs, chosen(runs, to))]:
+    for note in [
+        *other_versions(runs),
+        *spoiled,
+        *changed,
+        *(f"{note.text}." for note in direction_notes(runs, chosen(runs, to))),
+    ]:
         warnings.warn(note, RunWarning, stacklevel=2)
     return DataFrame(tidy(runs, to))

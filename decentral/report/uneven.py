@@ -14,8 +14,11 @@ import numpy as np
 from decentral.algorithms.base import UNRELAXED
 from decentral.metrics.names import WORST
 from decentral.report.groups import SETTING, Group, listed
+from decentral.report.keys import role_of
+from decentral.report.note import Kind, Note
 from decentral.report.runs import COMPRESSOR, Run, flat
 from decentral.report.targets import first_row
+from decentral.roles import Role
 
 ALIKE = 1.05
 """Ratio up to which two numbers of samples count as equal."""
@@ -25,8 +28,7 @@ COARSE = 0.25
 """Share of a run's rounds that may lie between its first record at the target and the record before, without a note."""
 APART = 0.1
 """Distance of the agents from x̄, as a share of ‖x̄‖, that is worth a note."""
-CONDITIONS = ("x0", "dtype", "time", "faults")
-"""The keys and tables that affect the costs, although they belong neither to the method nor to the `SETTING`."""
+CHECKED_APART = ("algorithm", "published", "schedule", "seed")
 STEP = "algorithm.step_size"
 MOMENTA = "momentum mixing_momentum outer_momentum beta1 estimator.momentum estimator.beta1 estimator.outer_momentum"
 PLAIN_VALUES: dict[str, dict[str, float]] = {
@@ -41,6 +43,15 @@ Methods = Mapping[str, Sequence[Run]]
 
 
 def uneven(together: Sequence[Group], to: Mapping[str, float]) -> list[str]:
+    """Return the text of each of the `uneven_notes`."""
+    return [note.text for note in uneven_notes(together, to)]
+
+
+def _uneven(finding: str, hint: str, who: str = "") -> Note:
+    return Note(who, finding, kind=Kind.UNEVEN, hint=hint)
+
+
+def uneven_notes(together: Sequence[Group], to: Mapping[str, float]) -> list[Note]:
     """Return a note for each reason, with the key that removes it. The list is empty for an even comparison.
 
     An example is "only LEAD used momentum: set algorithm.momentum = 0".
@@ -51,15 +62,15 @@ def uneven(together: Sequence[Group], to: Mapping[str, float]) -> list[str]:
         if begun:
             places.setdefault(group.where, {}).setdefault(group.method, []).extend(begun)
     started = [run for group in together for run in group.runs if not run.refused]
-    notes: dict[str, str] = {}
+    notes: dict[str, Note] = {}
     for methods in places.values():
         found = [*_samples(methods), *_freedoms(methods, started), *_estimators(methods), *_conditions(methods)]
-        for reason, text in (*found, *_compression(methods)):
-            notes.setdefault(reason, text)
+        for reason, note in (*found, *_compression(methods)):
+            notes.setdefault(reason, note)
     return [*_settings(together), *notes.values(), *_coarse_records(together, to), *_disagreement(together, to)]
 
 
-def _settings(together: Sequence[Group]) -> Iterator[str]:
+def _settings(together: Sequence[Group]) -> Iterator[Note]:
     """Yield a note if methods are compared although their graphs, problems, data or networks differ."""
     values: dict[str, dict[str, set[str]]] = {}  # by key, then by method
     for group in together:
@@ -68,14 +79,14 @@ def _settings(together: Sequence[Group]) -> Iterator[str]:
                 values.setdefault(key, {}).setdefault(group.method, set()).add(repr(value))
     differing = [key for key, by_method in values.items() if len(set(map(frozenset, by_method.values()))) > 1]
     if differing:
-        yield f"the methods ran with different values of {listed(differing)}: give all the same"
+        yield _uneven(f"the methods ran with different values of {listed(differing)}", "give all the same")
 
 
-def _coarse_records(together: Sequence[Group], to: Mapping[str, float]) -> Iterator[str]:
+def _coarse_records(together: Sequence[Group], to: Mapping[str, float]) -> Iterator[Note]:
     """Name the groups whose costs may be much too high, because no round shortly before their arrival was recorded."""
     coarse = [group.label for group in together if _median(_unrecorded_share(run, to) for run in group.runs) > COARSE]
     if coarse and len(together) > 1:
-        yield f"{listed(coarse)} may have reached the target well before it was recorded: lower record.every"
+        yield _uneven("may have reached the target well before it was recorded", "lower record.every", listed(coarse))
 
 
 def _unrecorded_share(run: Run, to: Mapping[str, float]) -> float | None:
@@ -87,7 +98,7 @@ def _unrecorded_share(run: Run, to: Mapping[str, float]) -> float | None:
     return float((arrival - before - 1) / arrival)
 
 
-def _samples(methods: Methods) -> Iterator[tuple[str, str]]:
+def _samples(methods: Methods) -> Iterator[tuple[str, Note]]:
     every = [run for runs in methods.values() for run in runs if run.fact("cost")]
     # older releases recorded only the gradients, which include the snapshots of variance reduction
     key = "samples_per_round" if all(run.fact("cost", "samples_per_round") for run in every) else "gradients_per_round"
@@ -97,7 +108,7 @@ def _samples(methods: Methods) -> Iterator[tuple[str, str]]:
     if skipping and len(skipping) < len(methods):
         yield (
             "rounds",
-            f"{listed(skipping)} counts rounds without an exchange too, by design: compare bytes, not rounds",
+            _uneven("counts rounds without an exchange too, by design", "compare bytes, not rounds", listed(skipping)),
         )
     counts = {count for own in drawn.values() for count in own}
     if all(any(1 / ALIKE <= count / one <= ALIKE for one in own) for count in counts for own in drawn.values()):
@@ -112,10 +123,10 @@ def _samples(methods: Methods) -> Iterator[tuple[str, str]]:
     remedy = "set study.samples_per_round"
     if any(_estimator(run) == "full" for run in every):
         remedy += ', with an algorithm.estimator that has a batch, such as "saga"'
-    yield "samples", f"samples per round differ ({'; '.join(shown)}): {remedy}"
+    yield "samples", _uneven(f"samples per round differ ({'; '.join(shown)})", remedy)
 
 
-def _estimators(methods: Methods) -> Iterator[tuple[str, str]]:
+def _estimators(methods: Methods) -> Iterator[tuple[str, Note]]:
     """Yield a topic and a note if the methods did not have the same gradient estimators."""
     users: dict[str, list[str]] = {}
     for name, runs in methods.items():
@@ -123,7 +134,7 @@ def _estimators(methods: Methods) -> Iterator[tuple[str, str]]:
             users.setdefault(" or ".join(sorted(used)), []).append(name)
     if len(users) > 1:
         parts = [f"{used} for {listed(names)}" for used, names in sorted(users.items())]
-        yield "estimators", f"algorithm.estimator differs ({'; '.join(parts)}): give all the same"
+        yield "estimators", _uneven(f"algorithm.estimator differs ({'; '.join(parts)})", "give all the same")
 
 
 def _estimator(run: Run) -> str:
@@ -131,19 +142,29 @@ def _estimator(run: Run) -> str:
     return f"{name} with reset" if run.settings.get("algorithm.estimator.reset") else name
 
 
-def _conditions(methods: Methods) -> Iterator[tuple[str, str]]:
-    """Yield a topic and a note for each of the `CONDITIONS` that differs, and if no seed is common to all methods."""
+def _conditions(methods: Methods) -> Iterator[tuple[str, Note]]:
+    """Yield a topic and a note for each condition that differs, and if no seed is common to all methods."""
     known = [runs for runs in methods.values() if all(run.settings for run in runs)]
-    for key in CONDITIONS:
-        if len({frozenset(_settings_under(key, run) for run in runs) for runs in known}) > 1:
-            yield key, f"the methods ran with different values of {key}: give all the same"
+    conditions = [key for runs in known for run in runs for key in run.settings if _is_condition(key)]
+    for key in dict.fromkeys(key.partition(".")[0] for key in conditions):
+        if len({frozenset(_conditions_under(key, run) for run in runs) for runs in known}) > 1:
+            yield key, _uneven(f"the methods ran with different values of {key}", "give all the same")
     seeds = [{run.settings.get("seed") for run in runs} for runs in known]
     if seeds and not set.intersection(*seeds):
-        yield "seed", "the methods have no seed in common, so random data and graphs differ: give all the same seed"
+        yield (
+            "seed",
+            _uneven("the methods have no seed in common, so random data and graphs differ", "give all the same seed"),
+        )
 
 
-def _settings_under(top_key: str, run: Run) -> str:
-    return repr(sorted((key, value) for key, value in run.settings.items() if key.partition(".")[0] == top_key))
+def _is_condition(key: str) -> bool:
+    """Whether a key decides the results from the start, and no other check in this module covers it."""
+    return role_of(key) is Role.FROM_THE_START and key.partition(".")[0] not in (*SETTING, *CHECKED_APART)
+
+
+def _conditions_under(top_key: str, run: Run) -> str:
+    under = [key for key in run.settings if key.partition(".")[0] == top_key and _is_condition(key)]
+    return repr([(key, run.settings[key]) for key in sorted(under)])
 
 
 def _exchanges(run: Run) -> float:
@@ -156,13 +177,13 @@ def _only(methods: Methods, has: Callable[[Run], bool]) -> list[str]:
     return names if len(names) < len(methods) else []
 
 
-def _freedoms(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, str]]:
+def _freedoms(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, Note]]:
     """Yield a topic and a note for each advantage that only some methods had, such as momentum or tuning.
 
     Only the freedoms that one of the `started` runs took count. A method whose search declined one counts as having it.
     """
     if scheduled := _only(methods, lambda run: bool(run.schedule)):
-        yield "schedule", f"only {listed(scheduled)} used a step-size schedule: give all the same [schedule]"
+        yield "schedule", _uneven(f"only {listed(scheduled)} used a step-size schedule", "give all the same [schedule]")
     known = {name: runs for name, runs in methods.items() if any(run.freedoms is not None for run in runs)}
     advantages: dict[str, list[str]] = {}
     for freedom in sorted({freedom for run in started for freedom in run.freedoms or ()}):
@@ -173,18 +194,23 @@ def _freedoms(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, s
             verb = "used or searched" if searching else "used"
             advantages.setdefault(f"only {listed(names)} {verb}", []).append(freedom)
     for who, what in advantages.items():
-        yield repr(what), f"{who} {listed(what)}: {_remedy(what, started)}"
+        yield repr(what), _uneven(f"{who} {listed(what)}", _remedy(what, started))
     stepping = {name: runs for name, runs in methods.items() if all(STEP in run.settings for run in runs)}
     is_tuned = any(run.is_tuned for runs in methods.values() for run in runs)
     if not is_tuned and (names := _only(stepping, lambda run: run.settings[STEP] == "auto")):
         fixed = listed(name for name in stepping if name not in names)
         yield (
             "auto",
-            f'algorithm.step_size was "auto" only for {listed(names)}, and given for {fixed}: tune all methods',
+            _uneven(
+                f'algorithm.step_size was "auto" only for {listed(names)}, and given for {fixed}', "tune all methods"
+            ),
         )
     if names := _only(methods, lambda run: run.is_tuned):
         verb = "were" if names[1:] else "was"
-        yield "tuned", f"only {listed(names)} {verb} tuned: let decentral tune choose algorithm.step_size for all"
+        yield (
+            "tuned",
+            _uneven(f"only {listed(names)} {verb} tuned", "let decentral tune choose algorithm.step_size for all"),
+        )
 
 
 def _remedy(freedoms: Sequence[str], runs: Sequence[Run]) -> str:
@@ -215,7 +241,7 @@ def _searched(runs: Sequence[Run], freedom: str) -> bool:
     return freedom == "a longer dual step" and len(dual_steps) > 1
 
 
-def _compression(methods: Methods) -> Iterator[tuple[str, str]]:
+def _compression(methods: Methods) -> Iterator[tuple[str, Note]]:
     """Yield a topic and a note if the methods were compressed differently."""
     known = {name: runs for name, runs in methods.items() if all(run.settings for run in runs)}
     if names := _only(known, lambda run: bool(run.compressor)):
@@ -223,14 +249,20 @@ def _compression(methods: Methods) -> Iterator[tuple[str, str]]:
         remedy = "give all the same algorithm.compressor"
         if any(COMPRESSOR not in run.settings for runs in known.values() for run in runs):
             remedy = "the methods differ by design"
-        yield "compression", f"the bytes of {plain} are uncompressed, and those of {listed(names)} compressed: {remedy}"
+        yield (
+            "compression",
+            _uneven(f"the bytes of {plain} are uncompressed, and those of {listed(names)} compressed", remedy),
+        )
     elif len(used_by := {name: sorted({run.compressor for run in runs}) for name, runs in known.items()}) > 1:
         first, *others = used_by.values()
         if any(own != first for own in others):
-            yield "compression", "the methods used different compressors: give all the same algorithm.compressor"
+            yield (
+                "compression",
+                _uneven("the methods used different compressors", "give all the same algorithm.compressor"),
+            )
 
 
-def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterator[str]:
+def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterator[Note]:
     """Name the groups whose average model reached the target while their agents had not."""
     if any(metric == "consensus" or metric.endswith(("_worst", "_agents")) for metric in to):
         return
@@ -245,7 +277,7 @@ def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterato
         if far := [(value, group) for value, group in found if value > limit]:
             least = min(value for value, _ in far)
             who = listed(group.label for _, group in far)
-            yield f"the average model of {who} reached the target, but {words.format(least)}: {advice}"
+            yield _uneven(f"the average model of {who} reached the target, but {words.format(least)}", advice)
             return
 
 

@@ -1,0 +1,90 @@
+"""A note on a comparison, as data. Each view decides where it stands, but not what it says."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+
+from decentral.experiment.remedy import Remedy, as_sentence
+
+
+class Kind(Enum):
+    """What a note is about."""
+
+    MARK = "mark"
+    """The meaning of a symbol in the labels."""
+    SETTING = "setting"
+    """A setting of a method that no label shows."""
+    OUTCOME = "outcome"
+    """What happened in some runs, such as a missed target or a restart."""
+    ADVICE = "advice"
+    """Why some runs failed, and what helps."""
+    CAUTION = "caution"
+    """What could mislead a reader of the table."""
+    DOUBT = "doubt"
+    """Why the numbers may not be what they seem. A frame warns of these."""
+    UNEVEN = "uneven"
+    """An advantage that only some methods had."""
+
+
+PREFIXES = {Kind.CAUTION: "Note:", Kind.DOUBT: "Note:", Kind.UNEVEN: "Uneven:"}
+BESIDE_A_NAME = (Kind.SETTING, Kind.OUTCOME, Kind.ADVICE)  # printed after the name in bold, and without a period
+
+
+@dataclass(frozen=True)
+class Note:
+    """A statement about some runs.
+
+    Attributes:
+        who: The methods or rows with which the sentence begins, or "" if `finding` is a whole sentence.
+        finding: The rest of the sentence, without a final period.
+        remedy: The changes of the configuration that remove the finding.
+        kind: What the note is about.
+        hint: Words for the author that follow the remedy, or stand in its place. No paper has them.
+        for_paper: Whether the readers of a paper need the note. Otherwise it is only for its author.
+        paper_finding: The finding for a paper, if `finding` has words for the author, such as an error message.
+    """
+
+    who: str
+    finding: str
+    remedy: tuple[Remedy, ...] = ()
+    kind: Kind = Kind.CAUTION
+    hint: str = ""
+    for_paper: bool = True
+    paper_finding: str = ""
+
+    @property
+    def text(self) -> str:
+        """The note with its remedy, without a prefix or a final period."""
+        return _joined(self.who, self._finding_and_remedy)
+
+    @property
+    def parts(self) -> tuple[str, str]:
+        """The words that a view emphasizes, such as "Note:" or a method's name, and the rest of the `line`."""
+        if self.kind in BESIDE_A_NAME:
+            return self.who, self._finding_and_remedy
+        return PREFIXES.get(self.kind, ""), f"{self.text}."
+
+    @property
+    def line(self) -> str:
+        """The whole note, as the terminal prints it."""
+        return _joined(*self.parts)
+
+    @property
+    def in_paper(self) -> str:
+        """The sentence for a caption or a printed table. It has no remedy."""
+        sentence = _joined(self.who, self.paper_finding or self.finding) + "."
+        if self.kind is Kind.UNEVEN:
+            return _joined(PREFIXES[self.kind], sentence)
+        return sentence
+
+    @property
+    def _finding_and_remedy(self) -> str:
+        instruction = ", ".join(filter(None, (as_sentence(self.remedy), self.hint)))
+        if instruction:
+            return f"{self.finding}: {instruction}"
+        return self.finding
+
+
+def _joined(first: str, second: str) -> str:
+    return " ".join(filter(None, (first, second)))
