@@ -10,25 +10,25 @@ from __future__ import annotations
 
 import math
 import os
-import shlex
 import signal
 import tempfile
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any
 
 import numpy as np
 
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, parse
+from decentral.experiment.remedy import as_options
 from decentral.runner.health import UNCHANGED
 from decentral.runner.outcome import Outcome
 from decentral.runner.progress import Silent, Watch
 from decentral.runner.remedies import Change, against_drift, remedies
 from decentral.storage.records import Row
+from decentral.storage.run_record import Advice, FinalLosses
 
 log = logs.Logger(__name__)
 SECONDS = "DECENTRAL_ADVICE_SECONDS"
@@ -41,10 +41,10 @@ ROUNDS_TO_LEARN = 20
 EARLY_GROWTH = 2.0
 """The factor by which a metric may grow in fewer than `ROUNDS_TO_LEARN` rounds."""
 ROUNDS_TO_STALL = 100
-FAR_WORSE = {"agents": 0.4, "worst": 1.0}
+AVERAGE_FAR_WORSE, WORST_FAR_WORSE = 0.4, 1.0
 """The shares of the mean model's test loss by which the agents' average loss, and the worst agent's, may exceed it."""
 SUSPECT = 0.5
-"""If a run did not learn, this part of `FAR_WORSE` suggests that its agents drifted apart."""
+"""If a run did not learn, this part of those shares suggests that its agents drifted apart."""
 NEGLIGIBLE = 0.05
 """A difference of losses below this share of the first loss does not count."""
 
@@ -73,10 +73,10 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
     allowed = UNCHANGED if outcome.rounds >= ROUNDS_TO_LEARN else EARLY_GROWTH
     if values[-1] > allowed * values[0] and not _has_fitted(outcome):
         return "did not learn"
-    should_vanish = metric in ERRORS and outcome.record.get("exact") and not outcome.record.get("lost")
+    should_vanish = metric in ERRORS and outcome.run_record.exact and not outcome.run_record.lost
     if not should_vanish or outcome.rounds < ROUNDS_TO_STALL or len(values) < 4:
         return ""
-    enough = e.target.get(metric, 100 * np.finfo(outcome.record["dtype"]).eps * max(values[0], 1.0))
+    enough = e.target.get(metric, 100 * np.finfo(outcome.run_record.dtype).eps * max(values[0], 1.0))
     _, second, _, last = (np.median(quarter) for quarter in np.array_split(values, 4))
     # An error that fluctuates around a floor may fall by chance, but then it also rises.
     fluctuates = np.mean(np.diff(values[len(values) // 2 :]) > 0) > 1 / 3
@@ -86,18 +86,18 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
 
 def _has_fitted(outcome: Outcome) -> bool:
     """Whether the training loss has clearly fallen, although the test loss has not."""
-    first, last = outcome.record.get("training_losses", (0.0, 0.0))
+    first, last = outcome.run_record.training_losses or (0.0, 0.0)
     return bool(last < first - NEGLIGIBLE * abs(first))
 
 
-def _overfitting_advice(outcome: Outcome) -> dict[str, Any]:
-    first, last = outcome.record["training_losses"]
+def _overfitting_advice(outcome: Outcome) -> Advice:
+    first, last = outcome.run_record.training_losses
     lowest = int(outcome.trace["round"][np.nanargmin(outcome.trace["test_loss"])])
     text = (
         f"overfits, or its test data differ from the training data: the training loss fell from {first:.3g} to "
         f"{last:.3g}, but test_loss was lowest in round {lowest}"
     )
-    if "best" in outcome.record:
+    if outcome.run_record.best:
         return _entry(f"{text}. decentral export --best writes the best model", [], tried=False)
     return _entry(
         f"{text}. To keep the best model, use", [Change("record.best", "test_loss", "overfitting")], tried=False
@@ -113,34 +113,41 @@ def _metric(e: Experiment, outcome: Outcome) -> str:
     return next((name for name in names if name in outcome.trace and outcome.trace[name][0] > 1e-12), "")
 
 
+def _final_losses(outcome: Outcome) -> FinalLosses | None:
+    """Return the test losses at the end of the run, or None unless all were measured and are finite."""
+    losses = outcome.run_record.final_losses
+    if not losses or None in losses.content.values():
+        return None
+    return losses
+
+
 def _drift(e: Experiment, outcome: Outcome, tolerance: float = 1.0) -> str:
     """Return how much worse than their mean model the agents ended, or "" if they are close to it or meant to differ."""
-    losses = outcome.record.get("final_losses")
-    if not losses or None in losses.values() or getattr(e.method()[0], "personalized", False):
+    losses = _final_losses(outcome)
+    if losses is None or getattr(e.method()[0], "personalized", False):
         return ""
     metric = _metric(e, outcome)
     negligible = NEGLIGIBLE * outcome.trace[metric][0] if metric in LOSSES else 0.0
-    mean = losses["mean_model"]
-    if not any(
-        losses[name] - mean > max(tolerance * share * abs(mean), negligible) for name, share in FAR_WORSE.items()
-    ):
+    mean = losses.mean_model
+    limits = [(losses.agents, AVERAGE_FAR_WORSE), (losses.worst, WORST_FAR_WORSE)]
+    if not any(loss - mean > max(tolerance * share * abs(mean), negligible) for loss, share in limits):
         return ""
     return (
-        f"left its agents far worse than their mean model (test loss {losses['agents']:.3g} on average "
-        f"and up to {losses['worst']:.3g}, against {mean:.3g})"
+        f"left its agents far worse than their mean model (test loss {losses.agents:.3g} on average "
+        f"and up to {losses.worst:.3g}, against {mean:.3g})"
     )
 
 
-def _drift_advice(e: Experiment, outcome: Outcome, trials: Trials | None = None) -> dict[str, Any] | None:
+def _drift_advice(e: Experiment, outcome: Outcome, trials: Trials | None = None) -> Advice | None:
     """Return the entry "advice" if the agents have drifted apart. Its remedy is tested if there are `trials`."""
     what = _drift(e, outcome)
     if not what:
         return None
-    changes = against_drift(e, outcome.record)
+    changes = against_drift(e, outcome.run_record)
     if not changes:
         return _entry(f"{what}: use the mean model", [], tried=False)
     cure = trials.test(changes) if trials else None
-    before = outcome.record["final_losses"]["agents"]
+    before = outcome.run_record.final_losses.agents
     if cure and cure.agents_loss < before:
         result = f"A trial lowered the average to {cure.agents_loss:.3g} with"
         return _entry(f"{what} because of {changes[0].cause}. {result}", changes, tried=True)
@@ -151,14 +158,14 @@ def _drift_advice(e: Experiment, outcome: Outcome, trials: Trials | None = None)
 
 def _diagnosis(e: Experiment, outcome: Outcome, what: str) -> tuple[str, list[list[Change]]]:
     """Return the symptom `what` with any drift that may explain it, and the remedies, the most promising first."""
-    options = remedies(e, outcome.record)
+    options = remedies(e, outcome.run_record)
     drift = _drift(e, outcome, SUSPECT) if what == "did not learn" else ""
-    if drift and (changes := against_drift(e, outcome.record)):
+    if drift and (changes := against_drift(e, outcome.run_record)):
         return f"{what} and {drift}", [changes, *options]
     return what, options
 
 
-def untried(e: Experiment, outcome: Outcome) -> dict[str, Any] | None:
+def untried(e: Experiment, outcome: Outcome) -> Advice | None:
     """Return the entry "advice" of run.json with the most promising remedy, or None if the run needs or has none."""
     what = symptom(e, outcome)
     if not what and _has_fitted(outcome):
@@ -171,10 +178,10 @@ def untried(e: Experiment, outcome: Outcome) -> dict[str, Any] | None:
     return _guess(what, options[0])
 
 
-def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> dict[str, Any] | None:
+def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> Advice | None:
     """Return the entry "advice" of run.json as trials establish it, or None if one would exceed `seconds`."""
-    pace = outcome.record.get("seconds", 0.0) / max(outcome.rounds, 1)
-    least_rounds = outcome.record["rounds"]
+    pace = outcome.run_record.seconds / max(outcome.rounds, 1)
+    least_rounds = outcome.run_record.rounds
     if e.target:
         least_rounds = min(least_rounds, ROUNDS_TO_STALL)
     if pace * least_rounds >= seconds or _has_fitted(outcome):
@@ -189,7 +196,7 @@ def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> dict[
     trials = Trials(e, run, time.process_time() + seconds, level)
     what, options = _diagnosis(e, outcome, what)
     cures = []
-    can_reach_target = e.target and outcome.record["exact"]
+    can_reach_target = e.target and outcome.run_record.exact
     while options and not trials.expired:
         if cure := trials.test(options[0]):
             cures.append(cure)
@@ -207,15 +214,16 @@ def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> dict[
     return _entry(f"{what}, and {text}", [], tried=True)
 
 
-def _guess(what: str, changes: list[Change]) -> dict[str, Any]:
+def _guess(what: str, changes: list[Change]) -> Advice:
     causes = " or ".join(dict.fromkeys(change.cause for change in changes))
     return _entry(f"{what}, probably because of {causes}. Untested remedy:", changes, tried=False)
 
 
-def _entry(text: str, changes: list[Change], tried: bool) -> dict[str, Any]:
-    overrides = [change.override for change in changes]
-    options = [f"--set {shlex.quote(override)}" for override in overrides]
-    return {"text": " ".join([text, *options]), "set": overrides, "tried": tried}
+def _entry(text: str, changes: list[Change], tried: bool) -> Advice:
+    remedy = [change.remedy for change in changes]
+    if remedy:
+        text = f"{text} {as_options(remedy)}"
+    return Advice(text=text, set=[one.override for one in remedy], tried=tried).content
 
 
 @dataclass(frozen=True)
@@ -260,7 +268,7 @@ class Trials(Silent):
         """Run with these changes. Return None if that fails, or if the time is up."""
         if not changes or self.expired:
             return None
-        overrides = [change.override for change in changes]
+        overrides = [change.remedy.override for change in changes]
         try:
             with tempfile.TemporaryDirectory(prefix="decentral-") as folder, logs.listening(mute=True):
                 e = parse(self.experiment.table() | {"out": folder}, overrides)
@@ -270,9 +278,9 @@ class Trials(Silent):
             return None
         if outcome.signal:  # it was meant for the program
             signal.raise_signal(outcome.signal)
-        agents_loss = outcome.record.get("final_losses", {}).get("agents")
-        if cure and agents_loss is not None:
-            return replace(cure, agents_loss=agents_loss)
+        losses = _final_losses(outcome)
+        if cure and losses is not None:
+            return replace(cure, agents_loss=losses.agents)
         return cure
 
     def smallest(self, cure: Cure) -> Cure:
@@ -306,4 +314,4 @@ def _cure(e: Experiment, outcome: Outcome, changes: list[Change], level: float) 
     result = f"lowered {metric} from {first:.2g} to {last:.2g}"
     if e.target:
         result += ", short of the target,"
-    return Cure(changes, result, -math.log10(max(last / first, np.finfo(outcome.record["dtype"]).eps)))
+    return Cure(changes, result, -math.log10(max(last / first, np.finfo(outcome.run_record.dtype).eps)))

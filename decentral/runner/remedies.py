@@ -14,6 +14,8 @@ from decentral.algorithms.base import compressor_of
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.published import paper_values
+from decentral.experiment.remedy import Remedy
+from decentral.storage.run_record import RunRecord
 
 SHORTER_STEPS = 3
 """The divisor of the step size for agents that drift apart without local steps."""
@@ -42,24 +44,22 @@ class Change:
     preferred: tuple[object, ...] = ()
 
     @property
-    def override(self) -> str:
-        """The change as an argument of --set."""
-        text = self.value if isinstance(self.value, str) else json.dumps(self.value)
-        return f"{self.key}={text}"
+    def remedy(self) -> Remedy:
+        return Remedy("", self.key, self.value)
 
 
 LAZY_WEIGHTS = Change("graph.weights", "lazy", "the negative eigenvalues of the mixing matrix")
 SCALED_DATA = Change("data.scale", "standard", "features of very different magnitudes")
 
 
-def remedies(e: Experiment, record: Mapping[str, Any]) -> list[list[Change]]:
+def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
     """Return sets of changes for a failed run with this run.json, the most promising set first.
 
     Within a set, the changes that alter the experiment most come first.
     """
     method, estimator = e.method()
     published = paper_values(method, {}, e.network.delivers_all(method)) if e.published else {}
-    likely = [*_if_warned(LAZY_WEIGHTS, record), *_other_compressor(method, record["problem"]["d"])]
+    likely = [*_if_warned(LAZY_WEIGHTS, record), *_other_compressor(method, record.problem.d)]
     unlikely = list(_easier_setting(e))
     resets = [*_defaults(method, "algorithm", published), *_defaults(estimator, "algorithm.estimator", {})]
     for change in resets:
@@ -80,9 +80,9 @@ def remedies(e: Experiment, record: Mapping[str, Any]) -> list[list[Change]]:
     return found
 
 
-def against_drift(e: Experiment, record: Mapping[str, Any]) -> list[Change]:
+def against_drift(e: Experiment, record: RunRecord) -> list[Change]:
     """Return changes with which the agents move less between two exchanges, and as far in the whole run, or []."""
-    method = record["parameters"]
+    method = record.parameters
     table, optimizer = _optimizer(record)
     if optimizer is not method and optimizer["steps"] > 1:
         factor = optimizer["steps"]
@@ -144,10 +144,10 @@ def _other_compressor(method: Any, d: int) -> Iterator[Change]:
     yield Change("algorithm.compressor", COMPRESSORS[-1], cause, COMPRESSORS[:-1])
 
 
-def _if_warned(change: Change, record: Mapping[str, Any]) -> list[Change]:
+def _if_warned(change: Change, record: RunRecord) -> list[Change]:
     """Return the change if a warning of the run asks for it."""
     setting = f'{change.key} = "{change.value}"'
-    return [change] if any(setting in warning for warning in record["warnings"]) else []
+    return [change] if any(setting in warning for warning in record.warnings) else []
 
 
 def _easier_setting(e: Experiment) -> Iterator[Change]:
@@ -157,15 +157,15 @@ def _easier_setting(e: Experiment) -> Iterator[Change]:
         yield Change("dtype", "float64", f"the rounding errors of {e.dtype}")
 
 
-def _optimizer(record: Mapping[str, Any]) -> tuple[str, Mapping[str, Any]]:
+def _optimizer(record: RunRecord) -> tuple[str, Mapping[str, Any]]:
     """Return the name and the values of the table that holds the step size: a local optimizer's, or else the method's."""
-    parameters = record["parameters"]
+    parameters = record.parameters
     if parameters["estimator"]["name"] in LOCAL:
         return "algorithm.estimator", parameters["estimator"]
     return "algorithm", parameters
 
 
-def _other_step_sizes(record: Mapping[str, Any]) -> Iterator[Change]:
+def _other_step_sizes(record: RunRecord) -> Iterator[Change]:
     """Multiples of the step size that the run used."""
     table, parameters = _optimizer(record)
     step = parameters.get("step_size")

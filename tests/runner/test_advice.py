@@ -203,7 +203,8 @@ def test_drift_is_reported_if_it_is_large_and_unwanted(method, agents, remedy):
     e = load("run.toml", [*settings.split(), 'record.metrics=["loss"]'])
     outcome = decentral.run(e)
     outcome.record["final_losses"] = {"mean_model": 0.5, "agents": agents, "worst": agents}
-    assert (advice.untried(e, outcome) or {}).get("set") == remedy
+    found = advice.untried(e, outcome)
+    assert (found and found.set) == remedy
 
 
 @pytest.mark.parametrize(
@@ -220,5 +221,5 @@ def test_drift_is_the_first_suspect_of_a_run_that_did_not_learn(agents, is_drift
     outcome = decentral.run(e, try_remedies=False, watch=advice.Silent())
     outcome.record["final_losses"] = {"mean_model": 2.55, "agents": agents, "worst": agents}
     found = advice.untried(e, outcome)
-    assert found["text"].startswith("did not learn") and ("far worse" in found["text"]) == is_drift
-    assert (found["set"] == ["algorithm.local_steps=1", "rounds=150"]) == is_drift
+    assert found.text.startswith("did not learn") and ("far worse" in found.text) == is_drift
+    assert (found.set == ["algorithm.local_steps=1", "rounds=150"]) == is_drift
