@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral.experiment import marks
-from decentral.report.escaping import for_matplotlib
+from decentral.report.escaping import for_matplotlib, wrapped
 from decentral.report.extras import need
 from decentral.report.figures import (
     AXES,
@@ -32,7 +31,7 @@ from decentral.report.groups import SETTING, Group, medians, problem_text, setti
 from decentral.report.notes import untold
 from decentral.report.rows import DIVERGED, NOT_REACHED, Row
 from decentral.report.targets import relation
-from decentral.report.tidy import GRAPH
+from decentral.storage.run_record import GraphFacts, RunRecord
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -41,7 +40,15 @@ if TYPE_CHECKING:
 Places = Mapping[str, Mapping[str, Row]]
 """Rows by their name on the x-axis and their label."""
 
-SPECTRAL = {"gap": "spectral gap", "effective_neighbors": "effective neighbors"}
+GRAPH_NUMBERS: dict[str, Callable[[GraphFacts], float | None]] = {
+    "graph agents": lambda graph: graph.agents or None,
+    "graph edges": lambda graph: graph.edges,
+    "graph degree_min": lambda graph: graph.degree_min,
+    "graph degree_max": lambda graph: graph.degree_max,
+    "graph diameter": lambda graph: graph.diameter,
+    "spectral gap": lambda graph: graph.gap,
+    "effective neighbors": lambda graph: graph.effective_neighbors,
+}
 MOST = 24  # most categories on an x-axis; more graphs are drawn against their spectral gap
 NAMED = 8  # most graphs that are named along an axis of spectral gaps
 NESTED = 4  # most markers that can be told apart at one point
@@ -55,8 +62,8 @@ def numbers(rows: Sequence[Row]) -> dict[str, list[float | None]]:
     """Return the numeric settings and graph properties that vary among the rows, each with one value per row."""
     keys = dict.fromkeys(key for row in rows for key in (*row.group.place, *row.group.own))
     found = {key: [(row.group.place | row.group.own).get(key) for row in rows] for key in keys}
-    for fact in GRAPH:
-        found[SPECTRAL.get(fact, f"graph {fact}")] = [_of_graph([row], fact) for row in rows]
+    for name in GRAPH_NUMBERS:
+        found[name] = [_of_graph([row], name) for row in rows]
     chosen: dict[str, list[float | None]] = {}
     for key, values in found.items():
         given = [value for value in values if value is not None]
@@ -116,7 +123,7 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
             for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
                 _draw(panel, sets[title], looks, cost, _scale(panel, rows, cost))
                 _label_x_axis(panel, sets[title], subject, room)
-                panel.set_ylabel(AXES[cost].replace("bytes ", "bytes\n"))
+                panel.set_ylabel(AXES[cost].replace(" per ", "\nper "))
                 if not stacked and title != shown[0]:
                     panel.tick_params(labelleft=False)
                     panel.set_ylabel("")
@@ -232,7 +239,7 @@ def _nested_looks(together: Sequence[Group]) -> dict[str, dict[str, Any]]:
 
 
 def _gaps(places: Places) -> list[float]:
-    return [_of_graph(here.values(), "gap") or 0.0 for here in places.values()]
+    return [_of_graph(here.values(), "spectral gap") or 0.0 for here in places.values()]
 
 
 def _draw_along_gap(
@@ -300,7 +307,7 @@ def not_shown(names: Iterable[str], width: float) -> str:
     text = f"not shown: {'; '.join(distinct[:LEFT_OUT])}"
     if distinct[LEFT_OUT:]:
         text += f"; and {len(distinct) - LEFT_OUT} more"
-    return "\n" + for_matplotlib(textwrap.fill(text, round(17 * width), break_on_hyphens=False))
+    return "\n" + for_matplotlib(wrapped(text, round(17 * width), break_on_hyphens=False))
 
 
 def _merged_ticks(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[list[float], list[str]]:
@@ -317,20 +324,22 @@ def _merged_ticks(gaps: Sequence[float], names: Sequence[str], share: float) -> 
 def setting_lines(rows: Sequence[Row], width: float) -> str:
     """Return the lines of a title, `width` inches wide, that name the problem and the settings of `untold`."""
     texts = [_problem_text(rows), "; ".join(f"{who} {what}" for who, what in untold(rows))]
-    lines = (line for words in texts for line in textwrap.wrap(words, round(17 * width), break_on_hyphens=False))
+    lines = (line for words in texts for line in wrapped(words, round(17 * width), break_on_hyphens=False).splitlines())
     return "".join(f"\n{for_matplotlib(line)}" for line in lines)
 
 
-def _shared(rows: Sequence[Row], *keys: str) -> Any:
+def _shared(rows: Sequence[Row], entry: Callable[[RunRecord], str | None]) -> str | None:
     """Return an entry of run.json if it is the same in all runs, and otherwise None."""
-    values = {run.fact(*keys) for row in rows for run in row.group.runs}
+    values = {entry(run.run_record) for row in rows for run in row.group.runs}
     return values.pop() if len(values) == 1 else None
 
 
 def _problem_text(rows: Sequence[Row]) -> str:
     """Describe the problem and the data, each only if all runs share it."""
-    problem = problem_text(rows[0].group.runs[0]) if _shared(rows, "problem", "description") else ""
-    data = _shared(rows, "data", "name") or ""
+    problem = ""
+    if _shared(rows, lambda record: record.problem.description):
+        problem = problem_text(rows[0].group.runs[0])
+    data = _shared(rows, lambda record: record.data.name) or ""
     if data == "generated":  # its description lists every setting
         problem, data = problem.partition(",")[0], ""
     elif data == "file":
@@ -340,7 +349,7 @@ def _problem_text(rows: Sequence[Row]) -> str:
 
 
 def _gap_label(rows: Sequence[Row]) -> str:
-    weights = _shared(rows, "graph", "weights")
+    weights = _shared(rows, lambda record: record.graph.weights)
     return for_matplotlib(f"spectral gap (weights: {weights})") if weights else "spectral gap"
 
 
@@ -439,9 +448,10 @@ def _x_component(rows: Sequence[Row]) -> str | None:
     return min(most, key=lambda thing: (thing != "graph", thing != "graph.agents"), default=None)
 
 
-def _of_graph(rows: Iterable[Row], fact: str) -> float | None:
+def _of_graph(rows: Iterable[Row], name: str) -> float | None:
     """Return the median of a graph property over the runs of these rows, or None if it is not recorded."""
-    known = [value for row in rows for run in row.group.runs if (value := run.fact("graph", fact)) is not None]
+    values = [GRAPH_NUMBERS[name](run.run_record.graph) for row in rows for run in row.group.runs]
+    known = [value for value in values if value is not None]
     return float(np.median(known)) if known else None
 
 
@@ -450,7 +460,7 @@ def _order(here: Mapping[str, Row], subject: str) -> list[tuple[bool, float, str
     row = next(iter(here.values()))
     values = [value for key, value in (row.group.place | row.group.own).items() if _component(key) == subject]
     if subject == "graph":
-        values.insert(0, _of_graph(here.values(), "gap"))
+        values.insert(0, _of_graph(here.values(), "spectral gap"))
     return [(False, value, "") if isinstance(value, int | float) else (True, 0, str(value)) for value in values]
 
 
@@ -520,7 +530,7 @@ def draw_point(panel: Axes, x: float, row: Row, look: Mapping[str, Any], cost: s
 
 def _label_x_axis(panel: Axes, places: Places, subject: str, room: float) -> None:
     """Label the categories on the x-axis. The labels are rotated if they are wider than `room` inches."""
-    gaps = [_of_graph(here.values(), "gap") if subject == "graph" else None for here in places.values()]
+    gaps = [_of_graph(here.values(), "spectral gap") if subject == "graph" else None for here in places.values()]
     names = [
         [for_matplotlib(name) or "none"] + ([] if gap is None else [f"{gap:.2g}"])
         for name, gap in zip(places, gaps, strict=True)

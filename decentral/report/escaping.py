@@ -73,7 +73,9 @@ def _fault(formula: str) -> str:
     try:
         parser.parse(f"${formula}$")
     except ValueError as error:
-        return re.sub(r"^\w+Exception: |(, found .*)?\(at char .*", "", str(error).splitlines()[-1]).strip()
+        if command := re.search(r"Unknown symbol: (\\\w+)", str(error)):
+            return f"Matplotlib does not know {command[1]}"
+        return f"'{formula}' has an unmatched brace, or an argument too few or too many"
     return ""
 
 
@@ -116,8 +118,13 @@ def wrapped(text: str, letters: int, break_long_words: bool = True, break_on_hyp
 def for_matplotlib(text: str) -> str:
     """Text that matplotlib draws as it is written, apart from its formulas. "$" does not start one."""
     pieces = _pieces(text)
-    pieces[::2] = [piece.replace("$", r"\$") for piece in pieces[::2]]
+    pieces[::2] = map(without_formulas, pieces[::2])
     return "$".join(pieces)
+
+
+def without_formulas(text: str) -> str:
+    """Text that matplotlib draws entirely as it is written, such as a name from a data file."""
+    return text.replace("$", r"\$")
 
 
 def from_matplotlib(text: str) -> str:

@@ -8,14 +8,15 @@ from __future__ import annotations
 import io
 import math
 import re
-import textwrap
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from decentral.report.escaping import for_matplotlib
+from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
 from decentral.report.extras import need
 from decentral.report.groups import Group, method_titles
+from decentral.report.palette import PALETTE, hues_of
+from decentral.report.wording import COST_WORDS, metric_in_words
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -37,21 +38,20 @@ STYLE: dict[str, Any] = {
     "text.usetex": False, "text.parse_math": True,  # `for_matplotlib` relies on both
 }  # fmt: skip
 
-# Seven colours of Okabe and Ito (the yellow is illegible on white) and two of Tol's beside them.
-COLORS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#000000", "#e69f00", "#56b4e9", "#882255", "#7a7a3a")
+COLORS = PALETTE[:9]
 DASHES = (  # one solid; each other has gaps through which a coinciding curve shows
     (1, 0), (5, 1.6), (1.3, 1.3), (7, 1.6, 1.3, 1.6), (3, 1.5), (6, 1.4, 1.3, 1.4, 1.3, 1.4), (9, 3), (4, 4),
     (1.6, 3),
 )  # fmt: skip
 MARKERS = "os^DvP><X"
 USUAL = ("LT-ADMM-CC", "LEAD", "NIDS", "D-PSGD", "CHOCO-SGD", "ATC tracking", "CEDAS", "COLD", "DPDC")
-"""The methods that have these colours and markers in every figure, so that the figures of a paper agree."""
+"""The methods whose colors are `COLORS`."""
 MANY = 36  # most labels in a legend; beyond that it names only the methods
 AXES = {
     "rounds": "rounds",
-    "gradients": "component gradients per agent",
-    "bytes_per_agent": "wire bytes per agent",
-    "bytes_per_arc": "wire bytes per arc",
+    "gradients": COST_WORDS["gradients"],
+    "bytes_per_agent": COST_WORDS["bytes_per_agent"],
+    "bytes_per_arc": COST_WORDS["bytes_per_arc"],
     "modelled": "modelled time",
     "seconds": "wall-clock time (s)",
 }
@@ -103,12 +103,12 @@ def blank(width: float, height: float) -> Figure:
 
 def metric_label(metric: str) -> str:
     """A metric as a figure names it."""
-    return METRICS.get(metric, for_matplotlib(metric))
+    return METRICS.get(metric, for_matplotlib(metric_in_words(metric)))
 
 
 def words_above(settings: str, width: float = PAGE) -> str:
     """Format settings as the title of a panel of this width in inches."""
-    return for_matplotlib(textwrap.fill(re.sub(r"\bagents=(\d+)", r"\1 agents", settings), round(15.5 * width)))
+    return for_matplotlib(wrapped(re.sub(r"\bagents=(\d+)", r"\1 agents", settings), round(15.5 * width)))
 
 
 def styled() -> Any:
@@ -133,42 +133,32 @@ def looks_of(together: Sequence[Group]) -> dict[str, dict[str, Any]]:
     """Colour, dashes, marker and width of each label.
 
     All lines have one width. Curves that coincide stay distinguishable, because later ones are dashed and the markers
-    of each start at another place. Where methods have many variants, a method has one colour, and its variants differ in
-    dashes and marker. More than MANY are not named in a legend, but their methods are.
+    of each start at another place. More than MANY are not named in a legend, but their methods are.
     """
-    methods = {group.label: group.method for group in together}
-    names, count = list(dict.fromkeys(methods.values())), len(methods)
-    by_method = count > MANY or count > len(COLORS) >= len(names) > 1 and count >= 2 * len(names)
-    looks: dict[str, dict[str, Any]] = {}
+    curves = list({group.label: group for group in together}.values())
     titles = method_titles(together)
-    hues = _hues(names if by_method else [*methods.values()])
-    for k, (label, method) in enumerate(methods.items()):
-        hue = hues[names.index(method) if by_method else k]
-        dashes, marker = k + 2 * (k // len(COLORS)), hue + 4 * (hue // len(COLORS))
-        if by_method:
-            dashes = sum(methods[other] == method for other in looks)
-            marker = dashes
-        color = COLORS[hue % len(COLORS)]
-        looks[label] = {
-            "label": for_matplotlib(titles[method] if count > MANY else label),
+    looks: dict[str, dict[str, Any]] = {}
+    hues = hues_of(curves)
+    if len(curves) > MANY and len(titles) == 1:
+        hues = hues[:1] * len(curves)
+    for k, (group, hue) in enumerate(zip(curves, hues, strict=True)):
+        color = PALETTE[hue % len(PALETTE)]
+        variant = hues[:k].count(hue)
+        marker = hue + 4 * (hue // len(COLORS)) + variant
+        dashes = list(dict.fromkeys(hues)).index(hue) + variant + variant // len(DASHES)
+        looks[group.label] = {
+            "label": for_matplotlib(titles[group.method] if len(curves) > MANY else group.label),
             "color": color,
             "dashes": DASHES[dashes % len(DASHES)],
             "marker": MARKERS[marker % len(MARKERS)],
-            "markevery": (0.03 + 0.2 * k / max(count, 1), 0.2),
+            "markevery": (0.03 + 0.2 * k / len(curves), 0.2),
             "markersize": 3.8,
-            "markerfacecolor": "white" if (k if by_method else hue) % 2 else color,
+            "markerfacecolor": "white" if (hue + variant) % 2 else color,
             "markeredgewidth": 0.8,
             "linewidth": LINEWIDTH,
             "zorder": 2 + 0.01 * k,
         }
     return looks
-
-
-def _hues(methods: Sequence[str]) -> list[int]:
-    """Return a distinct color index for each curve. The first curve of a `USUAL` method gets that method's index."""
-    own = {methods.index(name): hue for hue, name in enumerate(USUAL) if name in methods}
-    free = (hue for hue in range(len(methods)) if hue not in own.values())
-    return [own[k] if k in own else next(free) for k in range(len(methods))]
 
 
 def legend(figure: Figure, handles: Iterable[Any], width: float, **look: Any) -> None:
@@ -185,7 +175,7 @@ def legend(figure: Figure, handles: Iterable[Any], width: float, **look: Any) ->
 def add_footnotes(figure: Figure, notes: Sequence[str]) -> None:
     """Make a figure taller, and write notes below its legend."""
     width, height = figure.get_size_inches()
-    lines = [line for note in notes for line in textwrap.wrap(note, round(20 * width), break_on_hyphens=False)]
+    lines = [line for note in notes for line in wrapped(note, round(20 * width), break_on_hyphens=False).splitlines()]
     if not lines:
         return
     added = 0.11 * len(lines) + 0.04
@@ -205,11 +195,12 @@ def legend_rows(looks: Mapping[str, dict[str, Any]], width: float) -> int:
 
 def _wrapped(name: str, width: float) -> str:
     """A label in lines that fit into a legend of this width in inches."""
-    return textwrap.fill(name, int((width - 0.48) / 0.052), break_long_words=False, break_on_hyphens=False)
+    letters = int((width - 0.48) / 0.052)
+    return for_matplotlib(wrapped(from_matplotlib(name), letters, break_long_words=False, break_on_hyphens=False))
 
 
 def _legend_columns(names: Collection[str], width: float) -> int:
     """Columns of a legend that fit into a width in inches: a handle, gaps and 0.062 inches per letter."""
-    column = 0.48 + 0.062 * max(len(name) for name in names)
+    column = 0.48 + 0.062 * max(len(as_typeset(from_matplotlib(name))) for name in names)
     rows = math.ceil(len(names) / max(1, int(width / column)))
     return math.ceil(len(names) / rows)

@@ -102,17 +102,17 @@ class Group:
         known = [value for run in self.runs if (value := run.fact("expected_rounds")) is not None]
         return float(np.median(known)) if known else None
 
-    def quartiles(self, metric: str) -> FloatArray:
+    def quartiles(self, metric: str, signed: bool = False) -> FloatArray:
         """Return the quartiles of a metric over the runs, as an array of shape (3, rows).
 
         They are given at the recorded rounds of `middle`, and are NaN where that run has no value. Values are clipped to
-        [`SMALLEST`, `LARGEST`], except those of a user's metric, which may have any sign.
+        [`SMALLEST`, `LARGEST`], unless they are `signed`, as those of a user's metric always are.
         A run that ended earlier keeps its last value.
         """
         rounds, own = self.middle.trace["round"], self.middle.trace.get(metric)
         if own is None or not np.isfinite(own).any():
             return np.full((3, len(rounds)), np.nan)
-        signed = metric in self.middle.own_metrics
+        signed |= metric in self.middle.own_metrics
         if len(self.runs) == 1:
             return np.tile(own if signed else np.clip(own, SMALLEST, LARGEST), (3, 1))
         values = []
@@ -121,9 +121,9 @@ class Group:
             if known.any():
                 curve = run.trace[metric][known]
                 scaled = curve if signed else np.log10(np.clip(curve, SMALLEST, LARGEST))
-                values.append(np.interp(rounds, run.trace["round"][known], scaled))
-        quartiles = np.quantile(values, (0.25, 0.5, 0.75), axis=0)
-        found: FloatArray = quartiles if signed else 10**quartiles
+                between = np.interp(rounds, run.trace["round"][known], scaled)
+                values.append(between if signed else 10**between)
+        found: FloatArray = np.quantile(values, (0.25, 0.5, 0.75), axis=0)
         return np.where(np.isfinite(own), found, np.nan)
 
 

@@ -14,7 +14,7 @@ from decentral.experiment import marks
 from decentral.logs import byte_text
 from decentral.report import cost_plots, notes
 from decentral.report.compare import number
-from decentral.report.escaping import for_matplotlib
+from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
 from decentral.report.extras import need
 from decentral.report.figures import AXES, PAGE, add_footnotes, blank, metric_label, styled, words_above
 from decentral.report.groups import SETTING, medians
@@ -114,13 +114,13 @@ def _figure(
     """Lay the cells out with their names. Headings that are wider than their column are rotated."""
     inches = width or max(PAGE, 2.2 + 0.62 * len(labels))
     names = [words_above(place, min(2.4, 0.22 * inches) if width else 2.4) for place in places]
-    left = 0.15 + LETTER * max(len(line) for name in names for line in name.splitlines())
+    left = 0.15 + LETTER * max(len(as_typeset(from_matplotlib(line))) for name in names for line in name.splitlines())
     letters = int((inches - left) / len(labels) / LETTER)
-    headings = [textwrap.fill(label, letters or 1, break_long_words=False) for label in labels]
-    is_slanted = any(len(line) > letters + 1 for heading in headings for line in heading.splitlines())
+    headings = [wrapped(label, letters or 1, break_long_words=False) for label in labels]
+    is_slanted = any(len(as_typeset(line)) > letters + 1 for heading in headings for line in heading.splitlines())
     top = 0.11 * max(len(heading.splitlines()) for heading in headings)
     if is_slanted:
-        headings, top = list(labels), LETTER * max(map(len, labels))
+        headings, top = list(labels), LETTER * max(len(as_typeset(label)) for label in labels)
     grid = [[replace(cell, text=_fitted(cell.text, letters)) for cell in line] for line in grid]
     texts = [*names, *(cell.text for line in grid for cell in line)]
     row_height = 0.09 + 0.11 * max(len(text.splitlines()) for text in texts)

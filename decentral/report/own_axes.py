@@ -9,6 +9,7 @@ import numpy as np
 
 from decentral.errors import ConfigError, unknown
 from decentral.report import cost_plots, notes, plots, setting_plots, size_plots
+from decentral.report.choice import AUTOMATIC
 from decentral.report.figures import Panel, words_above
 from decentral.report.rows import Row, table, without_costs
 from decentral.report.runs import COSTS, Run, Source, as_runs, maximized
@@ -103,10 +104,10 @@ def _curves(figure: str, rows: Sequence[Row], metric: str, to: Mapping[str, floa
     together = plots.curves_of(rows)
     one_place = len({group.where for group in together}) == 1
     if figure == "consensus":
-        return plots.panels_of(together, "rounds", "consensus", to)
+        return plots.panels_of(together, "rounds", "consensus", to, AUTOMATIC)
     overview = plots.OVERVIEW if one_place else ("bytes_per_agent",)
     axes = overview if figure == "overview" else (figure,)
-    return [panel for axis in axes for panel in plots.panels_of(together, axis, metric, to)]
+    return [panel for axis in axes for panel in plots.panels_of(together, axis, metric, to, AUTOMATIC)]
 
 
 def cost_panels(figure: str, rows: Sequence[Row], cost: str, to: Mapping[str, float]) -> list[Panel]:

@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 from decentral.errors import ConfigError, unknown
 from decentral.metrics.names import WORST
 from decentral.report import cost_plots, heat_maps, notes, setting_plots, size_plots
+from decentral.report.choice import AUTOMATIC, Scales
 from decentral.report.extras import need
 from decentral.report.figures import (
     AXES,
@@ -40,6 +41,7 @@ from decentral.report.rows import Row, table, without_costs
 from decentral.report.runs import FloatArray, Run, as_runs, maximized
 from decentral.report.targets import chosen, first_row, is_linear, target_text
 from decentral.report.verdict import in_the_verdict
+from decentral.report.wording import COST_WORDS
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -51,6 +53,7 @@ FEW = 4  # most labels for which the expected rates are drawn too
 GRAPHS = 12  # most graphs that get a figure
 SPLITS = 4  # most data partitions that get one
 EXPECTED = (*WORST, *WORST.values())  # metrics for which the step-size search predicts a rate
+UNITS = {"bytes_per_agent": "B", "bytes_per_arc": "B", "bits": "bit"}
 POINTS = 4000  # of a curve; longer ones are thinned
 WIDE = 12.0  # an axis of cost is logarithmic where the methods' needs differ by more than this factor
 
@@ -211,7 +214,7 @@ def _examples(runs: Sequence[Run], prefixes: tuple[str, ...], kind: str) -> list
     by_kind: dict[str, dict[str, Run]] = {}
     for run in runs:
         keys = [key for key in run.settings if key.startswith(prefixes) and not key.endswith((".seed", ".weights"))]
-        setting = repr((run.fact("graph", "agents"), {key: run.settings[key] for key in sorted(keys)}))
+        setting = repr((run.run_record.graph.agents, {key: run.settings[key] for key in sorted(keys)}))
         by_kind.setdefault(str(run.settings.get(kind)), {}).setdefault(setting, run)
     turns = itertools.zip_longest(*(same.values() for same in by_kind.values()))
     return [run for turn in turns for run in turn if run is not None]
@@ -234,10 +237,11 @@ def convergence(
     to: Mapping[str, float] | None = None,
     forecasts: bool = True,
     width: float | None = None,
+    scales: Scales = AUTOMATIC,
 ) -> Figure:
     """Draw a metric against a cost, in a panel for each graph and problem. `width` is in inches."""
-    if axis not in AXES:
-        raise ConfigError(unknown("axis", axis, AXES))
+    if axis not in COST_WORDS:
+        raise ConfigError(unknown("axis", axis, COST_WORDS))
     # a single agent sends nothing
     drawn = [group for group in together if group.middle.rows and (group.along(axis) > 0).any()] or together
     places = [list(found) for _, found in itertools.groupby(drawn, lambda group: group.where)]
@@ -259,13 +263,13 @@ def convergence(
         panels = frame.subplots(rows, columns, sharey=True, squeeze=False)
         handles: list[Any] = []
         curves = [[_curve(group, axis, metric) for group in place] for place in places]
-        wide = any(_extent(*pair, to or {}, metric)[1] for pair in zip(places, curves, strict=True))
-        scale = [y[1] for found in curves for _, y in found]
+        scales = _scales(places, curves, metric, to or {}, scales)
+        shared = _in_view(places, curves, scales)
         for k, (panel, place) in enumerate(itertools.zip_longest(panels.flat, places)):
             if place is None:
                 panel.set_visible(False)
                 continue
-            handles += _draw(panel, place, curves[k], looks, axis, metric, to or {}, wide, scale)
+            handles += _draw(panel, place, curves[k], looks, axis, metric, to or {}, scales, shared)
             if forecasts and _expects(together, axis, metric):
                 handles += _draw_expected(panel, place, looks, metric)
             if len(places) > 1:
@@ -295,7 +299,8 @@ def _cost_label(together: Sequence[Group], axis: str) -> str:
     """The name of a cost, with the model of the time if all groups share it."""
     models = {in_words(group.middle) for group in together if group.middle.rows} if axis == "modelled" else set()
     model = models.pop() if len(models) == 1 else ""
-    return f"{AXES[axis]} ({model})" if model else AXES[axis]
+    label = AXES.get(axis, COST_WORDS[axis])
+    return f"{label} ({model})" if model else label
 
 
 def _grid(places: list[list[Group]]) -> tuple[list[list[Group]], int]:
@@ -312,14 +317,18 @@ def _grid(places: list[list[Group]]) -> tuple[list[list[Group]], int]:
 
 
 def overview(
-    together: Sequence[Group], metric: str = "grad_norm_sq", *, to: Mapping[str, float] | None = None
+    together: Sequence[Group],
+    metric: str = "grad_norm_sq",
+    *,
+    to: Mapping[str, float] | None = None,
+    scales: Scales = AUTOMATIC,
 ) -> Figure:
     """Draw a metric against rounds, bytes, modelled time and seconds, in four panels a page wide.
 
     With several graphs or problems, each gets one panel against bytes instead.
     """
     if len({group.where for group in together}) > 1:
-        return convergence(together, "bytes_per_agent", metric, to=to)
+        return convergence(together, "bytes_per_agent", metric, to=to, scales=scales)
     looks = looks_of(together)
     with styled():
         figure = blank(PAGE, 4.35 + 0.155 * legend_rows(looks, PAGE))
@@ -327,7 +336,9 @@ def overview(
         handles: list[Any] = []
         for letter, panel, axis in zip("abcd", panels.flat, OVERVIEW, strict=True):
             curves = [_curve(group, axis, metric) for group in together]
-            handles += _draw(panel, together, curves, looks, axis, metric, to or {})
+            own_scales = _scales([together], [curves], metric, to or {}, scales)
+            shared = _in_view([together], [curves], own_scales)
+            handles += _draw(panel, together, curves, looks, axis, metric, to or {}, own_scales, shared)
             panel.set_title(f"({letter})", loc="left", fontweight="bold", pad=3)
         for panel in panels[:, 0]:
             panel.set_ylabel(metric_label(metric))
@@ -335,16 +346,22 @@ def overview(
     return figure
 
 
-def panels_of(together: Sequence[Group], axis: str, metric: str, to: Mapping[str, float]) -> list[Panel]:
+def panels_of(
+    together: Sequence[Group], axis: str, metric: str, to: Mapping[str, float], scales: Scales
+) -> list[Panel]:
     """A panel of `convergence` for each place."""
     looks = looks_of(together)
+    drawn = [group for group in together if group.middle.rows]
+    places = [list(place) for _, place in itertools.groupby(drawn, lambda group: group.where)]
+    curves = [[_curve(group, axis, metric) for group in place] for place in places]
+    scales = _scales(places, curves, metric, to, scales)
+    shared = _in_view(places, curves, scales)
 
-    def draw(place: Sequence[Group], panel: Axes) -> list[Any]:
+    def draw(k: int, panel: Axes) -> list[Any]:
         panel.set_ylabel(metric_label(metric))
-        return _draw(panel, place, [_curve(group, axis, metric) for group in place], looks, axis, metric, to)
+        return _draw(panel, places[k], curves[k], looks, axis, metric, to, scales, shared)
 
-    places = itertools.groupby((group for group in together if group.middle.rows), lambda group: group.where)
-    return [Panel(where, partial(draw, list(place))) for where, place in places]
+    return [Panel(place[0].where, partial(draw, k)) for k, place in enumerate(places)]
 
 
 def _of_seeds(together: Sequence[Group]) -> str | None:
@@ -370,6 +387,41 @@ def thin(values: FloatArray, points: int = POINTS) -> NDArray[np.int64]:
     return np.unique(kept)
 
 
+def _scales(
+    places: Sequence[Sequence[Group]],
+    curves: Sequence[Sequence[tuple[FloatArray, FloatArray]]],
+    metric: str,
+    to: Mapping[str, float],
+    given: Scales,
+) -> Scales:
+    """Return the scales of a figure with these curves in each place. Those that the user has not given suit the curves."""
+    values = np.concatenate([y[1] for found in curves for _, y in found])
+    x, y = "linear", "log"
+    if any(_extent(*pair, to, metric)[1] for pair in zip(places, curves, strict=True)):
+        x = "log"
+    level = to.get(metric, 1.0)
+    if _is_linear(metric, values) or any(is_linear(group.middle, metric, level) for place in places for group in place):
+        y = "linear"
+    if given.y == "log" and values.size and (values.min() < 0 or values.max() == 0 or level <= 0):
+        raise ConfigError(f'the metric "{metric}" is not positive, so its scale cannot be "log": choose "linear"')
+    if given.x == "log" and not any((cost > 0).any() for found in curves for cost, _ in found):
+        raise ConfigError('these runs have a cost of 0, so its scale cannot be "log": choose "linear"')
+    return Scales(given.x or x, given.y or y)
+
+
+def _in_view(
+    places: Sequence[Sequence[Group]], curves: Sequence[Sequence[tuple[FloatArray, FloatArray]]], scales: Scales
+) -> list[FloatArray]:
+    """Return the values that set the limits of the y-axis. On a linear scale, a curve that diverges leaves the panel."""
+    values = []
+    for group, (_, y) in zip(itertools.chain(*places), itertools.chain(*curves), strict=True):
+        if scales.y == "linear" and group.middle.status == "diverged":
+            values.append(y[1, :1])
+        else:
+            values.append(y[1])
+    return values
+
+
 def _draw(
     panel: Axes,
     together: Sequence[Group],
@@ -378,19 +430,15 @@ def _draw(
     axis: str,
     metric: str,
     to: Mapping[str, float],
-    wide: bool = False,
-    scale: Sequence[FloatArray] = (),
+    scales: Scales,
+    shared: Sequence[FloatArray],
 ) -> list[Any]:
     """Draw the curves `found` and the target, and return a legend handle for each group, even one without a curve.
 
-    With `wide`, the x-axis is logarithmic to match other panels, even if these curves do not need it.
-    `scale` has the curves of all panels that share the y-axis.
+    `shared` has the curves of all panels that share the y-axis.
     """
-    right, logarithmic = _extent(together, found, to, metric)
-    logarithmic |= wide
-    scale = scale or [y[1] for _, y in found]
-    linear = _is_linear(metric, np.concatenate(scale))
-    linear |= any(is_linear(group.middle, metric, to.get(metric, 1.0)) for group in together)
+    right, _ = _extent(together, found, to, metric)
+    logarithmic, linear = scales.x == "log", scales.y == "linear"
     panel.set_yscale("linear" if linear else "log")
     if logarithmic:
         panel.set_xscale("log")
@@ -406,10 +454,15 @@ def _draw(
             panel.fill_between(
                 x[kept], y[0, kept], y[2, kept], color=look["color"], alpha=0.18, linewidth=0, zorder=1.5
             )
-    _format_y_axis(panel, scale, to.get(metric), linear)
+    _format_y_axis(panel, shared, to.get(metric), linear)
     _format_x_axis(panel, [x for x, _ in found], axis, right, logarithmic)
     panel.set_xlabel(_cost_label(together, axis))
     return handles
+
+
+def _falls_by_decades(metric: str) -> bool:
+    """Whether a metric is a built-in error that only rounding takes to 0 or below."""
+    return metric.startswith(("grad_norm_sq", "gap", "consensus", "distance_sq", "total_error")) and metric in METRICS
 
 
 def _is_linear(metric: str, values: FloatArray) -> bool:
@@ -422,39 +475,58 @@ def _is_linear(metric: str, values: FloatArray) -> bool:
 def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], level: float | None, linear: bool) -> None:
     """Set the limits and ticks of the metric's axis, and draw the target's level."""
     ticker = need("matplotlib.ticker", "a figure")
+    if not linear:
+        curves = [y[y > 0] for y in curves]
     shown = [y for y in curves if len(y)]
     if shown and linear:
-        values = np.concatenate([[0.0], *shown])
+        values = np.concatenate([[0.0, level or 0.0], *shown])
         panel.set_ylim(1.05 * values.min(), 1.05 * values.max() if values.any() else 1)
     elif shown:
         low, start = min(float(y.min()) for y in shown), max(float(y[0]) for y in shown)
         top = min(max(float(y.max()) for y in shown), 1e4 * start)  # one that diverges does not set the scale
-        bottom = max(low / 4, SMALLEST)
+        margin = min(4.0, max(top / low, 2.0) ** 0.1)
+        bottom = max(low / margin, SMALLEST)
         if level:  # room for a word below the line
-            bottom = min(bottom, level * min(level / start, 1e-2) ** 0.17)
-        panel.set_ylim(bottom, max(4 * top, 100 * bottom))
+            share = float(np.clip(18 * panel.figure.dpi / 72 / panel.bbox.height, 0.17, 0.4))
+            bottom = min(bottom, level * min(level / start, 1e-2) ** share)
+        panel.set_ylim(bottom, margin * max(top, level or 0.0, 2 * bottom))
     if level is not None and shown:
-        panel.axhline(level, color="0.35", linewidth=0.7, dashes=(4, 3), zorder=1)
-        panel.annotate(f"target {level:g}", (1, level), (-1, -2.5), xycoords=("axes fraction", "data"),
-                       textcoords="offset points", ha="right", va="top", fontsize=7, color="0.35", zorder=2.4,
-                       bbox={"facecolor": "white", "alpha": 0.8, "linewidth": 0, "pad": 0.5})  # fmt: skip
+        _draw_target(panel, level)
     if not linear:
         decades = math.log10(panel.get_ylim()[1] / panel.get_ylim()[0])
         stride = max(1, 2 * round(decades / 14))
         panel.yaxis.set_major_locator(ticker.LogLocator(base=10.0**stride, numticks=20))
         panel.yaxis.set_minor_locator(ticker.NullLocator())
+        if decades < 2:  # powers of ten alone may leave a single tick
+            panel.yaxis.set_major_locator(ticker.LogLocator(subs=(1, 2, 5), numticks=20))
+            panel.yaxis.set_major_formatter("{x:.3g}")
+
+
+def _draw_target(panel: Axes, level: float) -> None:
+    """Draw the level of the target, and name it below its line, or as low as the panel allows."""
+    box = need("matplotlib.transforms", "a figure").Bbox
+
+    def below_the_line(renderer: object) -> Any:
+        line = panel.transData.transform((1, level))[1]
+        lowest = panel.bbox.y0 + 11 * panel.figure.dpi / 72
+        return box.from_extents(panel.bbox.x0, panel.bbox.y0, panel.bbox.x1, max(line, lowest))
+
+    panel.axhline(level, color="0.35", linewidth=0.7, dashes=(4, 3), zorder=1)
+    panel.annotate(f"target {level:g}", (1, 1), (-1, -2.5), xycoords=below_the_line, in_layout=False,
+                   textcoords="offset points", ha="right", va="top", fontsize=7, color="0.35", zorder=2.4,
+                   bbox={"facecolor": "white", "alpha": 0.8, "linewidth": 0, "pad": 0.5})  # fmt: skip
 
 
 def _format_x_axis(panel: Axes, costs: Sequence[FloatArray], axis: str, right: float, logarithmic: bool) -> None:
     """Set the limits and ticks of the cost's axis, which ends at `right`."""
     ticker = need("matplotlib.ticker", "a figure")
     positive = [float(x[x > 0].min()) for x in costs if (x > 0).any()]
-    if logarithmic:
+    if logarithmic and positive:
         panel.set_xlim(min(positive), right * 1.1)
     elif right:
         panel.set_xlim(-0.015 * right, right)
-    if axis.startswith("bytes"):
-        panel.xaxis.set_major_formatter(ticker.EngFormatter(unit="B"))
+    if axis in UNITS:
+        panel.xaxis.set_major_formatter(ticker.EngFormatter(unit=UNITS[axis]))
         if not logarithmic:
             panel.xaxis.set_major_locator(ticker.MaxNLocator(5))
     elif not logarithmic:
@@ -498,10 +570,11 @@ def _curve(group: Group, axis: str, metric: str) -> tuple[FloatArray, FloatArray
 
     Zeros at its start are left out: agents that start at one point have no consensus error yet.
     """
-    x, y = group.along(axis), group.quartiles(metric)
+    is_exact = not _falls_by_decades(metric)
+    x, y = group.along(axis), group.quartiles(metric, is_exact)
     finite = np.isfinite(x) & np.isfinite(y[1])
     x, y = x[finite], y[:, finite]
-    if metric in group.middle.own_metrics:
+    if is_exact:
         return x, y
     begun = np.logical_or.accumulate(y[1] > SMALLEST)
     return x[begun], y[:, begun]
@@ -513,17 +586,20 @@ def _extent(
     """Return the right limit of the x-axis, and whether that axis is logarithmic.
 
     The axis ends shortly after the slowest successful method has reached the target and is within a factor of ten of its best
-    value. Otherwise a method that misses the target would squeeze the others into a corner. Without a target, and
-    for a user's metric, the curves are shown whole.
+    value. Otherwise a method that misses the target would squeeze the others into a corner. A metric without a target
+    is shown whole.
     """
     curves, level = [(x, y[1]) for x, y in found], to.get(metric)
+    lengths = [float(x[-1]) for x, _ in curves if len(x) and x[-1] > 0]
+    last = max(lengths, default=0.0)
+    if level is None:
+        return last, last > WIDE * min(lengths, default=0.0)
     ends = [
-        float(x[np.argmax(y <= min(10 * y.min(), max(level or np.inf, y.min())))])
+        float(x[np.argmax(y <= min(10 * y.min(), max(level, y.min())))])
         for group, (x, y) in zip(together, curves, strict=True)
         if len(y) and group.middle.status not in ("failed", "diverged") and first_row(group.middle, to) is not None
     ]
-    last = max((float(x[-1]) for x, _ in curves if len(x)), default=0.0)
     positive = [end for end in ends if end > 0]
     if not positive or metric not in METRICS:
         return last, False
-    return min(1.02 * last, 1.25 * max(positive)) if to else last, max(positive) > WIDE * min(positive)
+    return min(1.02 * last, 1.25 * max(positive)), max(positive) > WIDE * min(positive)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral.errors import ConfigError
-from decentral.report.escaping import for_matplotlib
+from decentral.report.escaping import for_matplotlib, without_formulas
 from decentral.report.extras import need
 from decentral.report.figures import COLUMN, blank, styled
 from decentral.report.runs import FloatArray, Run
@@ -40,7 +40,7 @@ def draw_graph(panel: Axes, run: Run) -> None:
     agents, edges, samples = drawable
     positions = _positions(agents, edges)
     panel.set_axis_off()
-    panel.set_title(run.graph_name, parse_math=False)
+    panel.set_title(for_matplotlib(run.graph_name))
     panel.set_aspect("equal")
     panel.margins(0.12)
     ends = positions[np.array(edges, dtype=int).reshape(-1, 2)]
@@ -61,10 +61,9 @@ def draw_graph(panel: Axes, run: Run) -> None:
         bar.outline.set_visible(False)
     if agents <= 40:
         text: Any = {"ha": "center", "va": "center", "fontsize": 7 if agents <= 24 else 5.5}
-        lost = {agent for loss in run.fact("lost", default=[]) for agent in loss["agents"]}
-        names = [name for i, name in enumerate(run.fact("graph", "names", default=[])) if i not in lost]
+        names = run.run_record.remaining_names or list(map(str, run.run_record.remaining_agents))
         for i in range(agents):
-            panel.text(x[i], y[i], names[i] if names else str(i), zorder=3, parse_math=False, **text)
+            panel.text(x[i], y[i], names[i], zorder=3, parse_math=False, **text)
 
 
 def split(run: Run) -> Figure:
@@ -78,19 +77,19 @@ def split(run: Run) -> Figure:
 
 def draw_split(panel: Axes, run: Run) -> dict[str, Any]:
     """Draw `split` onto a panel. Returns a legend handle for each class, unless there are too many."""
-    holdings = split_facts(run)
-    if holdings is None:
+    holdings = run.run_record.data.agents
+    if not holdings:
         raise ConfigError(f"{run.folder} has no record of the data partition: there is no split to draw")
-    classes = list(dict.fromkeys(name for holding in holdings for name in holding.get("classes") or {}))
+    classes = list(dict.fromkeys(name for holding in holdings for name in holding.classes))
     try:
         classes.sort(key=float)
     except ValueError:
         classes.sort()
     if classes:
-        counts = np.array([[(h.get("classes") or {}).get(name, 0) for h in holdings] for name in classes], dtype=float)
+        counts = np.array([[h.classes.get(name, 0) for h in holdings] for name in classes], dtype=float)
     else:
-        counts = np.array([[h["samples"] for h in holdings]], dtype=float)
-    agents = np.array([h.get("agent", i) for i, h in enumerate(holdings)], dtype=float)
+        counts = np.array([[h.samples for h in holdings]], dtype=float)
+    agents = np.array([h.agent for h in holdings], dtype=float)
     colors: list[Any] = list(CLASS_COLORS[: len(counts)])
     if len(counts) > len(CLASS_COLORS):
         colors = list(need("matplotlib", "a figure").colormaps["viridis"](np.linspace(0, 1, len(counts))))
@@ -108,48 +107,44 @@ def draw_split(panel: Axes, run: Run) -> dict[str, Any]:
     panel.set(xlabel="agent", ylabel="samples")
     ticker = need("matplotlib.ticker", "a figure")
     panel.xaxis.set_major_locator(ticker.MaxNLocator(integer=True, nbins=9))
-    if (names := run.fact("graph", "names")) and len(agents) <= 40:
+    if (names := run.run_record.graph.names) and len(agents) <= 40:
         labels = [names[int(i)] for i in agents]
         panel.set_xticks(agents, labels, rotation=90, fontsize=7 if len(agents) <= 24 else 5.5, parse_math=False)
     panel.set_xlim(agents.min() - 0.6, agents.max() + 0.6)
     panel.set_ylim(0, 1.05 * max(below.max(), 1))
     if not 1 <= len(classes) <= len(CLASS_COLORS):
         return {}
-    return dict(zip(map(for_matplotlib, classes), handles, strict=True))
+    return dict(zip(map(without_formulas, classes), handles, strict=True))
 
 
 def graph_facts(run: Run) -> tuple[int, list[list[int]], list[float]] | None:
     """Agents, edges and samples per agent; None where there is no graph that can be drawn."""
-    agents = int(run.fact("graph", "agents", default=0))
-    edges = run.fact("graph", "arcs")
-    if edges is None or not 0 < agents <= DRAWN_AGENTS:
+    record = run.run_record
+    if record.graph.arcs is None or not 0 < record.graph.agents <= DRAWN_AGENTS:
         return None
-    holdings = run.fact("data", "agents", default=[])
-    samples = {h.get("agent", i): h.get("samples", 0) for i, h in enumerate(holdings)}
-    return agents, [list(edge) for edge in edges], [float(samples.get(i, 0)) for i in range(agents)]
-
-
-def split_facts(run: Run) -> list[Any] | None:
-    """Return the recorded numbers of samples and classes of each agent, or None."""
-    return run.fact("data", "agents") or None
+    samples = {holding.agent: holding.samples for holding in record.holdings}
+    edges = [list(edge) for edge in record.graph.arcs]
+    return record.graph.agents, edges, [float(samples.get(agent, 0)) for agent in record.remaining_agents]
 
 
 def has_partition(run: Run) -> bool:
     """Whether `split` would show anything: classes, or agents with different numbers of samples."""
-    holdings = split_facts(run) or []
-    return any(holding.get("classes") for holding in holdings) or len({holding["samples"] for holding in holdings}) > 1
+    holdings = run.run_record.data.agents
+    return any(holding.classes for holding in holdings) or len({holding.samples for holding in holdings}) > 1
 
 
 def graph_caption(run: Run) -> str:
-    edges, diameter = run.fact("graph", "edges"), run.fact("graph", "diameter")
-    facts = [f"{run.fact('graph', 'agents')} agents", "1 edge" if edges == 1 else f"{edges} edges"]
-    facts += [f"diameter {diameter}"] if diameter is not None else []
-    return f"The graph {run.graph_name}: {', '.join(facts)}."
+    graph = run.run_record.graph
+    facts = [f"{graph.agents} agents", "1 edge" if graph.edges == 1 else f"{graph.edges} edges"]
+    if graph.diameter is not None:
+        facts.append(f"diameter {graph.diameter}")
+    name = run.graph_name.removesuffix(f":{graph.agents}")
+    return f"The communication graph ({name}): {', '.join(facts)}."
 
 
 def split_caption(run: Run) -> str:
-    name, how = run.fact("data", "name", default="the data"), run.fact("data", "split")
-    return f"Partition of {name} among the agents" + (f" (split: {how})." if how else ".")
+    data = run.run_record.data
+    return f"Partition of {data.name or 'the data'} among the agents" + (f" ({data.split})." if data.split else ".")
 
 
 def _positions(agents: int, edges: Sequence[Sequence[int]]) -> FloatArray:

@@ -69,7 +69,7 @@ def lines_of(rows: Sequence[Row]) -> list[Line]:
 def _agents(row: Row) -> int:
     """The number of agents at the start, or 0 if it is not known."""
     run = row.group.runs[0]
-    return int(run.settings.get("graph.agents") or run.fact("graph", "agents", default=0))
+    return int(run.settings.get("graph.agents") or run.run_record.graph.agents)
 
 
 def _topology(row: Row) -> str:

@@ -1,0 +1,64 @@
+"""The words of a paper for metrics, costs and targets. Captions and headings use them in place of the keys."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from decentral.report.targets import relation
+
+COST_WORDS = {
+    "rounds": "communication rounds",
+    "epochs": "epochs",
+    "gradients": "sample gradients per agent",
+    "bits": "bits sent per agent",
+    "bytes_per_agent": "bytes sent per agent",
+    "bytes_per_arc": "bytes sent per directed link",
+    "modelled": "modelled time",
+    "seconds": "wall-clock time",
+}
+METRIC_WORDS = {
+    "grad_norm_sq": "squared gradient norm",
+    "gap": "optimality gap",
+    "consensus": "consensus error",
+    "distance_sq": "mean squared distance to the optimum",
+    "loss": "training loss",
+    "error_rate": "training error",
+    "total_error": "accumulated compression error",
+    "energy": "energy of the sent entries",
+}
+OF_AGENTS = {"_agents": "mean {} of the agents", "_worst": "{} of the worst agent"}
+"""The suffixes of the metrics of the agents' own models."""
+
+
+def metric_in_words(metric: str) -> str:
+    """Return the name of a metric in a sentence, such as "optimality gap". A user's own function keeps its name."""
+    for suffix, phrase in OF_AGENTS.items():
+        stem = metric.removesuffix(suffix)
+        if stem != metric and (stem in METRIC_WORDS or stem.startswith("test_")):
+            return phrase.format(metric_in_words(stem))
+    if metric.startswith("test_"):
+        return metric.replace("_", " ")
+    return METRIC_WORDS.get(metric, metric)
+
+
+def metric_as_subject(metric: str) -> str:
+    """Return `metric_in_words` for the start of a sentence."""
+    words = metric_in_words(metric)
+    if words == metric and metric not in METRIC_WORDS:
+        return words
+    return words[0].upper() + words[1:]
+
+
+def target_in_words(to: Mapping[str, float], maximize: Collection[str]) -> str:
+    """Return a text such as "optimality gap ≤ 10⁻⁸", with the power as a formula for `escaping`."""
+    parts = [f"{metric_in_words(name)} {relation(name, maximize)} {_number(level)}" for name, level in to.items()]
+    return " and ".join(parts)
+
+
+def _number(value: float) -> str:
+    digits, _, exponent = f"{value:g}".partition("e")
+    if not exponent:
+        return digits
+    if digits == "1":
+        return rf"\(10^{{{int(exponent)}}}\)"
+    return rf"\({digits}\times10^{{{int(exponent)}}}\)"
