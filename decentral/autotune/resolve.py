@@ -75,7 +75,7 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     forecast = ""
     if checkpoint is not None and stored:
         chosen = Candidate(stored_numbers, checkpoint.expected)
-        failed = checkpoint.attempts[0]["parameters"] if checkpoint.attempts else {}
+        failed = checkpoint.attempts[0].parameters if checkpoint.attempts else {}
     elif not formulas and (first := searches.first()) is not None:
         forecast, search_warnings = _report(searches, first)
         warnings += search_warnings

@@ -10,7 +10,7 @@ from decentral.experiment import Experiment, load
 from decentral.experiment.parsing import read
 from decentral.report.runs import find_runs
 from decentral.storage.recorder import bibtex, references
-from decentral.storage.records import read_record
+from decentral.storage.records import read_run_record
 from decentral.study import grid
 
 
@@ -28,10 +28,10 @@ def entries_of(name: str) -> list[str]:
 
 
 def _of_folder(folder: Path) -> list[str]:
-    records = [record for run in find_runs(folder) if (record := read_record(run)) is not None]
+    records = [record for run in find_runs(folder) if (record := read_run_record(run))]
     if not records:
         raise ConfigError(f'"{folder}" is not a run folder and contains none: it has no run.json')
-    return [entry for record in records for entry in record.get("cite", [])]
+    return [entry for record in records for entry in record.cite]
 
 
 def _of_experiment(experiment: Experiment) -> list[str]:

@@ -35,6 +35,8 @@ from decentral.preparation.prepare import setup
 from decentral.runner import recipe
 from decentral.runner.provenance import constants, provenance
 from decentral.state import Array
+from decentral.storage.run_record import Holding, RunRecord
+from decentral.storage.upgrade import upgrade
 
 MOST = 1000
 """A method that sends nothing in this many rounds is assumed never to send."""
@@ -66,16 +68,16 @@ def expectation(topology: str, method: str) -> str:
     return "\n".join(lines)
 
 
-def skew(holdings: Sequence[Mapping[str, Any]], weights: MixingMatrix) -> tuple[Array, Array] | None:
+def skew(holdings: Sequence[Holding], weights: MixingMatrix) -> tuple[Array, Array] | None:
     """Return the total variation distances of the agents' and their neighborhoods' labels from the global distribution.
 
     `holdings` has the entry of each agent in run.json. A neighborhood is averaged with its mixing weights. Both arrays
     have shape (N,). The result is None if the data have no classes.
     """
-    names = sorted({name for one in holdings for name in one["classes"]})
+    names = sorted({name for one in holdings for name in one.classes})
     if not names:
         return None
-    counts = np.array([[one["classes"].get(name, 0) for name in names] for one in holdings], np.float64)
+    counts = np.array([[one.classes.get(name, 0) for name in names] for one in holdings], np.float64)
     own, together = counts / counts.sum(axis=1, keepdims=True), counts.sum(axis=0) / counts.sum()
     return tuple(np.abs(shares - together).sum(axis=1) / 2 for shares in (own, weights.apply(own)))  # type: ignore[return-value]
 
@@ -203,18 +205,19 @@ def _gpu_lines(e: Experiment, costs: RankCosts, problem: Any, **more: float) -> 
     return [f"GPU memory {_per_rank(parts)}, not counting CUDA's context and libraries"]
 
 
-def _data_lines(prepared: Setup, facts: Mapping[str, Any]) -> list[str]:
-    """Describe the data and how they are split. `facts` is the entry "data" of run.json."""
-    sizes = [a["samples"] for a in facts["agents"]]
-    rows = f"{facts['rows']} rows" + (f" and {facts['public']} public rows" if facts.get("public") else "")
-    lines = [f"data       {facts['name']}, {rows}, split {facts['split']}, {min(sizes)} to {max(sizes)} per agent"]
+def _data_lines(prepared: Setup, record: RunRecord) -> list[str]:
+    """Describe the data and how they are split."""
+    facts = record.data
+    sizes = [holding.samples for holding in record.holdings]
+    rows = f"{facts.rows} rows" + (f" and {facts.public} public rows" if facts.public else "")
+    lines = [f"data       {facts.name}, {rows}, split {facts.split}, {min(sizes)} to {max(sizes)} per agent"]
     if prepared.data is not None and is_sparse(prepared.data.dataset.X):
         dataset = prepared.data.dataset
         entries = dataset.X.size
         lines += [
             f"           sparse: {entries:,} entries, {entries / len(dataset.y):,.3g} of {dataset.X.shape[1]:,} features per row"
         ]
-    if (distances := skew(facts["agents"], prepared.weights)) is not None:
+    if (distances := skew(record.holdings, prepared.weights)) is not None:
         own, mixed = (distance.mean() for distance in distances)
         lines += [
             f"labels     total variation from the global distribution: agents {own:.2g}, neighborhoods {mixed:.2g}"
@@ -316,13 +319,13 @@ def preview(experiment: Experiment, ranks: int = 1) -> str:
     prepared = dataclasses.replace(prepared, method=_typical(prepared.method))
     graph = prepared.graph
     placement = place(graph.n_agents, ranks, experiment.transport.placement, experiment.seed)
-    record = provenance(experiment, prepared, here, [])
+    record = upgrade(provenance(experiment, prepared, here, []).content)
     cost = _measure_round(prepared, prepared.method.vectors)
     footprint = Footprint(cost.state.x[0].nbytes, state_bytes(cost.state), cost.sent_per_unit, cost.first_per_unit)
     costs = RankCosts(prepared.method, footprint, graph, prepared.weights, placement)
-    lines = [card(graph, [prepared.weights]), "", f"problem    {constants(record['problem'])}"]
-    lines += _data_lines(prepared, record["data"])
-    lines += [f"method     {title(record)}", *(f"             {line}" for line in parameters(record["parameters"]))]
+    lines = [card(graph, [prepared.weights]), "", f"problem    {constants(record.problem)}"]
+    lines += _data_lines(prepared, record)
+    lines += [f"method     {title(record)}", *(f"             {line}" for line in parameters(record.parameters))]
     if compressor_report:
         lines += [f"compressor auto: {line}" for line in compressor_report]
         lines.append("           measured here, in one process; a run measures again on its ranks and network")

@@ -14,6 +14,8 @@ from decentral.experiment import Experiment, marks, shell
 from decentral.launcher import launched
 from decentral.runner import Outcome, recipe
 from decentral.runner.provenance import constants
+from decentral.storage.run_record import RunRecord
+from decentral.storage.upgrade import upgrade
 
 LINE_SECONDS = 5
 
@@ -24,7 +26,7 @@ class Printer:
     def __init__(self, quiet: bool, experiment: Experiment | None = None):
         self.quiet, self.experiment = quiet, experiment
         self.live: Any = None
-        self.record: dict[str, Any] = {}
+        self.record = RunRecord()
         self.first = self.total = 0
         self.unit = "round"
         self.since = self.printed = time.monotonic()
@@ -34,12 +36,13 @@ class Printer:
 
     def start(self, record: dict[str, Any], first: int, rounds: int) -> None:
         report(Status(Event.BEGUN))
-        self.record = record
+        self.record = upgrade(record)
         if not self.quiet:
-            print("\n".join(header(record)))
+            print("\n".join(header(self.record)))
             if self.experiment:
                 print(f"folder    {self.experiment.folder}; if interrupted, add --resume to continue")
-            if first and not (record["lost"] and record["lost"][-1]["round"] == first):
+            lost = self.record.lost
+            if first and not (lost and lost[-1].round == first):
                 print(f"resumed   at round {first}")
         self.count(first, rounds)
 
@@ -64,7 +67,7 @@ class Printer:
         if not self._is_due():  # This is called for every row of the trace.
             return
         parts = []
-        if per_epoch := self.record.get("rounds_per_epoch"):
+        if per_epoch := self.record.rounds_per_epoch:
             parts.append(f"epoch {k / per_epoch:.2f}")
         rate = self._rate(k)
         parts.append(f"{1 / rate:,.1f} s per round" if 0 < rate < 1 else f"{rate:,.0f} rounds/s")
@@ -122,38 +125,38 @@ def duration(seconds: float) -> str:
     return f"{seconds / 60:.0f} min" if seconds < 99.5 * 60 else f"{seconds / 3600:.1f} h"
 
 
-def header(record: dict[str, Any]) -> list[str]:
+def header(record: RunRecord) -> list[str]:
     """The lines that describe a run, from its run.json."""
-    graph, data, problem = record["graph"], record["data"], record["problem"]
-    samples = [a["samples"] for a in data["agents"]]
+    graph, data, problem = record.graph, record.data, record.problem
+    samples = [holding.samples for holding in record.holdings]
     each = f"{min(samples)}" if min(samples) == max(samples) else f"{min(samples)} to {max(samples)}"
     where = "in one process"
-    if record["executor"] == "mpi":
-        where = f"{record['ranks']} MPI ranks, {record['mpi_library']}; {record['transport']}"
-    edges = f"{graph['messages']:.4g} messages per round" if "messages" in graph else f"{graph['edges']} edges"
+    if record.executor == "mpi":
+        where = f"{record.ranks} MPI ranks, {record.mpi_library}; {record.transport}"
+    edges = f"{graph.messages:.4g} messages per round" if graph.messages is not None else f"{graph.edges} edges"
     lines = [f"problem   {constants(problem)}"]
-    if data["rows"] > 0:
-        lines.append(f"data      {data['name']}, {data['rows']} rows, split {data['split']}, {each} per agent")
+    if data.rows > 0:
+        lines.append(f"data      {data.name}, {data.rows} rows, split {data.split}, {each} per agent")
     return [
         *lines,
-        f"graph     {graph['name']}: {graph['agents']} agents, {edges}, spectral gap {graph['gap']:.3g}",
+        f"graph     {graph.name}: {graph.agents} agents, {edges}, spectral gap {graph.gap:.3g}",
         f"executor  {where}; {_backend(record)}",
-        f"method    {title(record)}: {', '.join(parameters(record['parameters']))}",
+        f"method    {title(record)}: {', '.join(parameters(record.parameters))}",
         *(f"{name:<10}{text}" for name, text in recipe.described(record).items()),
     ]
 
 
-def title(record: dict[str, Any]) -> str:
+def title(record: RunRecord) -> str:
     """The label of the method with its mark."""
-    return marks.title(record["parameters"].get("label") or record["label"], marks.mark([record]))
+    return marks.title(record.parameters.get("label") or record.label, marks.mark([marks.of_record(record)]))
 
 
-def _backend(record: dict[str, Any]) -> str:
+def _backend(record: RunRecord) -> str:
     """The device, or the kernels and threads."""
-    if record["device"] != "cpu":
-        return str(record["device"])
-    threads = "threads" if record["threads"] > 1 else "thread"
-    return f"{record['kernels'].split()[0]} kernels, {record['threads']} {threads}"
+    if record.device != "cpu":
+        return record.device
+    threads = "threads" if record.threads > 1 else "thread"
+    return f"{record.kernels.split()[0]} kernels, {record.threads} {threads}"
 
 
 def parameters(table: dict[str, Any]) -> list[str]:
@@ -174,10 +177,6 @@ def value_text(value: Any) -> str:
     return f"{value:.4g}" if isinstance(value, float) else f"{value}"
 
 
-def _lost_agents(outcome: Outcome) -> int:
-    return sum(len(loss["agents"]) for loss in outcome.record.get("lost", []))
-
-
 def outcome_text(outcome: Outcome, chosen: Experiment) -> str:
     """Say in one line how a run ended."""
     text = f"{'reached its target' if outcome.status == 'target' else outcome.status} after {outcome.rounds} rounds"
@@ -185,7 +184,7 @@ def outcome_text(outcome: Outcome, chosen: Experiment) -> str:
         return f"{text} ({outcome.why})" if outcome.why else text
     if outcome.status == "finished" and chosen.target:
         text += ", target not reached"
-    if lost := _lost_agents(outcome):
+    if lost := len(outcome.run_record.lost_agents):
         text += ", 1 agent lost" if lost == 1 else f", {lost} agents lost"
     return text
 
@@ -195,9 +194,9 @@ def _print_advice(outcome: Outcome) -> None:
         print(f"advice    {outcome.advice}")
 
 
-def _print_traffic(record: dict[str, Any]) -> None:
-    if record.get("ranks", 1) > 1 and "overhead_bytes" in record:
-        sent = {"method": record["transport_bytes"], **record["overhead_bytes"]}
+def _print_traffic(record: RunRecord) -> None:
+    if record.ranks > 1 and record.overhead_bytes:
+        sent = {"method": record.transport_bytes, **record.overhead_bytes}
         parts = ", ".join(f"{purpose} {count:,}" for purpose, count in sent.items())
         print(f"          bytes between ranks: {parts}")
 
@@ -209,7 +208,7 @@ def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
         _print_advice(outcome)
         print(f"next      {shell.command('report', outcome.folder)}")
         return
-    lost = _lost_agents(outcome)
+    lost = len(outcome.run_record.lost_agents)
     print(f"outcome   {outcome_text(outcome, chosen)}")
     if outcome.why:
         print(f"          {outcome.why}", file=sys.stderr, flush=True)
@@ -217,17 +216,17 @@ def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
     if row and row["round"] == outcome.rounds:  # a stopped run may be between two records
         added = [name for name in row if name.startswith(("test_", "loss")) and name not in chosen.metrics]
         metrics = ", ".join(metric_text(m, row[m]) for m in (*added, *chosen.metrics) if m in row)
-        graph = outcome.record["graph"]
-        arcs = 0 if lost else graph.get("messages", 2 * graph["edges"])
-        per_arc = f"{row['wire_bytes'] / arcs:,.0f} bytes per arc, " if arcs else ""
+        graph = outcome.run_record.graph
+        arcs = 2 * (graph.edges or 0) if graph.messages is None else graph.messages
+        per_arc = f"{row['wire_bytes'] / arcs:,.0f} bytes per arc, " if arcs and not lost else ""
         if lost and not chosen.data.get("adopt"):
-            metrics += f", on the data of the {graph['agents']} remaining agents"
+            metrics += f", on the data of the {graph.agents} remaining agents"
         print(f"          {metrics}")
         spent = f"modelled time {row['modelled_seconds']:,.6g}, {row['seconds']:.3g} s"
         print(f"          {row['gradients']:,.0f} gradients per agent, {per_arc}{spent}")
-    _print_traffic(outcome.record)
-    if best := outcome.record.get("best"):
-        print(f"best      {metric_text(best['metric'], best['value'])} in round {best['round']}")
+    _print_traffic(outcome.run_record)
+    if best := outcome.run_record.best:
+        print(f"best      {metric_text(best.metric, best.value)} in round {best.round}")
     _print_advice(outcome)
     print(f"folder    {outcome.folder}")
     if outcome.status in ("interrupted", "failed"):
@@ -235,7 +234,7 @@ def print_outcome(outcome: Outcome, chosen: Experiment) -> None:
         print(f"next      {shell.command(*again, '--resume')}")
     else:
         print(f"next      {shell.command('report', outcome.folder)}")
-        if chosen.kind.has_module and "best" in outcome.record:
+        if chosen.kind.has_module and outcome.run_record.best:
             print(f"          {shell.command('export', outcome.folder, '--best')}")
         elif chosen.kind.has_module and outcome.status != "diverged":
             print(f"          {shell.command('export', outcome.folder)}")

@@ -24,6 +24,7 @@ from decentral.problems import Problem
 from decentral.problems.kind import Evaluator
 from decentral.registry import named
 from decentral.state import Array
+from decentral.storage.run_record import DataFacts, Holding
 
 log = logs.Logger(__name__)
 
@@ -233,18 +234,18 @@ class Data(Struct, eq=False):
             return SiteRows(rows, problem, hood)
         return CommonRows(rows, problem, hood)
 
-    def facts(self) -> dict[str, Any]:
-        test = len(self.dataset.test[1]) if self.dataset.test else 0
-        return {
-            "name": self.dataset.name, "rows": self.rows, "test": self.shares.test_rows if self.shares else test,
-            "public": len(self.dataset.public[1]) if self.dataset.public else 0, "features": self.dataset.X.shape[1],
-            "columns": [*self.dataset.columns], "text": self.dataset.text,
-            **({"inputs": [*self.dataset.inputs]} if self.dataset.inputs else {}),
-            **({"first_reader": True} if self.first_reader else {}),
-            **{key: self.dataset.parameters.get(key) for key in ("scale", "intercept")},
-            "source": self.dataset.source, "split": self.split, "classes": [*self.dataset.classes],
-            "agents": self.shares.agents if self.shares else data.summary(self.dataset, self.owner),
-        }  # fmt: skip
+    def facts(self) -> DataFacts:
+        dataset = self.dataset
+        test = len(dataset.test[1]) if dataset.test else 0
+        holdings = self.shares.agents if self.shares else data.summary(dataset, self.owner)
+        return DataFacts(
+            name=dataset.name, rows=self.rows, test=self.shares.test_rows if self.shares else test,
+            public=len(dataset.public[1]) if dataset.public else 0, features=dataset.X.shape[1],
+            columns=[*dataset.columns], text=dataset.text, inputs=[*dataset.inputs], first_reader=self.first_reader,
+            scale=dataset.parameters.get("scale"), intercept=dataset.parameters.get("intercept"),
+            source=dataset.source, split=self.split, classes=[*dataset.classes],
+            agents=[Holding.of(holding) for holding in holdings],
+        )  # fmt: skip
 
 
 def needs_dense(experiment: Experiment) -> str:

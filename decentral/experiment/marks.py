@@ -14,6 +14,7 @@ from typing import Any
 from decentral import algorithms, compressors
 from decentral.algorithms.base import compressor_of
 from decentral.errors import ConfigError
+from decentral.storage.run_record import RunRecord
 
 NUMBER = re.compile(r"(?<![\w.])\d+(?:\.\d+)?(?:e[-+]?\d+)?(?![\w.])")
 KEYS = ("origin", "variant", "compressor_reading", "retransmits")
@@ -42,11 +43,17 @@ def described(method: Any, topology: str = "") -> dict[str, str]:
     """The `KEYS` of a method. One with the attribute `published_on` is a variant on any other `topology`."""
     origin, compressor = origin_of(method), compressor_of(method)
     elsewhere = f"on {topology}" if topology and method.published_on not in ("", topology) else ""
-    return {
-        "origin": origin,
-        "variant": ", ".join(filter(None, [method.departure, elsewhere])) if origin else "",
-        "compressor_reading": compressor.name if origin_of(compressor) == "reading" else "",
-    }
+    return RunRecord(
+        origin=origin,
+        variant=", ".join(filter(None, [method.departure, elsewhere])) if origin else "",
+        compressor_reading=compressor.name if origin_of(compressor) == "reading" else "",
+    ).content
+
+
+def of_record(record: RunRecord) -> dict[str, Any]:
+    """The `KEYS` of a run."""
+    values = (record.origin, record.variant, record.compressor_reading, record.retransmits)
+    return {key: value or "" for key, value in zip(KEYS, values, strict=True)}
 
 
 def default_variant(name: str) -> str:
@@ -74,11 +81,11 @@ def rebuilt(table: Mapping[str, Any]) -> Any:
     return method
 
 
-def mark(records: Iterable[Mapping[str, Any]]) -> str:
+def mark(descriptions: Iterable[Mapping[str, Any]]) -> str:
     """The mark of one or more runs of a method, from their `KEYS`; "" for a published method and for a user's."""
-    records = list(records)
-    origins = {record.get("origin") for record in records}
-    variants = [record.get("variant") or "" for record in records]
+    records = [RunRecord.of({key: value or None for key, value in one.items()}) for one in descriptions]
+    origins = {record.origin for record in records}
+    variants = [record.variant for record in records]
     # Another form of LT-ADMM-CC is a variant whatever the paper says.
     parts = []
     if "reading" in origins and not all(text.startswith("form ") for text in variants):
@@ -87,9 +94,9 @@ def mark(records: Iterable[Mapping[str, Any]]) -> str:
         parts.append(f"{VARIANT}: {_merged(variants)}")
     if "ours" in origins:
         parts = [UNPUBLISHED]
-    if readings := sorted({name.upper() for record in records if (name := record.get("compressor_reading"))}):
+    if readings := sorted({name.upper() for record in records if (name := record.compressor_reading)}):
         parts.append(f"{RECONSTRUCTED}: compressor {', '.join(readings)}")
-    if any(record.get("retransmits") for record in records):
+    if any(record.retransmits for record in records):
         parts.append(RETRANSMITS)
     return "; ".join(parts)
 

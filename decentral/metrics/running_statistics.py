@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from decentral.errors import ConfigError
 from decentral.estimators.base import Memory
 from decentral.estimators.training import mode_of
 from decentral.problems.base import Problem
 from decentral.state import Agents, Array, aligned_empty
-from decentral.storage.records import final_rows, read_record, read_settings
+from decentral.storage.models import Models, latest_models
+from decentral.storage.records import read_run_record, read_settings
 
 if TYPE_CHECKING:
     from decentral.neighborhood import Neighborhood
@@ -60,13 +62,14 @@ def own_samples(problem: Problem) -> Iterable[int]:
     return list(problem.sizes.tolist())
 
 
-def stored_samples(folder: Path) -> Iterable[int]:
-    """Return the same for all agents of a stored run."""
-    if read_settings(folder).get("data.weighting") != "samples":
-        return repeat(1)
-    record = read_record(folder)
-    assert record is not None
-    return [agent["samples"] for agent in record["data"]["agents"]]
+def stored_statistics(folder: Path, models: Models, mode: Any) -> Array:
+    """Return the statistics (s,) of the mean of a run's stored models, weighted as its data.weighting says."""
+    rows = models.rows("statistics")
+    if not models.agents or read_settings(folder).get("data.weighting") != "samples":
+        return pooled(mode, rows)
+    if len(models.samples) != len(models.agents):
+        raise ConfigError(f"{folder / 'run.json'} lacks the samples of some agents: run again with --force")
+    return pooled(mode, rows, samples=models.samples)
 
 
 def final_statistics(path: Path, problem: Problem) -> Array:
@@ -74,7 +77,8 @@ def final_statistics(path: Path, problem: Problem) -> Array:
     mode = mode_of(problem)
     if mode is None:
         return np.zeros((1, 0))
-    return pooled(mode, final_rows(path, "statistics"), samples=stored_samples(path.parent))[None]
+    models = latest_models(path.parent, read_run_record(path.parent))
+    return stored_statistics(path.parent, models, mode)[None]
 
 
 class RunningStatistics:

@@ -29,8 +29,8 @@ class ModuleKind(NetworkKind):
 
     has_module = True
 
-    def problem_entries(self, problem: Network) -> dict[str, Any]:
-        return {"fixed_parts": task_digest.of_fixed_parts(problem.module)}
+    def fixed_parts(self, problem: Network) -> str:
+        return task_digest.of_fixed_parts(problem.module)
 
     def stored_buffers(self, problem: Any) -> list[Any]:
         """Return the buffers that each agent has of its own, in the order of its statistics."""

@@ -23,6 +23,7 @@ from decentral.networks.tensors import import_torch, is_on_gpu, warn_of_missing_
 from decentral.problems.kind import SITE, Configuration, Evaluator
 from decentral.problems.network import sparse_interval
 from decentral.registry import named
+from decentral.storage.run_record import DataFacts, Holding
 
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
@@ -119,7 +120,7 @@ class TaskKind(ModuleKind):
 
     # --- the run folder ---
 
-    def data_entry(self, problem: TaskProblem) -> dict[str, Any]:
+    def data_entry(self, problem: TaskProblem) -> DataFacts:
         return problem.data_facts
 
     def digests(
@@ -187,7 +188,7 @@ def _warn_of_recipe(problem: TaskProblem, e: Configuration, ranks: Ranks) -> Non
     own = ranks.together(lambda: task_trial.micro_batch_warning(problem, getattr(estimator, "batch", 0)))
     if found := [warning for warning in ranks.all_gather(own) if warning]:
         log.warning(found[0])
-    if problem.keys.clip_norm and method.name == "all-reduce" and len(problem.data_facts["agents"]) > 1:
+    if problem.keys.clip_norm and method.name == "all-reduce" and len(problem.data_facts.agents) > 1:
         log.warning("problem.clip_norm clips each agent's gradient, whereas DistributedDataParallel clips their mean")
 
 
@@ -240,25 +241,27 @@ def _holdings(problem: TaskProblem) -> dict[int, dict[str, Any]]:
         if labeled is not None and labeled.classes:
             codes, counts = np.unique(labeled.y[share.indices(np.arange(share.size))], return_counts=True)
             classes = {str(labeled.classes[code]): int(count) for code, count in zip(codes, counts, strict=True)}
-        entries[share.agent] = {"agent": share.agent, "samples": share.size, "classes": classes}
+        holding = Holding(agent=share.agent, samples=share.size, classes=classes)
         if problem.task.has_site_tests:
-            entries[share.agent]["test"] = len(problem.test_sets[test_source(share.agent)])
+            holding.test = len(problem.test_sets[test_source(share.agent)])
+        entries[share.agent] = holding.content
     return entries
 
 
-def _data_facts(e: Configuration, task: Task, agents: list[dict[str, Any]]) -> dict[str, Any]:
+def _data_facts(e: Configuration, task: Task, entries: list[dict[str, Any]]) -> DataFacts:
     """Return the entry "data" of run.json, from the `_holdings` of all agents."""
     table = named(e.data.get("split", "iid"), "data.split")
     split = table.pop("name", "iid")
     if table:
         split += f"({', '.join(f'{key}={value}' for key, value in table.items())})"
-    test_samples = sum(agent.get("test", 0) for agent in agents)
+    agents = [Holding.of(entry) for entry in entries]
+    test_samples = sum(agent.test or 0 for agent in agents)
     if task.test is not None and not task.has_site_tests:
         test_samples = len(task.test)
-    return {
-        "name": "task",
-        "rows": sum(agent["samples"] for agent in agents),
-        "test": test_samples,
-        "split": "as the task says" if task.has_sites else split,
-        "agents": agents,
-    }
+    return DataFacts(
+        name="task",
+        rows=sum(agent.samples for agent in agents),
+        test=test_samples,
+        split="as the task says" if task.has_sites else split,
+        agents=agents,
+    )

@@ -26,6 +26,7 @@ from decentral.random import Key, Purpose, minibatches
 from decentral.registry import named
 from decentral.roles import Hashed, Role
 from decentral.state import Agents, Array
+from decentral.storage.run_record import DataFacts
 
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
@@ -108,7 +109,7 @@ class TaskProblem(Network):
         self.metric_names: tuple[str, ...] = ()
         self.score_names: tuple[str, ...] = ()
         self.digests: dict[str, str] = {}
-        self.data_facts: dict[str, Any] = {}
+        self.data_facts = DataFacts()
         self._last_batches: dict[int, tuple[Request, Any]] = {}  # SVRG uses each one twice.
         self._steps_per_round = 1
         self._usage = Usage(list(self.model.parameters))

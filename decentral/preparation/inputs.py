@@ -23,6 +23,7 @@ from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.problems.kind import SITE
 from decentral.registry.sources import code_digest, code_files, is_reference
+from decentral.storage.run_record import Inputs, RunRecord
 
 GRAPH = "the graph"
 
@@ -80,70 +81,77 @@ def _files(e: Experiment) -> dict[str, str]:
 
 
 def described(e: Experiment, setup: Setup) -> dict[str, Any]:
-    """Return the entry "inputs" of a record, or no entry if the run has no file or code of the user."""
+    """Return the entry "inputs" of a tuning journal, or no entry if it would be empty."""
+    return RunRecord(inputs=of_setup(e, setup)).content
+
+
+def of_setup(e: Experiment, setup: Setup) -> Inputs:
+    """Return the digests of a run. They are empty if it has no file or code of the user."""
     digests = dict(chain(_cheap_digests(e), _loaded_digests(e, setup)))
     files = _files(e)
     if not digests and not files:
-        return {}
-    return {"inputs": {"digests": digests, "model_sizes": getattr(setup.problem, "model_sizes", None), "files": files}}
+        return Inputs()
+    return Inputs(digests=digests, model_sizes=getattr(setup.problem, "model_sizes", None), files=files)
 
 
-def changed_files(e: Experiment, record: dict[str, Any]) -> list[str]:
+def changed_files(e: Experiment, record: RunRecord) -> list[str]:
     """Return the paths of the files that differ from the record's. Records before 0.7.0 do not tell."""
-    stored = (record.get("inputs") or {}).get("files")
+    stored = record.inputs.files
     if not stored:
         return []
     return list(_differences(_files(e).items(), stored))
 
 
-def sites_of(record: dict[str, Any]) -> list[int]:
+def sites_of(record: RunRecord) -> list[int]:
     """Return the agents of whose own data a record has digests."""
-    digests = record.get("inputs", {}).get("digests", {})
+    digests = record.inputs.digests
     matches = (re.search(SITE.format(r"(\d+)"), what) for what in digests)
     return [int(match[1]) for match in matches if match]
 
 
-def changed_code(e: Experiment, record: dict[str, Any]) -> list[str]:
+def changed_code(e: Experiment, record: RunRecord) -> list[str]:
     """Describe the `_cheap_digests` that differ from the record's. Records before 0.5.0 have only the graph."""
-    if stored := record.get("inputs"):
-        return list(_differences(_cheap_digests(e, with_libraries="files" not in stored), stored["digests"]))
-    if "graph.topology" in references(e) and record.get("graph") and not record.get("lost"):
+    if stored := record.inputs:
+        return list(_differences(_cheap_digests(e, with_libraries=stored.files is None), stored.digests))
+    if "graph.topology" in references(e) and record.graph and not record.lost:
         edges = build_graph(e).edges.tolist()
-        if record["graph"]["edges"] != len(edges) or record["graph"].get("arcs", edges) != edges:
+        if record.graph.edges != len(edges) or record.graph.arcs not in (None, edges):
             return [GRAPH]
     return []
 
 
-def changed_in_setup(e: Experiment, setup: Setup, record: dict[str, Any]) -> list[str]:
+def changed_in_setup(e: Experiment, setup: Setup, record: RunRecord) -> list[str]:
     """Describe the data and the model of a set-up that differ from the record's."""
-    if stored := record.get("inputs"):
-        return list(_differences(_loaded_digests(e, setup), stored["digests"]))
+    if stored := record.inputs:
+        return list(_differences(_loaded_digests(e, setup), stored.digests))
     return []
 
 
-def changed(e: Experiment, record: dict[str, Any], ranks: Ranks | None = None) -> str:
+def changed(e: Experiment, record: RunRecord, ranks: Ranks | None = None) -> str:
     """Describe the first input that differs from the record's, or return "". COLLECTIVE on the given ranks.
 
     Each function of the user is called where a run calls it: a rank that loads alone may look dead to the others.
     """
+    if isinstance(record, dict):  # TEMPORARY
+        record = RunRecord.of(record)
     ranks = ranks or Ranks()
     code = ranks.share(lambda: {"what": changed_code(e, record)})["what"]
-    if code or not record.get("inputs"):
+    if code or not record.inputs:
         return next(iter(code), "")
 
     def first_difference(digests: Iterator[tuple[str, str]]) -> str:
         with logs.listening(mute=True):
-            return next(_differences(digests, record["inputs"]["digests"]), "")
+            return next(_differences(digests, record.inputs.digests), "")
 
     if data := ranks.share(lambda: {"what": first_difference(_data_digests(e))})["what"]:
         return str(data)
     sites = sites_of(record)
     if ranks.size > 1:
         own = []
-        if record["ranks"] == ranks.size:
-            own = record["placement"][ranks.rank]
+        if record.ranks == ranks.size:
+            own = list(record.placement[ranks.rank])
         sites = [agent for agent in sites if agent in own]
-    digests = e.kind.digests(e, record["inputs"]["model_sizes"], sites=sites)
+    digests = e.kind.digests(e, record.inputs.model_sizes, sites=sites)
     differences = ranks.all_gather(ranks.together(lambda: first_difference(digests)))
     return next(filter(None, differences), "")
 

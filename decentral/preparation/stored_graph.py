@@ -22,7 +22,8 @@ from decentral.experiment.graphs import topologies
 from decentral.graph import Graph
 from decentral.neighborhood.ranks import Ranks
 from decentral.storage.checkpoint import Checkpoint, kept
-from decentral.storage.records import read_record
+from decentral.storage.records import read_run_record
+from decentral.storage.run_record import GraphFacts
 
 log = logs.Logger(__name__)
 FORMATS = {"edge list": "edges", "neighbor lists": "neighbors", "adjacency matrix": "matrix"}
@@ -40,7 +41,7 @@ class StoredGraph:
     """
 
     folder: Path
-    facts: dict[str, Any]
+    facts: GraphFacts
     gone: list[int]
 
     @classmethod
@@ -49,25 +50,26 @@ class StoredGraph:
 
         def read_entries() -> dict[str, Any]:
             folder = checkpoint.path.parents[1] if checkpoint else e.folder
-            record = read_record(folder) or {}
-            return {"folder": str(folder), "graph": record.get("graph") or {}, "lost": record.get("lost", [])}
+            record = read_run_record(folder)
+            return {"folder": str(folder), "graph": record.graph.content, "lost": record.lost_agents}
 
         entries = ranks.share(read_entries)
-        facts = entries["graph"]
+        facts = GraphFacts.of(entries["graph"])
         version = checkpoint and (checkpoint.begun_by or checkpoint.version)
-        is_first_version = "read" not in facts if facts else version == "0.1.0"
-        facts["order"] = "text" if is_first_version else facts.get("order")
-        lost_later = _agents(checkpoint.lost) if checkpoint else []
+        is_first_version = facts.read is None if facts else version == "0.1.0"
+        if is_first_version:
+            facts.order = "text"
+        lost_later = checkpoint.lost_agents if checkpoint else []
         never_there = [agent for agent in e.gone if agent not in lost_later]
-        return cls(Path(entries["folder"]), facts, never_there + _agents(entries["lost"]))
+        return cls(Path(entries["folder"]), facts, never_there + entries["lost"])
 
     def with_order(self, e: Experiment) -> Experiment:
         """Return the experiment with the recorded numbering. Version 0.1.0 sorted the names of nodes as text."""
-        return _with_params(e, {"order": "text"}) if self.facts["order"] == "text" else e
+        return _with_params(e, {"order": "text"}) if self.facts.order == "text" else e
 
     def build(self, e: Experiment) -> Graph:
         """Return the graph of the run, without the agents `e.gone`. Raise ConfigError if it cannot be rebuilt."""
-        if "agents" not in self.facts:
+        if not self.facts.agents:
             return build_graph(e)
         graph = self._from_file(e)
         if graph is None:
@@ -83,7 +85,7 @@ class StoredGraph:
 
     def _layout(self) -> dict[str, Any]:
         """Return the graph.params that select the recorded format and columns."""
-        reading = self.facts.get("read", "edge list")
+        reading = self.facts.read or "edge list"
         layout: dict[str, Any] = {"format": FORMATS.get(reading.partition(";")[0], "edges")}
         if layout["format"] != "edges":
             return layout
@@ -103,43 +105,37 @@ class StoredGraph:
         return None
 
     def _matches(self, graph: Graph) -> bool:
-        found: dict[str, Any] = {
-            "agents": graph.n_agents,
-            "edges": graph.n_arcs // 2,
-            "names": list(graph.names or ()),
-            "degree_min": int(graph.degree.min()),
-            "degree_max": int(graph.degree.max()),
-        }
-        if "arcs" in self.facts:
-            found["arcs"] = graph.edges.tolist()
-        return all(self.facts.get(key, value) == value for key, value in found.items())
+        facts = self.facts
+        if facts.names and list(facts.names) != list(graph.names or ()):
+            return False
+        if facts.arcs is not None and facts.arcs != graph.edges.tolist():
+            return False
+        recorded = (facts.agents, facts.edges, facts.degree_min, facts.degree_max)
+        found = (graph.n_agents, graph.n_arcs // 2, graph.degree.min(), graph.degree.max())
+        return all(stored in (None, value) for stored, value in zip(recorded, found, strict=True))
 
     def _from_edges(self, e: Experiment) -> Graph:
         """Return the graph of the recorded edges. Each lost agent is a leaf, whose removal changes no other edge."""
-        if "arcs" not in self.facts or not set(self.gone) <= set(e.gone):
+        if self.facts.arcs is None or not set(self.gone) <= set(e.gone):
             raise ConfigError(
-                f"{self.folder} was computed on {self.facts['agents']} agents and {self.facts['edges']} edges. "
+                f"{self.folder} was computed on {self.facts.agents} agents and {self.facts.edges} edges. "
                 f"{e.graph.topology} is now read as another graph, and run.json does not list all edges: continue the "
                 f"run with the version that began it. {kept(self.folder / 'checkpoint')}"
             )
-        agents = self.facts["agents"] + len(self.gone)
+        agents = self.facts.agents + len(self.gone)
         ids = np.setdiff1d(np.arange(agents), self.gone)
-        edges = [(ids[i], ids[j]) for i, j in self.facts["arcs"]]
+        edges = [(ids[i], ids[j]) for i, j in self.facts.arcs]
         edges += [(ids[0], agent) for agent in self.gone]
         tails = [i for i, _ in edges]
         heads = [j for _, j in edges]
         graph = Graph(agents, tails + heads, heads + tails, e.graph.topology)
-        graph.names = tuple(self.facts.get("names", ())) or None
-        graph.reading = self.facts.get("read", "")
-        graph.order = self.facts["order"]
+        graph.names = tuple(self.facts.names) or None
+        graph.reading = self.facts.read or ""
+        graph.order = self.facts.order
         if "active" not in e.graph.params:
             return graph
         seed = e.graph.params.get("seed", e.seed if e.graph.seed is None else e.graph.seed)
         return topologies.changing.activated(graph, e.graph.params["active"], seed)
-
-
-def _agents(losses: list[dict[str, Any]]) -> list[int]:
-    return [agent for loss in losses for agent in loss["agents"]]
 
 
 def _with_params(e: Experiment, params: dict[str, Any]) -> Experiment:

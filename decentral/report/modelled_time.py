@@ -51,29 +51,32 @@ class Network:
 
     def seconds(self, run: Run, t_g: float | None) -> FloatArray:
         """Return the modelled time in seconds at each recorded round."""
-        agents, edges, most = (run.fact("graph", name) for name in ("agents", "edges", "degree_max"))
-        if (messages := run.fact("graph", "messages")) is not None:  # in a round of a graph that changes
-            edges, most = messages / 2, run.fact("graph", "sends_max")
-        if None in (agents, edges, most):
+        record = run.run_record
+        graph = record.graph
+        agents = graph.agents
+        edges: float | None = graph.edges
+        most = graph.degree_max
+        if graph.messages is not None:  # in a round of a graph that changes
+            edges, most = graph.messages / 2, graph.sends_max
+        if not agents or edges is None or most is None:
             raise ConfigError(f"{run.folder} has no record of its graph: its time on a network cannot be computed")
         rounds, sent = run.column("round"), run.column("wire_bytes")
-        ranks = run.fact("ranks", default=1)
-        gradients = run.column("seconds") * ranks / agents if t_g is None else run.column("gradients") * t_g
+        gradients = run.column("seconds") * record.ranks / agents if t_g is None else run.column("gradients") * t_g
         # the bytes of a federated method are per client, and not per arc
-        busiest = sent / agents if run.fact("down_bytes") else sent / max(2 * edges, 1) * most
+        busiest = sent / agents if record.down_bytes else sent / max(2 * edges, 1) * most
         exchanges = np.minimum(run.trace.get("vectors", rounds), rounds) * _slowdown(run)
         return gradients + exchanges * self.latency + busiest / self.bandwidth
 
 
 def _slowdown(run: Run) -> FloatArray | float:
     """Return the factor by which waiting for retransmissions has lengthened the exchanges, at each recorded round."""
-    if not run.fact("retransmits"):
+    if not run.run_record.retransmits:
         return 1.0
-    cost = run.fact("cost")
-    if not cost["t_c"] or "network" in cost:
+    cost = run.run_record.cost
+    if not cost.t_c or cost.t_g is None or cost.network:
         raise ConfigError(f"{run.folder} has no record of its waits for retransmissions: run it with time.t_c above 0")
-    waited = run.column("modelled_seconds") - run.column("gradients") * cost["t_g"]
-    factor: FloatArray = waited / (cost["t_c"] * np.maximum(run.column("vectors"), 1))
+    waited = run.column("modelled_seconds") - run.column("gradients") * cost.t_g
+    factor: FloatArray = waited / (cost.t_c * np.maximum(run.column("vectors"), 1))
     return factor
 
 
@@ -88,8 +91,8 @@ def timed(
     for name, value in (("t_g", t_g), ("t_c", t_c), ("t_server", t_server)):
         if value is not None and not (np.isfinite(value) and value >= 0):
             raise ConfigError(f"{name} = {value}: the time of an operation must be finite and at least 0")
-    cost = dict(run.fact("cost", default={}))
-    if cost.get("per_agent") and any(given is not None for given in (t_g, t_c, network, t_server)):
+    cost = run.run_record.cost.copy()
+    if cost.per_agent and any(given is not None for given in (t_g, t_c, network, t_server)):
         raise ConfigError(
             f"{run.folder} was timed with time.bandwidth, time.latency or time.speed, and its trace has only totals: "
             "for other times, change [time] and run it again"
@@ -99,32 +102,33 @@ def timed(
             raise ConfigError("t_c and a network both set the time of an exchange: give only one of them")
         if t_server is not None:
             raise ConfigError("t_server and a network both set the time of an exchange: give only one of them")
-        times, cost["network"] = network.seconds(run, t_g), network.text
+        times, cost.network = network.seconds(run, t_g), network.text
     elif t_g is None and t_c is None and t_server is None:
         return run
     else:
-        gradient = next(value for value in (t_g, cost.get("t_g"), DEFAULT_T_G) if value is not None)
-        exchange = next(value for value in (t_c, cost.get("t_c"), DEFAULT_T_C) if value is not None)
+        gradient = next(value for value in (t_g, cost.t_g, DEFAULT_T_G) if value is not None)
+        exchange = next(value for value in (t_c, cost.t_c, DEFAULT_T_C) if value is not None)
         vectors = run.trace.get("vectors")
         if vectors is None:  # an older trace
-            vectors = run.column("round") * float(cost.get("exchanges_per_round", 1))
+            vectors = run.column("round") * (1 if cost.exchanges_per_round is None else cost.exchanges_per_round)
         times = run.column("gradients") * gradient + vectors * exchange * _slowdown(run)
-        cost |= {"t_g": gradient, "t_c": exchange}
+        cost.t_g = gradient
+        cost.t_c = exchange
         if t_server is not None:
-            cost["t_server"] = t_server
-        # an older record has no cohort_rounds; only a federated method has down_bytes
-        older = run.fact("parameters", "cohort_rounds", default=1) if run.fact("down_bytes") else 0
-        if cost.get("t_server") and (cohort_rounds := cost.get("cohort_rounds", older)):
-            times = times + np.ceil(vectors / cohort_rounds) * cost["t_server"]
-    return replace(run, trace=run.trace | {"modelled_seconds": times}, record=run.record | {"cost": cost})
+            cost.t_server = t_server
+        if cost.t_server and cost.cohort_rounds:
+            times = times + np.ceil(vectors / cost.cohort_rounds) * cost.t_server
+    record = run.run_record.copy()
+    record.cost = cost
+    return replace(run, trace=run.trace | {"modelled_seconds": times}, record=record.content)
 
 
 def in_words(run: Run) -> str:
     """What the modelled time is made of, for the label of an axis; "" where that is not known."""
-    cost = run.fact("cost", default={})
-    if "network" in cost:
-        return f"seconds on {for_matplotlib(cost['network'])}"
-    if cost.get("t_g") is None or cost.get("t_c") is None:
+    cost = run.run_record.cost
+    if cost.network:
+        return f"seconds on {for_matplotlib(cost.network)}"
+    if cost.t_g is None or cost.t_c is None:
         return ""
-    server = f", $t_{{server}}$ = {cost['t_server']:g}" if cost.get("t_server") else ""
-    return f"$t_g$ = {cost['t_g']:g}, $t_c$ = {cost['t_c']:g}{server}"
+    server = f", $t_{{server}}$ = {cost.t_server:g}" if cost.t_server else ""
+    return f"$t_g$ = {cost.t_g:g}, $t_c$ = {cost.t_c:g}{server}"

@@ -21,14 +21,14 @@ from numpy.typing import NDArray
 from decentral import estimators, formats
 from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import UNRELAXED
-from decentral.errors import BEGAN_AGAIN, ConfigError, nearest, unknown
+from decentral.errors import ConfigError, nearest, unknown
 from decentral.experiment import marks, shell
 from decentral.experiment.samples import freedoms_of
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS
 from decentral.roles import flat
 from decentral.storage import wrong_start
-from decentral.storage.records import DONE, change_notice, load_record, read_trace
+from decentral.storage.records import DONE, load_record, read_trace
 from decentral.storage.run_record import RunRecord
 from decentral.storage.upgrade import upgrade
 
@@ -81,7 +81,7 @@ class Run:
     @cached_property
     def run_record(self) -> RunRecord:
         """`record` with typed fields, and with today's meaning if an older release wrote it."""
-        return upgrade(self.record)
+        return upgrade(self.record, self.folder)
 
     def fact(self, *keys: str, default: Any = None) -> Any:
         """Return the entry of run.json under these nested keys, or the default if it is missing or null."""
@@ -96,23 +96,22 @@ class Run:
 
         For a method from a user's file, "algorithm.file" is the digest that the file had at the time of the run.
         """
+        files = {f"{table}.file": digest for table, digest in self.run_record.files.items()}
         try:
-            files = {f"{table}.file": digest for table, digest in self.fact("files", default={}).items()}
             return flat(tomllib.loads(self.config)) | files
         except (ValueError, RecursionError):
             return {}
 
     @property
     def name(self) -> str:
-        return str(self.fact("name", default=self.folder.name))
+        return self.run_record.name or self.folder.name
 
     @property
     def label(self) -> str:
         """The name of the method: `algorithm.label` if it is set, and otherwise as its paper writes it."""
         if chosen := self.settings.get("algorithm.label"):
             return str(chosen)
-        recorded = str(self.fact("label", default=self.fact("algorithm", default=self.name)))
-        return recorded.removesuffix(" (our variant)")  # version 0.2.0 recorded this for lt-admm-cc-inner
+        return self.run_record.label or self.run_record.algorithm or self.name
 
     @property
     def is_tuned(self) -> bool:
@@ -127,7 +126,7 @@ class Run:
         topology = str(self.settings.get("graph.topology"))
         if topology.startswith("file:"):
             return Path(re.sub(r"^file:|\.(gz|bz2|xz|zip)$", "", topology)).stem
-        return re.sub(r",seed=\d+", "", str(self.fact("graph", "name", default="")))
+        return re.sub(r",seed=\d+", "", self.run_record.graph.name)
 
     @cached_property
     def _method(self) -> Any:
@@ -136,13 +135,14 @@ class Run:
             table = tomllib.loads(self.config).get("algorithm", {})
         except (ValueError, RecursionError):
             table = {}
-        return marks.rebuilt(table | self.fact("parameters", default={}))
+        return marks.rebuilt(table | self.run_record.parameters)
 
     @cached_property
     def described(self) -> dict[str, str]:
         """The origin and the variant of the method, see `marks.KEYS`."""
-        record = self.record if "origin" in self.record or self._method is None else marks.described(self._method)
-        return {key: record.get(key) or "" for key in marks.KEYS}
+        if self.run_record.origin is None and self._method is not None:
+            return marks.of_record(RunRecord.of(marks.described(self._method)))
+        return marks.of_record(self.run_record)
 
     @property
     def origin(self) -> str:
@@ -162,11 +162,14 @@ class Run:
     @cached_property
     def freedoms(self) -> list[str] | None:
         """Which of "local steps", "momentum" and "over-relaxation" the run used; None if that is not known."""
-        table = self.fact("parameters", "estimator", default={})
-        if "freedoms" not in self.record and self._method is not None and table.get("name", "full") in estimators.NAMES:
+        record = self.run_record
+        if record.freedoms is not None:
+            return list(record.freedoms)
+        table = record.parameters.get("estimator") or {}
+        if self._method is not None and table.get("name", "full") in estimators.NAMES:
             with suppress(ConfigError):
                 return freedoms_of(self._method, estimators.build(table))
-        return self.record.get("freedoms")
+        return None
 
     @property
     def uses_server(self) -> bool:
@@ -176,7 +179,7 @@ class Run:
     @property
     def ignores_weights(self) -> bool:
         """Whether the configuration chose mixing weights that a built-in method does not use."""
-        weights = self.fact("graph", "weights")
+        weights = self.run_record.graph.weights
         if self._method is None or weights is None or getattr(self._method, "gossip", False):
             return False
         return bool(warn_unused_weights(self._method, weights))
@@ -184,10 +187,10 @@ class Run:
     @property
     def searched(self) -> set[str]:
         """The `freedoms` that the configuration leaves to a search, whatever became of that search and of the run."""
-        found = set(self.fact("open_freedoms", default=()))
+        found = set(self.run_record.open_freedoms or ())
         if "algorithm.dual_step" in self.settings and (self.is_tuned or self.settings["algorithm.dual_step"] == "auto"):
             found.add("a longer dual step")
-        if self.search_failed or self.began_again or "open_freedoms" not in self.record:
+        if self.search_failed or self.began_again or self.run_record.open_freedoms is None:
             auto = {key.removeprefix("algorithm.") for key, value in self.settings.items() if value == "auto"}
             if "local_steps" in auto:
                 found.add("local steps")
@@ -206,40 +209,36 @@ class Run:
     @property
     def began_again(self) -> bool:
         """Whether the run restarted with other step sizes. Its trace is that of the last start."""
-        if "attempts" in self.record:
-            return any(attempt["restart"] > 0 for attempt in self.fact("attempts", default=[]))
-        return any(BEGAN_AGAIN in warning for warning in self.fact("warnings", default=[]))
+        return self.run_record.began_again
 
     @property
     def search_failed(self) -> bool:
-        """Whether the step-size search found nothing. Version 0.1.0 recorded that only as a warning."""
-        in_words = any("better ones may exist" in warning for warning in self.fact("warnings", default=[]))
-        return bool(self.record.get("search_failed", in_words))
+        """Whether the step-size search found nothing."""
+        return self.run_record.search_failed
 
     @property
     def advice(self) -> str:
         """The cause and a remedy if the run failed, as in "diverged because of ...", and otherwise ""."""
-        return str(self.fact("advice", "text", default=""))
+        return self.run_record.advice.text
 
     @cached_property
     def spoiled(self) -> str:
         """How the initialization of an earlier release has harmed this result, or "" if it has not."""
-        return wrong_start.notice(tomllib.loads(self.config), self.record) if self.settings and self.rows else ""
+        return wrong_start.notice(tomllib.loads(self.config), self.run_record) if self.settings and self.rows else ""
 
     @property
     def changed(self) -> str:
         """What was changed in the course of the run with --accept-changes, or ""."""
-        return change_notice(self.record)
+        return self.run_record.change_notice
 
     @property
     def status(self) -> str:
-        return str(self.fact("status", default="running"))
+        return self.run_record.status or "running"
 
     @property
     def refused(self) -> bool:
         """Whether the run never started, because its configuration was not accepted."""
-        crashed = re.match(r"[A-Z]\w+: |its process ", self.fact("why", default=""))  # for records without the key
-        return self.status == "failed" and not self.rows and bool(self.fact("refused", default=not crashed))
+        return self.status == "failed" and not self.rows and self.run_record.refused
 
     @property
     def own_metrics(self) -> list[str]:
@@ -250,7 +249,7 @@ class Run:
     @property
     def maximize(self) -> list[str]:
         """The columns of the trace for which higher is better."""
-        return list(self.fact("maximize", default=[]))
+        return list(self.run_record.maximize)
 
     def sign(self, metric: str) -> int:
         """Return the factor, 1 or -1, with which lower values of a metric are better."""
@@ -290,17 +289,19 @@ class Run:
             case "rounds":
                 return self.column("round")
             case "bytes_per_agent" | "bytes_per_arc":
-                agents = self.fact("graph", "agents", default=np.nan)
+                graph = self.run_record.graph
+                agents = graph.agents or np.nan
                 divisor = agents
                 if axis == "bytes_per_arc":  # on a time-varying graph, the messages of one round
-                    divisor = self.fact("graph", "messages", default=2 * self.fact("graph", "edges", default=np.nan))
+                    arcs = np.nan if graph.edges is None else 2 * graph.edges
+                    divisor = arcs if graph.messages is None else graph.messages
                 rounds, wire = self.column("round"), self.column("wire_bytes")
                 found = np.zeros(len(rounds))
-                for loss in reversed(self.fact("lost", default=[])):  # before it there were more agents, and other arcs
-                    before = np.interp(np.minimum(rounds, loss["round"]), rounds, wire)
+                for loss in reversed(self.run_record.lost):  # before it there were more agents, and other arcs
+                    before = np.interp(np.minimum(rounds, loss.round), rounds, wire)
                     found, wire = found + (wire - before) / (divisor or 1), before
-                    agents += len(loss["agents"])
-                    divisor = agents if axis == "bytes_per_agent" else 2 * loss["edges"]
+                    agents += len(loss.agents)
+                    divisor = agents if axis == "bytes_per_agent" else 2 * loss.edges
                 return found + wire / (divisor or 1)
             case "modelled":
                 return self.column("modelled_seconds")
@@ -340,7 +341,9 @@ def _with_common_directions(runs: Sequence[Run]) -> list[Run]:
     found = []
     for run in runs:
         if metrics != set(run.maximize):
-            run = replace(run, record=run.record | {"maximize": sorted(metrics)})
+            record = run.run_record.copy()
+            record.maximize = sorted(metrics)
+            run = replace(run, record=record.content)
         found.append(run)
     return found
 
@@ -383,7 +386,7 @@ def read_runs(*places: str | os.PathLike[str]) -> list[Run]:
         if not found and not beside and not (path / "report.html").is_file():
             raise ConfigError(_no_run_folder(path))
         if not listed:
-            found.sort(key=lambda run: (str(run.fact("start", default="~")), run.folder))
+            found.sort(key=lambda run: (run.run_record.start or "~", run.folder))
         for run in found:
             runs.setdefault(run.folder.resolve(), run)
     if places and not runs:
@@ -416,7 +419,7 @@ def check_study(folder: Path) -> None:
 
 def other_versions(runs: Sequence[Run]) -> list[str]:
     """A note for each other version of decentral that computed some of the runs."""
-    counts = Counter(formats.other_version(run.record) for run in runs if run.fact("versions"))
+    counts = Counter(run.run_record.other_version for run in runs if run.run_record.versions)
     return [
         f"{count} of {len(runs)} runs {'was' if count == 1 else 'were'} computed by {by}"
         for by, count in counts.items()

@@ -67,29 +67,30 @@ def _same(one: Group, other: Group) -> bool:
 
 def _reference_step(run: Run) -> float:
     """The step α of the reference, which has no effect without compression."""
-    compressed = run.fact("parameters", "compressor", "name", default="identity") != "identity"
-    return float(run.fact("parameters", "reference_step", default=1.0)) if compressed else 1.0
+    parameters = run.run_record.parameters
+    compressed = (parameters.get("compressor") or {}).get("name", "identity") != "identity"
+    return float(parameters.get("reference_step", 1.0)) if compressed else 1.0
 
 
 def _recursion(run: Run) -> tuple[object, ...] | None:
     """What determines the recursion of one of the `DIFFUSIONS`, apart from step sizes. It is None for other methods."""
-    if run.fact("algorithm") not in DIFFUSIONS or not run.origin or not run.fact("parameters"):
+    if run.run_record.algorithm not in DIFFUSIONS or not run.origin or not run.run_record.parameters:
         return None
     if any(f"problem.{key}" in run.settings for key in nonsmooth.KEYS):  # Their proximal steps differ.
         return None
-    parameters = run.fact("parameters")
+    parameters = run.run_record.parameters
     compressor = parameters.get("compressor") or {"name": "identity"}
     shape = [parameters.get(key, plain) for key, plain in SHAPE.items()]
     return compressor, parameters.get("estimator"), *shape
 
 
 def _steps(run: Run) -> tuple[object, ...]:
-    steps = run.fact("parameters", "step_size"), run.fact("parameters", "mixing_step")
+    steps = run.run_record.parameters.get("step_size"), run.run_record.parameters.get("mixing_step")
     return *steps, _reference_step(run), repr(run.schedule)
 
 
 def _warm_start(run: Run) -> bool:
-    return bool(run.fact("parameters", "warm_start"))
+    return bool(run.run_record.parameters.get("warm_start"))
 
 
 def _same_curve(one: Run, other: Run) -> bool:

@@ -223,7 +223,7 @@ def _entry(text: str, changes: list[Change], tried: bool) -> Advice:
     remedy = [change.remedy for change in changes]
     if remedy:
         text = f"{text} {as_options(remedy)}"
-    return Advice(text=text, set=[one.override for one in remedy], tried=tried).content
+    return Advice(text=text, set=[one.override for one in remedy], tried=tried)
 
 
 @dataclass(frozen=True)

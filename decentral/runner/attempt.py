@@ -28,6 +28,7 @@ from decentral.runner.recovery import Left, OwnTraffic, Progress
 from decentral.runner.signals import Interrupts
 from decentral.state import Array, aligned_copy, rows
 from decentral.storage.records import Row
+from decentral.storage.run_record import FinalLosses, Rest
 
 log = logs.Logger(__name__)
 HEARTBEAT = 0.1
@@ -110,7 +111,7 @@ class Attempt:
     def run(self) -> Ending:
         """Run the remaining rounds, and return how the attempt ended. COLLECTIVE."""
         if self.output.recorder:
-            self.watch.start(self.output.recorder.record, self.k, self.end)
+            self.watch.start(self.output.recorder.record.content, self.k, self.end)
         # A rank cannot leave a round alone, as its neighbors wait for its messages. It sends zeros until the next flush.
         self.hood.defer_errors = self.ranks.size > 1
         try:
@@ -251,7 +252,7 @@ class Attempt:
             hood.rest(stragglers.every[hood.placement])
             log.info(f"from round {k} on {stragglers}")
             if recorder := self.output.recorder:
-                recorder.record.setdefault("rests", []).append({"round": k, "every": stragglers.every.tolist()})
+                recorder.record.rests = [*recorder.record.rests, Rest(round=k, every=stragglers.every.tolist())]
         if k == self.setup.first + 1:
             self.health.set_scale(news.peak)
         rounds_per_beat = HEARTBEAT / max(self._beats.pace or 0.0, 1e-9)
@@ -328,7 +329,7 @@ class Attempt:
             with self._counting("metrics"):
                 worst = self.metrics.worst(self.metrics.snapshot(index)[None])
             if self.output.recorder:
-                self.output.recorder.record["worst_at_target"] = {name: float(v[0]) for name, v in worst.items()}
+                self.output.recorder.record.worst_at_target = {name: float(v[0]) for name, v in worst.items()}
 
     def _non_finite_message(self) -> Ending | None:
         """The first round in which any agent would have sent NaN or infinity. COLLECTIVE."""
@@ -365,7 +366,7 @@ class Attempt:
         self.x = self.state.x
         self.output.statistics = self.metrics.statistics.snapshot(-1)
         if self.output.recorder and self.metrics.final_losses:
-            self.output.recorder.record["final_losses"] = self.metrics.final_losses
+            self.output.recorder.record.final_losses = FinalLosses.of(self.metrics.final_losses)
         self._note_training_losses()
         return Ending(Reason.FINISHED, k)
 
@@ -378,7 +379,7 @@ class Attempt:
         with self._counting("metrics"):
             losses = [self.metrics.training_loss(self.metrics.mean_model(state)) for state in (initial, self.state)]
         if self.output.recorder and np.isfinite(losses).all():
-            self.output.recorder.record["training_losses"] = losses
+            self.output.recorder.record.training_losses = losses
 
     def agreed_signal(self) -> int:
         """The number of a signal that any rank has received, or 0. COLLECTIVE."""

@@ -16,7 +16,8 @@ from decentral.networks.task_loading import is_object
 from decentral.preparation import inputs
 from decentral.roles import Hashed, Role, put
 from decentral.storage.checkpoint import Checkpoint
-from decentral.storage.records import read_record, read_settings
+from decentral.storage.records import read_run_record, read_settings
+from decentral.storage.run_record import RunRecord
 
 TASK = "problem.task"
 
@@ -62,9 +63,9 @@ class StoredRun:
         return self.folder == self.e.folder
 
     @cached_property
-    def record(self) -> dict[str, Any]:
-        """The content of run.json, or {}. Raises FormatError."""
-        return read_record(self.folder) or {}
+    def record(self) -> RunRecord:
+        """The content of run.json, which is empty if it cannot be read. Raises FormatError."""
+        return read_run_record(self.folder)
 
     @cached_property
     def settings(self) -> Mapping[str, Any]:

@@ -35,6 +35,7 @@ from decentral.runner.recovery import remaining
 from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints, intact, kept
 from decentral.storage.layout import Layout
 from decentral.storage.records import BEST, DONE
+from decentral.storage.run_record import AcceptedChange, RunRecord
 from decentral.storage.verification import share_verifying
 
 log = logs.Logger(__name__)
@@ -81,9 +82,9 @@ class Candidate:
         A run keeps those of another version, and those from before a change of the schedule.
         """
         record = self.stored.record
-        if self.checkpoint.expected is None or self.has_other_schedule or formats.other_version(record):
+        if self.checkpoint.expected is None or self.has_other_schedule or record.other_version:
             return False
-        return record.get("exact") is False and record["rounds"] != resolved.rounds
+        return record.exact is False and record.rounds != resolved.rounds
 
     def order(self) -> tuple[float, ...]:
         """The run's own come first, then those with the fewest changes. Among changed runs, the last one is meant."""
@@ -111,7 +112,7 @@ class Choice:
     def _list_candidates(self) -> dict[str, Any]:
         e, request = self.e, self.request
         self.own = StoredRun(e.folder, e)
-        ended_on_fallback_data = self.own.record.get("status") in DONE and not self.has_result
+        ended_on_fallback_data = self.own.record.status in DONE and not self.has_result
         if request.force or ended_on_fallback_data:
             return {}
         if checkpoints(e.folder) and not request.resume and not self.has_result:
@@ -158,7 +159,7 @@ class Choice:
             return False
         if other.keys(Role.FROM_THE_START) and not other.has_same_files(checkpoint):
             return False
-        if self.e.transport.on_loss == "stop" and any(loss["ranks"] for loss in checkpoint.lost):
+        if self.e.transport.on_loss == "stop" and any(loss.ranks for loss in checkpoint.lost):
             self._reject(other, 'it has lost ranks, and transport.on_loss is "stop"')
             return False
         return True
@@ -184,10 +185,10 @@ class Choice:
 
     def _was_accepted(self, candidate: Candidate) -> bool:
         """Whether this run has continued the candidate's run before, and was stopped without a checkpoint of its own."""
-        earlier = self.own.record.get("changes")
+        earlier = self.own.record.changes
         if not earlier or not self.request.resume or self.has_result or candidate.stored.is_own:
             return False
-        return earlier[-1]["from"] == candidate.stored.folder.name and not self.own.changed_code
+        return earlier[-1].from_ == candidate.stored.folder.name and not self.own.changed_code
 
     def propose(self) -> Checkpoint | None:
         """Return the next checkpoint to try, or None if the run starts at round 0. COLLECTIVE.
@@ -230,7 +231,7 @@ class Choice:
 
         verdict = share_verifying(self.ranks, judge)
         if verdict:
-            start.changes = verdict["changes"]
+            start.changes = [AcceptedChange.of(change) for change in verdict["changes"]]
             start.step_size = verdict["step_size"]
         return bool(verdict)
 
@@ -255,7 +256,8 @@ class Choice:
             log.info(f"continuing from round {checkpoint.round} of {stored.folder}")
         if other := formats.other_version({"version": checkpoint.version}):
             log.info(f"the checkpoint was written by {other}; the run keeps its step sizes")
-        return {"changes": _all_changes(candidate), "step_size": _last_step_size(candidate)}
+        changes = [change.content for change in _all_changes(candidate)]
+        return {"changes": changes, "step_size": _last_step_size(candidate)}
 
     def _explain_new_start(self) -> None:
         """Say why the run starts at round 0. Raise ConfigError if that would give up a stopped run."""
@@ -264,7 +266,7 @@ class Choice:
             return
         if self._faults:
             raise ConfigError(f"{self._faults[0]}, so there is nothing to resume from. {kept(e.folder / 'checkpoint')}")
-        stopped = [one for one in self._unaccepted if one.stored.record.get("status") in ("interrupted", "failed")]
+        stopped = [one for one in self._unaccepted if one.stored.record.status in ("interrupted", "failed")]
         repaired = [one for one in stopped if one.is_repair]
         if repaired and request.resume and not self.own.record:
             raise _refusal(repaired[0])
@@ -282,7 +284,7 @@ class Choice:
             say(f"{folder} is not continued, because {why}: starting at round 0")
         elif request.resume:
             log.info(f"nothing to resume in {e.folder}: starting at round 0")
-        elif self.own.record.get("status") in ("running", "interrupted"):
+        elif self.own.record.status in ("running", "interrupted"):
             log.info(f"{e.folder} was stopped before its first checkpoint: starting over")
 
 
@@ -299,8 +301,8 @@ def _check_fit(candidate: Candidate, loaded: Loaded, dtype: str) -> None:
     stored, checkpoint = candidate.stored, candidate.checkpoint
     e, setup = stored.e, loaded.setup
     if not candidate.changes:
-        split = (stored.record.get("data") or {}).get("split")
-        if setup.data and setup.data.dataset.name == "file" and split not in (None, setup.data.split):
+        split = stored.record.data.split
+        if setup.data and setup.data.dataset.name == "file" and split not in ("", setup.data.split):
             raise checkpoint.unusable(
                 f'was computed with the split "{split}", and the rows are now assigned "{setup.data.split}"'
             )
@@ -319,16 +321,16 @@ def _check_fit(candidate: Candidate, loaded: Loaded, dtype: str) -> None:
         raise checkpoint.unusable("has a table of samples, and was computed on data of other lengths")
 
 
-def _all_changes(candidate: Candidate) -> list[dict[str, Any]]:
+def _all_changes(candidate: Candidate) -> list[AcceptedChange]:
     """Return the entry "changes" for the run.json of the run that continues from a candidate."""
     k = candidate.checkpoint.round
     entries = []
-    for entry in candidate.stored.record.get("changes", []):
-        if entry["round"] > k:  # It was made at a later checkpoint, and now applies from this one on.
-            entry = {"round": k, "from": entry["from"], "what": entry["what"]}
+    for entry in candidate.stored.record.changes:
+        if entry.round > k:  # It was made at a later checkpoint, and now applies from this one on.
+            entry = AcceptedChange(round=k, from_=entry.from_, what=entry.what)
         entries.append(entry)
     if candidate.changes:
-        entries.append({"round": k, "from": candidate.stored.folder.name, "what": candidate.changes})
+        entries.append(AcceptedChange(round=k, from_=candidate.stored.folder.name, what=candidate.changes))
     return entries
 
 
@@ -341,7 +343,7 @@ def _last_step_size(candidate: Candidate) -> float:
     for key, value in candidate.stored.settings.items():
         if key.startswith("schedule."):
             keys[key.removeprefix("schedule.")] = value
-    schedule = Schedule(**candidate.stored.record.get("schedule", keys))  # The record has shares in rounds.
+    schedule = Schedule(**(candidate.stored.record.schedule or keys))  # The record has shares in rounds.
     factor = schedule.at(max(checkpoint.round - 1, checkpoint.first))
     return float(checkpoint.parameters["step_size"] * factor)
 
@@ -356,13 +358,13 @@ def latest(e: Experiment, verify: Verify = intact) -> Checkpoint | None:
     return None
 
 
-def next_restart(record: dict[str, Any]) -> int:
+def next_restart(record: RunRecord) -> int:
     """Return the restart with which a stopped run goes on. Earlier ones have failed, and their checkpoints are void."""
-    if record.get("status") in DONE or not record.get("attempts"):
+    if record.status in DONE or not record.attempts:
         return 0
-    last = record["attempts"][-1]
-    has_failed = record["status"] == "interrupted" and last["reason"] and Reason(last["reason"]).blames_step_sizes
-    return int(last["restart"]) + bool(has_failed)
+    last = record.attempts[-1]
+    has_failed = record.status == "interrupted" and last.reason and Reason(last.reason).blames_step_sizes
+    return last.restart + bool(has_failed)
 
 
 def set_aside(e: Experiment, start: Checkpoint | None, verify: Verify = intact) -> None:

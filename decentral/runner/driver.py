@@ -45,6 +45,7 @@ from decentral.storage import wrong_start
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.folder import Lock
 from decentral.storage.recorder import write_record
+from decentral.storage.run_record import AttemptEntry
 
 log = logs.Logger(__name__)
 
@@ -147,7 +148,7 @@ class Driver:
         self.lock = Lock(experiment.folder if self.survives or ranks.rank == 0 else Path())  # the digest takes 4 ms
         self.interrupts = Interrupts()
         self.restart = 0
-        self.history: list[dict[str, Any]] = []
+        self.history: list[AttemptEntry] = []
         self.reading = Reading()
         self.left: Left | None = None
         self.output: Output | None = None
@@ -183,7 +184,7 @@ class Driver:
     def _advise(self, outcome: Outcome) -> None:
         """Add advice to the record of a failed run. A guess is stored first, since the trials may be interrupted."""
         e = self.experiment
-        if notice := wrong_start.notice(e.table(), outcome.record):
+        if notice := wrong_start.notice(e.table(), outcome.run_record):
             log.warning(f"{notice}: {RERUN}")
             return
         if outcome.again:
@@ -192,11 +193,12 @@ class Driver:
             guess = advice.untried(e, outcome)
             if guess is None:
                 return
-            outcome.record["advice"] = guess
-            write_record(outcome.folder, outcome.record)
+            record = outcome.run_record
+            record.advice = guess
+            write_record(outcome.folder, record)
             if self.ranks.size == 1 and e.device == "cpu":
-                outcome.record["advice"] = advice.tried(e, outcome, _trial, self.trial_seconds) or guess
-                write_record(outcome.folder, outcome.record)
+                record.advice = advice.tried(e, outcome, _trial, self.trial_seconds) or guess
+                write_record(outcome.folder, record)
 
     def _guarded_attempt(self) -> Outcome | Ending:
         """`_attempt`, and the handling of errors that only this rank may see."""
@@ -243,13 +245,13 @@ class Driver:
             start = left.checkpoint(ranks, e.folder)
             ranks.share(lambda: take(self.lock))  # another process may be rank 0 now
             loss = recovery.describe(start.lost[-1], len(left.ids))
-            self.history[-1] |= Ending(Reason.AGENTS_LOST, start.round, loss)._asdict()
+            Ending(Reason.AGENTS_LOST, start.round, loss).note_in(self.history[-1])
             log.info(loss)
             loaded = load_problem(left.experiment, ranks, start, self.reading)
         attempt = self._begin(loaded, start)
         with self.interrupts:  # during the set-up, a signal ends the process at once
             ending = attempt.run()
-            attempt.output.attempts[-1] |= ending._asdict()
+            ending.note_in(attempt.output.attempts[-1])
             result = ending if ending.reason is Reason.AGENTS_LOST else self._finish(attempt, ending)
         attempt.setup.close()
         return result
@@ -293,13 +295,14 @@ class Driver:
             self.restart, self.history = start.restart, start.attempts
         elif self.request.resume and not self.request.force:
             earlier = ranks.share(lambda: earlier_restarts(e))
-            self.restart, self.history = earlier["restart"], earlier["history"]
+            self.restart = earlier["restart"]
+            self.history = [AttemptEntry.of(entry) for entry in earlier["history"]]
         return loaded, start
 
     def _begin(self, loaded: Loaded, start: Checkpoint | None) -> Attempt:
         """Complete the set-up of an attempt, and open the run folder for it. COLLECTIVE."""
         setup = self._setup(loaded, start)
-        entry = {"restart": self.restart, "reason": None, "round": None, "detail": None, "parameters": setup.parameters}
+        entry = AttemptEntry(restart=self.restart, reason=None, round=None, detail=None, parameters=setup.parameters)
         metrics = metrics_of(loaded.experiment, setup, self.ranks)
         self.output = Output(self.experiment, setup, metrics, self.ranks, self.lock, start, [*self.history, entry])
         self.attempt = Attempt(loaded.experiment, self.output, self.watch, self.interrupts)
@@ -336,7 +339,7 @@ class Driver:
             status, why = "failed", error
         elif restart and not number:
             return ending
-        record = output.recorder.record if output.recorder else {}
+        record = output.recorder.record.content if output.recorder else {}
         folder = Path(self.ranks.share(lambda: {"folder": str(self.experiment.folder)})["folder"])
         return Outcome(folder, status, why, ending.round, attempt.last_row, output.x, record, False, number, expected)
 

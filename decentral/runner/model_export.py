@@ -11,13 +11,14 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ConfigError, DecentralError, nearest
 from decentral.experiment import load
-from decentral.metrics.running_statistics import pooled, stored_samples
+from decentral.metrics.running_statistics import stored_statistics
 from decentral.networks import task_digest, weights
 from decentral.preparation import losses
 from decentral.state import Array
 from decentral.storage.layout import Layout
 from decentral.storage.models import Models, best_model, latest_models
-from decentral.storage.records import change_notice, read_record
+from decentral.storage.records import read_run_record
+from decentral.storage.run_record import RunRecord
 
 log = logs.Logger(__name__)
 
@@ -56,10 +57,10 @@ def export(
         >>> weights = load_file(decentral.export(outcome.folder, "model.safetensors"))  # for model.load_state_dict
     """
     folder = Path(run)
-    record = read_record(folder)
-    if record is None:
+    record = read_run_record(folder)
+    if not record:
         raise ConfigError(f"{folder} has no final model and no run.json: give the folder of a run")
-    if notice := change_notice(record):
+    if notice := record.change_notice:
         log.warning(f"{notice} of this run")
     row = None
     if best:
@@ -81,10 +82,10 @@ def export(
     return path
 
 
-def _agent_id(ids: list[int], record: dict[str, Any], agent: int | str) -> int:
+def _agent_id(ids: list[int], record: RunRecord, agent: int | str) -> int:
     """Return the number of an agent. In a string, the name of a node takes precedence over a number."""
     known = {str(number): number for number in ids}
-    if isinstance(agent, str) and (names := record["graph"].get("names")):
+    if isinstance(agent, str) and (names := record.graph.names):
         known |= {names[number]: number for number in ids}
     if str(agent) not in known:
         raise ConfigError(
@@ -94,7 +95,7 @@ def _agent_id(ids: list[int], record: dict[str, Any], agent: int | str) -> int:
     return known[str(agent)]
 
 
-def _layout_and_others(folder: Path, record: dict[str, Any], trained_only: bool) -> tuple[Layout, dict[str, Any]]:
+def _layout_and_others(folder: Path, record: RunRecord, trained_only: bool) -> tuple[Layout, dict[str, Any]]:
     """Return the layout of the run, and the other tensors of its module if they are wanted and can be built."""
     layout = Layout.read(folder)
     if layout is not None and (layout.is_whole or trained_only):
@@ -116,7 +117,7 @@ def _layout_and_others(folder: Path, record: dict[str, Any], trained_only: bool)
         )
         return layout, {}
     fixed = task_digest.of_fixed_parts(problem.module)
-    if problem.d != record["problem"]["d"] or fixed != record["problem"].get("fixed_parts", fixed):
+    if problem.d != record.problem.d or record.problem.fixed_parts not in (None, fixed):
         remedy = "undo that to export it"
         if layout is not None:
             remedy += ", or give --trained-only"
@@ -149,5 +150,5 @@ def _model(folder: Path, models: Models, layout: Layout, row: int | None) -> Arr
         count += 1
         del values
     total /= count
-    statistics = pooled(layout, models.rows("statistics"), samples=stored_samples(folder))
+    statistics = stored_statistics(folder, models, layout)
     return np.concatenate([total, statistics], dtype=layout.start.dtype)

@@ -13,7 +13,7 @@ import numpy as np
 from decentral.state import Array
 from decentral.storage.final import ReadOnFirstUse
 from decentral.storage.records import Row, read_trace
-from decentral.storage.run_record import RunRecord
+from decentral.storage.run_record import AttemptEntry, RunRecord
 from decentral.storage.upgrade import upgrade
 
 
@@ -70,12 +70,10 @@ class Ending(NamedTuple):
     round: int
     detail: str | None = None
 
-
-def agent_names(record: dict[str, Any]) -> list[str] | None:
-    """Return the node names of the agents that were not lost, in the order of their ids, or None if `record` has no names."""
-    names = (record.get("graph") or {}).get("names")
-    lost = {agent for loss in record.get("lost") or () for agent in loss["agents"]}
-    return [name for agent, name in enumerate(names) if agent not in lost] if names else None
+    def note_in(self, attempt: AttemptEntry) -> None:
+        attempt.reason = self.reason
+        attempt.round = self.round
+        attempt.detail = self.detail
 
 
 @dataclass(eq=False)
@@ -119,7 +117,7 @@ class Outcome:
     @cached_property
     def run_record(self) -> RunRecord:
         """`record` with typed fields, and with today's meaning if an older release wrote it."""
-        return upgrade(self.record)
+        return upgrade(self.record, self.folder)
 
     @property
     def exit_status(self) -> int:
@@ -133,12 +131,12 @@ class Outcome:
     @property
     def advice(self) -> str:
         """The cause and a remedy if the run diverged, stalled or did not learn, and otherwise "". Use it on rank 0."""
-        return f"the run {self.record['advice']['text']}" if "advice" in self.record else ""
+        return f"the run {self.run_record.advice.text}" if self.run_record.advice else ""
 
     @property
     def remedy(self) -> list[str]:
         """The settings that `advice` names, as overrides for `load`, such as ["algorithm.mixing_step=auto"]."""
-        return list(self.record.get("advice", {}).get("set", ()))
+        return list(self.run_record.advice.set)
 
     @property
     def names(self) -> list[str] | None:
@@ -146,9 +144,9 @@ class Outcome:
 
         It is None if the nodes are called 0 … N−1, or if the run stored no names.
         """
-        if self.record.get("final") == "mean":
+        if self.run_record.final == "mean":
             return None
-        return agent_names(self.record)
+        return self.run_record.remaining_names or None
 
     @cached_property
     def trace(self) -> dict[str, Array]:

@@ -32,7 +32,8 @@ from decentral.storage.checkpoint import Checkpoint, Verify, checkpoints, save_p
 from decentral.storage.events import Events
 from decentral.storage.folder import Lock, now
 from decentral.storage.recorder import Recorder, unwritable, write_record
-from decentral.storage.records import DONE, Row, change_notice, read_record
+from decentral.storage.records import DONE, Row, read_run_record
+from decentral.storage.run_record import AttemptEntry, RunRecord
 from decentral.storage.verification import share_verifying
 
 log = logs.Logger(__name__)
@@ -74,7 +75,7 @@ class Output:
         ranks: Ranks,
         lock: Lock,
         start: Checkpoint | None,
-        attempts: list[dict[str, Any]],
+        attempts: list[AttemptEntry],
     ):
         """Open the folder, which rank 0 has locked. COLLECTIVE. Raises ConfigError if it cannot be written."""
         self.experiment = experiment
@@ -100,11 +101,11 @@ class Output:
         """Write the files that a run begins with."""
         e, start = self.experiment, self.start
         record = self._first_record(hosts)
-        if notice := change_notice(record):
+        if notice := record.change_notice:
             log.warning(f"{notice} of this run, so a run from round 0 may end otherwise")
         if start is not None:
             if start.kinds and (begun_by := start.begun_by or start.version or formats.UNNAMED) != version():
-                record["begun_by"] = begun_by
+                record.begun_by = begun_by
             if not start.lost and len(past.rows) < math.ceil(start.round / self._spacing):
                 log.warning(
                     f"the trace lacks rows of the first {start.round} rounds, so `decentral compare` is unreliable for those rounds"
@@ -125,20 +126,17 @@ class Output:
             raise unwritable(e.folder, error) from None
         return {}
 
-    def _first_record(self, hosts: list[str]) -> dict[str, Any]:
+    def _first_record(self, hosts: list[str]) -> RunRecord:
         e, start = self.experiment, self.start
         record = provenance(e, self.setup, self.ranks, hosts)
-        record |= {"lost": start.lost if start else [], "attempts": self.attempts}
-        if e.network.retransmits(self.setup.method):
-            record["retransmits"] = True
-        if e.time.is_per_agent:
-            record["cost"]["per_agent"] = True
+        record.lost = start.lost if start else []
+        record.attempts = self.attempts
+        record.retransmits = bool(e.network.retransmits(self.setup.method))
+        record.cost.per_agent = bool(e.time.is_per_agent)
         if e.time.has_links:
-            record["cost"]["network"] = "the configured links"
-        if self.metrics.maximized:
-            record["maximize"] = list(self.metrics.maximized)
-        if self.changes:
-            record["changes"] = self.changes
+            record.cost.network = "the configured links"
+        record.maximize = list(self.metrics.maximized)
+        record.changes = self.changes
         return record
 
     def rows(self, rows: list[Row]) -> None:
@@ -157,7 +155,8 @@ class Output:
         best = self.best
         if self.recorder is None or best.value is None:
             return
-        if not best.is_better(best.value, self.recorder.record.get("best", {}).get("value")):
+        stored = self.recorder.record.best
+        if stored and not best.is_better(best.value, stored.value):
             return
         x, statistics = np.split(model.astype(self.setup.hood.dtype, copy=False), [self.setup.problem.d], axis=1)
         arrays = {"x": x}
@@ -210,11 +209,11 @@ class Output:
                 round=k, kinds=kinds, arrays=arrays, parts=[name for name, _ in parts], evaluations=evaluations,
                 sizes=sizes, degrees=hood.graph.degree, ranks=hood.placement, vectors=hood.vectors,
                 parameters=setup.parameters, expected=setup.expected, origin=origin(e), version=version(),
-                data=data_name(setup), begun_by=self.recorder.record.get("begun_by", ""), first=setup.first,
+                data=data_name(setup), begun_by=self.recorder.record.begun_by, first=setup.first,
                 lost=self.start.lost if self.start else [], attempts=self.attempts[:-1],
                 first_reader=setup.data is not None and setup.data.first_reader,
                 reader=setup.data.dataset.parameters.get("reader", "") if setup.data else "",
-                restart=self.attempts[-1]["restart"], **traffic._asdict(), **facts,
+                restart=self.attempts[-1].restart, **traffic._asdict(), **facts,
             )  # fmt: skip
             errors = [f"rank {rank}: {error}" for rank, (_, error) in enumerate(parts, 1) if error]
             errors += [f"rank {rank}: {one['why']}" for rank, one in enumerate(failures) if one["why"]]
@@ -287,20 +286,20 @@ class Output:
         else:
             models = self._gathered(x)
             statistics = self._gathered(self.statistics)
-        facts = {}
+        model_norm = None
         if x is not None and status == "target":
             with self.overhead.counting("storage"):
-                facts["model_norm"] = final.norm_of_mean(x, hood)
+                model_norm = final.norm_of_mean(x, hood)
         if x is not None and status in DONE:
             more = [*more, *self._warn_of_other_mean(x)]
         traffic = self.traffic()
         if self.recorder:
             if self._last_best:
                 self.recorder.best(self._last_best)
-            cost = dict(self.recorder.record["cost"])
+            cost = self.recorder.record.cost.copy()
             if k and hood.mixing.sent:
-                cost["exchanges_per_round"] = hood.vectors / k
-                cost["bytes_per_arc_per_round"] = traffic.wire_bytes / hood.mixing.sent / k
+                cost.exchanges_per_round = hood.vectors / k
+                cost.bytes_per_arc_per_round = traffic.wire_bytes / hood.mixing.sent / k
             warnings = [*self._warnings(ending, k, traffic.saturated), *self._warn_of_overhead(traffic), *more]
             for message in warnings:
                 log.warning(message)
@@ -308,11 +307,12 @@ class Output:
             scaling = {name: array for name in ("shift", "size") if (array := getattr(dataset, name, None)) is not None}
             if statistics is not None:
                 scaling["statistics"] = statistics
-            self.recorder.finish(
-                status, ending.detail, models, scaling, rounds_run=ending.round, seconds=seconds, cost=cost,
+            totals = RunRecord(
+                status=status, why=ending.detail, rounds_run=ending.round, seconds=seconds, cost=cost,
                 transport_bytes=traffic.transport_bytes, down_bytes=traffic.down_bytes, saturated=traffic.saturated,
-                warnings=self.setup.warnings + warnings, overhead_bytes=traffic.overhead_bytes, **facts,
+                warnings=self.setup.warnings + warnings, overhead_bytes=traffic.overhead_bytes, model_norm=model_norm,
             )  # fmt: skip
+            self.recorder.finish(totals, models, scaling)
             self.x = final.stored_models(self.recorder.folder) if isinstance(models, npz.Stream) else models
         for stream in (models, statistics):
             if isinstance(stream, npz.Stream):
@@ -331,7 +331,7 @@ class Output:
                 statistics = pooled(mode_of(problem), self.statistics, hood.sum, own_samples(problem))
                 statistics = statistics[None].astype(x.dtype)
         if self.recorder:
-            self.recorder.record["final"] = "mean"
+            self.recorder.record.final = "mean"
         return mean, statistics
 
     def _gathered(self, rows: Array | None) -> Array | npz.Stream | None:
@@ -385,8 +385,11 @@ def data_name(setup: Setup) -> str:
 
 def note_failure(folder: Path, ending: Ending) -> None:
     """Record in run.json why the run has failed. Any rank may do this alone."""
-    if record := read_record(folder):
-        for attempt in record.get("attempts", [])[-1:]:
-            attempt |= ending._asdict()
+    if record := read_run_record(folder):
+        for attempt in record.attempts[-1:]:
+            ending.note_in(attempt)
+        record.status = ending.reason.status
+        record.why = ending.detail
+        record.end = now()
         with suppress(OSError):  # the message on stderr remains
-            write_record(folder, record | {"status": ending.reason.status, "why": ending.detail, "end": now()})
+            write_record(folder, record)

@@ -20,7 +20,8 @@ from decentral.runner.best import Best
 from decentral.runner.changed_inputs import StoredRun
 from decentral.state import Array, aligned_copy
 from decentral.storage.checkpoint import Checkpoint
-from decentral.storage.records import Row, best_facts, reached, read_record, read_rows
+from decentral.storage.records import Row, best_facts, reached, read_rows, read_run_record
+from decentral.storage.run_record import AcceptedChange
 
 log = logs.Logger(__name__)
 SAME_VALUE = 1e-5
@@ -41,19 +42,19 @@ def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: Resolved
         last = max(last, best_facts(checkpoint.best_model()).get("round", 0))
 
     # After each loss of agents, the rounds are counted anew.
-    losses = [loss["round"] for loss in checkpoint.lost]
+    losses = [loss.round for loss in checkpoint.lost]
     for begin, end in zip([0, *losses], [*(k + 1 for k in losses), last], strict=True):
         if end - begin > resolved.rounds:
             return f"this run ends before round {last}"
     if stored.is_own and not checkpoint.rows:
         return ""
-    if any(attempt["round"] > resolved.rounds for attempt in checkpoint.attempts if not checkpoint.lost):
+    if any((attempt.round or 0) > resolved.rounds for attempt in checkpoint.attempts if not checkpoint.lost):
         return "it has restarted after a round that this run does not reach"
 
-    every = record.get("every", stored.settings["record.every"])
+    every = record.every or stored.settings["record.every"]
     patience = stored.settings.get("record.early_stopping", 0)
     is_as_patient = 0 < patience <= e.record.early_stopping and every == resolved.every
-    maximized = record.get("maximize", ())
+    maximized = record.maximize
     best = Best(e.record.best, e.record.best in maximized, e.record.early_stopping)
     needs_patience = best.patience > 0 and not is_as_patient
     if not e.target and not needs_patience:
@@ -62,7 +63,7 @@ def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: Resolved
     for k in range(0, last, resolved.every):
         if k not in rows:
             return f"its trace has no row for round {k}, where this run may stop (its record.every is {every})"
-        if record.get("target") != e.target and not e.target.keys() <= rows[k].keys():
+        if record.target != e.target and not e.target.keys() <= rows[k].keys():
             return "its trace lacks the metric of the target"
         if reached(rows[k], e.target, maximized):
             return f"this run reaches its target in round {k}"
@@ -88,7 +89,7 @@ class Past:
     rows: list[Row] = field(default_factory=list)
     first_row: Row = field(default_factory=dict)
     best_model: dict[str, Array] = field(default_factory=dict)
-    changes: list[dict[str, Any]] = field(default_factory=list)
+    changes: list[AcceptedChange] = field(default_factory=list)
 
 
 def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start: Checkpoint | None) -> Past:
@@ -96,7 +97,7 @@ def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start
     past = Past(Best(e.record.best, e.record.best in metrics.maximized, e.record.early_stopping))
     if start is None:
         return past
-    past.changes = [dict(change) for change in start.changes]
+    past.changes = [change.copy() for change in start.changes]
 
     def read() -> dict[str, Any]:
         resolved = setup.resolved
@@ -125,7 +126,7 @@ def _evaluate_best_again(past: Past, start: Checkpoint, metrics: Metrics, ranks:
     metric = past.best.metric
 
     def stored_best() -> dict[str, Any]:
-        maximized = (read_record(start.folder) or {}).get("maximize", ())
+        maximized = read_run_record(start.folder).maximize
         parts = [past.best_model[name] for name in ("x", "statistics") if name in past.best_model]
         if not parts:
             return {}
@@ -140,13 +141,13 @@ def _evaluate_best_again(past: Past, start: Checkpoint, metrics: Metrics, ranks:
             f"{metric} cannot be evaluated again from the best model of round {stored['round']}, so the best model is "
             f"chosen among the rounds from {start.round} on"
         )
-        past.changes[-1]["best"] = {}
+        past.changes[-1].best = {}
         past.best_model = {}
     elif stored["was_maximized"] != past.best.is_maximized or not math.isclose(
         value, stored["value"], rel_tol=SAME_VALUE
     ):
         log.info(f"the best model, of round {stored['round']}, now has {metric} = {value:.6g}")
-        past.changes[-1]["best"] = {"round": stored["round"], metric: value}
+        past.changes[-1].best = {"round": stored["round"], metric: value}
         past.best_model["value"] = np.array(value)
 
 
@@ -156,14 +157,14 @@ def _followed(past: Past, start: Checkpoint) -> Best:
     if start.kinds:  # The attempt evaluates the row of its first round again.
         rows = [row for row in rows if row["round"] < start.round]
     for change in past.changes:
-        if "best" not in change:
+        if change.best is None:
             continue
-        later = [row for row in rows if row["round"] >= change["round"]]
-        best_round = change["best"].get("round", change["round"])
-        without_values = [{"round": row["round"]} for row in rows if best_round < row["round"] < change["round"]]
+        later = [row for row in rows if row["round"] >= change.round]
+        best_round = change.best.get("round", change.round)
+        without_values = [{"round": row["round"]} for row in rows if best_round < row["round"] < change.round]
         rows = later
-        if best_round < change["round"]:
-            rows = [change["best"], *without_values, *later]
+        if best_round < change.round:
+            rows = [change.best, *without_values, *later]
     for row in rows:
         past.best.update(row)
     return past.best

@@ -18,7 +18,8 @@ from decentral.errors import ConfigError, RunWarning
 from decentral.experiment import Experiment, load
 from decentral.metrics.running_statistics import final_statistics
 from decentral.state import Array
-from decentral.storage.records import change_notice, read_record, read_with_mean
+from decentral.storage.records import read_run_record, read_with_mean
+from decentral.storage.run_record import DataFacts
 
 if TYPE_CHECKING:
     from decentral.runner.driver import Outcome
@@ -51,23 +52,23 @@ def predict(run: Outcome | str | Path, rows: Any) -> Array:
         ['low', 'high']
     """
     folder = Path(run if isinstance(run, str | Path) else run.folder)
-    record = read_record(folder)
+    record = read_run_record(folder)
     final = read_with_mean(folder / "final.npz")
-    if record is None or "x" not in final:
+    if not record or "x" not in final:
         raise ConfigError(f"{folder} has no final model: give the folder of a finished run")
-    if notice := change_notice(record):
+    if notice := record.change_notice:
         warnings.warn(f"{notice} of this run", RunWarning, stacklevel=2)
-    e, described = load(folder / "config.toml"), record["data"]
+    e, described = load(folder / "config.toml"), record.data
     e.kind.check_prediction(folder)
-    if not e.data or described.get("text"):
+    if not e.data or described.text:
         raise ConfigError(f"{folder} was not trained on features and targets, so it cannot predict")
-    if "features" not in described:
+    if described.features is None:
         raise ConfigError(
             f"{folder} was written by an earlier version, which did not record how the data were scaled: run it again with --force"
         )
     X = _prepared(_as_matrix(rows, described, folder), described, final)
     return _predictions(
-        e, folder / "final.npz", final["x"], X, described["classes"], record["problem"].get("target_shape", [])
+        e, folder / "final.npz", final["x"], X, list(described.classes), list(record.problem.target_shape)
     )
 
 
@@ -83,16 +84,16 @@ def _select_columns(rows: Any, names: list[str], folder: Path) -> Any:
     return rows[[given[name] for name in names]]
 
 
-def _as_matrix(rows: Any, described: dict[str, Any], folder: Path) -> Any:
+def _as_matrix(rows: Any, described: DataFacts, folder: Path) -> Any:
     """Convert rows to a dense or sparse matrix of numbers, with the features of the training data before scaling."""
-    inputs = described.get("inputs", [])
-    names = [one["name"] for one in inputs] if inputs and described["columns"] else described["columns"]
+    inputs = described.inputs
+    names = [one["name"] for one in inputs] if inputs and described.columns else list(described.columns)
     if names and hasattr(rows, "columns"):
         rows = _select_columns(rows, names, folder)
     rows = rows if inputs else sparse.of_frame(rows)
     if inputs and not sparse.is_sparse(rows):
         rows = encode(rows, inputs)
-    features = described["features"] - bool(described["intercept"])
+    features = (described.features or 0) - bool(described.intercept)
     try:
         X = sparse.canonical(rows) if sparse.is_sparse(rows) and rows.ndim == 2 else np.asarray(rows, np.float64)
     except (TypeError, ValueError) as error:
@@ -127,7 +128,7 @@ def _predictions(
     return np.array(classes)[e.kind.predicted_classes(problem, found, len(classes))]
 
 
-def _prepared(X: Any, described: dict[str, Any], final: dict[str, Array]) -> Any:
+def _prepared(X: Any, described: DataFacts, final: dict[str, Array]) -> Any:
     """Dense or sparse rows, scaled and extended as the training data were. `described` is "data" of run.json."""
     if sparse.is_sparse(X) and "size" in final and (final["shift"].any() or len(final["size"]) != X.shape[1]):
         X = sparse.dense(X, "rows", "Pass fewer rows at a time")
@@ -138,13 +139,13 @@ def _prepared(X: Any, described: dict[str, Any], final: dict[str, Array]) -> Any
             )
         if "size" in final:
             X = sparse.divided(X, final["size"][X.indices])
-        if described["scale"] == "unit":
+        if described.scale == "unit":
             X = sparse.scaled(X, "unit", 0)[0]
-        return sparse.with_ones(X) if described["intercept"] else X
+        return sparse.with_ones(X) if described.intercept else X
     if not np.isfinite(X).all():
         raise ConfigError(f"row {int(np.argmin(np.isfinite(X).all(axis=1)))} has an entry that is not a finite number")
     if "size" in final:
         X = (X - final["shift"]) / final["size"]
-    if described["scale"] == "unit":
+    if described.scale == "unit":
         X = X / np.maximum(np.linalg.norm(X, axis=1, keepdims=True), 1e-300)
-    return np.column_stack((X, np.ones(len(X)))) if described["intercept"] else X
+    return np.column_stack((X, np.ones(len(X)))) if described.intercept else X

@@ -5,14 +5,13 @@ from __future__ import annotations
 import shlex
 import sys
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
 from decentral import formats, kernels
 from decentral.algorithms.base import local_steps_of
 from decentral.algorithms.cohorts import cohort_rounds_of
-from decentral.estimators import LOCAL
+from decentral.algorithms.floors import floor_reason
 from decentral.experiment import Experiment, marks
 from decentral.experiment.assembly import describe
 from decentral.experiment.samples import freedoms_of, open_freedoms, samples_per_round
@@ -24,17 +23,19 @@ from decentral.problems import kind_of
 from decentral.runner import recipe
 from decentral.storage.folder import now
 from decentral.storage.recorder import bibtex, references
+from decentral.storage.run_record import Cost, DataFacts, GraphFacts, Holding, ProblemFacts, RunRecord
 
 
-def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[str]) -> dict[str, Any]:
+def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[str]) -> RunRecord:
     """Return the initial content of run.json. `hosts` names the machine of each rank."""
     e, method, hood, estimator, facts = experiment, setup.method, setup.hood, setup.oracle.estimator, setup.facts
     graph, data = setup.graph, setup.data
     assert facts is not None and setup.placement is not None  # `decentral.setup` made it
     each = int(setup.problem.sizes.max())  # without data: 1, or 0 where there are no losses
-    floor = method.floor if each else None
-    if floor is None and estimator.name in ("sgd", *LOCAL):
-        floor = "minibatch gradients without variance reduction leave a noise floor at constant steps"
+    floor = None
+    if each:
+        has_random_snapshots = bool(setup.oracle.mode or getattr(estimator, "snapshot_samples", None))
+        floor = floor_reason(method, estimator, graph.n_agents, has_random_snapshots)
     owners = len(data.shares.agents) if data and data.shares else graph.n_agents + len(experiment.gone)
     kind = kind_of(setup.problem)
     described = kind.data_entry(setup.problem)
@@ -42,65 +43,70 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         described = data.facts()
         mean = data.rows / owners
     elif described:
-        mean = described["rows"] / graph.n_agents
+        mean = described.rows / graph.n_agents
     else:
         mean = float(each)
-    if floor is None and (setup.oracle.mode or getattr(estimator, "snapshot_samples", None)):
-        floor = "random snapshots leave a noise floor at constant steps"
+        described = DataFacts(
+            name="generated",
+            rows=each * graph.n_agents,
+            split="one sample each" if each == 1 else f"{each} samples each",
+            agents=[Holding(agent=i, samples=each, classes={}) for i in range(graph.n_agents)],
+        )
     known = references()
     gradients = estimator.cost(mean, local_steps_of(method), setup.problem.small_coefficients)
     if setup.problem.public is not None and method.public:
         gradients += setup.oracle.teaching.cost(len(setup.problem.public[0]), getattr(method, "distill_steps", 0))
     keys = [*method.cite, *([estimator.name] if estimator.name in known else [])]
-    naming = {"label": method.label, **marks.described(method, e.graph.topology)}
+    label = method.label
+    mark = RunRecord.of(marks.described(method, e.graph.topology))
+    departures = [mark.variant]
     if setup.problem.nonsmooth_term is not None:
-        naming["label"] = method.proximal
+        label = method.proximal
         keys.append(method.proximal.lower())
         if method.name == "lt-admm-cc":
-            naming["variant"] = ", ".join(filter(None, [naming["variant"], "proximal steps"]))
+            departures.append("proximal steps")
     if setup.weights.masses is not None:
-        naming["variant"] = ", ".join(filter(None, [naming["variant"], "uniform weights"]))
+        departures.append("uniform weights")
     if setup.schedule is not None and method.name == "cedas":  # Its published form is that of the key `decay`.
-        naming["variant"] = ", ".join(filter(None, [naming["variant"], "rescaled dual"]))
+        departures.append("rescaled dual")
     agents_of_rank: list[list[int]] = [[] for _ in range(ranks.size)]
     for agent, rank in zip(graph.ids.tolist(), setup.placement, strict=True):
         agents_of_rank[rank].append(agent)
-    return {
-        "format": formats.FORMATS["run folder"], "status": "running", "why": None, "name": e.name, "digest": e.digest, "files": e.files,
-        "algorithm": method.name, **inputs.described(e, setup),
-        **naming, "freedoms": freedoms_of(method, estimator),
-        "open_freedoms": open_freedoms(e, method) if setup.expected is not None else [],
-        "versions": {"decentral": version(), "python": sys.version.split()[0], "numpy": np.__version__}
-        | ({"torch": sys.modules["torch"].__version__} if "torch" in sys.modules else {}),
-        "kernels": kernels.in_words(), "threads": kernels.threads,
-        **({} if hood.device is None else {"gpu_kernels": hood.device.functions.record}),  # it grows with later checks
-        "executor": "mpi" if ranks.comm else "in-process", "ranks": ranks.size,
-        "mpi_library": ranks.library(), "transport": hood.transport, "hosts": hosts,
-        "placement": agents_of_rank,
-        "device": "cpu" if hood.device is None else str(hood.device), "git": commit(), "start": now(), "end": None, "seconds": 0.0,
-        "command": command(), "graph": summary.facts(graph, setup.weights),
-        "problem": {
-            "name": e.problem["name"], "d": setup.problem.d, "L": _known(facts.L), "mu": _known(facts.mu), "f_star": setup.f_star,
-            **kind.problem_entries(setup.problem),
-            "description": describe(e),
-            **({"target_shape": data.dataset.y.shape[1:]} if data and data.dataset.y.ndim > 1 else {}),
-        },
-        "data": described or {
-            "name": "generated", "rows": each * graph.n_agents, "split": "one sample each" if each == 1 else f"{each} samples each",
-            "agents": [{"agent": i, "samples": each, "classes": {}} for i in range(graph.n_agents)],
-        },
-        "parameters": e.algorithm | setup.parameters,
-        "cost": {
-            "gradients_per_round": gradients, "samples_per_round": samples_per_round(method, estimator, mean),
-            "exchanges_per_round": method.vectors, "bytes_per_arc_per_round": None,
-            "t_g": e.time.t_g, "t_c": e.time.t_c, "t_server": e.time.t_server, "cohort_rounds": cohort_rounds_of(method),
-        },
-        "exact": floor is None, "floor_reason": floor, "cite": bibtex(k for k in dict.fromkeys(keys) if k in known),
-        "notes": list(data.dataset.notes) if data else [], "target": e.target or None, "rounds": setup.resolved.rounds,
-        "every": setup.resolved.every, "dtype": setup.resolved.dtype, **recipe.entries(e, setup.resolved),
-        "expected_rounds": setup.expected if floor is None else None, "search_failed": setup.search_failed,
-        "transport_bytes": 0, "down_bytes": 0, "saturated": 0, "warnings": setup.warnings,
-    }  # fmt: skip
+    versions = {"decentral": version(), "python": sys.version.split()[0], "numpy": np.__version__}
+    if "torch" in sys.modules:
+        versions["torch"] = sys.modules["torch"].__version__
+    problem = ProblemFacts(
+        name=e.problem["name"], d=setup.problem.d, L=_known(facts.L), mu=_known(facts.mu), f_star=setup.f_star,
+        fixed_parts=kind.fixed_parts(setup.problem), description=describe(e),
+    )  # fmt: skip
+    if data and data.dataset.y.ndim > 1:
+        problem.target_shape = data.dataset.y.shape[1:]
+    cost = Cost(
+        gradients_per_round=gradients, samples_per_round=samples_per_round(method, estimator, mean),
+        exchanges_per_round=method.vectors, bytes_per_arc_per_round=None,
+        t_g=e.time.t_g, t_c=e.time.t_c, t_server=e.time.t_server, cohort_rounds=cohort_rounds_of(method),
+    )  # fmt: skip
+    plan = recipe.entries(e, setup.resolved)
+    return RunRecord(
+        format=formats.FORMATS["run folder"], status="running", why=None, name=e.name, digest=e.digest, files=e.files,
+        algorithm=method.name, inputs=inputs.of_setup(e, setup), label=label, origin=mark.origin,
+        variant=", ".join(filter(None, departures)), compressor_reading=mark.compressor_reading,
+        freedoms=freedoms_of(method, estimator),
+        open_freedoms=open_freedoms(e, method) if setup.expected is not None else [],
+        versions=versions, kernels=kernels.in_words(), threads=kernels.threads,
+        gpu_kernels={} if hood.device is None else hood.device.functions.record,  # it grows with later checks
+        executor="mpi" if ranks.comm else "in-process", ranks=ranks.size, mpi_library=ranks.library(),
+        transport=hood.transport, hosts=hosts, placement=agents_of_rank,
+        device="cpu" if hood.device is None else str(hood.device), git=commit(), start=now(), end=None, seconds=0.0,
+        command=command(), graph=GraphFacts.of(summary.facts(graph, setup.weights)), problem=problem, data=described,
+        parameters=e.algorithm | setup.parameters, cost=cost,
+        exact=floor is None, floor_reason=floor, cite=bibtex(k for k in dict.fromkeys(keys) if k in known),
+        notes=list(data.dataset.notes) if data else [], target=e.target or None, rounds=setup.resolved.rounds,
+        every=setup.resolved.every, dtype=setup.resolved.dtype, rounds_per_epoch=plan.rounds_per_epoch,
+        schedule=plan.schedule, early_stopping=plan.early_stopping,
+        expected_rounds=setup.expected if floor is None else None, search_failed=setup.search_failed,
+        transport_bytes=0, down_bytes=0, saturated=0, warnings=setup.warnings,
+    )  # fmt: skip
 
 
 def _known(constant: float) -> float | None:
@@ -108,13 +114,15 @@ def _known(constant: float) -> float | None:
     return None if np.isnan(constant) else constant
 
 
-def constants(problem: dict[str, Any]) -> str:
+def constants(problem: ProblemFacts) -> str:
     """Format the entry "problem" of run.json in one line.
 
     The line has the description, the number of parameters d, and, if known, the smoothness L and strong convexity mu.
     """
-    known = "".join(f", {name} = {problem[name]:.3g}" for name in ("L", "mu") if problem[name] is not None)
-    return f"{problem['description']}; d = {problem['d']}{known}"
+    known = "".join(
+        f", {name} = {value:.3g}" for name, value in (("L", problem.L), ("mu", problem.mu)) if value is not None
+    )
+    return f"{problem.description}; d = {problem.d}{known}"
 
 
 def command() -> str:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from types import SimpleNamespace
-from typing import Any
 
 from msgspec import to_builtins
 
@@ -13,34 +11,32 @@ from decentral.estimators import LOCAL
 from decentral.estimators.optimizers import scheduled
 from decentral.experiment import Experiment
 from decentral.experiment.resolved import ResolvedRun
+from decentral.storage.run_record import Patience, RunRecord
 
 OWN_SCHEDULE = ("warm_up", "cosine", "decay")
 """The keys with which some methods and estimators change their step size. With 0 they do not."""
 
 
-def entries(e: Experiment, resolved: ResolvedRun) -> dict[str, Any]:
-    """Return the entries of run.json that the other functions read. Each is left out if it does not apply."""
-    found: dict[str, Any] = {}
-    if resolved.rounds_per_epoch:
-        found["rounds_per_epoch"] = resolved.rounds_per_epoch
+def entries(e: Experiment, resolved: ResolvedRun) -> RunRecord:
+    """Return the fields of run.json that the other functions read. Each is left out if it does not apply."""
+    record = RunRecord(rounds_per_epoch=resolved.rounds_per_epoch or None)
     if not resolved.schedule.is_constant:
-        found["schedule"] = to_builtins(resolved.schedule)
-    if e.record.early_stopping:
-        rows = e.record.early_stopping
-        found["early_stopping"] = {"metric": e.record.best, "rows": rows, "rounds": rows * resolved.every}
-    return found
+        record.schedule = to_builtins(resolved.schedule)
+    if rows := e.record.early_stopping:
+        record.early_stopping = Patience(metric=e.record.best, rows=rows, rounds=rows * resolved.every)
+    return record
 
 
-def described(record: Mapping[str, Any]) -> dict[str, str]:
+def described(record: RunRecord) -> dict[str, str]:
     """Return the text of the lines "schedule" and "patience", where they apply."""
     lines = {}
-    if "schedule" in record:
-        lines["schedule"] = _schedule_text(Schedule(**record["schedule"]))
-    if patience := record.get("early_stopping"):
-        length = f"{patience['rounds']} rounds"
-        if "rounds_per_epoch" in record:
-            length += f", {patience['rounds'] / record['rounds_per_epoch']:.3g} epochs"
-        lines["patience"] = f"{patience['rows']} rows of the trace without a better {patience['metric']}: {length}"
+    if record.schedule:
+        lines["schedule"] = _schedule_text(Schedule(**record.schedule))
+    if patience := record.early_stopping:
+        length = f"{patience.rounds} rounds"
+        if record.rounds_per_epoch:
+            length += f", {patience.rounds / record.rounds_per_epoch:.3g} epochs"
+        lines["patience"] = f"{patience.rows} rows of the trace without a better {patience.metric}: {length}"
     return lines
 
 
@@ -58,10 +54,10 @@ def _schedule_text(schedule: Schedule) -> str:
     return ", ".join(parts) or "constant"
 
 
-def step_size(record: Mapping[str, Any], k: int) -> float | None:
+def step_size(record: RunRecord, k: int) -> float | None:
     """Return the step size of round k, counted from 0. With a local optimizer it is that optimizer's."""
-    keys = record["parameters"]
-    factor = Schedule(**record.get("schedule", {})).at(k)
+    keys = record.parameters
+    factor = Schedule(**record.schedule).at(k)
     if keys["estimator"]["name"] in LOCAL:
         keys = keys["estimator"]
         factor = 1.0
@@ -70,6 +66,6 @@ def step_size(record: Mapping[str, Any], k: int) -> float | None:
     own = SimpleNamespace(step_size=factor * keys["step_size"], **{key: keys.get(key, 0) for key in OWN_SCHEDULE})
     if not all(isinstance(value, int | float) for value in vars(own).values()):  # a user's method with such keys
         return None
-    if record["lost"]:  # The method counts from its restart.
-        k = max(0, k - record["lost"][-1]["round"])
+    if record.lost:  # The method counts from its restart.
+        k = max(0, k - record.lost[-1].round)
     return float(scheduled(own, k) / (1 + own.decay * k))

@@ -7,8 +7,9 @@ any start reaches the optimum of the remaining agents. No common round is needed
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 from msgspec import Struct
@@ -20,10 +21,14 @@ from decentral.experiment import Experiment, Fault
 from decentral.neighborhood.overhead import PURPOSES
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint, checkpoints
+from decentral.storage.run_record import AcceptedChange, Loss
 
 if TYPE_CHECKING:
     from decentral.loop import Setup
     from decentral.neighborhood.ranks import Ranks
+
+UNDECIDED = -1
+"""The round of a loss until the survivors have agreed on it."""
 
 
 def without(e: Experiment, lost: list[int], placement: str | list[int] = "block") -> Experiment:
@@ -40,7 +45,7 @@ def without(e: Experiment, lost: list[int], placement: str | list[int] = "block"
 
 def remaining(e: Experiment, checkpoint: Checkpoint | None, ranks: Ranks) -> Experiment:
     """The configuration of the agents that a checkpoint still has. COLLECTIVE."""
-    if checkpoint is None or not (gone := [agent for loss in checkpoint.lost for agent in loss["agents"]]):
+    if checkpoint is None or not (gone := checkpoint.lost_agents):
         return e
     if (count := len(checkpoint.sizes)) < ranks.size:
         if ranks.survive:
@@ -101,9 +106,9 @@ class Left(Struct, frozen=True, eq=False):
     traffic: OwnTraffic
     overhead_bytes: dict[str, float]
     scale: float
-    lost: list[dict[str, Any]]
+    lost: list[Loss]
     statistics: Array | None = None
-    changes: list[dict[str, Any]] = []
+    changes: list[AcceptedChange] = []
 
     def without(self, agents: list[int], rank: int, stayed: list[int], names: list[int]) -> Left:
         """Return what remains after the loss of `agents`, and of the ranks that are not in `stayed`.
@@ -116,7 +121,7 @@ class Left(Struct, frozen=True, eq=False):
         stays = np.isin(self.placement, stayed) & ~np.isin(self.ids, agents)
         own = stays[self.placement == rank]
         went, placement = self.ids[~stays].tolist(), np.searchsorted(stayed, self.placement[stays])
-        loss = {"round": None, "agents": went, "ranks": names, "edges": self.edges}
+        loss = Loss(round=UNDECIDED, agents=went, ranks=names, edges=self.edges)
         return replace(
             self, experiment=without(self.experiment, went, placement.tolist()), ids=self.ids[stays], placement=placement,
             start=self.start[own], evaluations=self.evaluations[own], lost=[*self.lost, loss],
@@ -141,6 +146,10 @@ class Left(Struct, frozen=True, eq=False):
         k = int(progress.round)
         evaluations = np.zeros(len(self.ids), np.int64)
         evaluations[self.placement == ranks.rank] = self.evaluations
+        lost = [loss.copy() for loss in self.lost]
+        for loss in lost:
+            if loss.round == UNDECIDED:
+                loss.round = k
         return Checkpoint(
             round=k,
             first=k,
@@ -158,20 +167,20 @@ class Left(Struct, frozen=True, eq=False):
             evaluations=evaluations,
             sizes=np.zeros(len(self.ids), np.int64),
             scale=self.scale,
-            lost=[loss | {"round": k if loss["round"] is None else loss["round"]} for loss in self.lost],
+            lost=lost,
             changes=self.changes,
             path=next(iter(checkpoints(folder)), folder / "checkpoint" / "none"),
         )
 
 
-def describe(loss: dict[str, Any], left: int) -> str:
+def describe(loss: Loss, left: int) -> str:
     """The message for an entry of "lost" in run.json; `left` agents remain."""
-    agents, ranks = several("agent", loss["agents"]), several("rank", loss["ranks"], "was", "were")
-    who = f"{ranks} lost with {agents}" if ranks else f"{several('agent', loss['agents'], 'was', 'were')} lost"
-    return f"{who} at round {loss['round']}; {left} agents continue"
+    agents, ranks = several("agent", loss.agents), several("rank", loss.ranks, "was", "were")
+    who = f"{ranks} lost with {agents}" if ranks else f"{several('agent', loss.agents, 'was', 'were')} lost"
+    return f"{who} at round {loss.round}; {left} agents continue"
 
 
-def several(what: str, which: list[int], was: str = "", were: str = "") -> str:
+def several(what: str, which: Sequence[int], was: str = "", were: str = "") -> str:
     """Return a phrase such as "rank 3 was" or "agents 6 and 7 were", or "" if `which` is empty."""
     if not which:
         return ""

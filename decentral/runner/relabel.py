@@ -13,7 +13,8 @@ from decentral.errors import ConfigError
 from decentral.experiment.schema import Experiment
 from decentral.storage.folder import Lock, write_text
 from decentral.storage.recorder import write_record
-from decentral.storage.records import read_record
+from decentral.storage.records import read_run_record
+from decentral.storage.run_record import RunRecord
 
 log = logs.Logger(__name__)
 
@@ -26,13 +27,13 @@ def relabel(e: Experiment) -> None:
     except (OSError, ValueError, RecursionError):
         return
     changed = [table for table, label in labels.items() if table in config and config[table].get("label") != label]
-    if not changed or read_record(e.folder) is None:
+    if not changed or not read_run_record(e.folder):
         return
     lock = Lock(e.folder)
     try:
         lock.take(patience=0)
-        record = json.loads((e.folder / "run.json").read_text(encoding="utf-8"))
-        _set_label(record.get("parameters", {}), labels["algorithm"])
+        record = RunRecord.of(json.loads((e.folder / "run.json").read_text(encoding="utf-8")))
+        _set_label(record.parameters, labels["algorithm"])
         write_record(e.folder, record)
         for table in changed:
             _set_label(config[table], labels[table])

@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
-from decentral import formats, logs
+from decentral import logs
 from decentral.errors import ConfigError
 from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
@@ -22,16 +22,16 @@ from decentral.storage.folder import LOCK_TIMEOUT, Lock
 from decentral.storage.recorder import unwritable
 from decentral.storage.records import (
     DONE,
-    change_notice,
     final_rows,
     read_last,
-    read_record,
     read_rows,
+    read_run_record,
     read_settings,
     read_trace,
     read_with_mean,
-    without_old_advice,
 )
+from decentral.storage.run_record import RunRecord
+from decentral.storage.upgrade import upgrade
 
 log = logs.Logger(__name__)
 OUTDATED = ".outdated"
@@ -43,9 +43,9 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
 
     Unless it is reused, rank 0 holds the lock afterwards.
     """
-    stored = None
+    stored = RunRecord()
     if not request.force:
-        stored = ranks.share(lambda: {"record": _ended(e)})["record"]
+        stored = upgrade(ranks.share(lambda: _ended(e).content), e.folder)
     outdated = ""
     if stored and (what := _changed_since(e, stored, ranks)):
         outdated = f"{what} changed since the stored run"
@@ -62,43 +62,41 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
         record = stored
         if outdated or not stored:
             take(lock)
-            record = None if request.force else done(e)
+            record = RunRecord() if request.force else done(e)
             if not record or record == stored:  # Otherwise another process has held the lock, and finished.
                 if e.kind.unverifiable(e) and outdated:
                     move_outdated(e, lock, outdated)
                     return {}
                 return {"outdated": outdated}
-        assert record is not None
         _warn_if_outdated(e, record, ranks)
         _add_missing_events(e, record)
-        return {"record": record, "row": read_last(e.folder / "trace.csv")}
+        return {"record": record.content, "row": read_last(e.folder / "trace.csv")}
 
     plan = ranks.share(decide)
-    record = plan.get("record")
+    record = upgrade(plan.get("record", {}), e.folder)
     if not record:
         return str(plan.get("outdated", ""))
     x = ranks.together(lambda: _models(e, record) if ranks.rank == 0 else None)
     if e.record.final == "mean":
-        record["final"] = "mean"
-    why = without_old_advice(record["why"]) if record.get("why") else None
-    return Outcome(e.folder, record["status"], why, record.get("rounds_run", 0), plan["row"], x, record, again=True)
+        record.final = "mean"
+    return Outcome(e.folder, record.status, record.why, record.rounds_run, plan["row"], x, record.content, again=True)
 
 
-def _models(e: Experiment, record: dict[str, Any]) -> Any:
+def _models(e: Experiment, record: RunRecord) -> Any:
     """Return the value for `Outcome.x` of a stored run."""
     path = e.folder / "final.npz"
-    if e.record.final == "agents" or "final" in record or not path.exists():
+    if e.record.final == "agents" or record.final == "mean" or not path.exists():
         return final.stored_models(e.folder)
     return read_with_mean(path)["x"].astype(next(final_rows(path, "x")).dtype)
 
 
 def earlier_restarts(e: Experiment) -> dict[str, Any]:
     """Return the number and the history of the restarts of a run that was stopped without a usable checkpoint."""
-    record = read_record(e.folder) or {}
+    record = read_run_record(e.folder)
     restart = next_restart(record)
-    if not restart or formats.other_version(record) or inputs.changed_code(e, record):
+    if not restart or record.other_version or inputs.changed_code(e, record):
         return {"restart": 0, "history": []}
-    return {"restart": restart, "history": [entry for entry in record["attempts"] if entry["restart"] < restart]}
+    return {"restart": restart, "history": [entry.content for entry in record.attempts if entry.restart < restart]}
 
 
 def take(lock: Lock) -> dict[str, Any]:
@@ -125,7 +123,7 @@ def set_aside_if_changed(e: Experiment) -> None:
             lock.release()
 
 
-def _changed_since(e: Experiment, record: dict[str, Any], ranks: Ranks) -> str:
+def _changed_since(e: Experiment, record: RunRecord, ranks: Ranks) -> str:
     """Return the subject of the verb "changed", or "". COLLECTIVE."""
     if unverifiable := e.kind.unverifiable(e):
         return f"{unverifiable} may have"
@@ -148,68 +146,68 @@ def move_outdated(e: Experiment, lock: Lock, why: str) -> dict[str, Any]:
     return take(lock)
 
 
-def done(e: Experiment) -> dict[str, Any] | None:
-    """The content of run.json, if the run has ended, would end in the same way again, and has the wanted models."""
+def done(e: Experiment) -> RunRecord:
+    """The record of a run that has ended, would end in the same way again, and has the wanted models; else an empty one."""
     record = _ended(e)
     if record and _lacks_models(e, record):
-        return None
+        return RunRecord()
     return record
 
 
-def _lacks_models(e: Experiment, record: dict[str, Any]) -> bool:
-    return record.get("final") == "mean" and e.record.final == "agents"
+def _lacks_models(e: Experiment, record: RunRecord) -> bool:
+    return record.final == "mean" and e.record.final == "agents"
 
 
-def _ended(e: Experiment) -> dict[str, Any] | None:
-    record = read_record(e.folder)
-    if not record or record.get("status") not in DONE:
-        return None
+def _ended(e: Experiment) -> RunRecord:
+    record = read_run_record(e.folder)
+    if record.status not in DONE:
+        return RunRecord()
     # If a fallback replaced the data set, the real one may be available now.
-    if e.data.get("name") not in (None, (record.get("data") or {}).get("name")):
-        return None
+    if e.data.get("name") not in (None, record.data.name):
+        return RunRecord()
     try:
         read(e.folder / "config.toml")
         last = read_last(e.folder / "trace.csv").get("round", -1)
     except (ConfigError, ValueError, OSError):
-        return None
-    return record if record["status"] == "diverged" or last >= record.get("rounds_run", 0) else None
+        return RunRecord()
+    return record if record.status == "diverged" or last >= record.rounds_run else RunRecord()
 
 
-def _add_missing_events(e: Experiment, record: dict[str, Any]) -> None:
+def _add_missing_events(e: Experiment, record: RunRecord) -> None:
     """Write the events of a stored run that was computed without record.tensorboard."""
     if not e.record.tensorboard:
         return
     if not (e.folder / events.FOLDER).exists() or not read_settings(e.folder).get("record.tensorboard"):
         try:
-            events.Events(e.folder, read_rows(e.folder / "trace.csv", record.get("rounds_run", 0))).close()
+            events.Events(e.folder, read_rows(e.folder / "trace.csv", record.rounds_run)).close()
         except OSError as error:
             log.warning(str(unwritable(e.folder, error)))
 
 
-def _warn_if_outdated(e: Experiment, record: dict[str, Any], ranks: Ranks) -> None:
-    if notice := change_notice(record):
+def _warn_if_outdated(e: Experiment, record: RunRecord, ranks: Ranks) -> None:
+    if notice := record.change_notice:
         log.warning(f"{notice} of this stored run: {RERUN}")
-    if not e.record.adaptive and record["status"] != "diverged":
+    if not e.record.adaptive and record.status != "diverged":
         rows = len(read_trace(e.folder / "trace.csv")["round"])
-        every = record.get("every", e.record.every)
-        if every and rows <= record.get("rounds_run", 0) // every:
+        every = record.every or e.record.every
+        if every and rows <= record.rounds_run // every:
             log.warning(f"the stored trace has fewer rows than record.every = {every} gives: {RERUN}")
-    if ranks.size not in (1, record.get("ranks")) and inputs.sites_of(record):
+    if ranks.size not in (1, record.ranks) and inputs.sites_of(record):
         log.warning(
             f"on other ranks, the agents' own Datasets are not compared with a stored run. If they changed, {RERUN}"
         )
-    if died := [agent for loss in record.get("lost", []) if loss["ranks"] for agent in loss["agents"]]:
+    if died := [agent for loss in record.lost if loss.ranks for agent in loss.agents]:
         log.warning(f"{several('agent', died, 'was', 'were')} lost in this stored run: {RERUN} with all agents")
-    if record["status"] != "diverged" and not (e.folder / "final.npz").exists():
+    if record.status != "diverged" and not (e.folder / "final.npz").exists():
         log.warning(f"{e.folder / 'final.npz'} is missing, so this result has no models: {RERUN}")
-    if other := formats.other_version(record):
+    if other := record.other_version:
         log.warning(f"this result was computed by {other}, and may differ now: {RERUN}")
-        if "group" in e.data and (record.get("versions") or {}).get("decentral") == "0.1.0":
+        if "group" in e.data and record.version == "0.1.0":
             log.warning(
                 "that version did not match data.group to the names of nodes, so a node may have been trained on the rows of another"
             )
     if e.kind.reuse_warning:
         log.warning(f"{e.kind.reuse_warning}. If others changed, {RERUN}")
-    if "inputs" not in record:
+    if not record.inputs:
         for name in inputs.references(e).values():
             log.warning(f"what {name} reads may have changed since this run: {RERUN}")

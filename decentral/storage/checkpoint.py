@@ -18,7 +18,8 @@ from decentral.errors import ConfigError
 from decentral.state import Array, aligned_empty
 from decentral.storage import npz
 from decentral.storage.folder import save_arrays
-from decentral.storage.records import BEST, Row, read_arrays, read_record
+from decentral.storage.records import BEST, Row, read_arrays, read_run_record
+from decentral.storage.run_record import AcceptedChange, AttemptEntry, Loss
 
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
@@ -136,7 +137,7 @@ class Checkpoint(Struct, eq=False):
     version: str = ""
     data: str = ""
     down_bytes: int = 0
-    lost: list[dict[str, Any]] = field(default_factory=list)
+    lost: list[Loss] = field(default_factory=list)
     first: int = 0
     expected: float | None = None
     errors: list[tuple[int, float, float]] = field(default_factory=list)
@@ -146,12 +147,12 @@ class Checkpoint(Struct, eq=False):
     parts: list[str] = field(default_factory=list)
     path: Path = Path()
     begun_by: str = ""
-    attempts: list[dict[str, Any]] = field(default_factory=list)
+    attempts: list[AttemptEntry] = field(default_factory=list)
     first_reader: bool = False
     reader: str = ""
     times: list[float] = field(default_factory=list)
     overhead_bytes: dict[str, int] = field(default_factory=dict)
-    changes: list[dict[str, Any]] = field(default_factory=list)
+    changes: list[AcceptedChange] = field(default_factory=list)
     step_size: float = 0.0
 
     def save(self, path: Path, best: Mapping[str, Array] | None = None) -> None:
@@ -162,6 +163,8 @@ class Checkpoint(Struct, eq=False):
                     f"{path.parent} is not the same folder on all hosts, but checkpoints of large states need a shared folder"
                 )
         facts = formats.stamp("checkpoint") | {k: getattr(self, k) for k in FACTS}
+        facts["lost"] = [loss.content for loss in self.lost]
+        facts["attempts"] = [attempt.content for attempt in self.attempts]
         arrays = {"facts": np.array(json.dumps(facts)), **{name: getattr(self, name) for name in OF_AGENTS}}
         arrays |= {f"best.{name}": array for name, array in (best or {}).items()}
         save_arrays(path, arrays | {f"state.{name}": rows for name, rows in self.arrays.items()})
@@ -171,9 +174,13 @@ class Checkpoint(Struct, eq=False):
         return self.path.parents[1]
 
     @property
+    def lost_agents(self) -> list[int]:
+        return [agent for loss in self.lost for agent in loss.agents]
+
+    @property
     def has_just_changed(self) -> bool:
         """Whether the run continues from this state with other code, data or keys than those that led to it."""
-        return bool(self.kinds and self.changes) and self.changes[-1]["round"] == self.round
+        return bool(self.kinds and self.changes) and self.changes[-1].round == self.round
 
     def best_model(self) -> dict[str, Array]:
         """Return the arrays that best.npz had at this round, if any.
@@ -231,9 +238,9 @@ class Checkpoint(Struct, eq=False):
             if check and not intact([path, *parts], list(facts["kinds"])):
                 raise ValueError
             if "data" not in facts:  # then only run.json names the data set
-                facts["data"] = (
-                    ((read_record(path.parents[1]) or {}).get("data") or {}).get("name", "").removeprefix("generated")
-                )
+                facts["data"] = read_run_record(path.parents[1]).data.name.removeprefix("generated")
+            facts["lost"] = [Loss.of(loss) for loss in facts.get("lost", ())]
+            facts["attempts"] = [AttemptEntry.of(attempt) for attempt in facts.get("attempts", ())]
             found = cls(**facts, **{name: file[name] for name in OF_AGENTS if name in file}, path=path)
             counts = {"arcs": found.degrees, "samples": found.sizes}
             files, each = [file, *parts], np.ones_like(found.ranks)

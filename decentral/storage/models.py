@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import zipfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
@@ -16,6 +15,7 @@ from decentral.errors import ConfigError, FormatError
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint, checkpoints
 from decentral.storage.records import BEST, final_rows, read_best
+from decentral.storage.run_record import RunRecord
 
 log = logs.Logger(__name__)
 
@@ -27,19 +27,21 @@ class Models:
     Attributes:
         agents: The id of each row's agent. It is empty if the only row is the mean model.
         rows: A function that yields the rows of "x" or of "statistics".
+        samples: The number of samples of each row's agent, as far as it is recorded.
     """
 
     agents: list[int]
     rows: Callable[[str], Iterator[Array]]
+    samples: Sequence[int] = ()
 
 
-def latest_models(folder: Path, record: dict[str, Any]) -> Models:
+def latest_models(folder: Path, record: RunRecord) -> Models:
     """Return the final models, or else those of the last intact checkpoint. Raises ConfigError."""
-    agents = sorted(agent for own in record["placement"] for agent in own)
     if (folder / "final.npz").exists():
-        if record.get("final") == "mean":
-            agents = []
-        return Models(agents, partial(final_rows, folder / "final.npz"))
+        rows = partial(final_rows, folder / "final.npz")
+        if record.final == "mean":
+            return Models([], rows)
+        return Models(record.remaining_agents, rows, [holding.samples for holding in record.holdings])
     for path in checkpoints(folder):
         try:
             checkpoint = Checkpoint.load(path)
@@ -48,13 +50,12 @@ def latest_models(folder: Path, record: dict[str, Any]) -> Models:
         except ConfigError as error:
             log.warning(str(error))
             continue
-        log.warning(
-            f"{folder} has no final model ({record['status']}): these are the weights of round {checkpoint.round}"
-        )
-        lost_later = _lost(record.get("lost", [])) - _lost(checkpoint.lost)
-        return Models(sorted({*agents, *lost_later}), partial(_checkpoint_rows, checkpoint))
+        log.warning(f"{folder} has no final model ({record.status}): these are the weights of round {checkpoint.round}")
+        lost_later = set(record.lost_agents) - set(checkpoint.lost_agents)
+        agents = sorted({*record.remaining_agents, *lost_later})
+        return Models(agents, partial(_checkpoint_rows, checkpoint), checkpoint.sizes.tolist())
     raise ConfigError(
-        f"{folder} has no final model and no checkpoint ({record['status']}): give the folder of another run"
+        f"{folder} has no final model and no checkpoint ({record.status}): give the folder of another run"
     )
 
 
@@ -65,10 +66,6 @@ def best_model(folder: Path) -> Models:
         raise ConfigError(f'{folder} has no best model: run with record.best, e.g. "test_loss", or leave out --best')
     log.info(f"the best model is that of round {best['round']}, with {best['metric']} = {best['value']:.6g}")
     return Models([], partial(final_rows, folder / BEST))
-
-
-def _lost(losses: list[dict[str, Any]]) -> set[int]:
-    return {agent for loss in losses for agent in loss["agents"]}
 
 
 def _checkpoint_rows(checkpoint: Checkpoint, wanted: str) -> Iterator[Array]:

@@ -25,7 +25,7 @@ from decentral.storage.checkpoint import Checkpoint, round_of
 from decentral.storage.folder import Lock, now, remove_parts, save_arrays, write_text
 from decentral.storage.npz import Stream
 from decentral.storage.records import BEST, COLUMNS, best_facts, read_arrays
-from decentral.storage.run_record import RunRecord
+from decentral.storage.run_record import BestModel, RunRecord
 
 log = logs.Logger(__name__)
 
@@ -40,14 +40,14 @@ class Recorder:
     If the folder cannot be written, it logs a warning. The run continues, and pending rows are written later.
 
     Attributes:
-        record: The content of run.json; see `update`.
+        record: The content of run.json. Changes to it are written with the next `update`.
     """
 
     def __init__(
         self,
         lock: Lock,
         config: Mapping[str, Any],
-        record: dict[str, Any],
+        record: RunRecord,
         metrics: Iterable[str] = (),
         rows: Iterable[Mapping[str, float]] = (),
         begun: Path | None = None,
@@ -79,8 +79,9 @@ class Recorder:
         try:
             remove_parts(self.folder)
             if best:
-                self.record["best"] = best_facts(best)
-            self.update(status="running")
+                self.record.best = BestModel.of(best_facts(best))
+            self.record.status = "running"
+            self.update()
             (self.folder / "final.npz").unlink(missing_ok=True)
             if begun is None:
                 for old in self._checkpoint_files():
@@ -101,7 +102,7 @@ class Recorder:
     def best(self, arrays: Mapping[str, Array]) -> None:
         """Replace best.npz by a model with its "metric", "round" and "value". If that fails, later writes retry it."""
         self._waiting_best = arrays
-        self.record["best"] = best_facts(arrays)
+        self.record.best = BestModel.of(best_facts(arrays))
         self._write()
 
     def _open(self, trace: bytes) -> None:
@@ -146,9 +147,8 @@ class Recorder:
                 log.warning(f"{unwritable(self.folder, error)}. The run continues, and retries later")
             self.trouble, self._failed = str(unwritable(self.folder, error)), time.monotonic()
 
-    def update(self, **facts: Any) -> None:
-        """Put facts into run.json."""
-        self.record.update(facts)
+    def update(self) -> None:
+        """Write `record` to run.json."""
         write_record(self.folder, self.record)
 
     def rows(self, rows: Iterable[Mapping[str, float]]) -> None:
@@ -179,26 +179,29 @@ class Recorder:
         self._write(write)
 
     def finish(
-        self,
-        status: str,
-        why: str | None,
-        x: Array | Stream | None = None,
-        more: Mapping[str, Array | Stream] | None = None,
-        **facts: Any,
+        self, ending: RunRecord, x: Array | Stream | None = None, more: Mapping[str, Array | Stream] | None = None
     ) -> None:
-        """Write the models x (N, d) and the arrays `more` to final.npz, and the outcome to run.json. A failure sets `trouble`."""
+        """Write the models x (N, d) and the arrays `more` to final.npz, and then the fields of `ending` to run.json.
+
+        A failure sets `trouble`.
+        """
 
         def write() -> None:
             if x is not None:
                 save_arrays(self.folder / "final.npz", {"x": x, **(more or {})})
-            self.update(status=status, why=why, end=now(), **facts)
+            self.record.content.update(ending.content)
+            self.record.end = now()
+            self.update()
 
         self._write(write)
         if self.trouble:
-            for attempt in self.record.get("attempts", [])[-1:]:
-                attempt |= {"reason": "failed", "detail": self.trouble}
+            for attempt in self.record.attempts[-1:]:
+                attempt.reason = "failed"
+                attempt.detail = self.trouble
+            self.record.status = "failed"
+            self.record.why = self.trouble
             with suppress(OSError):
-                self.update(status="failed", why=self.trouble)
+                self.update()
 
     def close(self) -> None:
         if self.trouble and not self._trace.closed:

@@ -48,14 +48,23 @@ def reached(row: Row, target: dict[str, float], maximized: Collection[str] = ())
 
 
 def load_record(folder: Path) -> dict[str, Any]:
-    """Read run.json. Raises OSError or ValueError if it is unreadable, and FormatError if a newer release wrote it."""
+    """Return the content of run.json, in which a killed run has the status "interrupted".
+
+    Raises OSError or ValueError if it is unreadable, and FormatError if a newer release wrote it.
+    """
     try:
         record = json.loads((folder / "run.json").read_text(encoding="utf-8"))
     except RecursionError:
         raise ValueError("run.json is nested too deeply") from None
     if not isinstance(record, dict):
         raise ValueError("run.json is not a JSON object")
-    return settled(folder, record)
+    formats.check("run folder", record, folder)
+    stored = RunRecord.of(record)
+    with suppress(ConfigError):  # A damaged status is reported where it is needed.
+        if stored.status == "running" and abandoned(folder):
+            stored.status = "interrupted"
+            stored.why = "the process was killed, or its machine was lost"
+    return record
 
 
 def read_record(folder: Path) -> dict[str, Any] | None:
@@ -67,15 +76,10 @@ def read_record(folder: Path) -> dict[str, Any] | None:
 
 def read_run_record(folder: Path) -> RunRecord:
     """Like `load_record`, but the record is empty, and so false, if run.json is missing or unreadable."""
-    return upgrade(read_record(folder) or {})
-
-
-def settled(folder: Path, record: dict[str, Any]) -> dict[str, Any]:
-    """Check the format of a record, and give a killed run the status "interrupted". Raises FormatError."""
-    formats.check("run folder", record, folder)
-    if record.get("status") == "running" and abandoned(folder):
-        return record | {"status": "interrupted", "why": "the process was killed, or its machine was lost"}
-    return record
+    content = read_record(folder) or {}
+    with suppress(ConfigError):
+        return upgrade(content, folder)
+    return RunRecord()
 
 
 def without_old_advice(text: str) -> str:
@@ -146,12 +150,6 @@ def read_best(folder: Path) -> dict[str, Any] | None:
 def best_facts(arrays: Mapping[str, Array]) -> dict[str, Any]:
     """Return the "metric", "round" and "value" among the arrays of a best.npz."""
     return {name: array.item() for name, array in arrays.items() if not array.ndim}
-
-
-def change_notice(record: Mapping[str, Any]) -> str:
-    """Say what was changed in the course of a run with --accept-changes, or return ""."""
-    parts = [f"{' and '.join(one['what'])} changed at round {one['round']}" for one in record.get("changes", [])]
-    return ", ".join(parts)
 
 
 def final_rows(path: Path, name: str) -> Iterator[Array]:

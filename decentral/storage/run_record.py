@@ -63,13 +63,13 @@ class DataFacts(JsonObject):
     """The data set and its split."""
 
     name: str = ""  # of the data in use, which differ from the configured ones after a fallback
-    rows: int = 0
+    rows: int = 0  # of a task, only those of the remaining agents
     test: int | None = None
     public: int = 0
     features: int | None = None
     columns: Sequence[str] = ()
     text: bool = False
-    inputs: Sequence[dict[str, Any]] = optional(())  # how the columns of a table become features
+    inputs: list[dict[str, Any]] = optional([])  # how the columns of a table become features
     first_reader: bool = optional(False)  # whether the table was read as the first release read it
     scale: str | None = None
     intercept: bool | None = None
@@ -184,7 +184,7 @@ class RunRecord(JsonObject):
     command: str = ""
 
     # How it went
-    status: str = "running"  # or "finished", "target", "diverged", "interrupted", "failed"
+    status: str = ""  # "running", "finished", "target", "diverged", "interrupted", "failed"
     why: str | None = None  # explains the last three, and early stopping
     refused: bool = False  # whether it failed because its configuration was not accepted
     start: str = ""
@@ -281,23 +281,25 @@ class RunRecord(JsonObject):
 
     @property
     def lost_agents(self) -> list[int]:
-        """The ids of the agents that crashed or were removed."""
+        """The ids of the agents that crashed or were removed during the run, and not by a fault of round 0."""
         return [agent for loss in self.lost for agent in loss.agents]
 
     @property
     def remaining_agents(self) -> list[int]:
-        """The ids of the other agents, in the order of the graph's positions and of the rows of final.npz."""
+        """The ids of the agents at the end, in the order of the graph's positions and of the rows of final.npz."""
+        if self.placement:
+            return sorted(agent for agents in self.placement for agent in agents)
         lost = set(self.lost_agents)
         return [agent for agent in range(self.graph.agents + len(lost)) if agent not in lost]
 
     @property
     def remaining_names(self) -> list[str]:
         """The node names of the `remaining_agents`, or [] if the nodes have none."""
-        lost = set(self.lost_agents)
-        return [name for agent, name in enumerate(self.graph.names) if agent not in lost]
+        remaining = set(self.remaining_agents)
+        return [name for agent, name in enumerate(self.graph.names) if agent in remaining]
 
     @property
     def holdings(self) -> list[Holding]:
         """The samples of the `remaining_agents`, in their order."""
-        lost = set(self.lost_agents)
-        return [holding for holding in self.data.agents if holding.agent not in lost]
+        remaining = set(self.remaining_agents)
+        return [holding for holding in self.data.agents if holding.agent in remaining]

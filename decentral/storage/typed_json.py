@@ -4,8 +4,15 @@ from __future__ import annotations
 
 import copy
 import inspect
+import reprlib
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Self, TypeVar, cast, dataclass_transform, get_args
+from types import UnionType
+from typing import Any, Self, TypeVar, cast, dataclass_transform, get_args, get_origin
+
+import numpy as np
+
+from decentral.errors import ConfigError
 
 T = TypeVar("T")
 
@@ -25,11 +32,13 @@ class JsonObject:
     """A typed view of a dictionary. A subclass declares its fields like a dataclass, each with a default.
 
     A key that is missing or null reads as its default. Writing a field changes only its key, so the dictionary keeps its
-    order and its unknown keys. A field named `from_` has the key "from".
+    order and its unknown keys. A field named `from_` has the key "from". Reading a value of another type raises
+    ConfigError, so that damage matters only where the value is needed.
 
     Attributes:
         content: The dictionary, as it is stored.
         corrections: Values by field name that are read in place of the stored ones, and never written.
+        if_damaged: The start of the message for a damaged value.
     """
 
     def __init_subclass__(cls) -> None:
@@ -40,19 +49,21 @@ class JsonObject:
         """Make a new dictionary with the given keys only, in the given order."""
         self.content: dict[str, Any] = {}
         self.corrections: dict[str, Any] = {}
+        self.if_damaged = ""
         for name, value in values.items():
             setattr(self, name, value)
 
     @classmethod
-    def of(cls, content: dict[str, Any]) -> Self:
+    def of(cls, content: dict[str, Any], if_damaged: str = "") -> Self:
         """Return a view of a dictionary, without copying it."""
         view = cls()
         view.content = content
+        view.if_damaged = if_damaged
         return view
 
     def copy(self) -> Self:
         """Return a copy whose own fields can be set. The values of its fields are shared."""
-        view = self.of(dict(self.content))
+        view = self.of(dict(self.content), self.if_damaged)
         view.corrections = dict(self.corrections)
         return view
 
@@ -90,11 +101,13 @@ class _Field:
         value = view.content.get(self.key)
         if value is None:
             return copy.deepcopy(self.default)
+        if not _fits(value, self.annotation):
+            raise ConfigError(f'{view.if_damaged}"{self.key}" has a value of the wrong type, {reprlib.repr(value)}')
         if self.part is None:
             return value
         if isinstance(value, dict):
-            return self.part.of(value)
-        return [self.part.of(item) for item in value]
+            return self.part.of(value, view.if_damaged)
+        return [self.part.of(item, view.if_damaged) for item in value]
 
     def __set__(self, view: JsonObject, value: Any) -> None:
         view.corrections.pop(self.name, None)
@@ -106,3 +119,22 @@ class _Field:
             view.content[self.key] = [item.content for item in value]
         else:
             view.content[self.key] = value
+
+
+def _fits(value: Any, annotation: Any) -> bool:
+    """Whether a value has the declared type. All numbers and truth values count as one type."""
+    kind = get_origin(annotation) or annotation
+    arguments = get_args(annotation)
+    if kind is Any:
+        return True
+    if isinstance(annotation, UnionType):
+        return any(_fits(value, one) for one in arguments)
+    if kind in (Sequence, list):
+        return isinstance(value, list | tuple) and all(_fits(item, arguments[0]) for item in value)
+    if kind is dict:
+        return isinstance(value, dict) and all(_fits(item, arguments[1]) for item in value.values())
+    if kind in (bool, int, float):
+        return isinstance(value, int | float | np.number | np.bool_)
+    if issubclass(kind, JsonObject):
+        return isinstance(value, dict)
+    return isinstance(value, kind)

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from decentral import formats
+from decentral.storage.run_record import RunRecord
 
 RELEASES = ("0.1.0", "0.2.0", "0.3.0")
 WITHOUT_MIXING = (*RELEASES, "0.4.0")
@@ -22,14 +22,16 @@ PUBLISHED_FROM_ZERO = ("choco-sgd", "beer", "dpdc", "dpdc2", "dpdc3")
 WITH_REFERENCES = ("lead", "cedas", "cold", "dyna-cold", *PUBLISHED_FROM_ZERO)
 
 
-def notice(config: Mapping[str, Any], record: Mapping[str, Any]) -> str:
+def notice(config: Mapping[str, Any], record: RunRecord) -> str:
     """Return how an earlier release has harmed a stored run, or "" if it has not. Running it again corrects it.
 
     Args:
         config: The run's config.toml, or `Experiment.table()`.
         record: The run's run.json.
     """
-    version = record.get("begun_by") or formats.version_of(record)
+    if isinstance(record, dict):  # TEMPORARY
+        record = RunRecord.of(record)
+    version = record.begun_by or record.version
     if version in WITHOUT_MIXING and _lacks_mixing(config, record):
         return f"decentral {version} ran this method with mixing_step = 0, which can leave agents with different data far apart"
     is_published_nids = config.get("published") and config.get("algorithm", {}).get("name") == "nids"
@@ -40,17 +42,17 @@ def notice(config: Mapping[str, Any], record: Mapping[str, Any]) -> str:
         return ""
     if config.get("x0", "zero") != "zero":
         return f"decentral {version} initialized this method wrongly, which {harm} in the first round"
-    if any(loss.get("round") for loss in record.get("lost") or ()):
+    if any(loss.round for loss in record.lost):
         return f"decentral {version} restarted this method wrongly after the loss of agents, which {harm}"
     return ""
 
 
-def _lacks_mixing(config: Mapping[str, Any], record: Mapping[str, Any]) -> bool:
+def _lacks_mixing(config: Mapping[str, Any], record: RunRecord) -> bool:
     """Return whether "lt-admm-cc-inner" ran without mixing, although its configuration does not ask for that."""
     algorithm = config.get("algorithm", {})
     if algorithm.get("name") != "lt-admm-cc-inner" or algorithm.get("mixing_step") == 0:
         return False
-    return not (record.get("parameters") or {}).get("mixing_step")
+    return not record.parameters.get("mixing_step")
 
 
 def _harm(config: Mapping[str, Any]) -> str:

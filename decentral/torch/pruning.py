@@ -472,11 +472,11 @@ def _finished(folder: Path, final: dict[str, Array]) -> Experiment:
     Raises:
         ConfigError: If the run is not finished, or did not train a PyTorch model.
     """
-    record = Run.read(folder).record
+    record = Run.read(folder).run_record
     e = load(folder / "config.toml")
     if "x" not in final:
         raise ConfigError(
-            f"{folder} has no final.npz, because its status is {record['status']}: only a finished run can be pruned"
+            f"{folder} has no final.npz, because its status is {record.status}: only a finished run can be pruned"
         )
     if e.problem["name"] != "torch":
         raise ConfigError(

@@ -19,6 +19,7 @@ from decentral.cli.parser import NAMESPACES
 from decentral.cli.preview import skew
 from decentral.experiment import memory
 from decentral.graph.weights import mixing
+from decentral.storage.run_record import Holding
 from tests.commands import Command
 
 pytestmark = pytest.mark.core
@@ -53,9 +54,9 @@ def test_labels_of_agents_and_neighborhoods() -> None:
         {"classes": {"a": 1, "b": 1}},
         {"classes": {"a": 0, "b": 2}},
     ]
-    own, together = skew(holdings, mixing(topologies.build("complete", 4)))  # type: ignore[misc]
+    own, together = skew([Holding.of(one) for one in holdings], mixing(topologies.build("complete", 4)))  # type: ignore[misc]
     assert own == pytest.approx([0.5, 0.5, 0, 0.5]) and together == pytest.approx([0.125] * 4)
-    assert skew([{"classes": {}}], mixing(topologies.build("ring", 1))) is None
+    assert skew([Holding()], mixing(topologies.build("ring", 1))) is None
 
 
 def test_show_config_says_what_a_run_then_does(config: Path, command: Command) -> None:

@@ -14,6 +14,7 @@ from decentral.errors import ConfigError
 from decentral.experiment import parse
 from decentral.experiment.samples import open_freedoms
 from decentral.storage import wrong_start
+from decentral.storage.run_record import RunRecord
 from decentral.study.trials import Tuning
 
 RING = {"graph": "ring:12", "problem": {"name": "quadratic", "d": 4}, "target": {"grad_norm_sq_worst": 1e-8}}
@@ -139,6 +140,6 @@ def test_first_steps_are_those_of_the_papers(name, l1, tmp_path):
 def test_stored_runs_of_nids_without_the_first_step_are_recognized():
     table = published("nids").table()
     assert "warm_start" not in table["algorithm"]  # so the run keeps its folder
-    assert "plain gradient step" in wrong_start.notice(table, {"begun_by": "0.5.0"})
-    assert not wrong_start.notice(table, {"begun_by": "0.6.0"})
-    assert not wrong_start.notice(table | {"published": False}, {"begun_by": "0.5.0"})
+    assert "plain gradient step" in wrong_start.notice(table, RunRecord(begun_by="0.5.0"))
+    assert not wrong_start.notice(table, RunRecord(begun_by="0.6.0"))
+    assert not wrong_start.notice(table | {"published": False}, RunRecord(begun_by="0.5.0"))

@@ -25,6 +25,7 @@ from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.folder import Lock
 from decentral.storage.recorder import Recorder
 from decentral.storage.records import read_trace
+from decentral.storage.run_record import RunRecord
 from tests.commands import TEXT
 from tests.runner.test_ranks import MPIRUN, RUN, mpirun
 
@@ -270,11 +271,11 @@ def test_a_checkpoint_that_fails_takes_no_other_with_it_and_one_that_is_written_
 
     lock = Lock(place / "run")
     lock.take()
-    recorder = Recorder(lock, {}, {})
+    recorder = Recorder(lock, {}, RunRecord())
     written(10)
     both = written(20)
     recorder.close()
-    recorder = Recorder(lock, {}, {}, begun=place / "run" / "checkpoint" / "round-20.npz")
+    recorder = Recorder(lock, {}, RunRecord(), begun=place / "run" / "checkpoint" / "round-20.npz")
     assert written(30, trouble="rank 1: No space left on device") == both == {"round-10.npz", "round-20.npz"}
     (place / "run" / "checkpoint" / "round-20.0badcafe").touch()  # of the first one
     assert written(20, keep=1) == {"round-20.npz"}

@@ -15,6 +15,7 @@ from decentral.autotune import step_sizes as steps
 from decentral.metrics import rows as metrics
 from decentral.preparation import cache
 from decentral.report import compare
+from decentral.report.notes import sentences
 from decentral.report.runs import read_runs
 from decentral.runner import Reason, health
 from decentral.runner.outcome import Ending
@@ -139,7 +140,7 @@ def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypa
         and longer.record["attempts"][0]["reason"] == "error_regrew"
     )
     assert longer.record["warnings"] == outcome.record["warnings"]
-    assert "restarted with other step sizes in 1 run" in str(compare.sentences(compare.table(runs, to), to))
+    assert "restarted with other step sizes in 1 run" in str(sentences(compare.table(runs, to), to))
 
 
 def test_a_resumed_run_sees_its_error_grow_in_the_same_round(tmp_path, monkeypatch) -> None:

@@ -111,4 +111,4 @@ def test_the_description_and_the_progress_say_what_applies(monkeypatch, capsys):
 )
 def test_the_step_size_includes_the_keys_of_the_method(method, expected):
     outcome, _ = run(edited(JOB, {"algorithm": method, "schedule": {"milestones": [2], "factor": 0.5}}))
-    assert recipe.step_size(outcome.record, 3) == pytest.approx(expected)
+    assert recipe.step_size(outcome.run_record, 3) == pytest.approx(expected)
