@@ -11,7 +11,7 @@ from decentral.estimators.optimizers import ADAMW_FLOOR
 LOCAL_FLOOR = "local steps leave a bias on heterogeneous data"
 COMPRESSION_FLOOR = "the compression error does not vanish at the optimum"
 CLIENTS_FLOOR = "a random choice of clients leaves a noise floor"
-WEIGHT_DECAY_FLOOR = "weight decay is not part of the loss"
+WEIGHT_DECAY_FLOOR = "weight_decay is not part of the loss"
 MINIBATCH_FLOOR = "minibatch gradients without variance reduction leave a noise floor at constant steps"
 SNAPSHOT_FLOOR = "random snapshots leave a noise floor at constant steps"
 CONDITIONAL = (ADAMW_FLOOR, LOCAL_FLOOR, COMPRESSION_FLOOR)

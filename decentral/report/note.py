@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum
 
-from decentral.experiment.remedy import Remedy, as_sentence
+from decentral.experiment.remedy import Remedy, as_options, as_sentence
 
 
 class Kind(Enum):
@@ -80,6 +80,8 @@ class Note:
 
     @property
     def _finding_and_remedy(self) -> str:
+        if self.kind is Kind.ADVICE:  # as after a single run
+            return _joined(self.finding, as_options(self.remedy))
         instruction = ", ".join(filter(None, (as_sentence(self.remedy), self.hint)))
         if instruction:
             return f"{self.finding}: {instruction}"

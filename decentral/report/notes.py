@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
+from decentral.algorithms.floors import WEIGHT_DECAY_FLOOR
 from decentral.experiment import marks
+from decentral.report import remedies
 from decentral.report.groups import NAMED_VARIANTS, Group, in_words, listed
 from decentral.report.ignored import dropped_by_studies, ignored
 from decentral.report.note import Kind, Note
+from decentral.report.remedies import Remedies
 from decentral.report.rows import Row
 from decentral.report.runs import COMPRESSOR, SIZES, Run, flat
-from decentral.report.targets import direction_notes, finite, grown, shared_target, stays, why_not
+from decentral.report.targets import AT_FLOOR, direction_notes, finite, grown, shared_target, stays, why_not
+from decentral.report.tuned import how_tuned
 from decentral.report.twins import twins
 from decentral.report.uneven import uneven_notes
 
@@ -91,7 +96,9 @@ def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
         keys = set(group.tuned)
         if group.is_tuned:
             keys |= {key for key, value in run.settings.items() if value == "auto" or STEP.fullmatch(key)}
-        used = flat(run.fact("parameters", default={}), "algorithm.")
+        for chosen in how_tuned(run).keys:  # it may name a table, such as algorithm.compressor
+            keys |= {key for key in run.settings if f"{key}.".startswith(f"{chosen}.")}
+        used = flat(run.run_record.parameters, "algorithm.")
         given, searched = [], []
         for key in filter(keys.__contains__, run.settings):
             if run.settings[key] != "auto":
@@ -129,7 +136,7 @@ def _refusals(rows: Sequence[Row]) -> Iterator[Note]:
             name = _located(row) if row.group.label in started else row.group.label
             if not row.refused:
                 name += f" with {len(refused)} of {len(row.costs)} seeds"
-            names_by_reason.setdefault(refused[0].fact("why"), []).append(name)
+            names_by_reason.setdefault(refused[0].run_record.why or "", []).append(name)
     for why, names in names_by_reason.items():
         yield Note(listed(names), f"did not run: {why}", paper_finding="did not run: the configuration was refused")
 
@@ -140,7 +147,7 @@ def _crashes(rows: Sequence[Row]) -> Iterator[Note]:
         own = [row for row in rows if row.group.method == method]
         outcomes = [pair for row in own for pair in zip(row.group.runs, row.costs, strict=True)]
         if crashed := [run for run, spent in outcomes if run.status == "failed" and not spent and not run.refused]:
-            why = crashed[0].fact("why", default="no reason was recorded")
+            why = crashed[0].run_record.why or "no reason was recorded"
             count = f" in {len(crashed)} of {len(outcomes)} runs" if len(outcomes) > 1 else ""
             meaning = "A crash counts as a miss, but says nothing about convergence"
             yield Note(method, f"crashed{count} ({why}). {meaning}", paper_finding=f"crashed{count}. {meaning}")
@@ -157,15 +164,23 @@ def _spoiled(rows: Sequence[Row]) -> Iterator[Note]:
 
 def advice(together: Sequence[Group]) -> list[tuple[str, str, int]]:
     """Return (label, advice, number of runs) for the failed runs. Seeds with the same remedy share an entry."""
-    found = []
+    return [(*note.parts, count) for note, count in _advice(together)]
+
+
+def _advice(together: Sequence[Group]) -> Iterator[tuple[Note, int]]:
+    every = [run for group in together for run in group.runs]
     for group in together:
         by_remedy: dict[tuple[str, ...], list[Run]] = {}
         for run in group.runs:
             if run.advice:
-                by_remedy.setdefault(tuple(run.fact("advice", "set", default=())), []).append(run)
+                by_remedy.setdefault(tuple(run.run_record.advice.set), []).append(run)
         place = f"on {group.where} " if group.where else ""
-        found += [(group.label, place + runs[0].advice, len(runs)) for runs in by_remedy.values()]
-    return found
+        for runs in by_remedy.values():
+            remedy = remedies.after_failure(runs[0], group.runs, every)
+            finding = runs[0].advice.partition(" --set ")[0]
+            if runs[0].run_record.advice.set and not remedy:
+                finding = finding.rpartition(". ")[0]  # the last sentence introduces the remedy
+            yield Note(group.label, place + finding, remedy, Kind.ADVICE, for_paper=False), len(runs)
 
 
 def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
@@ -182,7 +197,7 @@ def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
         if words := [_key_in_words(key, runs[0].settings[key]) for key in constant if key in runs[0].settings]:
             methods_by_phrase.setdefault(("has", "have", ", ".join(words)), []).append(method)
         compressors = {run.compressor for run in runs}
-        steps = {run.fact("parameters", "local_steps", default=1) for run in runs}
+        steps = {run.run_record.parameters.get("local_steps", 1) for run in runs}
         if len(compressors) == 1 and (compressor := compressors.pop()) not in ("", "auto"):
             methods_by_phrase.setdefault(("compresses", "compress", f"with {compressor}"), []).append(method)
         if len(steps) == 1 and isinstance(count := steps.pop(), int) and count > 1:
@@ -209,8 +224,7 @@ def _key_in_words(key: str, value: object) -> str:
 
 def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     """Return the notes on what became of the runs: misses, remedies, restarts and lost agents."""
-    remedies = advice([row.group for row in rows])
-    notes = [Note(label, text, kind=Kind.ADVICE, for_paper=False) for label, text, _ in remedies]
+    notes = [note for note, _ in _advice([row.group for row in rows])]
     if to:
         notes = [*_misses(rows, to), *notes, *_after_the_target(rows, to)]
     return [*notes, *_restarts(rows), *_other_targets(rows, to), *_lost_agents(rows)]
@@ -230,17 +244,25 @@ def _misses(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     notes = []
     for (name, partly), (row, *others) in found.items():
         runs = [run for run, spent in zip(row.group.runs, row.costs, strict=True) if not spent]
-        first = next(iter(to))
-        runs.sort(key=lambda run: (run.sign(first) * finite(run, first)).min(initial=np.inf))
-        run = runs[len(runs) // 2]  # the median, as in the table
+        run = _typical(runs, next(iter(to)))
         place = f"on {row.group.where}" if row.group.where else ""
         text = f"{place}: " if place else ""
         if partly:
             text = f"{row.reached} of {len(row.costs)} reached the target {place}".rstrip() + "; a run that missed it: "
-        text += why_not(run, to)
-        stable = run.status != "failed" and not any(grown(run, metric) for metric in to)
-        if stable and run.fact("exact") is False and run.fact("floor_reason"):
-            text += f" ({run.fact('floor_reason')})"
+            why = why_not(run, to)
+        else:
+            why = why_not(run, to, runs)
+            alike = sum(other.status == run.status for other in runs)
+            if alike < len(runs):
+                text += f"in {alike} of {len(runs)} runs, "
+        text += why
+        remedy: Remedies = ()
+        # The reason is for constant step sizes, and trials may have found another cause.
+        reason = run.run_record.floor_reason
+        if reason and run.status == "finished" and "error floor" in why and not (run.schedule or run.advice):
+            text += f" ({reason})"
+            if reason == WEIGHT_DECAY_FLOOR and why.startswith(AT_FLOOR):
+                remedy = remedies.for_methods([run], "algorithm.weight_decay", 0)
         if run.search_failed and not (run.advice or run.spoiled):
             text += (
                 "; the step-size search failed, so the run used the method's default formulas: better ones may exist"
@@ -251,8 +273,16 @@ def _misses(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
             if all(places) and len(places) < 3:
                 named = f"on {' and on '.join(places)}"
             text += f"; some seeds also missed it {named}" if partly else f"; also missed {named}"
-        notes.append(Note(name, text, kind=Kind.OUTCOME, for_paper=False))
+        notes.append(Note(name, text, remedy, Kind.OUTCOME, for_paper=False))
     return notes
+
+
+def _typical(runs: Sequence[Run], metric: str) -> Run:
+    """Return the run with the median result among those that have the most frequent status."""
+    ((status, _),) = Counter(run.status for run in runs).most_common(1)
+    alike = [run for run in runs if run.status == status]
+    alike.sort(key=lambda run: (run.sign(metric) * finite(run, metric)).min(initial=np.inf))
+    return alike[len(alike) // 2]
 
 
 def _after_the_target(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[Note]:
@@ -261,7 +291,7 @@ def _after_the_target(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[
         reached = [run for run, spent in zip(row.group.runs, row.costs, strict=True) if spent]
         events = []
         if failed := [run for run in reached if run.status == "failed"]:
-            why = failed[0].fact("why", default="no reason was recorded")
+            why = failed[0].run_record.why or "no reason was recorded"
             events.append(f"failed in {len(failed)} of {len(row.costs)} runs (still counted): {why}")
         if later := [run.rounds for run in reached if run.status == "diverged"]:
             events.append(f"diverged after {min(later):,} rounds")
@@ -287,7 +317,7 @@ def _other_targets(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[Not
 
 def _lost_agents(rows: Sequence[Row]) -> Iterator[Note]:
     for row in rows:
-        if lost := max(sum(len(loss["agents"]) for loss in run.fact("lost", default=[])) for run in row.group.runs):
+        if lost := max(len(run.run_record.lost_agents) for run in row.group.runs):
             agents = "1 agent" if lost == 1 else f"{lost} agents"
             finding = f"lost {agents}, and continued towards the optimum of the remaining agents"
             yield Note(_located(row), finding, kind=Kind.OUTCOME)
@@ -295,6 +325,6 @@ def _lost_agents(rows: Sequence[Row]) -> Iterator[Note]:
 
 def _chose_for_stricter_target(run: Run, to: Mapping[str, float]) -> bool:
     """Whether a method with an error floor chose its step sizes for a stricter target, and so smaller than `to` needs."""
-    own = run.fact("target", default=None) or {}
+    own = run.run_record.target or {}
     closer = any(run.sign(metric) * (own[metric] - level) < 0 for metric, level in to.items() if metric in own)
-    return run.fact("exact") is False and bool(run.fact("expected_rounds", default=None)) and closer
+    return run.run_record.exact is False and bool(run.run_record.expected_rounds) and closer

@@ -15,6 +15,7 @@ from decentral.storage.records import without_old_advice
 
 DEFAULT_TARGET = {"grad_norm_sq": 1e-10}
 OTHER_METRICS = ("gap", "distance_sq", "test_error", "test_loss", "loss", "error_rate", *WORST.values(), "consensus")
+AT_FLOOR = "not reached: error floor"
 GROWN = 100.0
 """Growth of a metric that indicates an instability. Noise around an error floor stays below it."""
 
@@ -203,8 +204,20 @@ def _change_while_learning(run: Run, metric: str) -> float:
     return float(values[run.trace["test_loss"][known].argmin()] - values[0])
 
 
-def why_not(run: Run, target: Mapping[str, float]) -> str:
-    """Explain why a run did not reach the target. Of several metrics, it names the one that ends farthest from its level."""
+def median_best(runs: Sequence[Run], metric: str) -> float | None:
+    """Return the median of the runs' `best_value`, or None if no run has one."""
+    values = [value for run in runs if (value := best_value(run, metric)) is not None]
+    if not values:
+        return None
+    return float(np.median(values))
+
+
+def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> str:
+    """Explain why a run did not reach the target. Of several metrics, it names the one that ends farthest from its level.
+
+    If the run stands for all `runs` of its row, the numbers are medians, as in the table.
+    """
+    runs = runs or [run]
 
     def shortfall(metric: str) -> float:
         excess = run.sign(metric) * (finite(run, metric)[-1:] - target[metric])
@@ -224,8 +237,11 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
     digits = 2
     if is_linear(run, worst):
         digits = 4
-    best = f"{worst} ends at {values[-1]:.{digits}g}" if named else f"best {best_value(run, worst):.{digits}g}"
-    rounds = "1 round" if run.rounds == 1 else f"{run.rounds:,} rounds"
+    alike = [other for other in runs if other.status == run.status and finite(other, worst).size]
+    last = np.median([finite(other, worst)[-1] for other in alike])
+    best = f"{worst} ends at {last:.{digits}g}" if named else f"best {median_best(runs, worst):.{digits}g}"
+    count = round(np.median([other.rounds for other in alike]))
+    rounds = "1 round" if count == 1 else f"{count:,} rounds"
     match run.status:
         case "diverged" | "failed":
             why = without_old_advice(str(run.fact("why", default=best)))
@@ -241,11 +257,12 @@ def why_not(run: Run, target: Mapping[str, float]) -> str:
     if stopped_early(run.record):
         return f"not reached: stopped early after {rounds}: {best}"
     if grown(run, worst):
-        return f"not reached in {rounds}: {worst} rose again to {values[-1]:.2g}"
-    if run.fact("exact") is False and not is_linear(run, worst):
+        return f"not reached in {rounds}: {worst} rose again to {last:.2g}"
+    if run.fact("exact") is False and not is_linear(run, worst) and values[-1] <= values[0]:
         floor, before = _last_tenths(values)
         if floor > 0.95 * before:  # the error has stopped falling
-            return f"not reached: error floor {floor:.2g}{named}"
+            floors = [_last_tenths(finite(other, worst))[0] for other in alike]
+            return f"{AT_FLOOR} {np.median(floors):.2g}{named}"
         return f"not reached in {rounds}: {best}, still decreasing towards an error floor"
     return f"not reached in {rounds}: {best}"
 

@@ -6,17 +6,17 @@ The configurations decide, so a run counts even if it diverged, crashed or misse
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import numpy as np
 
-from decentral.algorithms.base import UNRELAXED
 from decentral.metrics.names import WORST
+from decentral.report import remedies
 from decentral.report.groups import SETTING, Group, listed
 from decentral.report.keys import role_of
 from decentral.report.note import Kind, Note
-from decentral.report.runs import COMPRESSOR, Run, flat
+from decentral.report.remedies import DUAL_STEP, STEP, Remedies
+from decentral.report.runs import COMPRESSOR, Run
 from decentral.report.targets import first_row
 from decentral.roles import Role
 
@@ -29,15 +29,7 @@ COARSE = 0.25
 APART = 0.1
 """Distance of the agents from x̄, as a share of ‖x̄‖, that is worth a note."""
 CHECKED_APART = ("algorithm", "published", "schedule", "seed")
-STEP = "algorithm.step_size"
-MOMENTA = "momentum mixing_momentum outer_momentum beta1 estimator.momentum estimator.beta1 estimator.outer_momentum"
-PLAIN_VALUES: dict[str, dict[str, float]] = {
-    "local steps": {"local_steps": 1, "probability": 1, "estimator.steps": 1},
-    "momentum": dict.fromkeys(MOMENTA.split(), 0),
-    "over-relaxation": UNRELAXED,
-    "a longer dual step": {"dual_step": 1},
-}
-"""For each freedom, the keys of [algorithm] that give it, with the values that do not."""
+PLAIN_WORDS = {"x0": "starting points", "dtype": "precision", "time": "time model", "faults": "lost agents"}
 
 Methods = Mapping[str, Sequence[Run]]
 
@@ -47,14 +39,14 @@ def uneven(together: Sequence[Group], to: Mapping[str, float]) -> list[str]:
     return [note.text for note in uneven_notes(together, to)]
 
 
-def _uneven(finding: str, hint: str, who: str = "") -> Note:
-    return Note(who, finding, kind=Kind.UNEVEN, hint=hint)
+def _uneven(finding: str, remedy: Remedies = (), who: str = "", hint: str = "", in_paper: str = "") -> Note:
+    return Note(who, finding, remedy, Kind.UNEVEN, hint, paper_finding=in_paper)
 
 
 def uneven_notes(together: Sequence[Group], to: Mapping[str, float]) -> list[Note]:
-    """Return a note for each reason, with the key that removes it. The list is empty for an even comparison.
+    """Return a note for each reason, with a remedy where one is safe. The list is empty for an even comparison.
 
-    An example is "only LEAD used momentum: set algorithm.momentum = 0".
+    An example is "only LEAD used momentum: for lead, set algorithm.momentum = 0".
     """
     places: dict[str, dict[str, list[Run]]] = {}
     for group in together:
@@ -64,7 +56,12 @@ def uneven_notes(together: Sequence[Group], to: Mapping[str, float]) -> list[Not
     started = [run for group in together for run in group.runs if not run.refused]
     notes: dict[str, Note] = {}
     for methods in places.values():
-        found = [*_samples(methods), *_freedoms(methods, started), *_estimators(methods), *_conditions(methods)]
+        found = [
+            *_samples(methods, started),
+            *_freedoms(methods, started),
+            *_estimators(methods),
+            *_conditions(methods),
+        ]
         for reason, note in (*found, *_compression(methods)):
             notes.setdefault(reason, note)
     return [*_settings(together), *notes.values(), *_coarse_records(together, to), *_disagreement(together, to)]
@@ -79,14 +76,23 @@ def _settings(together: Sequence[Group]) -> Iterator[Note]:
                 values.setdefault(key, {}).setdefault(group.method, set()).add(repr(value))
     differing = [key for key, by_method in values.items() if len(set(map(frozenset, by_method.values()))) > 1]
     if differing:
-        yield _uneven(f"the methods ran with different values of {listed(differing)}", "give all the same")
+        finding = f"the methods ran with different values of {listed(differing)}"
+        yield _uneven(finding, in_paper=f"the methods differ in their {listed(map(_in_plain_words, differing))}")
+
+
+def _in_plain_words(key: str) -> str:
+    """Return a key for the readers of a paper: "graph weights" for "graph.weights.name"."""
+    words = key.removesuffix(".name").replace(".", " ").replace("_", " ")
+    return PLAIN_WORDS.get(key, words)
 
 
 def _coarse_records(together: Sequence[Group], to: Mapping[str, float]) -> Iterator[Note]:
     """Name the groups whose costs may be much too high, because no round shortly before their arrival was recorded."""
-    coarse = [group.label for group in together if _median(_unrecorded_share(run, to) for run in group.runs) > COARSE]
+    coarse = [group for group in together if _median(_unrecorded_share(run, to) for run in group.runs) > COARSE]
     if coarse and len(together) > 1:
-        yield _uneven("may have reached the target well before it was recorded", "lower record.every", listed(coarse))
+        remedy = remedies.for_methods((run for group in coarse for run in group.runs), "record.every", 1)
+        who = listed(group.label for group in coarse)
+        yield _uneven("may have reached the target well before it was recorded", remedy, who)
 
 
 def _unrecorded_share(run: Run, to: Mapping[str, float]) -> float | None:
@@ -98,18 +104,22 @@ def _unrecorded_share(run: Run, to: Mapping[str, float]) -> float | None:
     return float((arrival - before - 1) / arrival)
 
 
-def _samples(methods: Methods) -> Iterator[tuple[str, Note]]:
-    every = [run for runs in methods.values() for run in runs if run.fact("cost")]
-    # older releases recorded only the gradients, which include the snapshots of variance reduction
-    key = "samples_per_round" if all(run.fact("cost", "samples_per_round") for run in every) else "gradients_per_round"
-    drawn = {name: sorted({run.fact("cost", key) or 0.0 for run in runs} - {0.0}) for name, runs in methods.items()}
+def _samples(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, Note]]:
+    costs = [run.run_record.cost for runs in methods.values() for run in runs if run.run_record.cost]
+    has_samples = all(cost.samples_per_round for cost in costs)
+
+    def per_round(run: Run) -> float:
+        if has_samples:
+            return run.run_record.cost.samples_per_round or 0.0
+        # Older releases recorded only the gradients, which include the snapshots of variance reduction.
+        return run.run_record.cost.gradients_per_round or 0.0
+
+    drawn = {name: sorted(set(map(per_round, runs)) - {0.0}) for name, runs in methods.items()}
     drawn = {name: counts for name, counts in drawn.items() if counts}
     skipping = [name for name, runs in methods.items() if any(0 < _exchanges(run) < 0.9 for run in runs)]
     if skipping and len(skipping) < len(methods):
-        yield (
-            "rounds",
-            _uneven("counts rounds without an exchange too, by design", "compare bytes, not rounds", listed(skipping)),
-        )
+        finding = "counts rounds without an exchange too, by design"
+        yield "rounds", _uneven(finding, who=listed(skipping), hint="compare bytes, not rounds")
     counts = {count for own in drawn.values() for count in own}
     if all(any(1 / ALIKE <= count / one <= ALIKE for one in own) for count in counts for own in drawn.values()):
         return
@@ -120,10 +130,7 @@ def _samples(methods: Methods) -> Iterator[tuple[str, Note]]:
         alike.setdefault(text, []).append(name)
     parts = [f"{text} for {listed(names)}" for text, names in alike.items()]
     shown = parts if len(parts) <= 4 else [*parts[:2], "…", parts[-1]]
-    remedy = "set study.samples_per_round"
-    if any(_estimator(run) == "full" for run in every):
-        remedy += ', with an algorithm.estimator that has a batch, such as "saga"'
-    yield "samples", _uneven(f"samples per round differ ({'; '.join(shown)})", remedy)
+    yield "samples", _uneven(f"samples per round differ ({'; '.join(shown)})", remedies.equal_samples(started))
 
 
 def _estimators(methods: Methods) -> Iterator[tuple[str, Note]]:
@@ -134,7 +141,9 @@ def _estimators(methods: Methods) -> Iterator[tuple[str, Note]]:
             users.setdefault(" or ".join(sorted(used)), []).append(name)
     if len(users) > 1:
         parts = [f"{used} for {listed(names)}" for used, names in sorted(users.items())]
-        yield "estimators", _uneven(f"algorithm.estimator differs ({'; '.join(parts)})", "give all the same")
+        used = "; ".join(parts)
+        in_paper = f"the gradient estimators differ ({used})"
+        yield "estimators", _uneven(f"algorithm.estimator differs ({used})", in_paper=in_paper)
 
 
 def _estimator(run: Run) -> str:
@@ -148,13 +157,11 @@ def _conditions(methods: Methods) -> Iterator[tuple[str, Note]]:
     conditions = [key for runs in known for run in runs for key in run.settings if _is_condition(key)]
     for key in dict.fromkeys(key.partition(".")[0] for key in conditions):
         if len({frozenset(_conditions_under(key, run) for run in runs) for runs in known}) > 1:
-            yield key, _uneven(f"the methods ran with different values of {key}", "give all the same")
+            in_paper = f"the methods differ in their {_in_plain_words(key)}"
+            yield key, _uneven(f"the methods ran with different values of {key}", in_paper=in_paper)
     seeds = [{run.settings.get("seed") for run in runs} for runs in known]
     if seeds and not set.intersection(*seeds):
-        yield (
-            "seed",
-            _uneven("the methods have no seed in common, so random data and graphs differ", "give all the same seed"),
-        )
+        yield "seed", _uneven("the methods have no seed in common, so random data and graphs differ")
 
 
 def _is_condition(key: str) -> bool:
@@ -168,7 +175,10 @@ def _conditions_under(top_key: str, run: Run) -> str:
 
 
 def _exchanges(run: Run) -> float:
-    return float(run.fact("cost", "exchanges_per_round", default=1.0))
+    exchanges = run.run_record.cost.exchanges_per_round
+    if exchanges is None:
+        return 1.0
+    return exchanges
 
 
 def _only(methods: Methods, has: Callable[[Run], bool]) -> list[str]:
@@ -183,7 +193,7 @@ def _freedoms(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, N
     Only the freedoms that one of the `started` runs took count. A method whose search declined one counts as having it.
     """
     if scheduled := _only(methods, lambda run: bool(run.schedule)):
-        yield "schedule", _uneven(f"only {listed(scheduled)} used a step-size schedule", "give all the same [schedule]")
+        yield "schedule", _uneven(f"only {listed(scheduled)} used a step-size schedule")
     known = {name: runs for name, runs in methods.items() if any(run.freedoms is not None for run in runs)}
     advantages: dict[str, list[str]] = {}
     for freedom in sorted({freedom for run in started for freedom in run.freedoms or ()}):
@@ -194,43 +204,22 @@ def _freedoms(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, N
             verb = "used or searched" if searching else "used"
             advantages.setdefault(f"only {listed(names)} {verb}", []).append(freedom)
     for who, what in advantages.items():
-        yield repr(what), _uneven(f"{who} {listed(what)}", _remedy(what, started))
+        remedy = remedies.without_freedoms(what, started)
+        hint = ""
+        if remedy:
+            hint = "unless the methods are to differ by design"
+        yield repr(what), _uneven(f"{who} {listed(what)}", remedy, hint=hint)
     stepping = {name: runs for name, runs in methods.items() if all(STEP in run.settings for run in runs)}
     is_tuned = any(run.is_tuned for runs in methods.values() for run in runs)
     if not is_tuned and (names := _only(stepping, lambda run: run.settings[STEP] == "auto")):
-        fixed = listed(name for name in stepping if name not in names)
-        yield (
-            "auto",
-            _uneven(
-                f'algorithm.step_size was "auto" only for {listed(names)}, and given for {fixed}', "tune all methods"
-            ),
-        )
+        fixed = [name for name in stepping if name not in names]
+        finding = f'algorithm.step_size was "auto" only for {listed(names)}, and given for {listed(fixed)}'
+        remedy = remedies.for_methods((run for name in fixed for run in stepping[name]), STEP, "auto")
+        in_paper = f"the step size was chosen automatically only for {listed(names)}"
+        yield "auto", _uneven(finding, remedy, in_paper=in_paper)
     if names := _only(methods, lambda run: run.is_tuned):
         verb = "were" if names[1:] else "was"
-        yield (
-            "tuned",
-            _uneven(f"only {listed(names)} {verb} tuned", "let decentral tune choose algorithm.step_size for all"),
-        )
-
-
-def _remedy(freedoms: Sequence[str], runs: Sequence[Run]) -> str:
-    """Name the settings with which no run would use these freedoms."""
-    settings = []
-    for freedom, run in itertools.product(freedoms, runs):
-        used = flat(run.fact("parameters", default={}))
-        used = used or {key.removeprefix("algorithm."): value for key, value in run.settings.items() if value != "auto"}
-        for key, plain in PLAIN_VALUES.get(freedom, {}).items():
-            if freedom not in (run.freedoms or ()) or used.get(key, plain) == plain:
-                continue
-            if freedom == "over-relaxation" and used[key] < plain:
-                continue
-            if freedom == "over-relaxation" and run.settings.get(f"algorithm.{key}") == "auto":
-                settings.append("published = true")
-            else:
-                settings.append(f"algorithm.{key} = {plain:g}")
-    if not settings:
-        return "the methods differ by design"
-    return f"set {' and '.join(sorted(set(settings)))}, unless the methods are to differ by design"
+        yield "tuned", _uneven(f"only {listed(names)} {verb} tuned")
 
 
 def _searched(runs: Sequence[Run], freedom: str) -> bool:
@@ -238,7 +227,7 @@ def _searched(runs: Sequence[Run], freedom: str) -> bool:
     if any(freedom in run.searched for run in runs):
         return True
     dual_steps = {run.settings.get("algorithm.dual_step") for run in runs} - {None}
-    return freedom == "a longer dual step" and len(dual_steps) > 1
+    return freedom == DUAL_STEP and len(dual_steps) > 1
 
 
 def _compression(methods: Methods) -> Iterator[tuple[str, Note]]:
@@ -246,20 +235,15 @@ def _compression(methods: Methods) -> Iterator[tuple[str, Note]]:
     known = {name: runs for name, runs in methods.items() if all(run.settings for run in runs)}
     if names := _only(known, lambda run: bool(run.compressor)):
         plain = listed(name for name in known if name not in names)
-        remedy = "give all the same algorithm.compressor"
+        hint = ""
         if any(COMPRESSOR not in run.settings for runs in known.values() for run in runs):
-            remedy = "the methods differ by design"
-        yield (
-            "compression",
-            _uneven(f"the bytes of {plain} are uncompressed, and those of {listed(names)} compressed", remedy),
-        )
+            hint = "the methods differ by design"
+        finding = f"the bytes of {plain} are uncompressed, and those of {listed(names)} compressed"
+        yield "compression", _uneven(finding, hint=hint)
     elif len(used_by := {name: sorted({run.compressor for run in runs}) for name, runs in known.items()}) > 1:
         first, *others = used_by.values()
         if any(own != first for own in others):
-            yield (
-                "compression",
-                _uneven("the methods used different compressors", "give all the same algorithm.compressor"),
-            )
+            yield "compression", _uneven("the methods used different compressors")
 
 
 def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterator[Note]:
@@ -267,7 +251,10 @@ def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterato
     if any(metric == "consensus" or metric.endswith(("_worst", "_agents")) for metric in to):
         return
     metric = next((metric for metric in to if metric in WORST), None)
-    advice = f"set target.{WORST[metric]} = {to[metric]:g}" if metric else "add target.consensus"
+    remedy: Remedies = ()
+    if metric:
+        runs = [run for group in together for run in group.runs]
+        remedy = remedies.stricter_target(WORST[metric], to[metric], runs, to)
     measures = [(_worst_over_level, BEHIND, "the worst agent was at least {:,.0f} times above it")] if metric else []
     for measure, limit, words in [
         *measures,
@@ -277,7 +264,7 @@ def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterato
         if far := [(value, group) for value, group in found if value > limit]:
             least = min(value for value, _ in far)
             who = listed(group.label for _, group in far)
-            yield _uneven(f"the average model of {who} reached the target, but {words.format(least)}", advice)
+            yield _uneven(f"the average model of {who} reached the target, but {words.format(least)}", remedy)
             return
 
 
@@ -296,16 +283,17 @@ def _worst_over_level(run: Run, to: Mapping[str, float]) -> float | None:
         return None
     if WORST[metric] in run.trace:
         return float(run.trace[WORST[metric]][row] / to[metric])
-    if row == run.rows - 1 and (worst := run.fact("worst_at_target", WORST[metric])):
+    if row == run.rows - 1 and (worst := run.run_record.worst_at_target.get(WORST[metric])):
         return float(worst / to[metric])
     if "consensus" not in run.trace:
         return None
-    mu = max(run.fact("problem", "mu", default=0.0), 0.0)
+    mu = max(run.run_record.problem.mu or 0.0, 0.0)
     return float(run.trace["consensus"][row] * (mu / 2 if metric == "gap" else mu**2) / to[metric])
 
 
 def _relative_disagreement(run: Run, to: Mapping[str, float]) -> float | None:
     """Return the square root of the consensus error divided by ‖x̄‖, or None unless the run ended at this target."""
-    if not run.fact("model_norm") or "consensus" not in run.trace or first_row(run, to) != run.rows - 1:
+    norm = run.run_record.model_norm
+    if not norm or "consensus" not in run.trace or first_row(run, to) != run.rows - 1:
         return None
-    return float(run.trace["consensus"][-1] ** 0.5 / run.fact("model_norm"))
+    return float(run.trace["consensus"][-1] ** 0.5 / norm)

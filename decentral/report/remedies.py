@@ -1,0 +1,160 @@
+"""The remedies in the notes of a comparison. Each function returns none unless its remedy is safe for all these runs.
+
+A remedy for a method reaches all of its runs in a study, also those that the note is not about.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+
+from decentral.algorithms.base import UNRELAXED
+from decentral.experiment.parsing import value_of
+from decentral.experiment.remedy import Remedy, short_name
+from decentral.report.runs import STUDY, Run
+from decentral.report.targets import shared_target
+from decentral.roles import flat
+
+STEP = "algorithm.step_size"
+OVER_RELAXATION, DUAL_STEP = "over-relaxation", "a longer dual step"
+MOMENTA = "momentum mixing_momentum outer_momentum beta1 estimator.momentum estimator.beta1 estimator.outer_momentum"
+PLAIN_VALUES: dict[str, dict[str, float]] = {
+    "local steps": {"local_steps": 1, "probability": 1, "estimator.steps": 1},
+    "momentum": dict.fromkeys(MOMENTA.split(), 0),
+    OVER_RELAXATION: UNRELAXED,
+    DUAL_STEP: {"dual_step": 1},
+}
+"""For each freedom, the keys of [algorithm] that give it, with the values that do not."""
+
+Remedies = tuple[Remedy, ...]
+
+
+def for_methods(runs: Iterable[Run], key: str, value: object) -> Remedies:
+    """Return the remedies that give a value to the methods of these runs."""
+    runs = list(runs)
+    if not all(map(_method, runs)):
+        return ()
+    return _distinct(Remedy(_method(run), key, value, _is_in_study(run)) for run in runs)
+
+
+def without_freedoms(freedoms: Sequence[str], runs: Sequence[Run]) -> Remedies:
+    """Return the settings with which none of the runs uses these freedoms, which are keys of `PLAIN_VALUES`."""
+    remedies: list[Remedy] = []
+    for run in runs:
+        for freedom in freedoms:
+            if freedom not in (run.freedoms or ()):
+                continue
+            found = _without(freedom, run, _of_same_method(run, runs))
+            if not found or not _bears_the_loss_of(freedom, run):
+                return ()
+            remedies += found
+    return _distinct(remedies)
+
+
+def _without(freedom: str, run: Run, same_method: Sequence[Run]) -> Remedies:
+    """Return the settings that take a freedom from one run."""
+    remedies: Remedies = ()
+    used = _parameters(run)
+    for key, plain in PLAIN_VALUES.get(freedom, {}).items():
+        if used.get(key, plain) == plain:
+            continue
+        values = [_parameters(other).get(key) for other in same_method]
+        if None in values:  # another estimator
+            return ()
+        if freedom != OVER_RELAXATION:
+            remedies += for_methods([run], f"algorithm.{key}", plain)
+        elif key == "mixing_step" and run.settings.get("algorithm.mixing_step") == "auto" and run.origin != "ours":
+            remedies += for_methods([run], "published", True)
+        elif all(isinstance(value, int | float) and value >= plain for value in values):  # no run gets a larger step
+            remedies += for_methods([run], f"algorithm.{key}", plain)
+        else:
+            return ()
+    return remedies
+
+
+def _bears_the_loss_of(freedom: str, run: Run) -> bool:
+    """Whether the step sizes of a run stay stable without a freedom. Given ones may rely on momentum or local steps."""
+    if run.is_tuned:
+        return False
+    if freedom in (OVER_RELAXATION, DUAL_STEP):
+        return True
+    if DUAL_STEP in (run.freedoms or ()):
+        return False
+    step = run.settings.get(STEP)
+    if step == "auto":
+        return True
+    smoothness = run.run_record.problem.L
+    if smoothness is None or not isinstance(step, int | float) or "algorithm.beta1" in run.settings:
+        return False
+    return step * smoothness <= 1
+
+
+def equal_samples(runs: Sequence[Run]) -> Remedies:
+    """Return the batches with which all runs draw as many samples per round as the one that draws most."""
+    most = max(run.run_record.cost.samples_per_round or 0.0 for run in runs)
+    batches: dict[str, int] = {}
+    remedies: list[Remedy] = []
+    for run in runs:
+        samples, batch = run.run_record.cost.samples_per_round, run.settings.get("algorithm.estimator.batch")
+        if not samples or not isinstance(batch, int):
+            return ()
+        needed = round(batch * most / samples)
+        fewest = min((holding.samples for holding in run.run_record.holdings), default=0)
+        if not math.isclose(needed * samples, batch * most) or needed > fewest:
+            return ()
+        if batches.setdefault(_method(run), needed) != needed:
+            return ()
+        if needed != batch:
+            remedies += for_methods([run], "algorithm.estimator.batch", needed)
+    return _distinct(remedies)
+
+
+def stricter_target(metric: str, level: float, runs: Sequence[Run], to: Mapping[str, float]) -> Remedies:
+    """Return one more metric for the target, if `to` is the runs' own target and no error floor is in the way."""
+    if shared_target(runs) != to or not all(run.run_record.exact for run in runs):
+        return ()
+    return (Remedy("", f"target.{metric}", level),)
+
+
+def after_failure(run: Run, seeds: Sequence[Run], runs: Sequence[Run]) -> Remedies:
+    """Return the remedy in the advice of a failed run, for that run or for its study.
+
+    Args:
+        run: The failed run.
+        seeds: The runs that differ from it only in their seeds.
+        runs: All runs of the comparison.
+    """
+    overrides = run.run_record.advice.set
+    pairs = [override.split("=", 1) for override in overrides]
+    if not _is_in_study(run):
+        return tuple(Remedy("", key, value_of(text)) for key, text in pairs)
+    adapts = all(text == "auto" for _, text in pairs)
+    for other in _of_same_method(run, runs):
+        is_sound_seed = other in seeds and not other.advice
+        if not adapts and not is_sound_seed and other.run_record.advice.set != overrides:
+            return ()
+    return tuple(remedy for key, text in pairs for remedy in for_methods([run], key, value_of(text)))
+
+
+def _method(run: Run) -> str:
+    return short_name(run.settings.get("algorithm.name", ""))
+
+
+def _of_same_method(run: Run, runs: Sequence[Run]) -> list[Run]:
+    return [other for other in runs if _method(other) == _method(run)]
+
+
+def _is_in_study(run: Run) -> bool:
+    return (run.folder.resolve().parent / STUDY).is_file()
+
+
+def _parameters(run: Run) -> dict[str, object]:
+    """Return the keys of [algorithm] with the values that the run used, or else with those that it was given."""
+    if run.run_record.parameters:
+        return flat(run.run_record.parameters)
+    return {key.removeprefix("algorithm."): value for key, value in run.settings.items() if value != "auto"}
+
+
+def _distinct(remedies: Iterable[Remedy]) -> Remedies:
+    by_text = {(remedy.method, str(remedy)): remedy for remedy in remedies}  # a value may be a list
+    return tuple(by_text.values())
