@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from argparse import ArgumentParser, Namespace
+from argparse import Action, ArgumentParser, Namespace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,6 +15,7 @@ from decentral.launcher import launched_rank
 
 if TYPE_CHECKING:
     from decentral.report import Run
+    from decentral.report.comparison import Comparison
 
 log = logs.Logger(__name__)
 
@@ -23,12 +24,15 @@ def add_arguments(parser: ArgumentParser) -> None:
     add = parser.add_argument
     text = "target, e.g. grad_norm_sq_worst=1e-10 or gap=1e-6,consensus=1e-8; repeat for several tables (default: that of the runs)"
     add("--to", action="append", metavar="METRIC=LEVEL", help=text)
-    add("--sort", help="rounds (default), study (default of --latex), gradients, bytes, modelled, seconds or best")
+    add(
+        "--sort",
+        help="rounds (default), study (default of --latex), gradients, bytes, modelled, seconds, best, or a metric with --at",
+    )
     add_format = parser.add_mutually_exclusive_group().add_argument
     add_format("--csv", action="store_true", help="print CSV, one row per run")
     add_format("--json", action="store_true", help="print JSON, one entry per run")
     add_format("--latex", action="store_true", help="print the table as LaTeX")
-    text = "columns of the table: rounds, gradients, bytes, bytes_per_arc, ratio, modelled, seconds, best"
+    text = "columns of the table, e.g. rounds,bytes,best, or recorded metrics with --at"
     add("--columns", metavar="A,B,...", help=text + "; with --latex also quartiles")
     text = "with --latex: layout of the methods (default: columns if the graph, problem, data or network varies)"
     add("--methods-as", choices=["rows", "columns"], help=text)
@@ -36,10 +40,23 @@ def add_arguments(parser: ArgumentParser) -> None:
     add_shared_arguments(parser)
 
 
+class _Once(Action):
+    """Stores the value of an option, and refuses a second one."""
+
+    def __call__(self, parser: ArgumentParser, options: Namespace, value: object, flag: str | None = None) -> None:
+        if getattr(options, self.dest) is not None:
+            parser.error(f"give {flag} only once")
+        setattr(options, self.dest, value)
+
+
 def add_shared_arguments(parser: ArgumentParser) -> None:
-    """Add the arguments that select runs and price their time."""
+    """Add the arguments that select runs and a budget, and price their time."""
     add = parser.add_argument
     add("folders", nargs="+", help="run folders, folders that contain runs, or glob patterns")
+    text = "compare at a budget: end, or rounds, epochs, gradients, bytes or bits per agent, e.g. rounds=500"
+    add("--at", action=_Once, metavar="BUDGET", help=text + " (default without a target: end)")
+    text = "recorded metrics to compare at the budget, e.g. test_error,loss (default: those that fit)"
+    add("--metrics", action=_Once, metavar="A,B,...", help=text)
     add("--network", metavar="RATE,LATENCY", help="model the time in seconds on a network, e.g. 200mbit,1ms")
     add("--t-g", type=float, help="modelled time of the gradient of one sample")
     add("--t-c", type=float, help="modelled time of exchanging one vector")
@@ -63,65 +80,55 @@ def timed_runs(options: Namespace) -> list[Run]:
     return [timed(run, options.t_g, options.t_c, network, options.t_server) for run in runs]
 
 
-def _print_json(runs: list[Run], targets: list[dict[str, float]]) -> None:
-    """Print the comparison as one JSON object, or as a list of them if there are several targets."""
-    from decentral.report.compare import table
-    from decentral.report.groups import groups
-    from decentral.report.notes import cautions
-    from decentral.report.tidy import tidy, to_json
-    from decentral.report.uneven import uneven
+def _print_json(comparisons: list[Comparison]) -> None:
+    """Print one JSON object, or a list of them if there are several targets."""
+    from decentral.report.tidy import to_json
 
-    entries = [
-        to_json(tidy(runs, to), to) | {"uneven": uneven(groups(runs), to), "notes": cautions(table(runs, to))}
-        for to in targets
-    ]
+    entries = [to_json(comparison) for comparison in comparisons]
     print(json.dumps(entries if len(entries) > 1 else entries[0], indent=2, ensure_ascii=False, allow_nan=False))
 
 
-def _print_csv(runs: list[Run], targets: list[dict[str, float]]) -> None:
-    """Print the comparison as CSV, with a row per run and target. Its notes go to the standard error."""
-    from decentral.report.compare import table
-    from decentral.report.groups import groups
-    from decentral.report.notes import cautions
+def _print_csv(comparisons: list[Comparison]) -> None:
+    """Print CSV with a row per run and target. The notes go to the standard error."""
     from decentral.report.runs import maximized
     from decentral.report.targets import target_text
-    from decentral.report.tidy import tidy, to_csv
-    from decentral.report.uneven import uneven
+    from decentral.report.tidy import by_run, to_csv
 
-    parts = [{"target": [target_text(to, maximized(runs))] * len(runs)} | tidy(runs, to) for to in targets]
+    parts = [
+        {"target": [target_text(one.to, maximized(one.runs))] * len(one.runs)} | by_run(one) for one in comparisons
+    ]
     names = [name for name in parts[0] if name != "target" or len(parts) > 1]
     print(to_csv({name: [cell for part in parts for cell in part[name]] for name in names}), end="")
-    for reason in dict.fromkeys(reason for to in targets for reason in uneven(groups(runs), to)):
-        print(f"Uneven: {reason}.", file=sys.stderr)
-    for note in dict.fromkeys(note for to in targets for note in cautions(table(runs, to))):
-        print(f"Note: {note}", file=sys.stderr)
+    for line in dict.fromkeys(note.line for comparison in comparisons for note in comparison.notes):
+        print(line, file=sys.stderr)
 
 
 def compare(options: Namespace) -> None:
-    from decentral.report.compare import show, table
-    from decentral.report.latex import latex
-    from decentral.report.targets import chosen, parse_target
+    from decentral.report.compare import print_comparison
+    from decentral.report.comparison import compared
+    from decentral.report.latex import latex_table
+    from decentral.report.targets import parse_target
 
     if not options.latex and (options.methods_as or options.width):
         raise ConfigError("--methods-as and --width require --latex")
     if options.columns and (options.csv or options.json):
         raise ConfigError("--columns applies to tables: --csv and --json always have all columns")
     columns = split_list(options.columns) if options.columns else []
+    metrics = split_list(options.metrics) if options.metrics else []
+    sort = options.sort
+    if options.latex and not sort:
+        sort = "study"
     runs = timed_runs(options)
-    targets = [chosen(runs, parse_target(text)) for text in options.to or []] or [chosen(runs, None)]
+    targets = [parse_target(text) for text in options.to or []] or [{}]
+    comparisons = [compared(runs, to, options.at, metrics, sort) for to in targets]
     if options.json:
-        _print_json(runs, targets)
+        _print_json(comparisons)
     elif options.csv:
-        _print_csv(runs, targets)
+        _print_csv(comparisons)
+    elif options.latex:
+        for comparison in comparisons:
+            print(latex_table(comparison, columns, options.methods_as, options.width or "column"))
     else:
-        for to in targets:
-            rows = table(runs, to, sort=options.sort or ("study" if options.latex else "rounds"))
-            if options.latex:
-                print(latex(rows, to, columns, options.methods_as, options.width or "column"))
-            else:
-                show(
-                    rows,
-                    to,
-                    first="bytes" if options.sort in (None, "rounds", "study") else options.sort,
-                    columns=columns,
-                )
+        first = "bytes" if sort in (None, "rounds", "study") else sort
+        for comparison in comparisons:
+            print_comparison(comparison, first=first, columns=columns)

@@ -89,18 +89,14 @@ def demo(options: Namespace) -> int:
 
 def _print_table(folders: list[Path]) -> None:
     """Print the comparison with at most two lines of remarks. The report has all of them."""
-    from decentral.report.compare import show, table
-    from decentral.report.runs import read_runs
-    from decentral.report.targets import chosen
-    from decentral.report.uneven import uneven
+    from decentral.report.compare import print_comparison
+    from decentral.report.comparison import Kind, compared
 
-    runs = read_runs(*folders)
-    target = chosen(runs, None)
-    rows = table(runs, target, sort="rounds")
+    comparison = compared(folders, sort=None)
     print()
-    show(rows, target, remarks=False)
+    print_comparison(comparison, remarks=False)
     print("* variant of a published method; † reconstructed without its paper's full text")
-    if uneven([row.group for row in rows], target):
+    if comparison.notes_of(Kind.UNEVEN):
         print("The comparison is uneven, and the report says in which ways.", flush=True)
 
 

@@ -1,4 +1,4 @@
-"""The table of a comparison in the terminal, and the text of its cells."""
+"""The table of a comparison in the terminal."""
 
 from __future__ import annotations
 
@@ -6,16 +6,12 @@ import itertools
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-import numpy as np
-
-from decentral.errors import ConfigError, unknown
-from decentral.logs import byte_text, short_number
+from decentral.logs import byte_text
+from decentral.report.columns import TERMINAL, WIDE_ONLY, Column, number
+from decentral.report.comparison import Comparison, Kind, Note, of_rows
 from decentral.report.extras import need
-from decentral.report.notes import cautions, footnotes, sentences, tuned_values, untold
+from decentral.report.notes import tuned_values
 from decentral.report.rows import SORTS, Row, table
-from decentral.report.runs import maximized
-from decentral.report.targets import target_text
-from decentral.report.uneven import uneven
 from decentral.report.verdict import summary
 
 if TYPE_CHECKING:
@@ -23,42 +19,10 @@ if TYPE_CHECKING:
 
 __all__ = ["SORTS", "Row", "byte_text", "number", "show", "summary", "table"]
 
-HEADINGS = {
-    "rounds": "rounds", "gradients": "gradients\nper agent", "bytes_per_agent": "bytes\nper agent",
-    "bytes_per_arc": "bytes\nper arc", "ratio": "bytes\nratio", "modelled": "modelled\ntime", "seconds": "seconds",
-}  # fmt: skip
-COLUMNS = HEADINGS | {"best": "best"}
-"""The heading of each column that a table can have."""
 TUNED_HEADINGS = ("method", "setting", "values")
 WIDTH = 80  # of a table in a file or pipe
-WIDE = 125  # a terminal of this width has room for bytes per arc and for all quartiles
+WIDE = 125  # a terminal of this width has room for all columns and quartiles
 NAME_WIDTH = 24  # longer names wrap
-
-
-def chosen_columns(names: Sequence[str]) -> list[str]:
-    """Return the keys of `COLUMNS` for these names, where "bytes" is bytes per agent. Raise ConfigError for an unknown name."""
-    for name in names:
-        if name not in (*COLUMNS, "bytes"):
-            raise ConfigError(unknown("column", name, [*COLUMNS, "bytes"]))
-    return list(dict.fromkeys("bytes_per_agent" if name == "bytes" else name for name in names))
-
-
-def cells_of(row: Row) -> dict[str, str]:
-    """The text of each of the `COLUMNS`. A second line has the quartiles."""
-    return dict(zip(COLUMNS, [*row_cells(row), best_text(row)], strict=True))
-
-
-def best_text(row: Row) -> str:
-    if row.best_is_largest:  # Scores such as accuracies differ in their third digit.
-        return number(row.best)
-    return scientific(row.best)
-
-
-def cell_value(row: Row, column: str) -> float | None:
-    """Return the number in one of the `COLUMNS`, or None if the row has none."""
-    if column == "ratio":
-        return row.ratio
-    return row.best if column == "best" else row.median(column)
 
 
 def show(
@@ -79,29 +43,45 @@ def show(
         columns: The columns to show. By default they are those that fit.
         remarks: Whether to print the footnotes, the notes and the summary below the table.
     """
+    print_comparison(of_rows(rows, to), console, first, columns, remarks)
+
+
+def print_comparison(
+    comparison: Comparison,
+    console: Console | None = None,
+    first: str = "bytes",
+    columns: Sequence[str] = (),
+    remarks: bool = True,
+) -> None:
+    """Print a comparison at a target or at a budget. The other arguments are those of `show`."""
     text = need("rich.text", "the table").Text
     if console is None:
         console = need("rich.console", "the table").Console()
         if not console.is_terminal:
             console.width = WIDTH
-    console.print(_grid(rows, to, console.width, chosen_columns(columns), first))
+    console.print(_grid(comparison, console.width, comparison.columns_named(columns), first))
     if not remarks:
         return
-    if values := tuned_values(rows):
+    if values := tuned_values(comparison.rows):
         grid = _empty_grid("values chosen for each setting", *TUNED_HEADINGS)
         for cells in values:
             grid.add_row(*map(text, cells))
         console.print(grid)
-    for line in footnotes([row.group for row in rows]):
-        console.print(text(line))
-    notes = [*untold(rows), *(note.parts for note in sentences(rows, to))]
-    notes += [("Note:", caution) for caution in cautions(rows)]
-    for label, note in notes:
-        console.print(text.assemble((label, "bold"), f" {note}"), soft_wrap="--set" in note)  # options are copied
-    if verdict := summary(rows, to, first):
+    uneven = comparison.notes_of(Kind.UNEVEN)
+    for note in comparison.notes:
+        if note not in uneven:
+            _print_note(console, note)
+    if verdict := comparison.verdict(first):
         console.print(text(verdict))
-    for reason in uneven([row.group for row in rows], to):
-        console.print(text.assemble(("Uneven:", "bold"), f" {reason}."))
+    for note in uneven:
+        _print_note(console, note)
+
+
+def _print_note(console: Console, note: Note) -> None:
+    emphasized, _ = note.parts
+    line = need("rich.text", "the table").Text(note.line)
+    line.stylize("bold", 0, len(emphasized))
+    console.print(line, soft_wrap=note.kind is Kind.ADVICE)  # its options are copied
 
 
 def _empty_grid(title: str, *headings: str) -> Any:
@@ -119,81 +99,51 @@ def _empty_grid(title: str, *headings: str) -> Any:
     return grid
 
 
-def _grid(rows: Sequence[Row], to: Mapping[str, float], width: int, columns: Sequence[str], kept: str) -> Any:
+def _grid(comparison: Comparison, width: int, named: Sequence[Column], kept: str) -> Any:
     """The table as an object of rich."""
     text = need("rich.text", "the table").Text
-    title = f"to reach {target_text(to, maximized(row.group.middle for row in rows))}"
+    rows, title = comparison.rows, comparison.aim
     if any(len(row.costs) > 1 for row in rows):
         title += "; medians, with quartiles below"
     grid = _empty_grid(title, "method")
-    cells = [cells_of(row) for row in rows]
-    if width < WIDE and not columns:
-        cells = [
-            {key: cell if key == "rounds" else cell.partition("\n")[0] for key, cell in texts.items()}
-            for texts in cells
-        ]
+    has_room = width >= WIDE or bool(named)
+    texts = {column.key: _texts(column, has_room) for column in comparison.columns}
     name_width = max((len(name) for row in rows for name in (row.label, row.group.where)), default=0)
     gaps_differ = len({row.group.gap for row in rows}) > 1
     if gaps_differ:
         name_width = max(name_width, len("spectral gap 0.001"))
-    columns = columns or _fitting(cells, width - min(name_width, NAME_WIDTH), kept, width >= WIDE)
+    columns = named or _fitting(comparison.columns, texts, width - min(name_width, NAME_WIDTH), kept, width >= WIDE)
     for column in columns:
-        grid.add_column(COLUMNS[column], justify="right", overflow="fold")
-    for place, (*together,) in itertools.groupby(zip(rows, cells, strict=True), lambda pair: pair[0].group.where):
+        grid.add_column(text(column.heading), justify="right", overflow="fold")
+    for place, (*together,) in itertools.groupby(enumerate(rows), lambda pair: pair[1].group.where):
         if place:
             grid.add_section()
             grid.add_row(text(place, style="bold"))
-            gap, *others = {row.group.gap for row, _ in together}  # others: graphs that are told apart by the labels
+            gap, *others = {row.group.gap for _, row in together}  # others: graphs that are told apart by the labels
             if gap and not others and gaps_differ:
                 grid.add_row(text(f"spectral gap {gap:.2g}", style="dim"))
-        for row, texts in together:
-            grid.add_row(text(row.label), *(text(texts[column]) for column in columns))
+        for index, row in together:
+            grid.add_row(text(row.label), *(text(texts[column.key][index]) for column in columns))
     return grid
 
 
-def _fitting(cells: Sequence[Mapping[str, str]], room: int, kept: str, wide: bool) -> list[str]:
+def _texts(column: Column, has_room: bool) -> list[str]:
+    """The text of each cell. A second line has the quartiles."""
+    if has_room or column.keeps_quartiles:
+        return [f"{cell.text}\n{cell.quartiles}".rstrip() for cell in column.cells]
+    return [cell.text for cell in column.cells]
+
+
+def _fitting(
+    columns: Sequence[Column], texts: Mapping[str, Sequence[str]], room: int, kept: str, wide: bool
+) -> list[Column]:
     """The columns that fit into `room` characters. The least important ones go first, but never `kept`."""
     widths = {
-        column: 2 + max(len(line) for own in (COLUMNS, *cells) for line in own[column].splitlines())
-        for column in COLUMNS
-        if wide or column != "bytes_per_arc" or column == kept
+        column.key: 2 + max(len(line) for text in (column.heading, *texts[column.key]) for line in text.splitlines())
+        for column in columns
+        if wide or column.priority < WIDE_ONLY or column.key == kept
     }
-    for column in ("bytes_per_arc", "seconds", "ratio"):
-        if column != kept and sum(widths.values()) + 2 > room:
-            widths.pop(column, None)
-    return list(widths)
-
-
-def row_cells(row: Row) -> list[str]:
-    """Format the costs of a row in the order of `HEADINGS`. If its runs differ, a cell has the quartiles in a second line."""
-    if row.refused:
-        return ["n/a"] * len(HEADINGS)
-    cells = []
-    for cost in HEADINGS:
-        if cost == "ratio":
-            cells.append("-" if row.ratio is None else f"{row.ratio:.3g}")
-            continue
-        low, median, high = row.spread[cost]
-        cell = byte_text(median) if cost.startswith("bytes") else number(median)
-        if median is not None and low is not None and low != high:
-            high = np.inf if high is None else high
-            span = (
-                byte_text(low, high, like=median)
-                if cost.startswith("bytes")
-                else f"{short_number(low)}–{short_number(high)}"
-            )
-            cell += f"\n{span}"
-        cells.append(cell)
-    return cells
-
-
-def number(value: float | None) -> str:
-    """Four significant digits, thousands separated; "-" for None."""
-    if value is None or not np.isfinite(value):
-        return "-"
-    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
-
-
-def scientific(value: float | None) -> str:
-    """Two significant digits; "-" for None."""
-    return "-" if value is None else f"{value:.1e}"
+    for column in sorted(reversed(columns), key=lambda column: -column.priority):
+        if column.priority > TERMINAL and column.key != kept and sum(widths.values()) + 2 > room:
+            widths.pop(column.key, None)
+    return [column for column in columns if column.key in widths]

@@ -13,6 +13,7 @@ from zlib import crc32
 import numpy as np
 
 from decentral.experiment import marks
+from decentral.report.budget import cost_along
 from decentral.report.keys import varying
 from decentral.report.naming import fold_tuned_values, name_graphs
 from decentral.report.runs import COMPRESSOR, LISTED, SIZES, FloatArray, Run, Source, as_runs
@@ -65,7 +66,7 @@ class Group:
     @cached_property
     def gap(self) -> float | None:
         """The spectral gap of the mixing matrix: the median over the runs, None where it is not known."""
-        known = [value for run in self.runs if (value := run.fact("graph", "gap")) is not None]
+        known = [value for run in self.runs if (value := run.run_record.graph.gap) is not None]
         return float(np.median(known)) if known else None
 
     @cached_property
@@ -82,16 +83,18 @@ class Group:
         target, the costs are scaled to end at the median of the runs' total costs, where the table has them.
 
         Args:
-            axis: The cost, as in `Run.along`.
+            axis: The cost, as in `Run.along`, or "epochs" or "bits".
         """
-        rounds, own = self.middle.trace["round"], self.middle.along(axis)
+        rounds, own = self.middle.trace["round"], cost_along(self.middle, axis)
         if len(self.runs) == 1 or not own.size or not np.isfinite(own).all():
             return own
         ends = [max(run.trace["round"][-1], 1) for run in self.runs if run.rows]
-        known = [np.interp(rounds, run.trace["round"], run.along(axis)) for run in self.runs if run.rows]
+        known = [np.interp(rounds, run.trace["round"], cost_along(run, axis)) for run in self.runs if run.rows]
         values = [spent * np.maximum(rounds / end, 1) for spent, end in zip(known, ends, strict=True)]
         found: FloatArray = np.maximum.accumulate(np.nanmedian(values, axis=0))
-        total = np.median([run.along(axis)[-1] if run.status == "target" else np.inf for run in self.runs if run.rows])
+        total = np.median(
+            [cost_along(run, axis)[-1] if run.status == "target" else np.inf for run in self.runs if run.rows]
+        )
         if np.isfinite(total) and found[-1]:  # the median of products is not the product of the medians
             found *= total / found[-1]
         return found
@@ -99,7 +102,7 @@ class Group:
     @property
     def expected(self) -> float | None:
         """The median of the predicted rounds for the error to fall by a factor of 1e10, or None without a prediction."""
-        known = [value for run in self.runs if (value := run.fact("expected_rounds")) is not None]
+        known = [value for run in self.runs if (value := run.run_record.expected_rounds) is not None]
         return float(np.median(known)) if known else None
 
     def quartiles(self, metric: str, signed: bool = False) -> FloatArray:
@@ -384,7 +387,7 @@ def _states(mark: str, key: str) -> bool:
 
 def problem_text(run: Run) -> str:
     """Describe the problem of a run. The stored description has tables and lists in Python's notation."""
-    description = str(run.fact("problem", "description", default=""))
+    description = run.run_record.problem.description
     if "= {" not in description and "= [" not in description:
         return description
     keys = {key: value for key, value in run.settings.items() if key.startswith("problem.")}

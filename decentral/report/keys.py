@@ -78,8 +78,8 @@ def _with_sizes(runs: Sequence[Run]) -> list[dict[str, Any]]:
     """Return the settings of the runs, with the number of agents also where a file or a name such as "torus:4x4" sets it."""
     sizes = {}
     for run in runs:
-        if not run.settings.get("graph.agents") and not run.fact("lost") and run.fact("graph", "agents"):
-            sizes[run.settings.get("graph.topology")] = run.fact("graph", "agents")
+        if not run.settings.get("graph.agents") and not run.run_record.lost and run.run_record.graph.agents:
+            sizes[run.settings.get("graph.topology")] = run.run_record.graph.agents
     settings = [dict(run.settings) for run in runs]
     for setting in settings:
         if setting.get("graph.agents") == 0:

@@ -9,13 +9,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from decentral.errors import ConfigError, unknown
-from decentral.report.compare import COLUMNS, TUNED_HEADINGS, cell_value, cells_of, chosen_columns
-from decentral.report.escaping import for_latex
-from decentral.report.notes import cautions, footnotes, sentences, tuned_values, untold
-from decentral.report.rows import Row, marked_best
-from decentral.report.runs import maximized
-from decentral.report.targets import target_text
-from decentral.report.uneven import uneven
+from decentral.report import columns as priorities
+from decentral.report.columns import Cell
+from decentral.report.compare import TUNED_HEADINGS
+from decentral.report.comparison import Column, Comparison, Kind, of_rows
+from decentral.report.escaping import FORMULA, as_typeset, check_labels, for_latex, words_of
+from decentral.report.notes import tuned_values
+from decentral.report.rows import Row
+from decentral.report.wording import metric_in_words
 
 WIDTHS = {"column": 229.0, "page": 465.0}
 """Points that fit a column and a page of the usual two-column styles."""
@@ -29,8 +30,8 @@ PADDING = 6.0  # points between two columns
 
 
 @dataclass(frozen=True)
-class Column:
-    """A heading and a cell for each line of the table. Both may contain line breaks. `bold` has the indices of the best cells."""
+class Strip:
+    """A typeset column, with a cell for each line. Texts may contain line breaks. `bold` has the indices of the best cells."""
 
     heading: str
     cells: list[str]
@@ -54,25 +55,24 @@ class Sheet:
         quartiles: Whether the cells have quartiles.
     """
 
-    stubs: list[Column]
-    numbers: list[Column]
+    stubs: list[Strip]
+    numbers: list[Strip]
     above: dict[int, str]
     quartiles: bool
 
 
-def latex(
-    rows: Sequence[Row],
-    to: Mapping[str, float],
-    columns: Sequence[str] = (),
-    methods: str | None = None,
-    width: str | float = "column",
+def latex(rows: Sequence[Row], to: Mapping[str, float], *options, **named) -> str:  # type: ignore[no-untyped-def]
+    return latex_table(of_rows(rows, to), *options, **named)
+
+
+def latex_table(
+    comparison: Comparison, columns: Sequence[str] = (), methods: str | None = None, width: str | float = "column"
 ) -> str:
     """Return the table and its footnotes as LaTeX, to be put into a `table` environment.
 
     Args:
-        rows: The result of `table`.
-        to: The target of the rows.
-        columns: The costs to show, such as "rounds" and "bytes". The name "quartiles" adds them to the medians.
+        comparison: The result of `compared`.
+        columns: The columns to show, such as "rounds" and "bytes". The name "quartiles" adds them to the medians.
         methods: Whether the methods are "rows" or "columns". By default they are columns if the setting varies,
             unless only rows make one table.
         width: "column", "page" or a number of points. Columns that do not fit continue in a second part below.
@@ -81,27 +81,28 @@ def latex(
         ConfigError: If a column, the layout or the width is unknown.
     """
     limit = points_of(width)
-    costs = chosen_columns([name for name in columns if name != "quartiles"])
+    check_labels(comparison.runs)
+    rows = comparison.rows
+    named = comparison.columns_named([name for name in columns if name != "quartiles"])
     if methods and methods not in LAYOUTS:
         raise ConfigError(unknown("layout of the methods", methods, LAYOUTS))
-    sheets = list(_sheets(rows, costs, "quartiles" in columns, methods, limit))
+    sheets = list(_sheets(comparison, named, "quartiles" in columns, methods, limit))
     sheet = min(sheets, key=lambda sheet: (max(_height(sheet, limit), TALLEST), len(_parts(sheet, limit))))
-    together = [row.group for row in rows]
-    comments = ["\\usepackage{booktabs}", f"to reach {target_text(to, maximized(row.group.middle for row in rows))}"]
+    comments = ["\\usepackage{booktabs}", comparison.aim]
     if _height(sheet, limit) > TALLEST:
         comments.append("This table is taller than a page: choose fewer --columns or runs, or --width page.")
     elif len(_parts(sheet, limit)) > 1:
         comments.append("This table is too wide for one part: choose fewer --columns or runs, or a larger --width.")
-    comments += [f"{who} {what}" for who, what in (*untold(rows), *(note.parts for note in sentences(rows, to)))]
+    # The captions of the figures state the settings and what is uneven.
+    printed = [note for note in comparison.notes if note.for_paper and note.kind not in (Kind.SETTING, Kind.UNEVEN)]
+    comments += [note.line for note in comparison.notes if note not in printed or note.in_paper != f"{note.text}."]
     comments += [": ".join(filter(None, line)) for line in tuned_values(rows)]
-    comments += [note for note in cautions(rows) if note not in cautions(rows, reasons=False)]
-    comments += [f"Uneven: {reason}." for reason in uneven(together, to)]
     lines = ["% " + " ".join(comment.splitlines()) for comment in comments]  # a line break would end the comment
     lines += [r"\noindent\begin{minipage}{\linewidth}", STYLE]
     for part in _parts(sheet, limit):
         lines += [*_tabular(sheet, part), r"\par\smallskip"]
     lines.append(r"\raggedright")
-    notes = (*_reading_aid(rows, sheet), *footnotes(together), *cautions(rows, reasons=False))
+    notes = (*_reading_aid(comparison, sheet), *(note.in_paper for note in printed))
     lines += [for_latex(note) + r"\par" for note in notes]
     return "\n".join([*lines, r"\end{minipage}"])
 
@@ -115,30 +116,38 @@ def tuned_latex(rows: Sequence[Row], width: str | float = "column") -> str:
     labels, places, values = zip(*lines, strict=True)
     starts = [k for k, label in enumerate(labels) if k == 0 or label != labels[k - 1]]
     names = [_wrapped(label, 0.25 * limit) if k in starts else "" for k, label in enumerate(labels)]
-    columns = [Column(TUNED_HEADINGS[0], names), Column(TUNED_HEADINGS[1], [_wrapped(p, 0.25 * limit) for p in places])]
+    columns = [Strip(TUNED_HEADINGS[0], names), Strip(TUNED_HEADINGS[1], [_wrapped(p, 0.25 * limit) for p in places])]
     room = limit - sum(column.points for column in columns)
-    columns.append(Column(TUNED_HEADINGS[2], [_wrapped(text, room) for text in values]))
+    columns.append(Strip(TUNED_HEADINGS[2], [_wrapped(text, room) for text in values]))
     return "\n".join([STYLE, *_tabular(Sheet(columns, [], dict.fromkeys(starts, r"\midrule"), False), [])])
 
 
 def _sheets(
-    rows: Sequence[Row], costs: list[str], quartiles: bool, methods: str | None, limit: float
+    comparison: Comparison, named: list[Column], quartiles: bool, methods: str | None, limit: float
 ) -> Iterator[Sheet]:
     """Yield the layouts that the options allow, the preferred one first."""
-    main_costs = ["rounds", "bytes_per_agent"]
+
+    def up_to(priority: int) -> list[Column]:
+        return named or [column for column in comparison.columns if column.priority <= priority]
+
+    rows = comparison.rows
     has_places = any(row.group.place for row in rows)
+    spread_wanted = quartiles or not named
     if methods == "columns" or (has_places and not methods):
-        for shown in [costs] if costs else [main_costs, ["bytes_per_agent"]]:
+        choices = [(priorities.MAIN, quartiles), (priorities.ESSENTIAL, quartiles)]
+        if comparison.budget:  # The spread of a metric matters more than a second metric.
+            choices = [(priorities.MAIN, spread_wanted), (priorities.ESSENTIAL, spread_wanted), *choices]
+        for priority, with_quartiles in choices:
             for share in (0.4, 0.25):
-                yield _methods_as_columns(rows, shown, limit, quartiles, share * limit)
+                yield _methods_as_columns(rows, up_to(priority), limit, with_quartiles, share * limit)
     if methods == "columns":
         return
-    usual = ["rounds", "gradients", "bytes_per_agent"]
-    if any(not row.reached and not row.refused for row in rows):
-        usual.append("best")
-    yield _methods_as_rows(rows, costs or usual, limit, quartiles or not costs)
-    for shown in (usual, [cost for cost in usual if cost != "gradients"], main_costs):
-        yield _methods_as_rows(rows, costs or shown, limit, quartiles)
+    yield _methods_as_rows(rows, up_to(priorities.USUAL), limit, spread_wanted)
+    if comparison.budget:
+        for priority in (priorities.IMPORTANT, priorities.MAIN, priorities.ESSENTIAL):
+            yield _methods_as_rows(rows, up_to(priority), limit, spread_wanted)
+    for priority in (priorities.USUAL, priorities.IMPORTANT, priorities.MAIN):
+        yield _methods_as_rows(rows, up_to(priority), limit, quartiles)
 
 
 def points_of(width: str | float) -> float:
@@ -157,13 +166,16 @@ def points_of(width: str | float) -> float:
 def _points(text: str) -> float:
     """Return an upper estimate of the width of a line, in points, in Computer Modern at 8 pt."""
     widths = ((" ,.:;il", 2.9), ("()-I", 3.4), ("MWmw%&@#∞", 8.8), ("=+<>", 6.7))
-    return sum(next((w for kind, w in widths if c in kind), 6.7 if c.isupper() else 4.75) for c in text)
+    return sum(next((w for kind, w in widths if c in kind), 6.7 if c.isupper() else 4.75) for c in as_typeset(text))
 
 
 def _wrapped(text: str, points: float) -> str:
     """Break text into lines of at most this width, at spaces. A wider word is broken after a hyphen or a like mark, if it has one."""
     pieces = []
-    for word in text.split():
+    for word in words_of(text):
+        if FORMULA.search(word):
+            pieces.append(f"{word} ")
+            continue
         parts = [word]
         if _points(word) > points:
             parts = re.split(r"(?<=[-/_:,])(?=\w)", word)
@@ -178,14 +190,21 @@ def _wrapped(text: str, points: float) -> str:
     return "\n".join(line.rstrip() for line in lines)
 
 
-def _number(row: Row, column: str, with_quartiles: bool) -> str:
-    if cell_value(row, column) is None:
+def _number(row: Row, cell: Cell, with_quartiles: bool) -> str:
+    if cell.value is None:
         return "n/a" if row.refused else "–"
-    median, _, quartiles = cells_of(row)[column].partition("\n")
-    return f"{median}\n({quartiles})" if quartiles and with_quartiles else median
+    if cell.quartiles and with_quartiles:
+        return f"{cell.text}\n({cell.quartiles})"
+    return cell.text
 
 
-def _place_column(rows: Sequence[Row], points: float) -> Column:
+def _heading(column: Column) -> str:
+    if column.metric:
+        return _wrapped(metric_in_words(column.metric), 60)
+    return column.heading
+
+
+def _place_column(rows: Sequence[Row], points: float) -> Strip:
     """The setting of each row. The heading names the key if only one varies."""
     keys = list(rows[0].group.place)
     if len(keys) == 1 and all(row.group.place[keys[0]] is not None for row in rows):
@@ -193,48 +212,55 @@ def _place_column(rows: Sequence[Row], points: float) -> Column:
         names = [row.group.where.removeprefix(f"{heading}=") for row in rows]
     else:
         heading, names = "setting" if keys else "", [row.group.where for row in rows]
-    return Column(_wrapped(heading, points), [_wrapped(name, points) for name in names])
+    return Strip(_wrapped(heading, points), [_wrapped(name, points) for name in names])
 
 
-def _methods_as_rows(rows: Sequence[Row], columns: Sequence[str], limit: float, quartiles: bool) -> Sheet:
+def _methods_as_rows(rows: Sequence[Row], columns: Sequence[Column], limit: float, quartiles: bool) -> Sheet:
     starts = [k for k, row in enumerate(rows) if k == 0 or row.group.place != rows[k - 1].group.place]
     stubs = []
     if rows[0].group.place:
         places = _place_column(rows, 0.25 * limit)
-        stubs.append(Column(places.heading, [name if k in starts else "" for k, name in enumerate(places.cells)]))
+        stubs.append(Strip(places.heading, [name if k in starts else "" for k, name in enumerate(places.cells)]))
     name_points = min(0.6 * limit - stubs[0].points, 0.45 * limit) if stubs else 0.38 * limit
-    stubs.append(Column("method", [_wrapped(row.label, name_points) for row in rows]))
+    stubs.append(Strip("method", [_wrapped(row.label, name_points) for row in rows]))
     numbers = []
     for column in columns:
-        bold = frozenset(k for k, row in enumerate(rows) if marked_best(rows, row, column))
-        numbers.append(Column(COLUMNS[column], [_number(row, column, quartiles) for row in rows], bold))
+        bold = frozenset(k for k, cell in enumerate(column.cells) if cell.is_best)
+        texts = [_number(row, cell, quartiles) for row, cell in zip(rows, column.cells, strict=True)]
+        numbers.append(Strip(_heading(column), texts, bold))
     return Sheet(stubs, numbers, dict.fromkeys(starts, r"\midrule"), quartiles)
 
 
 def _methods_as_columns(
-    rows: Sequence[Row], columns: Sequence[str], limit: float, quartiles: bool, name_points: float
+    rows: Sequence[Row], columns: Sequence[Column], limit: float, quartiles: bool, name_points: float
 ) -> Sheet:
     """A block for each cost, with a line for each setting, whose name is at most `name_points` wide."""
     places = [list(found) for _, found in itertools.groupby(rows, lambda row: row.group.place)]
     names = _place_column([place[0] for place in places], name_points)
-    stubs = [Column(names.heading, names.cells * len(columns))]
+    stubs = [Strip(names.heading, names.cells * len(columns))]
     numbers = []
     for label in dict.fromkeys(row.group.label for row in sorted(rows, key=lambda row: row.group.position)):
-        own = [next((row for row in place if row.group.label == label), None) for place in places]
-        lines = list(itertools.product(columns, own))
-        cells = [f"{_number(row, column, quartiles)}\n{row.count}".rstrip() if row else "" for column, row in lines]
-        bold = frozenset(k for k, (column, row) in enumerate(lines) if row and marked_best(rows, row, column))
-        longest_word = max(map(_points, label.split()), default=0.0)
-        numbers.append(Column(_wrapped(label, min(max(longest_word, 0.15 * limit), 75)), cells, bold))
+        own = {row.group.where: k for k, row in enumerate(rows) if row.group.label == label}
+        cells, bold = [], set()
+        for line, (column, place) in enumerate(itertools.product(columns, places)):
+            k = own.get(place[0].group.where)
+            if k is None:
+                cells.append("")
+                continue
+            cells.append(f"{_number(rows[k], column.cells[k], quartiles)}\n{rows[k].count}".rstrip())
+            if column.cells[k].is_best:
+                bold.add(line)
+        longest_word = max(map(_points, words_of(label)), default=0.0)
+        numbers.append(Strip(_wrapped(label, min(max(longest_word, 0.15 * limit), 75)), cells, frozenset(bold)))
     above = {
         k * len(places): "\\midrule\n"
-        + rf"\multicolumn{{2}}{{@{{}}l}}{{\rlap{{\itshape {for_latex(COLUMNS[column])}}}}} \\"
+        + rf"\multicolumn{{2}}{{@{{}}l}}{{\rlap{{\itshape {for_latex(_heading(column))}}}}} \\"
         for k, column in enumerate(columns)
     }
     sheet = Sheet(stubs, numbers, above, quartiles)
     gaps = [{row.group.gap for row in place} for place in places]
     if all(len(own) == 1 and None not in own for own in gaps) and any(own != gaps[0] for own in gaps):
-        gap = Column("spectral\ngap", [f"{place[0].group.gap:.2g}" for place in places] * len(columns))
+        gap = Strip("spectral\ngap", [f"{place[0].group.gap:.2g}" for place in places] * len(columns))
         with_gap = Sheet([*stubs, gap], numbers, above, quartiles)
         if len(_parts(with_gap, limit)) == len(_parts(sheet, limit)):
             return with_gap
@@ -250,10 +276,10 @@ def _height(sheet: Sheet, limit: float) -> float:
     return 9.5 * lines
 
 
-def _parts(sheet: Sheet, limit: float) -> list[list[Column]]:
+def _parts(sheet: Sheet, limit: float) -> list[list[Strip]]:
     """Divide the columns of numbers into parts that fit beside the stubs."""
     room = limit + PADDING - sum(column.points for column in sheet.stubs)
-    parts: list[list[Column]] = []
+    parts: list[list[Strip]] = []
     for column in sheet.numbers:
         if not parts or sum(other.points for other in parts[-1]) + column.points > room:
             parts.append([])
@@ -261,7 +287,7 @@ def _parts(sheet: Sheet, limit: float) -> list[list[Column]]:
     return parts
 
 
-def _tabular(sheet: Sheet, numbers: Sequence[Column]) -> Iterator[str]:
+def _tabular(sheet: Sheet, numbers: Sequence[Strip]) -> Iterator[str]:
     columns, sides = [*sheet.stubs, *numbers], "l" * len(sheet.stubs) + "r" * len(numbers)
 
     yield rf"\begin{{tabular}}{{@{{}}{sides}@{{}}}}"
@@ -284,18 +310,21 @@ def _cell(text: str, side: str, anchor: str, is_bold: bool = False) -> str:
     return rf"\begin{{tabular}}[{anchor}]{{@{{}}{side}@{{}}}}{lines}\end{{tabular}}" if "\n" in text else lines
 
 
-def _reading_aid(rows: Sequence[Row], sheet: Sheet) -> list[str]:
+def _reading_aid(comparison: Comparison, sheet: Sheet) -> list[str]:
     """One line that explains the notation in the cells, if there is any."""
-    parts = []
+    rows, parts = comparison.rows, []
     if any(row.costs[1:] for row in rows):
         parts.append("Medians over seeds, with quartiles in parentheses." if sheet.quartiles else "Medians over seeds.")
+    bold, arrived, dash = "the best, and those within 5% of it", "reached the target", "the target was not reached"
+    if comparison.budget:
+        bold, arrived, dash = "the best", "got that far", "no value"
     if any(column.bold for column in sheet.numbers):
-        parts.append("Bold: the best, and those within 5% of it.")
+        parts.append(f"Bold: {bold}.")
     if any(row.count for row in rows):
-        parts.append("(k/n): k of n runs reached the target.")
+        parts.append(f"(k/n): k of n runs {arrived}.")
     if any(row.median("rounds") is None and not row.refused for row in rows):
-        parts.append("A dash: the target was not reached.")
-    if any(column.heading == COLUMNS["best"] for column in sheet.numbers):
+        parts.append(f"A dash: {dash}.")
+    if any(column.heading == "best" for column in sheet.numbers):
         if rows[0].best_is_largest:
             parts.append("Best: the largest recorded value.")
         else:

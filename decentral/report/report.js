@@ -182,11 +182,12 @@ function start() {
   find("axis").value = find("cost").value = "bytes_per_agent";
   const ends = data.groups.filter(group => group.where === find("where").value).map(group => group.cost.bytes_per_agent[1]).filter(Boolean);
   find("log").checked = Math.max(...ends) > 12 * Math.min(...ends);
-  find("varied").hidden = !data.properties.length;
+  const varies = data.properties.length && data.groups.some(group => group.cost.rounds[1] != null);
+  find("varied").hidden = !varies;
   find("expected").parentElement.hidden = !data.groups.some(group => group.expected);
   const draw = () => {
     if (Object.keys(data.metrics).length) drawCurves();
-    if (data.properties.length) drawCosts();
+    if (varies) drawCosts();
   };
   for (const input of document.querySelectorAll(".live select, .live input")) input.onchange = draw;
   let width = innerWidth;

@@ -16,7 +16,7 @@ import numpy as np
 from decentral.errors import ConfigError, unknown
 from decentral.report.groups import Group, groups
 from decentral.report.runs import COSTS, Run, Source, as_runs
-from decentral.report.targets import best_value, chosen, finite, spent
+from decentral.report.targets import chosen, finite, median_best, spent
 
 SORTS = (*COSTS, "bytes", "best", "study")
 MORE = 1e200  # stands for the cost of a run that did not reach the target: more than that of any other
@@ -121,7 +121,7 @@ class Row:
             recorded = finite(run, metric)
             if run.status in ("diverged", "failed"):
                 values.append(run.sign(metric) * np.inf)
-            elif recorded.size and not (run.status == "target" and metric in run.fact("target", default={})):
+            elif recorded.size and not (run.status == "target" and metric in (run.run_record.target or {})):
                 values.append(float(recorded[-1]))
         return values
 
@@ -147,9 +147,8 @@ def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None
     metric = next(iter(target))
     rows = []
     for group in groups(runs):
-        best = [value for run in group.runs if (value := best_value(run, metric)) is not None]
         spendings = tuple(spent(run, target) for run in group.runs)
-        rows.append(Row(group, spendings, float(np.median(best)) if best else None, metrics=tuple(target)))
+        rows.append(Row(group, spendings, median_best(group.runs, metric), metrics=tuple(target)))
 
     def order(row: Row) -> tuple[bool, float, float]:
         if sort == "study":
@@ -177,8 +176,6 @@ def with_ratios(rows: Sequence[Row]) -> list[Row]:
 
 def marked_best(rows: Sequence[Row], row: Row, cost: str) -> bool:
     """Return whether a table shows this cost of a row in bold: the row wins, and is not alone in its setting."""
-    if cost == "ratio":
-        cost = "bytes_per_agent"
     return row.wins(cost) and any(other is not row and other.group.place == row.group.place for other in rows)
 
 

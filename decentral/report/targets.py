@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -10,8 +11,7 @@ import numpy as np
 from decentral.errors import ConfigError, unknown
 from decentral.metrics.names import METRICS, WORST
 from decentral.report.note import Kind, Note
-from decentral.report.runs import COSTS, FloatArray, Run, is_of_task, maximized, stopped_early
-from decentral.storage.records import without_old_advice
+from decentral.report.runs import COSTS, FloatArray, Run, is_of_task, maximized
 
 DEFAULT_TARGET = {"grad_norm_sq": 1e-10}
 OTHER_METRICS = ("gap", "distance_sq", "test_error", "test_loss", "loss", "error_rate", *WORST.values(), "consensus")
@@ -50,13 +50,32 @@ def chosen(runs: Sequence[Run], to: Mapping[str, float] | None) -> dict[str, flo
     if not runs:
         raise ConfigError("no run to compare; give run folders, e.g. decentral compare results/*")
     target = dict(to or common_target(runs))
-    for metric in target:
+    check_recorded(runs, target)
+    return target
+
+
+def check_recorded(runs: Sequence[Run], metrics: Collection[str]) -> None:
+    """Raise ConfigError if no run recorded one of these metrics."""
+    for metric in metrics:
         if not any(metric in run.trace for run in runs):
             if metric in METRICS:
                 raise ConfigError(f'metric "{metric}" was not recorded: add it to record.metrics, or choose another')
             known = [name for name in runs[0].trace if name != "round"]
             raise ConfigError(unknown("metric", metric, known, f"{runs[0].folder / 'trace.csv'}"))
-    return target
+
+
+def with_accuracy(runs: Sequence[Run]) -> list[Run]:
+    """Return the runs with the metric test_accuracy = 1 − test_error, unless one of them recorded such a metric itself."""
+    if any("test_accuracy" in run.trace for run in runs):
+        return list(runs)
+    found = []
+    for run in runs:
+        record, trace = run.run_record.copy(), dict(run.trace)
+        record.maximize = [*record.maximize, "test_accuracy"]
+        if "test_error" in trace:
+            trace["test_accuracy"] = 1 - trace["test_error"]
+        found.append(replace(run, record=record.content, trace=trace))
+    return found
 
 
 def common_target(runs: Sequence[Run]) -> dict[str, float]:
@@ -70,7 +89,7 @@ def common_target(runs: Sequence[Run]) -> dict[str, float]:
 
 def shared_target(runs: Sequence[Run]) -> dict[str, float]:
     """Return the target that the runs were given, or {} if they share none."""
-    targets = [target for run in runs if (target := run.fact("target"))]
+    targets = [target for run in runs if (target := run.run_record.target)]
     metrics = [metric for metric in targets[0] if all(metric in target for target in targets)] if targets else []
     loosest = {metric: max(float(target[metric]) for target in targets) for metric in metrics}
     for metric in maximized(runs).intersection(metrics):
@@ -228,7 +247,7 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
     named = f" of {worst}" if len(target) > 1 else ""
     missing = [metric for metric in target if metric not in run.trace]
     if not run.rows and run.status == "failed":
-        return f"{'refused' if run.refused else 'failed'}: {run.fact('why')}"
+        return f"{'refused' if run.refused else 'failed'}: {run.run_record.why}"
     if missing:
         return f"{missing[0]} was not recorded"
     if not values.size:
@@ -244,7 +263,7 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
     rounds = "1 round" if count == 1 else f"{count:,} rounds"
     match run.status:
         case "diverged" | "failed":
-            why = without_old_advice(str(run.fact("why", default=best)))
+            why = run.run_record.why or best
             why = why.removeprefix(f"round {run.rounds}: ").removesuffix(": the method diverged")
             return f"{run.status} after {rounds}: {why}"
         case "running":
@@ -252,13 +271,13 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
         case "interrupted":
             return f"interrupted after {rounds}: {best}"
         case "target":
-            own = target_text(run.fact("target", default={}), run.maximize)
+            own = target_text(run.run_record.target or {}, run.maximize)
             return f"not reached: stopped after {rounds} at its own target, {own}"
-    if stopped_early(run.record):
+    if run.run_record.stopped_early:
         return f"not reached: stopped early after {rounds}: {best}"
     if grown(run, worst):
         return f"not reached in {rounds}: {worst} rose again to {last:.2g}"
-    if run.fact("exact") is False and not is_linear(run, worst) and values[-1] <= values[0]:
+    if run.run_record.exact is False and not is_linear(run, worst) and values[-1] <= values[0]:
         floor, before = _last_tenths(values)
         if floor > 0.95 * before:  # the error has stopped falling
             floors = [_last_tenths(finite(other, worst))[0] for other in alike]

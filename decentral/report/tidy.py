@@ -10,10 +10,13 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from decentral.errors import ConfigError, RunWarning
+from decentral.report.comparison import Comparison, Kind, compared
 from decentral.report.escaping import for_spreadsheet
 from decentral.report.keys import varying
-from decentral.report.runs import COSTS, Run, other_versions, read_runs
-from decentral.report.targets import best_value, chosen, direction_notes, spent, why_not
+from decentral.report.runs import Run, other_versions, read_runs
+from decentral.report.targets import spent
+
+__all__ = ["by_run", "frame_of", "results", "spent", "tidy", "to_csv", "to_json"]
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -21,46 +24,63 @@ if TYPE_CHECKING:
 GRAPH = ("agents", "edges", "degree_min", "degree_max", "diameter", "gap", "effective_neighbors")
 
 
-def tidy(runs: Sequence[Run], to: Mapping[str, float] | None = None) -> dict[str, list[Any]]:
+def tidy(
+    runs: Sequence[Run], to: Mapping[str, float] | None = None, at: str | None = None, metrics: Sequence[str] = ()
+) -> dict[str, list[Any]]:
+    """Return `by_run` of the comparison of these runs."""
+    return by_run(compared(runs, to, at, metrics))
+
+
+def by_run(comparison: Comparison) -> dict[str, list[Any]]:
     """Return a table with one row per run, as columns by name. Unknown values and costs of missed targets are None.
 
     The columns are:
 
     - method: `Run.label`.
     - One for each configuration key that varies, such as graph.agents.
-    - status, why, reached: how the run ended, why it missed the target, and whether it reached it.
-    - Those of `COSTS`: the costs to reach the target, as in `Run.along`.
-    - best: the smallest value of the target's first metric, or the largest if it is maximized.
+    - status, why, reached: how the run ended, why it missed the target or the budget, and whether it got there.
+    - The columns of the comparison: the costs, the best value of the main metric, and at a budget the metrics.
     - expected_rounds: the predicted rounds for the error to fall by a factor of 1e10.
     - chosen.FIELD: the value that "auto" chose for a field of the method, such as chosen.step_size.
     - Those of `GRAPH`: properties of the graph. Its "gap" is named spectral_gap.
     - folder, origin, variant, title: these attributes of `Run`.
     """
-    columns: dict[str, list[Any]] = {
-        **_outcome_columns(runs, chosen(runs, to)),
+    runs = comparison.runs
+    arrived = {
+        run: bool(costs) for row in comparison.rows for run, costs in zip(row.group.runs, row.costs, strict=True)
+    }
+    outcomes: dict[str, list[Any]] = {
+        "status": [run.status for run in runs],
+        "why": [_why(comparison, run, arrived[run]) for run in runs],
+        "reached": [arrived[run] for run in runs],
+    }
+    facts: dict[str, list[Any]] = {
         **_auto_columns(runs),
-        **{"spectral_gap" if fact == "gap" else fact: [run.fact("graph", fact) for run in runs] for fact in GRAPH},
+        **{"spectral_gap" if fact == "gap" else fact: [graph_facts(run)[fact] for run in runs] for fact in GRAPH},
         "folder": [str(run.folder) for run in runs],
         "origin": [run.origin or None for run in runs],
         "variant": [run.variant or None for run in runs],
         "title": [run.title for run in runs],
     }
+    for column in comparison.columns:
+        name = column.key
+        if name in (*outcomes, *facts, "method", "seed"):  # a user's metric
+            name = f"metric.{name}"
+        if column.of_run:
+            outcomes[name] = [column.of_run(run) for run in runs]
+    columns = outcomes | facts
     varied = {f"config.{key}" if key in columns else key: values for key, values in varying(runs).items()}
     if "graph.label" in varied:
         varied["graph.label"] = [run.graph_name for run in runs]
     return {"method": [run.label for run in runs], **varied, **columns}
 
 
-def _outcome_columns(runs: Sequence[Run], target: Mapping[str, float]) -> dict[str, list[Any]]:
-    """Return the columns that say how each run ended, and what it cost to reach the target."""
-    costs = [spent(run, target) for run in runs]
-    return {
-        "status": [run.status for run in runs],
-        "why": [_why(run, target, reached=bool(cost)) for run, cost in zip(runs, costs, strict=True)],
-        "reached": [bool(cost) for cost in costs],
-        **{name: [cost.get(name) for cost in costs] for name in COSTS},
-        "best": [best_value(run, next(iter(target))) for run in runs],
-    }
+def graph_facts(run: Run) -> dict[str, float | None]:
+    """Return the properties of a run's graph that `GRAPH` names."""
+    graph = run.run_record.graph
+    degrees = (graph.degree_min, graph.degree_max)
+    values = (graph.agents or None, graph.edges, *degrees, graph.diameter, graph.gap, graph.effective_neighbors)
+    return dict(zip(GRAPH, values, strict=True))
 
 
 def _auto_columns(runs: Sequence[Run]) -> dict[str, list[Any]]:
@@ -68,14 +88,14 @@ def _auto_columns(runs: Sequence[Run]) -> dict[str, list[Any]]:
     auto = [_on_auto(run) for run in runs]
     names = dict.fromkeys(name for values in auto for name in values)
     return {
-        "expected_rounds": [run.fact("expected_rounds") for run in runs],
+        "expected_rounds": [run.run_record.expected_rounds for run in runs],
         **{f"chosen.{name}": [values.get(name) for values in auto] for name in names},
     }
 
 
 def _on_auto(run: Run) -> dict[str, Any]:
     """Return the values that "auto" chose for the fields of the method, except for the compressor."""
-    taken = run.fact("parameters", default={})
+    taken = run.run_record.parameters
     return {
         name: value
         for name, value in taken.items()
@@ -91,31 +111,61 @@ def to_csv(table: Mapping[str, Sequence[Any]]) -> str:
     return out.getvalue()
 
 
-def to_json(table: Mapping[str, Sequence[Any]], to: Mapping[str, float]) -> dict[str, Any]:
-    """Columns as {"target": {...}, "rows": [...]}, a row per run."""
-    rows = [dict(zip(table, row, strict=True)) for row in zip(*table.values(), strict=True)]
-    return {"target": dict(to), "rows": rows}
+def to_json(comparison: Comparison) -> dict[str, Any]:
+    """Return the comparison with an entry for each run.
+
+    "remarks" has all notes as data. "uneven" and "notes" have the text of those on fairness and on what could mislead.
+    """
+    table = by_run(comparison)
+    content: dict[str, Any] = {"target": dict(comparison.to)}
+    if comparison.budget:
+        content["at"] = str(comparison.budget)
+    content["rows"] = [dict(zip(table, row, strict=True)) for row in zip(*table.values(), strict=True)]
+    content["uneven"] = [note.text for note in comparison.notes_of(Kind.UNEVEN)]
+    content["notes"] = [f"{note.text}." for note in comparison.notes_of(Kind.CAUTION, Kind.DOUBT)]
+    content["remarks"] = [
+        {
+            "kind": note.kind.value,
+            "who": note.who,
+            "finding": note.finding,
+            "remedy": [{"method": one.method, "key": one.path, "value": one.value} for one in note.remedy],
+            "text": note.line,
+        }
+        for note in comparison.notes
+    ]
+    return content
 
 
-def _why(run: Run, target: Mapping[str, float], reached: bool) -> str | None:
-    """Why a run missed the target, and the cause and remedy of a failure. None if there is nothing to say."""
+def _why(comparison: Comparison, run: Run, has_arrived: bool) -> str | None:
+    """Why a run fell short, the cause and remedy of a failure, and what else befell it. None if there is nothing to say."""
     cause = f"the run {run.advice}" if run.advice else run.spoiled
-    miss = "" if reached else why_not(run, target)
-    return "; ".join(filter(None, (miss, cause, run.changed))) or None
+    events = [comparison.shortfall(run, has_arrived), cause, run.changed]
+    if run.began_again:
+        events.append("restarted with other step sizes")
+    if lost := run.run_record.lost_agents:
+        events.append(f"lost {len(lost)} of its agents")
+    return "; ".join(filter(None, events)) or None
 
 
-def results(*places: str | os.PathLike[str], to: Mapping[str, float] | None = None) -> DataFrame:
-    """Return a pandas.DataFrame with one row per run: the varied keys, the status, and the costs to reach the target.
+def results(
+    *places: str | os.PathLike[str],
+    to: Mapping[str, float] | None = None,
+    at: str | None = None,
+    metrics: Sequence[str] = (),
+) -> DataFrame:
+    """Return a pandas.DataFrame with one row per run: the varied keys, the status, and its costs or metrics.
 
     Args:
         *places: Run folders, folders that contain runs, or glob patterns.
         to: The target, such as `{"grad_norm_sq": 1e-8}`. By default it is that of the runs.
+        at: A budget in place of a target: "end", or a text such as "rounds=500". It is "end" if the runs have no target.
+        metrics: The metrics to read at the budget. By default they are all that were recorded.
 
     Returns:
-        A table with the columns of `decentral compare --csv`.
+        A table with the columns of `decentral compare --csv`. Its `attrs["notes"]` lists the notes of the comparison.
 
     Raises:
-        ConfigError: If a place contains no run, or pandas is not installed.
+        ConfigError: If a place contains no run, an argument is not valid, or pandas is not installed.
 
     Examples:
         >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
@@ -123,18 +173,20 @@ def results(*places: str | os.PathLike[str], to: Mapping[str, float] | None = No
         >>> frame[["method", "reached"]].values.tolist()
         [['NIDS', True]]
     """
+    return frame_of(read_runs(*places), to, at, metrics)
+
+
+def frame_of(
+    runs: Sequence[Run], to: Mapping[str, float] | None = None, at: str | None = None, metrics: Sequence[str] = ()
+) -> DataFrame:
+    """Return the frame of `results` for these runs, and warn of the numbers that may not be what they seem."""
     try:
         from pandas import DataFrame
     except ImportError:
         raise ConfigError("decentral.results requires pandas: pip install pandas, or read study.csv instead") from None
-    runs = read_runs(*places)
-    spoiled = dict.fromkeys(f"{run.label}: {run.spoiled}" for run in runs if run.spoiled)
-    changed = dict.fromkeys(f"{run.label}: {run.changed}" for run in runs if run.changed)
-    for note in [
-        *other_versions(runs),
-        *spoiled,
-        *changed,
-        *(f"{note.text}." for note in direction_notes(runs, chosen(runs, to))),
-    ]:
-        warnings.warn(note, RunWarning, stacklevel=2)
-    return DataFrame(tidy(runs, to))
+    comparison = compared(runs, to, at, metrics)
+    for doubt in [*other_versions(runs), *(note.text for note in comparison.notes_of(Kind.DOUBT))]:
+        warnings.warn(doubt, RunWarning, stacklevel=3)
+    frame = DataFrame(by_run(comparison))
+    frame.attrs["notes"] = [note.line for note in comparison.notes]
+    return frame

@@ -82,7 +82,9 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     # The rows may be a selection from a table, and their order must not break ties.
     rows = with_ratios(sorted(rows, key=lambda row: (row.group.label, row.group.where)))
     tuned = [row for row in rows if row.group.is_tuned]
-    if to and (other := [own for row in tuned for run in row.group.runs if (own := run.fact("target")) and own != to]):
+    if to and (
+        other := [own for row in tuned for run in row.group.runs if (own := run.run_record.target) and own != to]
+    ):
         target = target_text(other[0], tuned[0].group.middle.maximize)
         return (
             f"Step sizes were tuned for {target}, so this table does not rank the methods: tune them for this target."
@@ -186,7 +188,7 @@ def _claim(ranking: Ranking, rivals: Sequence[str], opening: bool) -> Claim:
 
 def _own_rows(rows: Sequence[Row]) -> list[Row]:
     """The rows of methods from a user's file."""
-    return [row for row in rows if row.group.runs[0].fact("files", "algorithm")]
+    return [row for row in rows if row.group.runs[0].run_record.files.get("algorithm")]
 
 
 def _own_standing(rows: Sequence[Row], ranking: Ranking, lead: Claim) -> Iterator[str]:

@@ -10,11 +10,16 @@ from decentral.errors import ConfigError
 from decentral.report import Run, common_target, parse_target, read_runs, show, table
 from decentral.report.latex import latex
 from decentral.report.modelled_time import timed
-from decentral.report.notes import sentences
+from decentral.report.note import Kind
+from decentral.report.notes import notes_on
 
 pytestmark = pytest.mark.core
 
 TO = {"grad_norm_sq": 1e-10}
+
+
+def sentences(rows, to):
+    return [note.parts for note in notes_on(rows, to) if note.kind is Kind.OUTCOME]
 
 
 def trace(folder, values, gap=None):

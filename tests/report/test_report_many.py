@@ -275,7 +275,7 @@ def test_a_run_that_diverges_after_the_target_gets_a_note(study: list[Run]) -> N
         replace(run, record=run.record | {"status": "diverged"} if run is study[0] else run.record) for run in study
     ]
     (said,) = sentences(table(later), {"gap": 1e-3})
-    assert said[0] == study[0].label and "reached the target, then diverged" in said[1]
+    assert said.who == study[0].label and "reached the target, then diverged" in said.finding
 
 
 def test_an_error_that_grows_again_is_no_floor(study: list[Run]) -> None:
@@ -367,7 +367,7 @@ def test_agents_that_disagree_at_the_target_get_a_note(tmp_path: Path) -> None:
         keys = {"problem": "quadratic", "rounds": 200, "target": {"grad_norm_sq": 1e-2, **more}, "out": str(tmp_path)}
         run = Run.read(decentral.run(decentral.configure(algorithm="atc", step_size=0.2, graph=graph, **keys)).folder)
         to = run.record["target"]
-        return " ".join([*(text for _, text in sentences(table([run]), to)), *uneven(groups([run]), to)])
+        return " ".join([*(note.finding for note in sentences(table([run]), to)), *uneven(groups([run]), to)])
 
     assert "set target.grad_norm_sq_worst = 0.01" in said("ring:16") and not said("complete:16")
     assert " of consensus" in said("ring:16", consensus=1e-9)  # the floor that keeps it from the target

@@ -1,0 +1,243 @@
+"""The rows, columns and notes of a comparison at a budget."""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import cache, partial
+
+import numpy as np
+
+from decentral.errors import ConfigError, unknown
+from decentral.metrics.names import METRICS
+from decentral.report import columns
+from decentral.report.budget import END, FAILED, Budget
+from decentral.report.columns import Cell, Column, Spread
+from decentral.report.groups import groups, listed
+from decentral.report.note import Kind, Note
+from decentral.report.rows import MORE, SORTS, Row, with_ratios
+from decentral.report.runs import Run
+from decentral.report.targets import check_recorded, costs_in, finite
+from decentral.report.tuned import how_tuned
+
+PREFERRED = ("test_error", "test_loss", "gap", "loss", "grad_norm_sq")
+"""The built-in metrics that come first in a table, after those of the user."""
+STALE = 0.9
+"""The share of the budget before which a run's last record gets a note."""
+
+
+def metrics_of(runs: Sequence[Run], named: Sequence[str]) -> list[str]:
+    """Return the named metrics, or else all that were recorded, the main one first.
+
+    The main one is that of `tune --for`, or else that of record.best, or else the first that most runs have.
+
+    Raises:
+        ConfigError: If no run recorded a named metric.
+    """
+    if named:
+        check_recorded(runs, named)
+        return list(dict.fromkeys(named))
+    own = [metric for run in runs for metric in run.own_metrics]
+    known = dict.fromkeys([*filter(_is_score_of_mean, own), *PREFERRED, *own, *METRICS])
+    counts = {metric: sum(bool(finite(run, metric).size) for run in runs) for metric in known}
+    recorded = sorted(filter(counts.get, known), key=lambda metric: -counts[metric])
+    chosen = [*(how_tuned(run).metric for run in runs), *(run.settings.get("record.best", "") for run in runs)]
+    return list(dict.fromkeys([*filter(recorded.__contains__, chosen), *recorded])) or ["grad_norm_sq"]
+
+
+def _is_score_of_mean(metric: str) -> bool:
+    return not metric.endswith(("_agents", "_worst"))
+
+
+def quartiles(values: Iterable[float | None]) -> Spread:
+    """Return the quartiles of the values that are not None. One that depends on an infinite value is None."""
+    known = [value for value in values if value is not None]
+    if not known:
+        return None, None, None
+    found = np.quantile(np.clip(known, -MORE, MORE), (0.25, 0.5, 0.75)).tolist()
+    return [value if abs(value) < MORE / 1e9 else None for value in found]
+
+
+def spread_of(row: Row, budget: Budget, metric: str) -> Spread:
+    return quartiles(budget.ranked_value(run, metric) for run in row.group.runs)
+
+
+def rows_at(runs: Sequence[Run], budget: Budget, metrics: Sequence[str], sort: str | None) -> list[Row]:
+    """Return the rows, with each run's costs up to the budget. By default the best in the first metric comes first.
+
+    Raises:
+        ConfigError: If `sort` is neither a cost nor one of the metrics.
+    """
+    sort = sort or metrics[0]
+    if sort not in (*SORTS, *metrics):
+        raise ConfigError(unknown("sort", sort, [*SORTS, *metrics]))
+    rows = []
+    for group in groups(runs):
+        costs = tuple(costs_in(run, budget.row_of(run)) for run in group.runs)
+        best = quartiles(budget.best_of(run, metrics[0]) for run in group.runs)[1]
+        rows.append(Row(group, costs, best, metrics=tuple(metrics)))
+
+    def order(row: Row) -> float:
+        if sort == "study":
+            return row.group.position
+        if sort in metrics:
+            value, sign = spread_of(row, budget, sort)[1], runs[0].sign(sort)
+        elif sort == "best":
+            value, sign = row.best, runs[0].sign(metrics[0])
+        else:
+            value, sign = _cost_spread(row, {"bytes": "bytes_per_agent"}.get(sort, sort))[1], 1
+        if value is None:
+            return np.inf
+        return sign * value
+
+    places = itertools.groupby(rows, lambda row: row.group.place)
+    return with_ratios([row for _, place in places for row in sorted(place, key=order)])
+
+
+def _cost_spread(row: Row, cost: str) -> Spread:
+    return quartiles(spent.get(cost) for spent in row.costs)
+
+
+def columns_at(rows: Sequence[Row], budget: Budget, are_named: bool) -> list[Column]:
+    """Return a column for each metric, and then what the runs had spent. `are_named` says that the user chose the metrics."""
+    metrics = rows[0].metrics
+    priorities = [columns.ESSENTIAL] * len(metrics)
+    if not are_named:
+        priorities = [columns.ESSENTIAL, columns.MAIN, *[columns.SPARE] * len(metrics)]
+    found = [_metric_column(rows, budget, *pair) for pair in zip(metrics, priorities, strict=False)]
+    costs_of = cache(lambda run: costs_in(run, budget.row_of(run)))
+    cost_priorities = {"rounds": columns.USUAL, "bytes_per_agent": columns.IMPORTANT}
+    for cost in columns.COST_HEADINGS:
+        cells = [columns.cost_cell(row, cost, _cost_spread(row, cost)) for row in rows]
+        found.append(columns.cost_column(cost, cost_priorities.get(cost, columns.WIDE_ONLY), cells, costs_of))
+    found.append(columns.ratio_column(columns.WIDE_ONLY, [columns.ratio_cell(row) for row in rows]))
+    return [*found, columns.best_column(rows, columns.WIDE_ONLY, partial(budget.best_of, metric=metrics[0]))]
+
+
+def _metric_column(rows: Sequence[Row], budget: Budget, metric: str, priority: int) -> Column:
+    cells = [_metric_cell(row, spread_of(row, budget, metric)) for row in rows]
+    runs = [run for row in rows for run in row.group.runs]
+    # A run that stops at a level of the metric shows only by how much its last round overshot.
+    if not any(_stopped_at_target(run, budget) and metric in (run.run_record.target or {}) for run in runs):
+        cells = _with_winners(rows, cells, runs[0].sign(metric))
+    key = metric
+    if metric in (*columns.COST_HEADINGS, "ratio", "best"):
+        key = f"metric.{metric}"
+    of_run = partial(budget.value_of, metric=metric)
+    return Column(key, metric, metric, priority, cells, of_run, keeps_quartiles=True, metric=metric)
+
+
+def _with_winners(rows: Sequence[Row], cells: Sequence[Cell], sign: int) -> list[Cell]:
+    """Mark the best cell of each setting that has several rows, and those that print the same."""
+    marked = []
+    for row, cell in zip(rows, cells, strict=True):
+        rivals = [other for own, other in zip(rows, cells, strict=True) if own.group.place == row.group.place]
+        ranked = sorted((sign * other.value, other.text) for other in rivals if other.value is not None)
+        marked.append(replace(cell, is_best=len(rivals) > 1 and cell.value is not None and cell.text == ranked[0][1]))
+    return marked
+
+
+def _metric_cell(row: Row, spread: Spread) -> Cell:
+    low, median, high = spread
+    if median is None:
+        return columns.empty_cell(row)
+    if low == high:
+        return Cell(median, _metric_text(median))
+    low_text, high_text = "-∞", "∞"
+    if low is not None:
+        low_text = _metric_text(low)
+    if high is not None:
+        high_text = _metric_text(high)
+    separator = "–"
+    if low_text.startswith("-"):
+        separator = " to "
+    return Cell(median, _metric_text(median), f"{low_text}{separator}{high_text}")
+
+
+def _metric_text(value: float) -> str:
+    if value == 0 or 1e-3 <= abs(value) < 1e6:
+        return columns.number(value)
+    return f"{value:.2e}"
+
+
+def _stopped_at_target(run: Run, budget: Budget) -> bool:
+    return budget.cost == END and run.status == "target"
+
+
+def notes_at(rows: Sequence[Row], budget: Budget, metrics: Sequence[str]) -> Iterator[Note]:
+    """Yield the notes on runs that have no value of these metrics at the budget, or an earlier one."""
+    totals = Counter(row.group.label for row in rows for _ in row.group.runs)
+    amounts: dict[tuple[str, str], list[float]] = {}
+    for row in rows:
+        for run in row.group.runs:
+            for event, amount in _events(run, budget, metrics):
+                amounts.setdefault((row.group.label, event), []).append(amount)
+    labels_by_finding: dict[str, list[str]] = {}
+    for (label, event), own in amounts.items():
+        finding = event
+        if min(own) == max(own):
+            finding += f" after {budget.amount_text(own[0])}"
+        elif not np.isnan(own[0]):
+            finding += f" after between {budget.amount_text(min(own))} and {budget.amount_text(max(own))}"
+        if totals[label] > 1:
+            finding += f", in {len(own)} of {totals[label]} runs"
+        labels_by_finding.setdefault(finding, []).append(label)
+    for finding, labels in labels_by_finding.items():
+        yield Note(listed(labels), finding, kind=Kind.OUTCOME)
+
+
+def why_short(run: Run, budget: Budget, metrics: Sequence[str]) -> str:
+    """Return what `notes_at` says about one run, or ""."""
+    texts = []
+    for event, amount in _events(run, budget, metrics):
+        if np.isnan(amount):
+            texts.append(event)
+        else:
+            texts.append(f"{event} after {budget.amount_text(amount)}")
+    return "; ".join(texts)
+
+
+def _events(run: Run, budget: Budget, metrics: Sequence[str]) -> Iterator[tuple[str, float]]:
+    """Yield what kept a run from having a value at the budget, each with what it had spent by then, or NaN."""
+    if run.refused:
+        return
+    spent = budget.spent_by(run)
+    total = float(spent[-1]) if run.rows else 0.0
+    if budget.row_of(run) is None:
+        yield f"did not get that far: {_ending(run)}", total
+        return
+    if budget.cost == END and (run.status == "target" or run.run_record.stopped_early):
+        yield _ending(run), total
+    if missing := [metric for metric in metrics if not budget.rows_with(run, metric)]:
+        yield f"did not record {listed(missing)}", np.nan
+    last = [float(spent[found[-1]]) for metric in metrics if (found := budget.rows_with(run, metric))]
+    if last and min(last) < STALE * min(budget.amount, total):
+        yield "had the last record within the budget", min(last)
+
+
+def _ending(run: Run) -> str:
+    if run.run_record.stopped_early:
+        return "stopped early"
+    words = {"finished": "ended", "target": "stopped at the target", "diverged": "diverged", "failed": "crashed"}
+    return words.get(run.status, "not finished")
+
+
+def verdict_at(rows: Sequence[Row], column: Column, budget: Budget) -> str:
+    """Return a sentence such as "LEAD has the lowest test_loss at the end", or "" if some rows cannot be ranked."""
+    for row, cell in zip(rows, column.cells, strict=True):
+        if cell.value is None and not any(run.status in FAILED for run in row.group.runs):
+            return ""
+    wins = Counter(row.group.label for row, cell in zip(rows, column.cells, strict=True) if cell.is_best)
+    if not wins:
+        return ""
+    most = max(wins.values())
+    leaders = sorted(label for label, count in wins.items() if count == most)
+    verb = "have" if leaders[1:] else "has"
+    extreme = "highest" if column.metric in rows[0].group.middle.maximize else "lowest"
+    sentence = f"{listed(leaders)} {verb} the {extreme} {column.metric} {budget.in_words}"
+    settings = len({row.group.where for row in rows})
+    if settings > 1:
+        return f"{sentence} in {most} of {settings} settings."
+    return f"{sentence}."

@@ -1,0 +1,149 @@
+"""A budget such as 500 rounds, and what a run has recorded when it has spent that much."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+import numpy as np
+
+from decentral.errors import ConfigError, nearest
+from decentral.logs import byte_text
+from decentral.report.runs import FloatArray, Run
+
+END = "end"
+AXES = {"rounds": "rounds", "epochs": "epochs", "gradients": "gradients", "bytes": "bytes_per_agent", "bits": "bits"}
+"""The costs that a budget can limit, each with its name in `cost_along`."""
+FAILED = ("diverged", "failed")
+ROUNDING = 1e-9  # relative error of a cumulative cost
+
+
+def cost_along(run: Run, axis: str) -> FloatArray:
+    """Return a cumulative cost at each recorded round: "epochs", "bits" per agent, or one of `Run.along`."""
+    if axis == "bits":
+        return 8 * run.along("bytes_per_agent")
+    if axis == "epochs" and run.rows:
+        return run.along("rounds") / _rounds_per_epoch(run)
+    if axis == "epochs":
+        return np.empty(0)
+    return run.along(axis)
+
+
+def _rounds_per_epoch(run: Run) -> float:
+    """Return the rounds in which the agents draw as many samples as they have."""
+    record = run.run_record
+    if record.rounds_per_epoch:
+        return record.rounds_per_epoch
+    samples = [holding.samples for holding in record.data.agents]
+    if not any(samples) or not record.cost.samples_per_round:
+        raise ConfigError(
+            f"{run.folder} does not record its samples, so its epochs are unknown: use rounds or gradients"
+        )
+    return float(np.mean(samples)) / record.cost.samples_per_round
+
+
+@dataclass(frozen=True)
+class Budget:
+    """How much each run may spend before its metrics are read.
+
+    Attributes:
+        cost: A key of `AXES`, or `END` for all that the run has spent.
+        amount: The limit of that cost. Gradients, bytes and bits are counted per agent.
+    """
+
+    cost: str = END
+    amount: float = math.inf
+
+    @classmethod
+    def parse(cls, text: str) -> Budget:
+        """Parse "end" or a text such as "rounds=500". Raise ConfigError for any other."""
+        allowed = f'give "end" or COST=AMOUNT, such as rounds=500 or bytes=2e6, where COST is one of {", ".join(AXES)}'
+        if not isinstance(text, str):
+            raise ConfigError(f"budget {text!r} is not a text: {allowed}")
+        cost, equals, given = (part.strip() for part in text.partition("="))
+        if cost == END and not equals:
+            return cls()
+        if cost not in AXES:
+            raise ConfigError(f'unknown budget "{text}"{nearest(cost, [END, *AXES])}; {allowed}')
+        try:
+            amount = float(given)
+        except ValueError:
+            amount = math.nan
+        if not 0 < amount < math.inf:
+            raise ConfigError(f'budget "{text}" needs one number above 0: {allowed}')
+        return cls(cost, amount)
+
+    def __str__(self) -> str:
+        """The budget as `parse` takes it."""
+        if self.cost == END:
+            return END
+        return f"{self.cost}={self.amount:.12g}"
+
+    @property
+    def in_words(self) -> str:
+        """A text such as "after 500 rounds" or "at the end"."""
+        if self.cost == END:
+            return "at the end"
+        return f"after {self.amount_text(self.amount, digits=12)}"
+
+    def amount_text(self, amount: float, digits: int = 6) -> str:
+        """Return an amount of this budget's cost, such as "500 rounds" or "2 MB per agent"."""
+        if self.cost == "bytes":
+            return f"{byte_text(amount)} per agent"
+        unit = self.cost.replace(END, "rounds")
+        if amount == 1:
+            unit = unit.removesuffix("s")
+        if self.cost in ("gradients", "bits"):
+            unit += " per agent"
+        if amount >= 10**digits:
+            return f"{amount:,.0f} {unit}"
+        return f"{amount:,.{digits}g} {unit}"
+
+    def spent_by(self, run: Run) -> FloatArray:
+        """Return this budget's cost at each recorded round. For `END` it is the rounds."""
+        return cost_along(run, AXES.get(self.cost, "rounds"))
+
+    def row_of(self, run: Run) -> int | None:
+        """Return the last row of the trace within the budget, or None if the run did not get that far."""
+        if not run.rows:
+            return None
+        if self.cost == END:
+            if run.status in ("finished", "target"):
+                return run.rows - 1
+            return None
+        spent, limit = self.spent_by(run), self.amount
+        if self.cost == "epochs":  # An epoch ends with a whole round, as it does for the key `epochs`.
+            spent, limit = run.along("rounds"), math.ceil(round(self.amount * _rounds_per_epoch(run), 9))
+        within = np.flatnonzero(spent <= limit * (1 + ROUNDING))
+        if not within.size or spent[-1] < limit * (1 - ROUNDING):
+            return None
+        if run.status == "diverged" and within[-1] == run.rows - 1:
+            return None
+        return int(within[-1])
+
+    def rows_with(self, run: Run, metric: str) -> list[int]:
+        """Return the rows within the budget that have the metric. There are none if the run did not get that far."""
+        last = self.row_of(run)
+        if last is None or metric not in run.trace:
+            return []
+        return np.flatnonzero(~np.isnan(run.trace[metric][: last + 1])).tolist()
+
+    def value_of(self, run: Run, metric: str) -> float | None:
+        """Return the last value of a metric within the budget, or None. No value is interpolated or extrapolated."""
+        rows = self.rows_with(run, metric)
+        if not rows or np.isinf(run.trace[metric][rows[-1]]):
+            return None
+        return float(run.trace[metric][rows[-1]])
+
+    def best_of(self, run: Run, metric: str) -> float | None:
+        """Return the best value of a metric within the budget, or None."""
+        values = [float(run.trace[metric][row]) for row in self.rows_with(run, metric)]
+        return min(filter(math.isfinite, values), key=lambda value: run.sign(metric) * value, default=None)
+
+    def ranked_value(self, run: Run, metric: str) -> float | None:
+        """Return `value_of`, or an infinitely bad value if the run diverged or crashed before, or the metric overflowed."""
+        value = self.value_of(run, metric)
+        has_failed = run.status in FAILED and not run.refused and self.row_of(run) is None
+        if value is None and (has_failed or self.rows_with(run, metric)):
+            return run.sign(metric) * math.inf
+        return value

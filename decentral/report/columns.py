@@ -1,0 +1,152 @@
+"""The columns of a comparison. A column that is listed here appears in every view."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cache
+from typing import Any
+
+import numpy as np
+
+from decentral.logs import byte_text, short_number
+from decentral.report.rows import Row, marked_best
+from decentral.report.runs import Run
+from decentral.report.targets import best_value, spent
+
+# The priorities of columns. A view that lacks room leaves out the highest numbers first.
+ESSENTIAL, MAIN, IMPORTANT, USUAL, TERMINAL, SPARE, SPARER, WIDE_ONLY = range(8)
+"""A table for a paper has the columns up to `USUAL` at most, and the terminal has those up to `TERMINAL` at least."""
+
+COST_HEADINGS = {
+    "rounds": ("rounds", "rounds"),
+    "gradients": ("gradients\nper agent", "gradients\nper agent"),
+    "bytes_per_agent": ("bytes\nper agent", "wire bytes\nper agent"),
+    "bytes_per_arc": ("bytes\nper arc", "wire bytes\nper arc"),
+    "modelled": ("modelled\ntime", "modelled\ntime"),
+    "seconds": ("seconds", "seconds"),
+}
+"""The heading of each cost in the terminal, and in full."""
+Spread = Sequence[float | None]
+"""The first quartile, the median and the third quartile. One that depends on a failed run is None."""
+
+
+@dataclass(frozen=True)
+class Cell:
+    """The result of a row in one column.
+
+    Attributes:
+        value: The median over the runs, or None.
+        text: That value as the views print it.
+        quartiles: The range of the quartiles as text, or "" if the runs agree.
+        is_best: Whether the row wins in its setting.
+    """
+
+    value: float | None
+    text: str
+    quartiles: str = ""
+    is_best: bool = False
+
+
+@dataclass(frozen=True)
+class Column:
+    """One quantity of a comparison.
+
+    Attributes:
+        key: Its name in --columns, and in the table with a row per run.
+        heading: Its short heading, which may have a line break.
+        full_heading: Its heading on the page.
+        priority: Which views show it by default, from `ESSENTIAL` to `WIDE_ONLY`.
+        cells: One for each row of the comparison.
+        of_run: Returns its value for one run. Without it, the table with a row per run lacks the column.
+        keeps_quartiles: Whether even a narrow terminal shows its quartiles.
+        metric: The recorded metric that it shows, or "" for a cost.
+    """
+
+    key: str
+    heading: str
+    full_heading: str
+    priority: int
+    cells: Sequence[Cell]
+    of_run: Callable[[Run], float | None] | None = None
+    keeps_quartiles: bool = False
+    metric: str = ""
+
+
+def columns_to(rows: Sequence[Row], to: Mapping[str, float]) -> list[Column]:
+    """Return the columns of a comparison by the costs to reach a target."""
+    costs_of = cache(lambda run: spent(run, to))
+
+    def cost(key: str, priority: int) -> Column:
+        cells = [replace(cost_cell(row, key, row.spread[key]), is_best=marked_best(rows, row, key)) for row in rows]
+        return cost_column(key, priority, cells, costs_of)
+
+    best_priority = TERMINAL
+    if any(not row.reached and not row.refused for row in rows):
+        best_priority = IMPORTANT
+    ratios = [replace(ratio_cell(row), is_best=marked_best(rows, row, "bytes_per_agent")) for row in rows]
+    return [
+        replace(cost("rounds", MAIN), keeps_quartiles=True),
+        cost("gradients", USUAL),
+        cost("bytes_per_agent", ESSENTIAL),
+        cost("bytes_per_arc", WIDE_ONLY),
+        ratio_column(SPARE, ratios),
+        cost("modelled", TERMINAL),
+        cost("seconds", SPARER),
+        best_column(rows, best_priority, lambda run: best_value(run, next(iter(to)))),
+    ]
+
+
+def cost_column(key: str, priority: int, cells: Sequence[Cell], costs_of: Callable[[Run], Mapping[str, Any]]) -> Column:
+    heading, full_heading = COST_HEADINGS[key]
+    return Column(key, heading, full_heading, priority, cells, lambda run: costs_of(run).get(key))
+
+
+def cost_cell(row: Row, cost: str, spread: Spread) -> Cell:
+    low, median, high = spread
+    if row.refused or median is None:
+        return empty_cell(row)
+    if high is None:
+        high = np.inf
+    if low is None:
+        low = median
+    if cost.startswith("bytes"):
+        text, quartiles = byte_text(median), byte_text(low, high, like=median)
+    else:
+        text, quartiles = number(median), f"{short_number(low)}–{short_number(high)}"
+    if low == high:
+        return Cell(median, text)
+    return Cell(median, text, quartiles)
+
+
+def ratio_column(priority: int, cells: Sequence[Cell]) -> Column:
+    return Column("ratio", "bytes\nratio", "bytes to\ncheapest", priority, cells)
+
+
+def ratio_cell(row: Row) -> Cell:
+    if row.ratio is None:
+        return empty_cell(row)
+    return Cell(row.ratio, f"{row.ratio:.3g}")
+
+
+def best_column(rows: Sequence[Row], priority: int, of_run: Callable[[Run], float | None]) -> Column:
+    cells = []
+    for row in rows:
+        if row.best is None or row.best_is_largest:  # Scores such as accuracies differ in their third digit.
+            cells.append(Cell(row.best, number(row.best)))
+        else:
+            cells.append(Cell(row.best, f"{row.best:.1e}"))
+    return Column("best", "best", "best", priority, cells, of_run)
+
+
+def empty_cell(row: Row) -> Cell:
+    if row.refused:
+        return Cell(None, "n/a")
+    return Cell(None, "-")
+
+
+def number(value: float | None) -> str:
+    """Four significant digits, thousands separated; "-" for None."""
+    if value is None or not np.isfinite(value):
+        return "-"
+    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
