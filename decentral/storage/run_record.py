@@ -222,7 +222,7 @@ class RunRecord(JsonObject):
     notes: Sequence[str] = ()  # on the data
     target: dict[str, float] | None = None
     maximize: Sequence[str] = optional(())  # the metrics for which higher is better
-    rounds: int = 0
+    rounds: int = 0  # counted anew after each loss of agents, unlike `rounds_run`
     every: int | None = None  # rounds between rows of the trace
     dtype: str = ""
     rounds_per_epoch: float | None = optional(None)
@@ -272,7 +272,10 @@ class RunRecord(JsonObject):
     @property
     def stopped_early(self) -> bool:
         """Whether early stopping ended the run before its last round."""
-        return self.status == "finished" and bool(self.best) and self.rounds_run < self.rounds
+        last_round = self.rounds
+        if self.lost:
+            last_round += self.lost[-1].round
+        return self.status == "finished" and bool(self.best) and self.rounds_run < last_round
 
     @property
     def change_notice(self) -> str:
