@@ -348,13 +348,6 @@ def _with_common_directions(runs: Sequence[Run]) -> list[Run]:
     return found
 
 
-def stopped_early(record: Mapping[str, Any]) -> bool:
-    """Whether early stopping ended the run with this run.json before its last round."""
-    if record.get("status") != "finished" or not record.get("best"):
-        return False
-    return bool(record["rounds_run"] < record["rounds"])
-
-
 def title_of(runs: Sequence[Run]) -> str:
     """One `Run.title` for runs of a method, such as seeds for which "auto" chose different numbers."""
     return marks.title(runs[0].label, marks.mark(run.described for run in runs))

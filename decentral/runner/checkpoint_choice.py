@@ -112,8 +112,11 @@ class Choice:
     def _list_candidates(self) -> dict[str, Any]:
         e, request = self.e, self.request
         self.own = StoredRun(e.folder, e)
-        ended_on_fallback_data = self.own.record.status in DONE and not self.has_result
-        if request.force or ended_on_fallback_data:
+        record = self.own.record  # A newer format is refused even with --force.
+        if request.force:
+            return {}
+        ended_on_fallback_data = record.status in DONE and not self.has_result
+        if ended_on_fallback_data:
             return {}
         if checkpoints(e.folder) and not request.resume and not self.has_result:
             raise ConfigError(

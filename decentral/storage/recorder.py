@@ -217,11 +217,11 @@ def unwritable(folder: Path, error: Exception) -> ConfigError:
     return ConfigError(f'cannot write the run folder "{folder}": {why}')
 
 
-def write_record(folder: Path, record: RunRecord | Mapping[str, Any]) -> None:
+def write_record(folder: Path, record: RunRecord) -> None:
     """Write run.json atomically, with one line per key."""
-    if isinstance(record, RunRecord):
-        record = record.content
-    lines = (f"  {json.dumps(k)}: {json.dumps(v, ensure_ascii=False, default=_plain)}" for k, v in record.items())
+    lines = (
+        f"  {json.dumps(k)}: {json.dumps(v, ensure_ascii=False, default=_plain)}" for k, v in record.content.items()
+    )
     write_text(folder / "run.json", "{\n" + ",\n".join(lines) + "\n}\n")
 
 

@@ -76,17 +76,7 @@ def read_record(folder: Path) -> dict[str, Any] | None:
 
 def read_run_record(folder: Path) -> RunRecord:
     """Like `load_record`, but the record is empty, and so false, if run.json is missing or unreadable."""
-    content = read_record(folder) or {}
-    with suppress(ConfigError):
-        return upgrade(content, folder)
-    return RunRecord()
-
-
-def without_old_advice(text: str) -> str:
-    """Remove from a stored reason or warning the advice that releases up to 0.3.0 gave whatever the cause was."""
-    for advice in ("; try a smaller step_size", ": try a smaller step_size", ": the step sizes are too large"):
-        text = text.removesuffix(advice)
-    return text
+    return upgrade(read_record(folder) or {}, folder)
 
 
 def _lines(path: Path) -> Iterator[list[str]]:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from decentral.errors import BEGAN_AGAIN
-from decentral.storage.run_record import DataFacts, RunRecord
+from decentral.errors import BEGAN_AGAIN, ConfigError
+from decentral.storage.run_record import RunRecord
 
-OLD_ADVICE = ("; try a smaller step_size", ": try a smaller step_size", ": the step sizes are too large")
+OLD_ADVICE = re.compile(r"([;:] try a smaller step_size|: the step sizes are too large)$")
 """What releases up to 0.3.0 appended to a reason or a warning, whatever the cause was."""
 
 
@@ -20,42 +21,55 @@ def upgrade(content: dict[str, Any], folder: Path | str = "the run") -> RunRecor
     """
     stored = RunRecord.of(content, f"{folder} cannot be read as a run folder: in run.json, ")
     changed = RunRecord()
-    warnings = " ".join(stored.warnings)
-
-    if stored.why and stored.why.endswith(OLD_ADVICE):
-        changed.why = _without_old_advice(stored.why)
-    if any(warning.endswith(OLD_ADVICE) for warning in stored.warnings):
-        changed.warnings = [_without_old_advice(warning) for warning in stored.warnings]
-    if stored.label.endswith(" (our variant)"):  # 0.2.0
-        changed.label = stored.label.removesuffix(" (our variant)")
-    if "search_failed" not in content and "better ones may exist" in warnings:  # 0.1.0
-        changed.search_failed = True
-    if "attempts" not in content and BEGAN_AGAIN in warnings:
-        changed.restarted = True
-    if "refused" not in content and stored.status == "failed":
-        has_crashed = re.match(r"[A-Z]\w+: |its process ", stored.why or "")
-        changed.refused = not has_crashed
-    if stored.down_bytes and "cohort_rounds" not in stored.cost.content:  # Only a federated method has down_bytes.
-        changed.cost = stored.cost.copy()
-        changed.cost.cohort_rounds = stored.parameters.get("cohort_rounds", 1)
-    if stored.data.name == "generated" and stored.remaining_agents != list(range(stored.graph.agents)):
-        changed.data = _with_agent_ids(stored)
-
+    for step in (_old_advice, _old_label, _facts_in_warnings, _refusal, _cohort_rounds, _agent_ids):
+        with suppress(ConfigError):  # Damage is reported to the reader that needs the field.
+            step(stored, changed)
     stored.corrections = {name: getattr(changed, name) for name in changed.content}
     return stored
 
 
-def _without_old_advice(text: str) -> str:
-    for advice in OLD_ADVICE:
-        text = text.removesuffix(advice)
-    return text
+def _old_advice(stored: RunRecord, changed: RunRecord) -> None:
+    if stored.why and OLD_ADVICE.search(stored.why):
+        changed.why = OLD_ADVICE.sub("", stored.why)
+    if any(OLD_ADVICE.search(warning) for warning in stored.warnings):
+        changed.warnings = [OLD_ADVICE.sub("", warning) for warning in stored.warnings]
 
 
-def _with_agent_ids(stored: RunRecord) -> DataFacts:
-    """Return the data of a problem without a data set, whose file numbers the remaining agents from 0."""
+def _old_label(stored: RunRecord, changed: RunRecord) -> None:
+    """Version 0.2.0 put the mark of "lt-admm-cc-inner" into its label."""
+    if stored.label.endswith(" (our variant)"):
+        changed.label = stored.label.removesuffix(" (our variant)")
+
+
+def _facts_in_warnings(stored: RunRecord, changed: RunRecord) -> None:
+    """Version 0.1.0 recorded a failed search and a restart only as warnings."""
+    warnings = " ".join(stored.warnings)
+    if "search_failed" not in stored.content and "better ones may exist" in warnings:
+        changed.search_failed = True
+    if "attempts" not in stored.content and BEGAN_AGAIN in warnings:
+        changed.restarted = True
+
+
+def _refusal(stored: RunRecord, changed: RunRecord) -> None:
+    """Without the key "refused", only the reason tells a crash from a configuration that was not accepted."""
+    if "refused" not in stored.content and stored.status == "failed":
+        has_crashed = re.match(r"[A-Z]\w+: |its process ", stored.why or "")
+        changed.refused = not has_crashed
+
+
+def _cohort_rounds(stored: RunRecord, changed: RunRecord) -> None:
+    """Older costs lack "cohort_rounds". Only a federated method has them, and only it has `down_bytes`."""
+    if stored.down_bytes and "cohort_rounds" not in stored.cost.content:
+        changed.cost = stored.cost.copy()
+        changed.cost.cohort_rounds = stored.parameters.get("cohort_rounds", 1)
+
+
+def _agent_ids(stored: RunRecord, changed: RunRecord) -> None:
+    """For a problem without a data set, the file numbers the remaining agents from 0, and not by their ids."""
+    if stored.data.name != "generated" or stored.remaining_agents == list(range(stored.graph.agents)):
+        return
     holdings = [holding.copy() for holding in stored.data.agents]
     for holding, agent in zip(holdings, stored.remaining_agents, strict=False):
         holding.agent = agent
-    data = stored.data.copy()
-    data.agents = holdings
-    return data
+    changed.data = stored.data.copy()
+    changed.data.agents = holdings

@@ -28,6 +28,7 @@ from decentral.problems.reference import optimum
 from decentral.state import Array
 from decentral.storage.recorder import write_record
 from decentral.storage.records import read_final, read_record
+from decentral.storage.run_record import RunRecord
 from tests.cases import ANYWHERE
 from tests.commands import TEXT
 from tests.runner import test_lab
@@ -374,7 +375,7 @@ def test_a_run_that_lost_ranks_does_not_pass_for_a_whole_one(here: Path) -> None
     sets = [*EASY, "rounds=30", "algorithm.name=nids", "algorithm.step_size=0.4", "record.checkpoint=10"]
     first = decentral.run(experiment.load("small.toml", sets))
     loss = {"round": 20, "agents": [5, 6], "ranks": [2], "edges": 7}
-    write_record(first.folder, first.record | {"lost": [loss]})
+    write_record(first.folder, RunRecord.of(first.record | {"lost": [loss]}))
     with pytest.warns(decentral.errors.RunWarning, match="agents 5 and 6 were lost in this stored run"):
         assert decentral.run(experiment.load("small.toml", sets)).again
 
@@ -404,7 +405,7 @@ def test_a_longer_run_goes_on_from_one_that_lost_the_same_agents_by_its_configur
 def test_a_run_that_was_stopped_before_its_first_checkpoint_says_that_it_starts_over(here: Path) -> None:
     sets = [*EASY, "rounds=30", "algorithm.name=nids", "algorithm.step_size=0.4"]
     first = decentral.run(experiment.load("small.toml", sets))
-    write_record(first.folder, first.record | {"status": "running"})  # as one that was killed
+    write_record(first.folder, RunRecord.of(first.record | {"status": "running"}))  # as one that was killed
     for checkpoint in (first.folder / "checkpoint").glob("*"):
         checkpoint.unlink()
     watch = Watch()
