@@ -20,6 +20,7 @@ SPARSE_ENTRY = re.compile(r"\s*\((\d+), ?(\d+)\):?\s+([\d.e+-]+|True)\s*")
 """An entry of a sparse matrix, as SciPy and MATLAB print it."""
 SEPARATORS = {"tab": "\t", "semicolon": ";", "comma": ",", "bar": "|", "space": " "}
 MISSING = ("", "na", "n/a", "nan", "none", "null")
+SPREADSHEET_ERROR = re.compile(r"#(N/A|REF!|VALUE!|DIV/0!|NAME\?|NUM!|NULL!)")
 ARROW = re.compile(r"<?[-=~–—−]+>?|<>|[>→←↔⇒⇔⟶⟷]")
 
 
@@ -88,7 +89,7 @@ def _lines(text: str, what: str) -> Iterator[tuple[int, str, dict[str, Any]]]:
     """Numbered lines without comments, and the attributes that networkx appends. A quoted cell may span lines."""
     lines = enumerate(re.split(r"\r\n|\r|\n", unicodedata.normalize("NFC", text).replace("\xa0", " ")), 1)
     for number, line in lines:
-        if re.match(r"#(N/A|REF!|VALUE!|DIV/0!|NAME\?|NUM!|NULL!)", line):
+        if SPREADSHEET_ERROR.match(line):
             raise GraphError(f"{what}, line {number} starts with the error value of a spreadsheet: {line:.20}")
         if not line.strip() or line.lstrip().startswith(("#", "%", "// ")):
             continue

@@ -9,6 +9,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -176,10 +177,29 @@ def _check_size(nodes: int, entries: int) -> None:
         raise ValueError(f"it declares {nodes:,} nodes, but has edges for only a few of them")
 
 
+def _as_scipy_reads_it(text: str) -> str:
+    """Return a Matrix Market file in the one spelling that SciPy reads correctly. Its lines keep their numbers."""
+    lines = text.replace("\xa0", " ").splitlines()
+    comments = takewhile(lambda line: line.lstrip()[:1] in ("", "%"), lines)
+    banner = re.search(r"(?im)^\s*%+ *MatrixMarket[ \t]+(\w+(?:[ \t]+[\w-]+){3})", "\n".join(comments))
+    if banner is None:
+        raise ValueError('it must begin with a line such as "%%MatrixMarket matrix coordinate pattern symmetric"')
+    # SciPy drops the rest of a number silently, so 0.5 among integers, or 0,5, would remove an edge.
+    kind = banner[1].lower().replace("unsigned-", "").replace("integer", "real")
+    cleaned = []
+    for line in lines:
+        if line.lstrip().startswith("%"):
+            cleaned.append("")
+        else:
+            cleaned.append(re.sub(r"(?<![\d,.])(\d+),(\d\S*\s*)$", r"\1.\2", line))
+    cleaned[0] = f"%%MatrixMarket {kind}"
+    return "\n".join(cleaned) + "\n"
+
+
 def matrix_market(text: str, file: Path, options: Options) -> Links:
     from scipy.io import mminfo, mmread
 
-    content = ("%%" + "\n".join(text.lstrip().lstrip("%").splitlines()) + "\n").encode()  # some collections write one %
+    content = _as_scipy_reads_it(text).encode()
     rows, columns, entries, layout, *_ = mminfo(io.BytesIO(content))
     if rows != columns:
         raise ValueError(f"its matrix has shape ({rows}, {columns}); an adjacency matrix has shape (N, N)")

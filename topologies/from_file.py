@@ -30,7 +30,7 @@ READERS = {
 }  # fmt: skip
 """The format of each extension, unless the content has the signature of another."""
 SIGNATURES = {
-    "Matrix Market": r"(?i)\A\s*%+MatrixMarket",
+    "Matrix Market": r"(?i)\A\s*%+ *MatrixMarket",
     "GraphML": r"(?s)\A\s*(?=<).*?<graphml\b",
     "GEXF": r"(?s)\A\s*(?=<).*?<gexf\b",
     "Pajek": r"(?im)^\*vertices\s+\d",

@@ -16,7 +16,7 @@ from decentral.errors import GraphError
 from decentral.graph.graph import columns_of
 
 from . import doubts, layouts
-from .cells import ARROW, Row, numeric, rows_of
+from .cells import ARROW, SPREADSHEET_ERROR, Row, numeric, rows_of
 from .columns import CLEAR_ENDS, drop_absent, label, named_ends, position, refuse_other_ends
 from .links import Links, Options, counted, listing, whole_numbers
 from .readings import Reading, choose, is_consistent, reversed_share
@@ -42,7 +42,15 @@ def table(text: str, file: Path, options: Options) -> Links:
         layouts.refuse_columns(dict(map(_node_and_neighbors, rows)), what)
         links = _neighbor_lists(rows, _has_list_header(rows, options))
     else:
-        links = _only_reading(rows, file, what, options)
+        try:
+            links = _only_reading(rows, file, what, options)
+        except GraphError as error:
+            if options.format in (None, "matrix"):
+                _refuse_words_in_matrix(rows, what)
+            if found := SPREADSHEET_ERROR.search(text):
+                cause = f"A cell has the error value of a spreadsheet, {found[0]}, and # starts a comment"
+                raise GraphError(f"{error}. {cause}") from None
+            raise
     if options.format is None and links.matrix is None:
         _refuse_syntax_in_names(links, what)
     is_csv = any(suffix.lower() in (".csv", ".tsv") for suffix in file.suffixes)
@@ -210,6 +218,22 @@ def _matrix_with_names_on_both_sides(rows: list[list[str]], file: Path, options:
     if n > 1 and (forced or (reading.exact and (n > 2 or a[0, 0] == a[1, 1]) and not named_ends(top, CLEAR_ENDS))):
         return reading
     return None
+
+
+def _refuse_words_in_matrix(rows: list[Row], what: str) -> None:
+    """Raise GraphError that names the first cell which is no number, if the table has the shape of an adjacency matrix."""
+    for names_above, names_beside in ((0, 0), (1, 0), (0, 1), (1, 1)):
+        body = [row.cells[names_beside:] for row in rows[names_above:]]
+        if len(body) < 3 or any(len(cells) != len(body) for cells in body):
+            continue
+        is_word = np.array([[_values([[cell]]) is None for cell in cells] for cells in body])
+        has_names = is_word[0, 1:].all() or is_word[1:].all(axis=0).any()
+        if is_word.any() and not has_names:
+            i, j = np.argwhere(is_word)[0]
+            raise GraphError(
+                f'{what} looks like a matrix, but line {rows[names_above + i].line} has "{body[i][j]:.40}", which is '
+                f"not a number: give 0 where there is no edge, and 1 where there is one. {IF_EDGES}"
+            ) from None
 
 
 def _values(rows: list[list[str]]) -> NDArray[np.float64] | None:
