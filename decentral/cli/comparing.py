@@ -116,7 +116,7 @@ def compare(options: Namespace) -> None:
     columns = split_list(options.columns) if options.columns else []
     metrics = split_list(options.metrics) if options.metrics else []
     sort = options.sort
-    if options.latex and not sort:
+    if options.csv or options.json or (options.latex and not sort):
         sort = "study"
     runs = timed_runs(options)
     targets = [parse_target(text) for text in options.to or []] or [{}]

@@ -24,8 +24,8 @@ from decentral.report.tuned import how_tuned
 
 PREFERRED = ("test_error", "test_loss", "gap", "loss", "grad_norm_sq")
 """The built-in metrics that come first in a table, after those of the user."""
-STALE = 0.9
-"""The share of the budget before which a run's last record gets a note."""
+STALE = 0.95
+"""The share of the budget before which a run's last record gets a note. A budget of rounds must be met exactly."""
 
 
 def metrics_of(runs: Sequence[Run], named: Sequence[str]) -> list[str]:
@@ -130,13 +130,20 @@ def _metric_column(rows: Sequence[Row], budget: Budget, metric: str, priority: i
 
 
 def _with_winners(rows: Sequence[Row], cells: Sequence[Cell], sign: int) -> list[Cell]:
-    """Mark the best cell of each setting that has several rows, and those that print the same."""
+    """Mark the best cell of each setting that can be ranked, and those that print the same."""
     marked = []
-    for row, cell in zip(rows, cells, strict=True):
-        rivals = [other for own, other in zip(rows, cells, strict=True) if own.group.place == row.group.place]
-        ranked = sorted((sign * other.value, other.text) for other in rivals if other.value is not None)
-        marked.append(replace(cell, is_best=len(rivals) > 1 and cell.value is not None and cell.text == ranked[0][1]))
+    for _, (*place,) in itertools.groupby(zip(rows, cells, strict=True), lambda pair: pair[0].group.place):
+        ranked = sorted((sign * cell.value, cell.text) for _, cell in place if cell.value is not None)
+        is_open = any(cell.value is None and not _has_failed(row) for row, cell in place)
+        best = None
+        if ranked and len(place) > 1 and not is_open:
+            best = ranked[0][1]
+        marked += [replace(cell, is_best=cell.text == best) for _, cell in place]
     return marked
+
+
+def _has_failed(row: Row) -> bool:
+    return any(run.status in FAILED and not spent for run, spent in zip(row.group.runs, row.costs, strict=True))
 
 
 def _metric_cell(row: Row, spread: Spread) -> Cell:
@@ -176,27 +183,34 @@ def notes_at(rows: Sequence[Row], budget: Budget, metrics: Sequence[str]) -> Ite
                 amounts.setdefault((row.group.label, event), []).append(amount)
     labels_by_finding: dict[str, list[str]] = {}
     for (label, event), own in amounts.items():
-        finding = event
-        if min(own) == max(own):
-            finding += f" after {budget.amount_text(own[0])}"
-        elif not np.isnan(own[0]):
-            finding += f" after between {budget.amount_text(min(own))} and {budget.amount_text(max(own))}"
+        finding = _with_amounts(event, own, budget)
         if totals[label] > 1:
             finding += f", in {len(own)} of {totals[label]} runs"
         labels_by_finding.setdefault(finding, []).append(label)
     for finding, labels in labels_by_finding.items():
         yield Note(listed(labels), finding, kind=Kind.OUTCOME)
+    if budget.cost == END and _lengths_differ(rows):
+        yield Note("", "the methods were given different numbers of rounds or epochs", kind=Kind.UNEVEN)
+
+
+def _lengths_differ(rows: Sequence[Row]) -> bool:
+    """Whether the methods in some setting were not all configured with the same lengths."""
+    lengths: dict[str, dict[str, set[object]]] = {}
+    for row in rows:
+        own = lengths.setdefault(row.group.where, {}).setdefault(row.group.method, set())
+        own.update((run.settings.get("rounds"), run.settings.get("epochs")) for run in row.group.runs)
+    return any(len(set(map(frozenset, by_method.values()))) > 1 for by_method in lengths.values())
 
 
 def why_short(run: Run, budget: Budget, metrics: Sequence[str]) -> str:
     """Return what `notes_at` says about one run, or ""."""
-    texts = []
-    for event, amount in _events(run, budget, metrics):
-        if np.isnan(amount):
-            texts.append(event)
-        else:
-            texts.append(f"{event} after {budget.amount_text(amount)}")
-    return "; ".join(texts)
+    return "; ".join(_with_amounts(event, [amount], budget) for event, amount in _events(run, budget, metrics))
+
+
+def _with_amounts(event: str, amounts: Sequence[float], budget: Budget) -> str:
+    if np.isnan(amounts).any():
+        return event
+    return f"{event} after {budget.amount_text(*amounts)}"
 
 
 def _events(run: Run, budget: Budget, metrics: Sequence[str]) -> Iterator[tuple[str, float]]:
@@ -210,11 +224,16 @@ def _events(run: Run, budget: Budget, metrics: Sequence[str]) -> Iterator[tuple[
         return
     if budget.cost == END and (run.status == "target" or run.run_record.stopped_early):
         yield _ending(run), total
+    if run.status in FAILED:
+        yield f"got that far, but {_ending(run)}", total
     if missing := [metric for metric in metrics if not budget.rows_with(run, metric)]:
         yield f"did not record {listed(missing)}", np.nan
     last = [float(spent[found[-1]]) for metric in metrics if (found := budget.rows_with(run, metric))]
-    if last and min(last) < STALE * min(budget.amount, total):
-        yield "had the last record within the budget", min(last)
+    recent = STALE * min(budget.amount, total)
+    if budget.cost == "rounds":
+        recent = np.floor(budget.amount)
+    if last and min(last) < recent:
+        yield "had the last measurement", min(last)
 
 
 def _ending(run: Run) -> str:
@@ -227,7 +246,7 @@ def _ending(run: Run) -> str:
 def verdict_at(rows: Sequence[Row], column: Column, budget: Budget) -> str:
     """Return a sentence such as "LEAD has the lowest test_loss at the end", or "" if some rows cannot be ranked."""
     for row, cell in zip(rows, column.cells, strict=True):
-        if cell.value is None and not any(run.status in FAILED for run in row.group.runs):
+        if cell.value is None and not _has_failed(row):
             return ""
     wins = Counter(row.group.label for row, cell in zip(rows, column.cells, strict=True) if cell.is_best)
     if not wins:

@@ -42,6 +42,12 @@ def _rounds_per_epoch(run: Run) -> float:
     return float(np.mean(samples)) / record.cost.samples_per_round
 
 
+def _number(amount: float) -> str:
+    if amount >= 1000:
+        return f"{amount:,.0f}"
+    return f"{amount:.4g}"
+
+
 @dataclass(frozen=True)
 class Budget:
     """How much each run may spend before its metrics are read.
@@ -84,20 +90,19 @@ class Budget:
         """A text such as "after 500 rounds" or "at the end"."""
         if self.cost == END:
             return "at the end"
-        return f"after {self.amount_text(self.amount, digits=12)}"
+        return f"after {self.amount_text(self.amount)}"
 
-    def amount_text(self, amount: float, digits: int = 6) -> str:
-        """Return an amount of this budget's cost, such as "500 rounds" or "2 MB per agent"."""
+    def amount_text(self, *amounts: float) -> str:
+        """Return an amount of this budget's cost, or the range of several: "2 MB per agent", "40 to 52 rounds"."""
+        ends = sorted({min(amounts), max(amounts)})
         if self.cost == "bytes":
-            return f"{byte_text(amount)} per agent"
+            return f"{byte_text(*ends)} per agent"
         unit = self.cost.replace(END, "rounds")
-        if amount == 1:
+        if ends == [1]:
             unit = unit.removesuffix("s")
         if self.cost in ("gradients", "bits"):
             unit += " per agent"
-        if amount >= 10**digits:
-            return f"{amount:,.0f} {unit}"
-        return f"{amount:,.{digits}g} {unit}"
+        return f"{' to '.join(dict.fromkeys(map(_number, ends)))} {unit}"
 
     def spent_by(self, run: Run) -> FloatArray:
         """Return this budget's cost at each recorded round. For `END` it is the rounds."""

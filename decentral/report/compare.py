@@ -143,7 +143,8 @@ def _fitting(
         for column in columns
         if wide or column.priority < WIDE_ONLY or column.key == kept
     }
-    for column in sorted(reversed(columns), key=lambda column: -column.priority):
+    by_priority = sorted(columns, key=lambda column: column.priority)
+    for column in reversed(by_priority):
         if column.priority > TERMINAL and column.key != kept and sum(widths.values()) + 2 > room:
             widths.pop(column.key, None)
     return [column for column in columns if column.key in widths]

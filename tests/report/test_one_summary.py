@@ -5,6 +5,9 @@ from __future__ import annotations
 import io
 import json
 import re
+import warnings
+from contextlib import redirect_stderr, redirect_stdout
+from html import unescape
 from pathlib import Path
 
 import numpy as np
@@ -14,9 +17,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from rich.console import Console
 
+from decentral.cli.comparing import _print_csv
 from decentral.report import Run, heat_map, html, show, summary, table
-from decentral.report.compare import number
-from decentral.report.latex import latex
+from decentral.report.compare import number, print_comparison
+from decentral.report.comparison import compared
+from decentral.report.escaping import for_latex
+from decentral.report.latex import latex_table
+from decentral.report.tidy import frame_of, to_json
 
 pytestmark = pytest.mark.core
 TO = {"gap": 1e-6}
@@ -121,10 +128,12 @@ def test_each_view_shows_the_summary(frame):
     printed = re.findall(r"(?m)^ [A-D] +(\(\S+\))? +(\S+) *$", terminal.getvalue())
     assert printed == list(zip(counts, texts, strict=True))
 
-    lines = re.findall(r"& [A-D] ?(\(\S+\))? & (\\textbf\{)?([\d.]+|-)", latex(rows, TO, ["rounds"], "rows"))
+    lines = re.findall(
+        r"& [A-D] ?(\(\S+\))? & (\\textbf\{)?([\d.]+|-)", latex_table(compared(runs), ["rounds"], "rows")
+    )
     assert [(count, bool(bold), text) for count, bold, text in lines] == list(zip(counts, wins, texts, strict=True))
 
-    page = html.page(runs, [], TO)
+    page = html.page_of(compared(runs), [])
     lines = re.findall(r'<th>[A-D] ?(\(\S+\))?</th><td data-value="[^"]*"( class="least")?>([^<]+)', page)
     assert [(count, bool(bold), text) for count, bold, text in lines] == list(zip(counts, wins, texts, strict=True))
     plotted = json.loads(re.search(r'id="data">(.*?)</script>', page)[1])["groups"]
@@ -139,6 +148,49 @@ def test_each_view_shows_the_summary(frame):
         assert [text.get_fontweight() == "bold" for text in drawn] == wins
         for cell, text, count in zip(drawn, texts, counts, strict=True):
             assert cell.get_text().endswith(count) and (text == "-" or cell.get_text().split()[0] == text)
+
+
+EVENTS = {
+    "lost 2 agents": {"lost": [{"round": 1, "agents": [4, 5], "edges": 6}]},
+    "restarted with other step sizes": {"attempts": [{"restart": 0}, {"restart": 1}]},
+    "warm-up changed at round 2": {"changes": [{"round": 2, "what": ["warm-up"]}]},
+}
+
+
+@examples(20)
+@given(studies(graphs=(1, 2)), st.sampled_from([None, "end", "rounds=25"]), st.data())
+def test_each_view_has_every_note(frame, at, data):
+    runs, happened = runs_of(frame), {}
+    for event in data.draw(st.lists(st.sampled_from(list(EVENTS)), unique=True)):
+        index = data.draw(st.integers(0, len(runs) - 1))
+        run = runs[index]
+        runs[index] = Run(run.folder, run.config, run.record | EVENTS[event], run.trace)
+        happened[event] = run.label
+    comparison = compared(runs, at=at)
+
+    terminal, beside_csv = io.StringIO(), io.StringIO()
+    print_comparison(comparison, Console(file=terminal, width=1000))
+    with redirect_stdout(io.StringIO()), redirect_stderr(beside_csv):
+        _print_csv([comparison])
+    with warnings.catch_warnings(action="ignore"):
+        in_frame = frame_of(runs, at=at).attrs["notes"]
+    paragraphs = re.findall(r"(?m)^<p[^>]*>(.*)</p>$", html.page_of(comparison, []))
+    views = {
+        "terminal": terminal.getvalue().splitlines(),
+        "page": [unescape(re.sub("</?b>", "", paragraph)) for paragraph in paragraphs],
+        "json": [note["text"] for note in to_json(comparison)["remarks"]],
+        "csv": beside_csv.getvalue().splitlines(),
+        "frame": in_frame,
+    }
+    comments, _, typeset = latex_table(comparison).partition("\\noindent")
+    for note in comparison.notes:
+        assert [name for name, lines in views.items() if note.line not in lines] == []
+        assert note.line in comments or for_latex(note.text) in typeset
+        assert note.for_paper or for_latex(note.finding) not in typeset
+    for lines in (*views.values(), typeset.splitlines()):
+        for event in EVENTS:
+            named = [line.removeprefix("Note: ")[0] for line in lines if event in line]
+            assert named == list(happened.get(event, ""))
 
 
 @examples(40)
