@@ -5,22 +5,23 @@ from __future__ import annotations
 import sys
 from argparse import ArgumentParser, Namespace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from decentral.cli.arguments import split_list
 from decentral.cli.comparing import add_shared_arguments, timed_runs
-
-if TYPE_CHECKING:
-    pass
 
 
 def add_arguments(parser: ArgumentParser) -> None:
     add = parser.add_argument
     add("--out", type=Path, help="output folder (default: the run's folder, or a new one next to the runs)")
     add("--to", metavar="METRIC=LEVEL", help="target, e.g. grad_norm_sq_worst=1e-10 (default: that of the runs)")
+    text = "draw this figure instead of the usual ones, e.g. test_error:bits or loss:epochs; repeat it for several"
+    add("--figure", action="append", metavar="METRIC:COST", help=text)
+    add("--xscale", choices=["linear", "log"], help="scale of the curves' cost (default: what suits the curves)")
+    add("--yscale", choices=["linear", "log"], help="scale of the curves' metric (default: what suits the curves)")
     add("--format", action="append", help="figure format: png (default), pdf or svg; repeat it, or give a,b,c")
     text = "for a paper: figures and tables that fit column, page, or a number of points, with LaTeX captions"
     add("--width", help=text)
+    add("--name", help="with --width: prefix of the LaTeX labels (default: the names of the folder and the study)")
     add("--no-titles", action="store_true", help="omit the titles in the figure files")
     add("--no-footnotes", action="store_true", help="omit the notes below the figures; the page has them")
     add("--no-forecasts", action="store_true", help="omit the dashed lines of the expected rates")
@@ -29,6 +30,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def report(options: Namespace) -> None:
     from decentral.report import CONTENTS, parse_target, report
+    from decentral.report.folder import listed_files
 
     to = parse_target(options.to) if options.to else None
     formats = split_list(",".join(options.format or ["png"]))
@@ -41,11 +43,24 @@ def report(options: Namespace) -> None:
         footnotes=not options.no_footnotes,
         forecasts=not options.no_forecasts,
         width=options.width,
+        at=options.at,
+        metrics=split_list(options.metrics) if options.metrics else [],
+        figure=split_list(",".join(options.figure)) if options.figure else [],
+        xscale=options.xscale,
+        yscale=options.yscale,
+        name=options.name,
     )
+    files = listed_files(page.parent)
     if options.width:
-        print("LaTeX in the same folder as the page: table.tex, and NAME.tex for each NAME.pdf", file=sys.stderr)
+        names = ", ".join(name for name in files if name.endswith(".tex"))
+        print(f"LaTeX in the same folder as the page: {names}", file=sys.stderr)
     print(f"figures in the same folder as the page ({', '.join(formats)}):", file=sys.stderr)
-    for names, what in CONTENTS.items():
-        if written := [name for name in names if (page.parent / f"{name}.{formats[0]}").exists()]:
+    figures = [Path(name).stem for name in files if name.endswith(f".{formats[0]}")]
+    if options.width:  # without the copies that LaTeX includes
+        figures = [name for name in figures if f"{name}.tex" in files]
+    if options.figure:
+        print(f"  {', '.join(figures)}", file=sys.stderr)
+    for usual, what in CONTENTS.items():
+        if written := [name for name in usual if name in figures]:
             print(f"  {what}: {', '.join(written)}", file=sys.stderr)
     print(page)

@@ -9,14 +9,15 @@ from pathlib import Path
 
 from decentral.errors import ConfigError, unknown
 from decentral.report import figures, html, paper, plots
+from decentral.report.choice import Plot, Scales, compared_for_figures
 from decentral.report.compare import Row, show, summary, table
 from decentral.report.extras import need
+from decentral.report.folder import PAGE, safe_name, write_report
 from decentral.report.groups import Group, groups
 from decentral.report.heat_maps import heat_map
 from decentral.report.own_axes import draw
 from decentral.report.runs import COSTS, Run, Source, as_runs, read_runs
-from decentral.report.targets import common_target, parse_target, shared_target
-from decentral.storage.folder import replaced
+from decentral.report.targets import common_target, parse_target
 
 __all__ = [
     "Group", "Row", "Run", "common_target", "default_folder", "draw", "groups", "heat_map", "parse_target", "read_runs", "report",
@@ -43,10 +44,16 @@ def report(
     footnotes: bool = True,
     forecasts: bool = True,
     width: str | float | None = None,
+    at: str | None = None,
+    metrics: Sequence[str] = (),
+    figure: str | Sequence[str] = (),
+    xscale: str | None = None,
+    yscale: str | None = None,
+    name: str | None = None,
 ) -> Path:
     """Write the figures and report.html into `out_dir` (default: `default_folder`).
 
-    The page embeds its figures, so it can be shared as a single file. Files of an earlier report are replaced atomically.
+    The page embeds its figures, so it can be shared as a single file. The report replaces an earlier one in that folder.
 
     Args:
         runs: Run folders, or results of `decentral.run` or `read_runs`.
@@ -58,6 +65,13 @@ def report(
         forecasts: Whether the figure "rounds" shows the expected rates.
         width: "column", "page" or a number of points, for a paper. The figures then have this width and are also written
             as PDF. Their notes, and the tables, go into LaTeX files.
+        at: A budget in place of the target, such as "rounds=500". Without a target it is "end".
+        metrics: The metrics of the table at that budget. By default they are those of `figure`.
+        figure: The figures to draw in place of the usual ones, each as METRIC:COST, such as "test_error:bits".
+        xscale: The scale of the curves' cost, "linear" or "log". By default it suits the curves.
+        yscale: The scale of their metric.
+        name: With `width`, the prefix of the LaTeX labels and of the included files, which tells several reports in one
+            paper apart. By default it is made of the names of the folder and the study.
 
     Returns:
         The path of report.html.
@@ -76,18 +90,24 @@ def report(
     for format in formats:
         if format not in figures.FORMATS:
             raise ConfigError(unknown("figure format", format, figures.FORMATS))
-    runs = as_runs(runs)
-    target = dict(to or shared_target(runs))
+    if name is not None and width is None:
+        raise ConfigError("--name is for the LaTeX files, so it requires --width")
+    if name and safe_name(name) != name:
+        raise ConfigError(f'name "{name}": LaTeX labels and file names allow only letters, digits, "-" and "_"')
+    if isinstance(figure, str):
+        figure = [figure]
+    runs, chosen, scales = as_runs(runs), [Plot.parse(text) for text in figure], Scales(xscale, yscale)
+    folder = Path(out_dir) if out_dir is not None else default_folder(runs)
+    comparison = compared_for_figures(runs, to, at, [plot.metric for plot in chosen], metrics)
+    plots.require_rounds(runs)
     files: dict[str, bytes] = {}
     if width is None:
-        pictures = plots.pictures(runs, target, footnotes, forecasts)
+        pictures = plots.pictures(comparison, None, footnotes, forecasts, chosen, scales)
     else:
-        pictures, formats = paper.pictures(runs, target, width), list(dict.fromkeys([*formats, "pdf"]))
-        files = {name: text.encode() for name, text in paper.latex_files(runs, target, pictures, width).items()}
-    folder = Path(out_dir) if out_dir is not None else default_folder(runs)
-    _claim(
-        folder, ["report.html", *files, *(f"{p.name}.{f}" for p in pictures for f in formats)], figures.MARK.encode()
-    )
+        if name is None:
+            name = paper.default_name(runs, folder)
+        pictures, formats = paper.pictures(comparison, width, chosen, scales), list(dict.fromkeys([*formats, "pdf"]))
+        files = {file: text.encode() for file, text in paper.latex_files(comparison, pictures, width, name).items()}
     images = []
     for picture in pictures:
         png = figures.render(picture.figure)
@@ -99,9 +119,10 @@ def report(
         for format in formats:
             content = png if format == "png" and titles else figures.render(picture.figure, format)
             files[f"{picture.name}.{format}"] = content
-    files["report.html"] = html.page(runs, images, target).encode()
-    _write(folder, files)
-    return folder / "report.html"
+        if name:
+            files[f"{paper.in_paper(name, picture.name)}.pdf"] = files[f"{picture.name}.pdf"]
+    write_report(folder, html.page_of(comparison, images), files)
+    return folder / PAGE
 
 
 def default_folder(runs: Sequence[Run]) -> Path:
@@ -115,28 +136,3 @@ def default_folder(runs: Sequence[Run]) -> Path:
         return runs[0].folder
     digest = hashlib.sha256("\n".join(sorted(run.folder.name for run in runs)).encode()).hexdigest()[:8]
     return runs[0].folder.parent / f"report-{digest}"
-
-
-def _claim(folder: Path, names: Sequence[str], mark: bytes) -> None:
-    """Create the folder. Raise ConfigError if one of these files exists without the `mark` that identifies a report's files."""
-    try:
-        folder.mkdir(parents=True, exist_ok=True)
-        for name in names:
-            if (folder / name).exists() and mark not in (folder / name).read_bytes():
-                raise ConfigError(f"{folder / name} is not a report file; choose another output folder")
-    except OSError as error:
-        raise _unwritable(folder, error) from error
-
-
-def _write(folder: Path, files: Mapping[str, bytes]) -> None:
-    """Write each file atomically."""
-    try:
-        for name, content in files.items():
-            with replaced(folder / name) as file:
-                file.write(content)
-    except OSError as error:
-        raise _unwritable(folder, error) from error
-
-
-def _unwritable(folder: Path, error: OSError) -> ConfigError:
-    return ConfigError(f"the report cannot be written to {folder}: {error.strerror or error}")

@@ -1,13 +1,19 @@
-"""The user's choice of figures: a metric against a cost, and the scales of the axes."""
+"""What the figures show: the user's choice of metrics, costs and scales, and the rows of the comparison."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from decentral.errors import ConfigError, unknown
+from decentral.report.budget import END, FAILED, Budget
+from decentral.report.comparison import Comparison, compared
+from decentral.report.escaping import check_labels
+from decentral.report.groups import Group
+from decentral.report.rows import Row, without_costs
 from decentral.report.runs import Run
-from decentral.report.targets import chosen, finite
+from decentral.report.targets import check_recorded, finite, shared_target, with_accuracy
+from decentral.report.verdict import in_the_verdict
 from decentral.report.wording import COST_WORDS
 
 SCALES = ("linear", "log")
@@ -49,8 +55,54 @@ class Plot:
             raise ConfigError(unknown("cost", cost, COST_WORDS))
         return cls(metric.strip(), cost)
 
-    def check(self, runs: Sequence[Run]) -> None:
-        """Raise ConfigError if no run has a value of the metric."""
-        chosen(runs, {self.metric: 0.0})
-        if not any(finite(run, self.metric).size for run in runs):
-            raise ConfigError(f'no run has a value of the metric "{self.metric}": choose another')
+
+def compared_for_figures(
+    runs: Sequence[Run],
+    to: Mapping[str, float] | None,
+    at: str | None,
+    drawn: Sequence[str] = (),
+    metrics: Sequence[str] = (),
+) -> Comparison:
+    """Return the comparison behind figures of the metrics `drawn`. At a budget, they are its default `metrics`."""
+    check_labels(runs)
+    if "test_accuracy" in drawn:
+        runs = with_accuracy(runs)
+    if not metrics and not to and (at is not None or not shared_target(runs)):
+        metrics = drawn
+    comparison = compared(runs, to, at, metrics)
+    check_recorded(runs, drawn)
+    for metric in drawn:
+        if not any(finite(run, metric).size for run in runs):
+            raise ConfigError(f'no run has a value of the metric "{metric}": choose another')
+    return comparison
+
+
+def shown_rows(comparison: Comparison) -> list[Row]:
+    """Return the rows that figures show. At a budget their curves end there, and their labels have no counts."""
+    if comparison.budget is None:
+        return in_the_verdict(comparison.rows)
+    return [replace(row, group=_up_to(comparison.budget, row.group)) for row in without_costs(comparison.rows)]
+
+
+def _up_to(budget: Budget, group: Group) -> Group:
+    """Return a group with the runs that count at a budget, without their later rows. No curve is extrapolated."""
+    counted = [run for run in group.runs if budget.row_of(run) is not None or run.status in FAILED]
+    if not counted:
+        shortest = min(run.rounds for run in group.runs)
+        return replace(group, runs=tuple(_head(run, int((run.trace["round"] <= shortest).sum())) for run in group.runs))
+    if budget.cost == END:
+        return replace(group, runs=tuple(counted))
+    runs = []
+    for run in counted:
+        last = budget.row_of(run)
+        runs.append(_head(run, run.rows if last is None else last + 1))
+    return replace(group, runs=tuple(runs))
+
+
+def _head(run: Run, rows: int) -> Run:
+    return replace(run, trace={name: values[:rows] for name, values in run.trace.items()})
+
+
+def caption_notes(comparison: Comparison) -> list[str]:
+    """Return the notes of a comparison as sentences for the readers of a figure."""
+    return [note.in_paper for note in comparison.notes if note.for_paper]

@@ -32,7 +32,7 @@ LATEX = str.maketrans(
         "∞": r"$\infty$",
         "≤": r"$\le$",
         "≥": r"$\ge$",
-        "²": "$^2$",
+        "×": r"$\times$",
         "†": r"$^\dagger$",
         "‡": r"$^\ddagger$",
         "§": r"$^\S$",
@@ -40,6 +40,7 @@ LATEX = str.maketrans(
     | {letter: f"$\\{name}$" for letter, name in GREEK.items()}
 )
 NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
+DIGITS, SUPERSCRIPTS = "-0123456789", "⁻⁰¹²³⁴⁵⁶⁷⁸⁹"
 FORMULA = re.compile(r"\\\((.*?)\\\)")
 LATEX_IN_FORMULA = str.maketrans({letter: f"\\{name} " for letter, name in GREEK.items()})
 LABEL_KEYS = ("algorithm.label", "graph.label")
@@ -148,7 +149,12 @@ def for_latex(text: str) -> str:
 
 def _text_for_latex(text: str) -> str:
     parts = re.split(r"(?<=-)(?=-)", text)  # two hyphens would become a dash
-    return "{}".join(part.translate(LATEX) for part in parts)
+    escaped = "{}".join(part.translate(LATEX) for part in parts)
+    return re.sub(f"[{SUPERSCRIPTS}]+", _as_exponent, escaped)
+
+
+def _as_exponent(superscripts: re.Match[str]) -> str:
+    return "$^{" + superscripts[0].translate(str.maketrans(SUPERSCRIPTS, DIGITS)) + "}$"
 
 
 def for_spreadsheet(cell: object) -> object:

@@ -11,17 +11,18 @@ import numpy as np
 
 from decentral.errors import ConfigError, unknown
 from decentral.experiment import marks
-from decentral.logs import byte_text
-from decentral.report import cost_plots, notes
-from decentral.report.compare import number
+from decentral.report import cost_plots
+from decentral.report.choice import caption_notes, compared_for_figures
+from decentral.report.comparison import Comparison
 from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
 from decentral.report.extras import need
-from decentral.report.figures import AXES, PAGE, add_footnotes, blank, metric_label, styled, words_above
+from decentral.report.figures import AXES, PAGE, Picture, add_footnotes, blank, metric_label, styled, words_above
 from decentral.report.groups import SETTING, medians
-from decentral.report.rows import DIVERGED, NOT_REACHED, OWN_TARGET, Row, table, without_costs
+from decentral.report.rows import DIVERGED, OWN_TARGET, Row
 from decentral.report.runs import COSTS, Source, as_runs
-from decentral.report.targets import chosen, finite, shared_target
+from decentral.report.targets import finite
 from decentral.report.verdict import in_the_verdict
+from decentral.report.wording import COST_WORDS, aim_in_words, metric_as_subject
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -55,57 +56,68 @@ def heat_map(
     metric: str | None = None,
     footnotes: bool = True,
     width: float | None = None,
+    at: str | None = None,
 ) -> Figure:
     """Draw methods against graphs, with the cost in each cell and a frame around the best method of each graph.
 
     Costs within 5 % of the best are framed too. The color is the ratio to the best.
-    If there is no target, or no method reached it, a cell has the final value of a metric, which is the test error if that was recorded.
+    At a budget, without a target, or if no method reached it, a cell has the value of a metric, as in `decentral compare --at`.
 
     Args:
         runs: Folders or glob patterns, or results of `decentral.run` or `read_runs`.
         cost: The cost to reach the target, such as "rounds".
         to: The target. By default it is that of the runs.
-        metric: A recorded metric whose final value replaces the cost.
+        metric: A recorded metric whose value replaces the cost.
         footnotes: Whether the figure has notes below it.
         width: The width in inches of a figure for a paper, whose title is short. By default the width follows the methods.
+        at: A budget in place of the target, such as "end" or "rounds=500".
 
     Raises:
         ConfigError: If a name is unknown, or the runs do not compare several methods on several graphs.
     """
     if cost not in COSTS:
         raise ConfigError(unknown("cost", cost, COSTS))
-    found = as_runs(runs)
-    target = dict(to or shared_target(found))
-    all_rows = table(found, target, sort="study")
-    rows = in_the_verdict(all_rows)
-    if not compares_graphs(rows):
-        raise ConfigError("a heat map needs several methods on the same graphs: vary algorithm.name and graph")
     if metric:
-        chosen(found, {metric: 0.0})  # refuses a metric that was not recorded
-    elif not target or all(row.median(cost) is None for row in rows):
-        metric = _final_metric(rows, target)
-    if metric:
-        rows = without_costs(rows)
-    by_position = sorted(rows, key=lambda row: row.group.position)
-    labels = list(dict.fromkeys(row.group.label for row in by_position))
-    places = list(dict.fromkeys(row.group.where for row in rows))
-    labels = labels[:MOST_METHODS]
-    left_out = [row.group.label for row in all_rows if row.group.label not in labels] + places[MOST_GRAPHS:]
-    places = places[:MOST_GRAPHS]
-    cells = _cells(rows, cost, metric)
-    grid = [[cells.get((place, label), Cell(NOT_RUN)) for label in labels] for place in places]
-    if metric:
-        grid = [_ranked(line, is_maximized=metric in found[0].maximize) for line in grid]
-    figure = _figure(grid, labels, places, width)
-    if width is None:
-        inches = figure.get_figwidth()
-        figure.suptitle(_title(rows, cost, metric, target, inches) + cost_plots.not_shown(left_out, inches), fontsize=7)
+        comparison = compared_for_figures(as_runs(runs), None, at, metrics=[metric])
     else:
-        subject = f"final {metric_label(metric)}" if metric else AXES[cost]
-        figure.suptitle(subject + cost_plots.not_shown(left_out, width), fontsize=7)
+        comparison = compared_for_figures(as_runs(runs), to, at)
+    if not compares_graphs(comparison.rows):
+        raise ConfigError("a heat map needs several methods on the same graphs: vary algorithm.name and graph")
+    return picture(comparison, cost, footnotes, width).figure
+
+
+def picture(
+    comparison: Comparison, cost: str = "bytes_per_agent", footnotes: bool = True, width: float | None = None
+) -> Picture:
+    """Draw the heat map of a comparison. The arguments are those of `heat_map`."""
+    rows = comparison.rows
+    if comparison.to:
+        rows = in_the_verdict(rows)
+    if comparison.to and all(row.median(cost) is None for row in rows):
+        recorded = [metric for metric in comparison.to if any(finite(run, metric).size for run in comparison.runs)]
+        comparison = compared_for_figures(comparison.runs, None, "end", recorded)
+        rows = comparison.rows
+    by_position = sorted(rows, key=lambda row: row.group.position)
+    labels = list(dict.fromkeys(row.group.label for row in by_position))[:MOST_METHODS]
+    places = list(dict.fromkeys(row.group.where for row in rows))
+    left_out = [row.group.label for row in comparison.rows if row.group.label not in labels] + places[MOST_GRAPHS:]
+    places = places[:MOST_GRAPHS]
+    cells = _cells(comparison, rows, cost)
+    grid = [[cells.get((place, label), Cell(NOT_RUN)) for label in labels] for place in places]
+    subject, in_caption = AXES[cost], COST_WORDS[cost].capitalize()
+    if comparison.budget:
+        metric = comparison.metrics[0]
+        grid = [_with_ratios(line, is_maximized=metric in comparison.runs[0].maximize) for line in grid]
+        subject, in_caption = f"{metric_label(metric)} {comparison.aim}", metric_as_subject(metric)
+    figure = _figure(grid, labels, places, width)
+    inches = figure.get_figwidth()
+    if width is None:
+        subject = _title(subject, rows, comparison.to, inches)
+    figure.suptitle(subject + cost_plots.not_shown(left_out, inches), fontsize=7)
     if footnotes:
-        add_footnotes(figure, notes.for_caption(rows, chosen(found, target)))
-    return figure
+        add_footnotes(figure, caption_notes(comparison))
+    aim = aim_in_words(comparison)
+    return Picture("heatmap", figure, f"{in_caption} {aim}, by method and graph. The best of each row is framed.")
 
 
 def _figure(
@@ -147,46 +159,30 @@ def compares_graphs(rows: Sequence[Row]) -> bool:
     return len({row.group.label for row in rows}) > 1
 
 
-def _final_metric(rows: Sequence[Row], target: Mapping[str, float]) -> str:
-    """Return the first recorded metric among those of the target, of the test set, and of the training."""
-    runs = [run for row in rows for run in row.group.runs]
-    names = [*target, "test_error", *runs[0].maximize, "test_loss", *rows[0].metrics]
-    return next((name for name in names if any(finite(run, name).size for run in runs)), names[-1])
-
-
-def _cells(rows: Sequence[Row], cost: str, metric: str | None) -> dict[tuple[str, str], Cell]:
+def _cells(comparison: Comparison, rows: Sequence[Row], cost: str) -> dict[tuple[str, str], Cell]:
     """Return the cells by place and label. If a method is a variant only in some places, these have its symbol."""
+    column = comparison.columns[0]
+    if comparison.to:
+        (column,) = comparison.columns_named([cost])
+    in_table = {row.group: cell for row, cell in zip(comparison.rows, column.cells, strict=True)}
     as_published = {row.group.label for row in rows if not row.group.middle.variant and not row.refused}
     cells = {}
     for row in rows:
-        cell = _final_cell(row, metric) if metric else _cost_cell(row, cost)
+        given = in_table[row.group]
+        text = given.text
+        if given.value is None:
+            text = row.miss
+        cell = Cell(f"{text} {row.count}".rstrip(), given.value, wins=given.is_best)
+        if comparison.to:
+            cell = replace(cell, ratio=row.ratios.get(cost, np.nan), wins=row.wins(cost))
         if cell.value is not None and row.group.middle.variant and row.group.label in as_published:
             cell = replace(cell, text=cell.text + marks.SYMBOLS[marks.VARIANT])
         cells[row.group.where, row.group.label] = cell
     return cells
 
 
-def _cost_cell(row: Row, cost: str) -> Cell:
-    value = row.median(cost)
-    text = row.miss
-    if value is not None:
-        text = byte_text(value) if cost.startswith("bytes") else number(value)
-    return Cell(f"{text} {row.count}".rstrip(), value, row.ratios.get(cost, np.nan), row.wins(cost))
-
-
-def _final_cell(row: Row, metric: str) -> Cell:
-    """The median of a metric's last value. A run that diverged or crashed counts as worse than any other."""
-    values = row.final_values(metric)
-    if not values or np.isinf(median := float(np.median(values))):
-        return Cell(row.miss.replace(NOT_REACHED, "no record"))
-    text = f"{median:.3g}"
-    if np.isinf(values).any():
-        text += f" ({np.isfinite(values).sum()}/{len(values)})"
-    return Cell(text, median)
-
-
-def _ranked(cells: Sequence[Cell], is_maximized: bool) -> list[Cell]:
-    """Return the final values of one graph with their ratios to the best, which are infinite if the signs differ."""
+def _with_ratios(cells: Sequence[Cell], is_maximized: bool) -> list[Cell]:
+    """Return the values on one graph with their ratios to the best, which are infinite if the signs differ."""
     values = np.array([cell.value for cell in cells], dtype=float)
     best = np.fmin.reduce(values)
     if is_maximized:
@@ -195,7 +191,7 @@ def _ranked(cells: Sequence[Cell], is_maximized: bool) -> list[Cell]:
         ratios = np.maximum(values / best, best / values)
     ratios[ratios < 0] = np.inf
     ratios[values == best] = 1.0
-    return [replace(cell, ratio=ratio, wins=ratio == 1) for cell, ratio in zip(cells, ratios, strict=True)]
+    return [replace(cell, ratio=ratio) for cell, ratio in zip(cells, ratios, strict=True)]
 
 
 def _paint(panel: Axes, grid: Sequence[Sequence[Cell]]) -> None:
@@ -231,12 +227,11 @@ def _paint(panel: Axes, grid: Sequence[Sequence[Cell]]) -> None:
     bar.set_label("times worse than the best of the row (framed)", fontsize=7)
 
 
-def _title(rows: Sequence[Row], cost: str, metric: str | None, to: Mapping[str, float], width: float) -> str:
-    subject = f"{AXES[cost]} {cost_plots.aim(rows, to)}"
-    counted = "reached the target"
-    if metric:
-        subject = f"final {metric_label(metric)}"
-        counted = "neither diverged nor crashed"
+def _title(subject: str, rows: Sequence[Row], to: Mapping[str, float], width: float) -> str:
+    counted = "got that far"
+    if to:
+        subject += f" {cost_plots.aim(rows, to)}"
+        counted = "reached the target"
     if any(row.miss == OWN_TARGET and not row.reached for row in rows):
         subject += f"; {OWN_TARGET}: the runs stopped at their own target"
     seeds = "one run each"

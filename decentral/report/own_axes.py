@@ -8,20 +8,20 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral.errors import ConfigError, unknown
-from decentral.report import cost_plots, notes, plots, setting_plots, size_plots
-from decentral.report.choice import AUTOMATIC
+from decentral.report import cost_plots, plots, setting_plots, size_plots
+from decentral.report.choice import AUTOMATIC, Scales, caption_notes, compared_for_figures, shown_rows
 from decentral.report.figures import Panel, words_above
-from decentral.report.rows import Row, table, without_costs
+from decentral.report.rows import Row
 from decentral.report.runs import COSTS, Run, Source, as_runs, maximized
-from decentral.report.targets import chosen, shared_target, target_text
-from decentral.report.verdict import in_the_verdict
+from decentral.report.targets import chosen, target_text
+from decentral.report.wording import COST_WORDS
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 OF_COSTS = {"agents": "the number of agents", "gap": "the graph", "properties": "a setting"}
 """The figures of the cost to reach the target, and what must vary for each."""
-FIGURES = ("overview", *COSTS, "consensus", *OF_COSTS, "graph", "split")
+FIGURES = ("overview", *COST_WORDS, "consensus", *OF_COSTS, "graph", "split")
 INSIDE = 6  # entries of a legend that has room inside the axes
 
 
@@ -34,11 +34,15 @@ def draw(
     cost: str = "bytes_per_agent",
     legend: bool = True,
     metric: str | None = None,
+    at: str | None = None,
+    xscale: str | None = None,
+    yscale: str | None = None,
 ) -> list[str]:
     """Draw a figure of the report onto your own axes, in your own matplotlib style.
 
     Args:
-        figure: The name of the figure's file in a report, such as "rounds" or "agents". For "heatmap", see `heat_map`.
+        figure: The cost on the x-axis, such as "rounds", "epochs" or "bits", or the name of another figure of a report,
+            such as "agents". For "heatmap", see `heat_map`.
         runs: Folders or glob patterns, or results of `decentral.run` or `read_runs`.
             "graph" and "split" show the first run.
         ax: The axes. A figure with several panels, such as the curves on several graphs, needs one for each.
@@ -46,6 +50,9 @@ def draw(
         cost: The cost on the y-axis of "agents", "gap" and "properties".
         legend: Whether to add a legend to the last axes.
         metric: Another recorded metric for the curves.
+        at: A budget in place of the target, such as "epochs=20". The curves end there.
+        xscale: The scale of the curves' cost, "linear" or "log". By default it suits the curves.
+        yscale: The scale of their metric.
 
     Returns:
         The notes for the caption. They explain the marks in the legend, and name what is uneven or would mislead.
@@ -60,27 +67,28 @@ def draw(
         >>> notes = decentral.report.draw("rounds", decentral.run(experiment), axes)
         >>> figure.savefig("rounds.pdf")
     """
+    if figure == "bytes":
+        figure = "bytes_per_agent"
     if figure not in FIGURES:
         raise ConfigError(unknown("figure", figure, FIGURES))
     if cost not in COSTS:
         raise ConfigError(unknown("cost", cost, COSTS))
-    found = as_runs(runs)
-    levels = dict(to or shared_target(found))
-    target = chosen(found, levels)
-    if metric:
-        chosen(found, {metric: 0.0})  # refuses a metric that was not recorded
-    axes = list(np.ravel(np.array(ax, dtype=object)))
+    found, scales = as_runs(runs), Scales(xscale, yscale)
+    if figure in (*OF_COSTS, "graph", "split") and (at is not None or scales != AUTOMATIC):
+        raise ConfigError(f'at, xscale and yscale are for curves such as "rounds", not for the figure "{figure}"')
+    if figure in OF_COSTS:
+        to = chosen(found, to)
+    comparison = compared_for_figures(found, to, at, [metric] if metric else [])
+    rows, notes = shown_rows(comparison), [*caption_notes(comparison), *plots.left_out(comparison)]
     if figure in ("graph", "split"):
         panels = [Panel("", lambda panel: _draw_setting(figure, panel, found[0]))]
-        caption_notes = []
+        notes = []
+    elif figure in OF_COSTS:
+        panels = cost_panels(figure, [row for row in rows if not row.refused], cost, comparison.to)
     else:
-        rows = in_the_verdict(table(found, target, sort="study"))
-        if figure in OF_COSTS:
-            panels = cost_panels(figure, [row for row in rows if not row.refused], cost, target)
-        else:
-            rows = rows if levels else without_costs(rows)
-            panels = _curves(figure, rows, metric or next(iter(target)), levels)
-        caption_notes = notes.for_caption(rows, target)
+        plots.require_rounds(found)
+        panels = _curves(figure, rows, metric or comparison.metrics[0], comparison.to, scales)
+    axes = list(np.ravel(np.array(ax, dtype=object)))
     if len(axes) != len(panels):
         titles = "; ".join(panel.title for panel in panels if panel.title)
         raise ConfigError(
@@ -97,17 +105,17 @@ def draw(
         box = axes[-1].legend(handles.values(), [""] * len(handles), fontsize="small", **beside)
         for text, name in zip(box.get_texts(), handles, strict=True):  # older matplotlib drops labels such as "_a"
             text.set_text(name)
-    return caption_notes
+    return notes
 
 
-def _curves(figure: str, rows: Sequence[Row], metric: str, to: Mapping[str, float]) -> list[Panel]:
+def _curves(figure: str, rows: Sequence[Row], metric: str, to: Mapping[str, float], scales: Scales) -> list[Panel]:
     together = plots.curves_of(rows)
     one_place = len({group.where for group in together}) == 1
     if figure == "consensus":
-        return plots.panels_of(together, "rounds", "consensus", to, AUTOMATIC)
+        return plots.panels_of(together, "rounds", "consensus", to, scales)
     overview = plots.OVERVIEW if one_place else ("bytes_per_agent",)
     axes = overview if figure == "overview" else (figure,)
-    return [panel for axis in axes for panel in plots.panels_of(together, axis, metric, to, AUTOMATIC)]
+    return [panel for axis in axes for panel in plots.panels_of(together, axis, metric, to, scales)]
 
 
 def cost_panels(figure: str, rows: Sequence[Row], cost: str, to: Mapping[str, float]) -> list[Panel]:

@@ -15,8 +15,9 @@ from numpy.typing import NDArray
 
 from decentral.errors import ConfigError, unknown
 from decentral.metrics.names import WORST
-from decentral.report import cost_plots, heat_maps, notes, setting_plots, size_plots
-from decentral.report.choice import AUTOMATIC, Scales
+from decentral.report import cost_plots, heat_maps, setting_plots, size_plots
+from decentral.report.choice import AUTOMATIC, Plot, Scales, caption_notes, compared_for_figures, shown_rows
+from decentral.report.comparison import Comparison, Kind
 from decentral.report.extras import need
 from decentral.report.figures import (
     AXES,
@@ -35,13 +36,13 @@ from decentral.report.figures import (
     styled,
     words_above,
 )
-from decentral.report.groups import SMALLEST, Group, groups, listed, medians
+from decentral.report.folder import safe_name
+from decentral.report.groups import SMALLEST, Group, listed, medians
 from decentral.report.modelled_time import in_words
-from decentral.report.rows import Row, table, without_costs
-from decentral.report.runs import FloatArray, Run, as_runs, maximized
-from decentral.report.targets import chosen, first_row, is_linear, target_text
-from decentral.report.verdict import in_the_verdict
-from decentral.report.wording import COST_WORDS
+from decentral.report.rows import Row, without_costs
+from decentral.report.runs import FloatArray, Run, as_runs
+from decentral.report.targets import first_row, is_linear
+from decentral.report.wording import COST_WORDS, aim_in_words, metric_as_subject
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -59,47 +60,57 @@ WIDE = 12.0  # an axis of cost is logarithmic where the methods' needs differ by
 
 
 def pictures(
-    runs: Sequence[Run], to: Mapping[str, float] | None = None, footnotes: bool = True, forecasts: bool = True
+    runs: Sequence[Run] | Comparison,
+    to: Mapping[str, float] | None = None,
+    footnotes: bool = True,
+    forecasts: bool = True,
+    chosen: Sequence[Plot] = (),
+    scales: Scales = AUTOMATIC,
 ) -> list[Picture]:
-    """Draw every figure of a report: heat map, progress, cost to reach the target, consensus error, graphs and partitions.
+    """Draw the `chosen` figures, or else all: heat map, progress, cost to reach the target, graphs and partitions.
+
+    Args:
+        runs: A comparison, or runs to compare at the target `to`.
 
     Raises:
         ConfigError: If no run has recorded a round.
     """
-    runs = as_runs(runs)
-    require_rounds(runs)
-    target, all_groups = dict(to or {}), groups(runs)
-    rows, aim = in_the_verdict(table(runs, target, sort="study")), chosen(runs, target)
-    noted = rows if target else without_costs(rows)
-    rows = [row for row in rows if not row.refused]
-    curves = curves_of(noted)
-    shown = {group.runs for group in curves}
-    together = [group for group in all_groups if group.runs in shown]
-    looks = looks_of(curves_of(without_costs(rows)))
-    places = len({group.where for group in together})
-    drawings = [*_progress_pictures(curves, next(iter(aim)), target, forecasts), *_cost_pictures(rows, looks, aim)]
-    for name, metric in other_metrics(curves).items():
-        caption = f"{metric_in_words(metric)} against rounds.{seeds_note(curves)}{_panels_note(places)}"
-        drawings.append(Picture(name, convergence(curves, "rounds", metric, to=target), caption))
-    if _tuning_needs_remark(all_groups, together):
+    comparison = runs
+    if not isinstance(comparison, Comparison):
+        require_rounds(as_runs(comparison))
+        comparison = compared_for_figures(as_runs(comparison), to, None)
+    rows = shown_rows(comparison)
+    started = [row for row in rows if not row.refused]
+    drawings = progress_pictures(comparison, chosen, scales, forecasts)
+    if not chosen:
+        drawings.insert(0, _overview_picture(comparison, scales))
+    if comparison.to and not chosen:
+        drawings += _cost_pictures(started, looks_of(curves_of(without_costs(started))), comparison)
+    all_groups = [row.group for row in comparison.rows]
+    if _tuning_needs_remark(all_groups, [row.group for row in started]):
         _remark(
             drawings, "all methods were tuned; untuned runs are drawn where they cost less, or the target was missed"
         )
     if footnotes:
-        lines = notes.for_caption(noted, aim)
-        drawn_labels = {row.group.label for row in noted}
-        if costlier := [group.label for group in all_groups if group.label not in drawn_labels]:
-            lines.append(f"Not shown, as the same method costs less with other settings: {listed(costlier)}.")
-        settings = [f"{who} {what}." for who, what in notes.untold(rows)]
+        settings = [note.in_paper for note in comparison.notes_of(Kind.SETTING)]
         for picture in drawings:
+            lines = [*caption_notes(comparison), *left_out(comparison)]
             if picture.figure.get_suptitle():  # a title has these settings
-                add_footnotes(picture.figure, lines)
-            else:
-                add_footnotes(picture.figure, [*lines, *settings])
-    if heat_maps.compares_graphs(noted):
-        figure = heat_maps.heat_map(runs, to=target, footnotes=footnotes)
-        drawings.insert(0, Picture("heatmap", figure, "Methods against graphs. The best of each row is framed."))
-    return drawings + setting_pictures(runs)
+                lines = [line for line in lines if line not in settings]
+            add_footnotes(picture.figure, lines)
+    if chosen:
+        return drawings
+    if heat_maps.compares_graphs(rows):
+        drawings.insert(0, heat_maps.picture(comparison, footnotes=footnotes))
+    return drawings + setting_pictures(comparison.runs)
+
+
+def left_out(comparison: Comparison) -> list[str]:
+    """Return a sentence on the labels that the figures do not show, if there are any."""
+    shown = {row.group.label for row in shown_rows(comparison)}
+    if costlier := [row.group.label for row in comparison.rows if row.group.label not in shown]:
+        return [f"Not shown, as the same method costs less with other settings: {listed(costlier)}."]
+    return []
 
 
 def require_rounds(runs: Sequence[Run]) -> None:
@@ -116,22 +127,14 @@ def curves_of(rows: Sequence[Row]) -> list[Group]:
     return [replace(row.group, label=row.label) for row in started]
 
 
-def other_metrics(curves: Sequence[Group]) -> dict[str, str]:
-    """Return the metrics that get a figure although they are not the target's, by the name of that figure."""
+def _usual_plots(curves: Sequence[Group], metric: str) -> dict[str, Plot]:
+    """Return the main metric against each cost, and some others against the rounds, by the name of the figure."""
     runs = [run for group in curves for run in group.runs]
-    metrics = {f"metric-{metric}": metric for run in runs for metric in run.own_metrics}
+    usual = {cost: Plot(metric, cost) for cost in AXES}
+    usual |= {f"metric-{safe_name(own)}": Plot(own, "rounds") for run in runs for own in run.own_metrics}
     if any((run.trace.get("consensus", np.empty(0)) > 0).any() for run in runs):
-        metrics["consensus"] = "consensus"
-    return metrics
-
-
-def metric_in_words(metric: str) -> str:
-    """Return the name of a metric at the start of a caption."""
-    return {
-        "grad_norm_sq": "Squared norm of the gradient at the average iterate",
-        "grad_norm_sq_worst": "Squared norm of the gradient at the worst agent's model",
-        "consensus": "Consensus error (mean squared distance of the agents from their average)",
-    }.get(metric, metric)
+        usual["consensus"] = Plot("consensus", "rounds")
+    return usual
 
 
 def _tuning_needs_remark(all_groups: Sequence[Group], shown: Sequence[Group]) -> bool:
@@ -142,44 +145,51 @@ def _tuning_needs_remark(all_groups: Sequence[Group], shown: Sequence[Group]) ->
     tuned = [group for group in all_groups if group.is_tuned]
     if {group.method for group in tuned} != {group.method for group in all_groups}:
         return False
-    also_untuned = {group.method for group in all_groups if group not in tuned}
-    return any(group not in tuned or group.method not in also_untuned for group in shown)
+    also_untuned = {group.method for group in all_groups if not group.is_tuned}
+    return any(not group.is_tuned or group.method not in also_untuned for group in shown)
 
 
-def _progress_pictures(
-    curves: Sequence[Group], metric: str, target: Mapping[str, float], forecasts: bool
+def progress_pictures(
+    comparison: Comparison, chosen: Sequence[Plot], scales: Scales, forecasts: bool, width: float | None = None
 ) -> list[Picture]:
-    """Draw a metric in an overview, and against each cost."""
-    places = len({group.where for group in curves})
-    seeds = seeds_note(curves)
-    panels_note = _panels_note(places)
-    figure = overview(curves, metric, to=target)
-    over = "four costs" if places == 1 else AXES["bytes_per_agent"]
-    drawings = [Picture("overview", figure, f"{metric_in_words(metric)} against {over}.{seeds}{panels_note}")]
-    for axis, label in AXES.items():
-        caption = f"Progress against {label}.{seeds}"
-        if forecasts and _expects(curves, axis, metric):
+    """Draw the `chosen` figures of a metric against a cost, or else the usual ones. `width` is in inches."""
+    curves = curves_of(shown_rows(comparison))
+    by_name = {f"{safe_name(plot.metric)}-{plot.cost}": plot for plot in chosen}
+    drawings = []
+    for name, plot in (by_name or _usual_plots(curves, comparison.metrics[0])).items():
+        caption = _caption(curves, plot.metric, COST_WORDS[plot.cost])
+        if forecasts and _expects(curves, plot.cost, plot.metric):
             caption += " Thin dashed lines: rates predicted by the step-size search."
-        figure = convergence(curves, axis, metric, to=target, forecasts=forecasts)
-        drawings.append(Picture(axis, figure, caption + panels_note))
+        figure = convergence(
+            curves, plot.cost, plot.metric, to=comparison.to, forecasts=forecasts, width=width, scales=scales
+        )
+        drawings.append(Picture(name, figure, caption))
     return drawings
 
 
-def seeds_note(curves: Sequence[Group]) -> str:
-    """Return what a caption adds if runs were repeated with other seeds."""
-    repeated = any(len(group.runs) > 1 for group in curves)
-    return " Lines are medians over seeds, bands are quartiles." if repeated else ""
+def _overview_picture(comparison: Comparison, scales: Scales) -> Picture:
+    curves, metric = curves_of(shown_rows(comparison)), comparison.metrics[0]
+    costs = "four costs"
+    if len({group.where for group in curves}) > 1:
+        costs = COST_WORDS["bytes_per_agent"]
+    figure = overview(curves, metric, to=comparison.to, scales=scales)
+    return Picture("overview", figure, _caption(curves, metric, costs))
 
 
-def _panels_note(places: int) -> str:
-    """Return what a caption adds if the figure cannot show all graphs and problems."""
-    return f" {PANELS} of {places} graphs and problems are shown." if places > PANELS else ""
+def _caption(curves: Sequence[Group], metric: str, cost: str) -> str:
+    caption = f"{metric_as_subject(metric)} against {cost}."
+    if seeds := medians([len(group.runs) for group in curves]):
+        caption += f" Lines are {seeds}, and bands are quartiles."
+    places = len({group.where for group in curves})
+    if places > PANELS:
+        caption += f" {PANELS} of {places} graphs and problems are shown."
+    return caption
 
 
-def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], target: Mapping[str, float]) -> list[Picture]:
+def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], comparison: Comparison) -> list[Picture]:
     """Draw the cost to reach the target against the settings that vary."""
     drawings = []
-    cost = f"Cost to reach {target_text(target, maximized(row.group.middle for row in rows))}"
+    target, cost = comparison.to, f"Cost {aim_in_words(comparison)}"
     if (drawn := size_plots.figure(rows, target)) is not None:
         drawings.append(Picture("agents", drawn, f"{cost} against the number of agents: {cost_plots.caption(rows)}."))
     if (drawn := cost_plots.over_gap(rows, looks, target)) is not None:

@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from typing import TYPE_CHECKING
 
+from decentral.report.escaping import DIGITS, SUPERSCRIPTS
+from decentral.report.runs import maximized
 from decentral.report.targets import relation
+
+if TYPE_CHECKING:
+    from decentral.report.comparison import Comparison
 
 COST_WORDS = {
     "rounds": "communication rounds",
@@ -49,8 +55,15 @@ def metric_as_subject(metric: str) -> str:
     return words[0].upper() + words[1:]
 
 
+def aim_in_words(comparison: Comparison) -> str:
+    """Return a text such as "after 20 epochs" or "to reach test error ≤ 0.1"."""
+    if comparison.budget:
+        return comparison.aim
+    return f"to reach {target_in_words(comparison.to, maximized(comparison.runs))}"
+
+
 def target_in_words(to: Mapping[str, float], maximize: Collection[str]) -> str:
-    """Return a text such as "optimality gap ≤ 10⁻⁸", with the power as a formula for `escaping`."""
+    """Return a text such as "optimality gap ≤ 10⁻⁸"."""
     parts = [f"{metric_in_words(name)} {relation(name, maximize)} {_number(level)}" for name, level in to.items()]
     return " and ".join(parts)
 
@@ -59,6 +72,7 @@ def _number(value: float) -> str:
     digits, _, exponent = f"{value:g}".partition("e")
     if not exponent:
         return digits
+    power = "10" + str(int(exponent)).translate(str.maketrans(DIGITS, SUPERSCRIPTS))
     if digits == "1":
-        return rf"\(10^{{{int(exponent)}}}\)"
-    return rf"\({digits}\times10^{{{int(exponent)}}}\)"
+        return power
+    return f"{digits}×{power}"
