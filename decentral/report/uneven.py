@@ -214,9 +214,8 @@ def _freedoms(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, N
     if not is_tuned and (names := _only(stepping, lambda run: run.settings[STEP] == "auto")):
         fixed = [name for name in stepping if name not in names]
         finding = f'algorithm.step_size was "auto" only for {listed(names)}, and given for {listed(fixed)}'
-        remedy = remedies.for_methods((run for name in fixed for run in stepping[name]), STEP, "auto")
         in_paper = f"the step size was chosen automatically only for {listed(names)}"
-        yield "auto", _uneven(finding, remedy, in_paper=in_paper)
+        yield "auto", _uneven(finding, in_paper=in_paper)
     if names := _only(methods, lambda run: run.is_tuned):
         verb = "were" if names[1:] else "was"
         yield "tuned", _uneven(f"only {listed(names)} {verb} tuned")

@@ -26,7 +26,7 @@ from decentral.experiment.remedy import as_options
 from decentral.runner.health import UNCHANGED
 from decentral.runner.outcome import Outcome
 from decentral.runner.progress import Silent, Watch
-from decentral.runner.remedies import Change, against_drift, remedies
+from decentral.runner.remedies import Change, against_drift, first_guess, remedies
 from decentral.storage.records import Row
 from decentral.storage.run_record import Advice, FinalLosses
 
@@ -175,7 +175,7 @@ def untried(e: Experiment, outcome: Outcome) -> Advice | None:
     what, options = _diagnosis(e, outcome, what)
     if not options:
         return None
-    return _guess(what, options[0])
+    return _untested(e, outcome, what, options[0])
 
 
 def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> Advice | None:
@@ -209,9 +209,16 @@ def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> Advic
         causes = " and ".join(dict.fromkeys(change.cause for change in cure.changes))
         return _entry(f"{what} because of {causes}. A trial {cure.result} with", cure.changes, tried=True)
     if options:
-        return _guess(what, options[0])
+        return _untested(e, outcome, what, options[0])
     text = "neither the defaults nor other step sizes helped: check the data and the target, or change the method"
     return _entry(f"{what}, and {text}", [], tried=True)
+
+
+def _untested(e: Experiment, outcome: Outcome, what: str, changes: list[Change]) -> Advice:
+    """Advise these changes without a trial if the configuration speaks for them, and otherwise nothing."""
+    if changes in (first_guess(e, outcome.run_record), against_drift(e, outcome.run_record)):
+        return _guess(what, changes)
+    return _entry(f"{what}, and no trial has found the cause", [], tried=False)
 
 
 def _guess(what: str, changes: list[Change]) -> Advice:

@@ -57,6 +57,27 @@ def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
 
     Within a set, the changes that alter the experiment most come first.
     """
+    likely, unlikely = _suspects(e, record)
+    additions = [[], _if_warned(SCALED_DATA, record), *([step] for step in _other_step_sizes(record)), unlikely]
+    found: list[list[Change]] = []
+    for added in additions:
+        keys = {change.key for change in added}
+        remedy = added + [change for change in likely if change.key not in keys]
+        if remedy and remedy not in found:
+            found.append(remedy)
+    return found
+
+
+def first_guess(e: Experiment, record: RunRecord) -> list[Change]:
+    """Return the changes that may be advised without a trial, or [] if only trials can tell the causes apart."""
+    if any(_easier_setting(e)):
+        return []
+    likely, _ = _suspects(e, record)
+    return likely or _if_warned(SCALED_DATA, record)
+
+
+def _suspects(e: Experiment, record: RunRecord) -> tuple[list[Change], list[Change]]:
+    """Return the changes that undo the likely causes of a failure, and those for the unlikely ones."""
     method, estimator = e.method()
     published = paper_values(method, {}, e.network.delivers_all(method)) if e.published else {}
     likely = [*_if_warned(LAZY_WEIGHTS, record), *_other_compressor(method, record.problem.d)]
@@ -70,14 +91,7 @@ def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
             unlikely.append(change)
     if (name := compressor_of(method).name) != "identity":
         unlikely.append(Change("algorithm.compressor", "identity", f"the error of the compressor {name}"))
-    additions = [[], _if_warned(SCALED_DATA, record), *([step] for step in _other_step_sizes(record)), unlikely]
-    found: list[list[Change]] = []
-    for added in additions:
-        keys = {change.key for change in added}
-        remedy = added + [change for change in likely if change.key not in keys]
-        if remedy and remedy not in found:
-            found.append(remedy)
-    return found
+    return likely, unlikely
 
 
 def against_drift(e: Experiment, record: RunRecord) -> list[Change]:
