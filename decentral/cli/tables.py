@@ -19,14 +19,14 @@ from decentral.experiment import marks, shell
 from decentral.logs import byte_text
 from decentral.report.compare import WIDTH, number
 from decentral.report.groups import groups, in_words
-from decentral.report.runs import Run, is_of_task
-from decentral.report.targets import looser, target_text
+from decentral.report.runs import Run
+from decentral.report.targets import target_text
 from decentral.report.tuned import COST_GOALS
 from decentral.runner.resume import done
 from decentral.study.grid import Estimate, Planned, estimates
 from decentral.study.trials import Tuning
 from decentral.study.tuned_study import TunedStudy
-from decentral.study.tuning import spent, write_results
+from decentral.study.tuning import failure_notes, spent, write_results
 
 if TYPE_CHECKING:
     from decentral.torch.pruning import Pruned
@@ -152,10 +152,7 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
     if not any(tuning.varied for tuning in tunings):
         print("Only step sizes were tuned. To tune other keys, add e.g. --vary algorithm.local_steps=1,2,5")
     print("The best trial may be overfitted to its seed. Compare tuned and untuned runs on five other seeds:")
-    weakest = max((tuning.best for tuning in tunings), key=lambda trial: (trial["reached"], trial["cost"]))
     options = []
-    if goal not in COST_GOALS and weakest["reached"] and (weakest["value"] > 0 or is_of_task(goal)):
-        options = ["--to", f"{goal}={looser(weakest['value'], 0.05, goal in maximize):.3g}"]
     if goal in COST_GOALS[1:]:
         options += ["--sort", goal]
     print(f"next      {shell.command('study', study_file)}")
@@ -191,6 +188,7 @@ def print_tuned_study(tuned: TunedStudy, file: Path) -> None:
 
 def _tuning_notes(tuning: Tuning) -> Iterator[str]:
     trials, best = tuning.done(), tuning.best
+    yield from failure_notes(tuning)
     if best.get("lucky"):
         yield "no trial stayed at the target in a longer run; the one shown reaches it first"
     elif trials[0].get("lucky"):

@@ -1,7 +1,8 @@
 """The trials that tune one method.
 
 Each trial is a run with its own folder. The first uses the configured step sizes. The others form a pattern search: they multiply
-or divide one step size of the best trial by a factor, which shrinks when no trial improves. If other keys are varied too, up to
+or divide one step size of the best trial by a factor, which shrinks when no trial improves. While all trials diverge or fail,
+the search has no direction, so it divides the step size by powers of ten instead. If other keys are varied too, up to
 half of the trials go to them, with "auto" step sizes. Their combinations are enumerated if they fit, and else Optuna proposes them.
 
 Processes on any number of machines share the trials through Optuna's journal, which lies beside the run folders. The process that
@@ -26,7 +27,7 @@ from msgspec.structs import replace
 from decentral import formats
 from decentral.algorithms.base import freedoms
 from decentral.autotune.step_sizes import SINGLE
-from decentral.errors import ConfigError, DecentralError
+from decentral.errors import ConfigError, DecentralError, FormatError
 from decentral.experiment import Experiment, parse
 from decentral.experiment.parsing import value_of
 from decentral.experiment.published import ceilings, is_bound
@@ -40,20 +41,29 @@ from decentral.report.runs import Run, flat
 from decentral.report.targets import DEFAULT_TARGET, finite, first_row, is_linear, stays
 from decentral.report.tuned import COST_GOALS
 from decentral.storage import wrong_start
-from decentral.storage.folder import Lock, busy
+from decentral.storage.folder import Lock, busy, now
 from decentral.storage.recorder import unwritable
-from decentral.study.workers import continued
+from decentral.storage.run_record import RunRecord
+from decentral.study.workers import continued, over, record_error
 
 NEAR, FAR = 1.5, 4.0
 """The initial factor of the pattern search, if the step-size search of "auto" has a prediction and if it has none."""
+RETREATS = [10.0**power for power in range(1, 13)]
+"""The divisors of the step size that are tried in turn while all trials overshoot."""
 SAME = 1.01
 """The factor below which the pattern search may repeat a trial."""
 BEYOND, LEAST = 4, 2000
 """The best trial is validated for BEYOND times its rounds to the target, at least LEAST, and at most the configured rounds."""
+MARGIN = 1.1
+"""If the untuned step sizes miss the target, the best trial is validated with its step size multiplied by this."""
 OTHER_SEEDS = range(6, 11)
 """The seed offsets that validate the best trial. Offsets 1 to 5 are reserved for the final, independent comparison."""
+VALIDATION_RUNS = 1 + 2 * len(OTHER_SEEDS)
+"""The most runs that validate one trial: one beyond the target, and two for each other seed."""
 DIVERGED = 1e30
-"""The cost of a diverged trial: finite, but larger than any other."""
+"""The cost of a trial that diverged or failed: finite, but larger than any other."""
+LEAST_PROGRESS = 1e-12
+"""The share of the way to the target that a trial without progress is taken to have gone."""
 OPTION = "--samples-per-round"
 
 Trial = dict[str, Any]
@@ -62,6 +72,7 @@ Trial = dict[str, Any]
 "set" has its overrides by key, "rounds" its limit of rounds, and "trial" Optuna's number if Optuna proposed it. A finished trial
 also has "folder", "cost", "reached", "value" (the last value of the metric) and "steps" (the step sizes used, by key), and
 "rounds" is then the number that it needed. "maximize" is that of its run, if it has any. The cost of such a metric is its negative.
+"grew" says whether it ended worse than it began. A trial that raised an error has that as "failure", and keeps its limit of rounds.
 """
 
 
@@ -185,7 +196,7 @@ class Tuning:
             journal = self.optuna.storages.journal.JournalFileBackend(str(self.folder / "journal.log"), turn)
             storage = self.optuna.storages.JournalStorage(journal)
             self.study = self.optuna.create_study(storage=storage, study_name=self.key, load_if_exists=True)
-            while inputs.changed(self.base, self.study.user_attrs.get("start", {})):
+            while inputs.changed(self.base, RunRecord.of(self.study.user_attrs.get("start", {}))):
                 identity.append("other inputs")
                 self.key = f"{self.name}-{crc32(json.dumps(identity).encode()):08x}"
                 self.study = self.optuna.create_study(storage=storage, study_name=self.key, load_if_exists=True)
@@ -216,7 +227,11 @@ class Tuning:
     def _start(self) -> dict[str, Any]:
         """Return the journal's first entry: the initial step sizes, the search space, and the method's table."""
         # on the CPU, because workers are forked later, and CUDA fails in the fork of a process that has used it
-        prepared = setup(replace(self.base, device="cpu"), ranks=Ranks(), optimum=False)
+        on_cpu = replace(self.base, device="cpu")
+        try:
+            prepared = setup(on_cpu, ranks=Ranks(), optimum=False)
+        except Exception:  # A user's method may fail in the search of "auto". Any other error occurs again.
+            prepared = setup(on_cpu, ranks=Ranks(), optimum=False, formulas=True)
         numbers = prepared.parameters
         steps = self._step_sizes(prepared)
         configured = flat(self.base.table()) | {f"algorithm.{k}": v for k, v in numbers.items()}
@@ -255,30 +270,78 @@ class Tuning:
         """The first trial with the lowest cost. One that `confirm` rejected is passed over if another reaches the target."""
         done = self.done()
         held = [one for one in done.values() if not one.get("lucky") and one["reached"] >= done.get(0, one)["reached"]]
-        return min(held or done.values(), key=lambda trial: (not trial["reached"], trial["cost"]))
+        candidates = [one for one in held if one["cost"] < DIVERGED] or done.values()
+
+        def rank(trial: Trial) -> tuple[bool, bool, float]:
+            missed = not trial["reached"]
+            return missed, missed and _overshoots(trial), trial["cost"]
+
+        return min(candidates, key=rank)
+
+    @property
+    def failures(self) -> dict[int, str]:
+        """The error of each trial that has raised one, by its number."""
+        return {n: trial["failure"] for n, trial in self.done().items() if "failure" in trial}
+
+    def validation_runs(self) -> list[Experiment]:
+        """Return the runs that `confirm` needs to judge the best trial. They may be executed beforehand, in any order."""
+        best = self.best
+        if "lucky" in best:
+            return []
+        runs = []
+        if best["reached"]:
+            runs.append(self._beyond_target(best))
+        if best["set"]:
+            for trial in self._contest(best):
+                runs += self._with_other_seeds(trial)
+        return runs
+
+    def _contest(self, trial: Trial) -> tuple[Trial, Trial]:
+        """Return the pair that is compared with other seeds: this trial, and the untuned one that it must beat.
+
+        If only the untuned one missed the target, even a step size at the edge of divergence would beat it. Then the
+        step size times `MARGIN` must beat half the step size.
+        """
+        untuned = self.done()[0]
+        if untuned["reached"] or not trial["reached"] or not trial["steps"]:
+            return trial, untuned
+        return self._scaled(trial, MARGIN), self._scaled(trial, 0.5)
+
+    def _scaled(self, trial: Trial, factor: float) -> Trial:
+        """Return a trial with its first step size multiplied, if that is allowed."""
+        path, step = next(iter(trial["steps"].items()))
+        chosen = trial["set"] | trial["steps"] | {path: step * factor}
+        if not self._allowed(chosen):
+            return trial
+        return {"set": chosen}
+
+    def _beyond_target(self, trial: Trial) -> Experiment:
+        e = self.configured({"set": trial["set"] | trial["steps"]})  # "auto" may have others without the target
+        record = replace(e.record, metrics=list(dict.fromkeys([*e.record.metrics, *e.target])))
+        keys: dict[str, Any] = {"target": {}, "record": record}
+        if not self.runs_whole:
+            keys["rounds"] = min(self.base.rounds, max(BEYOND * trial["rounds"], LEAST))
+        return replace(e, **keys)
+
+    def _with_other_seeds(self, trial: Trial) -> list[Experiment]:
+        return [replace(self.configured(trial), seed=self.base.seed + k) for k in OTHER_SEEDS]
 
     def confirm(self) -> None:
         """Validate the best trial, and then the next best, until one passes.
 
-        A trial is marked "lucky" and rejected if its error grows again after the target, or if the untuned first trial
-        does better on other seeds and is itself stable. Trials that were stopped early run to their end before they
-        can replace a rejected one.
+        A trial is marked "lucky" and rejected if it fails or its error grows again after the target, or if the untuned
+        first trial does better on other seeds and is itself stable; see `_contest`. Trials that were stopped early run
+        to their end before they can replace a rejected one.
         """
 
         def unstable(trial: Trial) -> bool:
-            e = self.configured({"set": trial["set"] | trial["steps"]})  # "auto" may have others without the target
-            record = replace(e.record, metrics=list(dict.fromkeys([*e.record.metrics, *e.target])))
-            keys: dict[str, Any] = {"target": {}, "record": record}
-            if not self.runs_whole:
-                keys["rounds"] = min(self.base.rounds, max(BEYOND * trial["rounds"], LEAST))
-            run = ran(replace(e, **keys))
-            return not stays(run, self.base.target)
+            run = ran(self._beyond_target(trial))
+            return run.status == "failed" or not stays(run, self.base.target)
 
-        def worse(trial: Trial, untuned: Trial) -> bool:
+        def worse(trial: Trial, rival: Trial) -> bool:
             extra_cost = 0.0
-            for k in OTHER_SEEDS:
-                runs = [ran(replace(self.configured(one), seed=self.base.seed + k)) for one in (trial, untuned)]
-                mine, other = (judged(run, self.goal, self.base.target) for run in runs)
+            for pair in zip(self._with_other_seeds(trial), self._with_other_seeds(rival), strict=True):
+                mine, other = (judged(ran(e), self.goal, self.base.target) for e in pair)
                 if other["reached"] and not mine["reached"]:
                     return True
                 extra_cost += mine["cost"] - other["cost"]
@@ -287,7 +350,10 @@ class Tuning:
         def lucky(trial: Trial, untuned: Trial) -> bool:
             if trial["reached"] and unstable(trial):
                 return True
-            return bool(trial["set"]) and worse(trial, untuned) and not (untuned["reached"] and unstable(untuned))
+            remaining = [one for one in self.done().values() if one["reached"] and not one.get("lucky")]
+            if not trial["set"] or (not untuned["reached"] and len(remaining) == 1):  # nothing could replace it
+                return False
+            return worse(*self._contest(trial)) and not (untuned["reached"] and unstable(untuned))
 
         turn = Turn(self.folder / ".locks" / f"{self.key}-confirm")
         turn.acquire()
@@ -316,9 +382,10 @@ class Tuning:
     @property
     def other_version(self) -> str:
         """A note if another version of decentral began this tuning, else ""."""
-        other = formats.other_version(self.study.user_attrs["start"])
+        start = RunRecord.of(self.study.user_attrs["start"])  # The journal has these facts in the form of a run.
+        other = start.other_version
         note = f"the trials of {self.name} were begun by {other}, and may differ now"
-        if other and (notice := wrong_start.notice(self.base.table(), self.study.user_attrs["start"])):
+        if other and (notice := wrong_start.notice(self.base.table(), start)):
             note = f"the trials of {self.name} are not valid, because {notice}"
         return f"{note}: remove {self.folder} to run them again" if other else ""
 
@@ -381,8 +448,13 @@ class Tuning:
         e = self.given
         return replace(chosen, name=f"{e.name}-{self.name}", out=e.out, transport=e.transport)
 
+    @property
+    def has_direction(self) -> bool:
+        """Whether the pattern search has a trial to start from. Until then, each step of it waits for the one before."""
+        return not all(_overshoots(trial) for trial in self.done().values())
+
     def run(self, n: int) -> bool:
-        """Run or resume trial n. Return False if another process is running it."""
+        """Run or resume trial n, or retry it if it failed. Return False if it must wait for another process."""
         lock = Lock(self.folder / ".locks" / f"{self.key}-{n}")
         try:
             lock.take(patience=0)
@@ -395,20 +467,23 @@ class Tuning:
                 trial = self.study.user_attrs.get(str(n)) or self._propose(n)
             finally:
                 turn.release()
-            if "cost" in trial:  # another process has just finished it
+            if trial is None:
+                return False
+            if "cost" in trial and "failure" not in trial:  # another process has just finished it
                 return True
+            trial = {key: trial[key] for key in ("trial", "set", "rounds") if key in trial}
             e = self.configured(trial)
             if not self.runs_whole:
                 e = replace(e, rounds=trial["rounds"])
-            try:
-                run = ran(e)
-            except ConfigError:
-                if busy(e.folder):  # another trial has the same numbers
-                    return False
-                raise
+            run = ran(e)
+            if n == 0 and run.refused:  # a fault of the arguments, such as a goal that the task does not measure
+                raise ConfigError(run.run_record.why)
             trial |= judged(run, self.goal, self.base.target)
-            paths = self.study.user_attrs["start"]["steps"]
-            trial["steps"] = {path: run.fact("parameters", path.partition(".")[2]) for path in paths}
+            # A run that failed in its set-up has recorded no parameters.
+            trial["steps"] = {
+                path: run.run_record.parameters.get(path.partition(".")[2], trial["set"].get(path, initial))
+                for path, initial in self.study.user_attrs["start"]["steps"].items()
+            }
             if "trial" in trial:
                 self.study.tell(trial["trial"], trial["cost"], skip_if_finished=True)
             self.study.set_user_attr(str(n), trial)
@@ -416,8 +491,11 @@ class Tuning:
         finally:
             lock.release()
 
-    def _propose(self, n: int) -> Trial:
-        """Choose the overrides and the limit of rounds of trial n, and store them. Trial 0 has no overrides."""
+    def _propose(self, n: int) -> Trial | None:
+        """Choose the overrides and the limit of rounds of trial n, and store them. Trial 0 has no overrides.
+
+        Return None if the choice needs the results of earlier trials that have not ended.
+        """
         start, trial = self.study.user_attrs["start"], Trial()
         listed, left = self._combinations()
         # few combinations are enumerated: random draws would repeat some and miss others
@@ -436,11 +514,15 @@ class Tuning:
         if n == 0:
             trial["set"] = {}
         elif not trial.get("set"):
+            if not self.has_direction and not self.done().keys() >= set(range(n)):
+                return None
             trial["set"] = self._next_step_sizes(start)
         trial["rounds"] = self.base.rounds
         if not self.varied and self.goal in COST_GOALS:  # a trial that needs more rounds than the best cannot win
             needed = [other["rounds"] for other in self.done().values() if other["reached"]]
-            trial["rounds"] = min(needed, default=self.base.rounds)
+            if needed and not self.done().get(0, {}).get("reached", True):
+                needed = [2 * min(needed)]  # but it may replace a winner without a margin
+            trial["rounds"] = min([*needed, self.base.rounds])
         self.study.set_user_attr(str(n), trial)
         return trial
 
@@ -456,8 +538,14 @@ class Tuning:
 
     def _next_step_sizes(self, start: dict[str, Any]) -> dict[str, Any]:
         """Return the next point of the pattern search: the best trial's values with one step size multiplied or divided."""
-        best = self.best if self.done() else {"set": {}, "steps": start["steps"]}
+        best = self.best
         tried = [trial["set"] for n, trial in self.study.user_attrs.items() if n.isdecimal()]
+        if not self.has_direction:
+            path, initial = next(iter(start["steps"].items()))
+            for divisor in RETREATS:
+                chosen = best["set"] | start["steps"] | {path: float(f"{initial / divisor:.4g}")}
+                if not any(one.get(path) == chosen[path] for one in tried) and self._allowed(chosen):
+                    return chosen
         factor = start["factor"]
         while True:
             for path in start["steps"]:
@@ -474,18 +562,46 @@ class Tuning:
             return False
         try:
             return bool(self.configured({"set": chosen}))
-        except ConfigError:  # some step sizes must not exceed 1
+        except Exception:  # Some step sizes must not exceed 1, and a user's method may check others.
             return False
 
 
+def _turn_folder(e: Experiment) -> Path:
+    """The lock at which processes wait that need the same run, such as two trials with equal numbers."""
+    return Path(e.out) / ".locks" / e.folder.name
+
+
+def is_running(e: Experiment) -> bool:
+    """Whether another process of this tuning is executing this run."""
+    return busy(_turn_folder(e))
+
+
 def ran(e: Experiment) -> Run:
-    """Run an experiment to its end."""
-    outcome = continued(e, try_remedies=False)
-    if outcome.signal:
-        raise KeyboardInterrupt if outcome.signal == signal.SIGINT else SystemExit(outcome.exit_status)
-    if outcome.status == "failed":
-        raise DecentralError(outcome.why)
-    return Run.read(outcome.folder)
+    """Run an experiment to its end. One that raises an error has the status "failed", as in a study.
+
+    Raises:
+        DecentralError: If the run folder cannot be used, which says nothing about the trial.
+    """
+    turn = Turn(_turn_folder(e))
+    turn.acquire()
+    try:
+        begun = now()
+        try:
+            outcome = continued(e, try_remedies=False)
+        except FormatError:
+            raise
+        except (Exception, SystemExit) as error:
+            record_error(e, error, begun)
+            if not over(e, begun):
+                raise
+            return Run.read(e.folder)
+        if outcome.signal:
+            raise KeyboardInterrupt if outcome.signal == signal.SIGINT else SystemExit(outcome.exit_status)
+        if outcome.status == "failed":
+            raise DecentralError(outcome.why)
+        return Run.read(outcome.folder)
+    finally:
+        turn.release()
 
 
 def judged(run: Run, goal: str, target: Mapping[str, float]) -> Trial:
@@ -493,19 +609,36 @@ def judged(run: Run, goal: str, target: Mapping[str, float]) -> Trial:
 
     If the run missed the target, its cost is extrapolated from its progress. An undefined goal counts as divergence.
     """
-    metric = next(iter(target)) if goal in COST_GOALS else goal
-    trial = {"folder": str(run.folder), "rounds": run.rounds, "reached": False, "value": float(run.trace[metric][-1])}
+    trial: Trial = {"folder": str(run.folder), "reached": False}
     if run.maximize:
         trial["maximize"] = run.maximize
+    if run.status == "failed":
+        return trial | {"cost": DIVERGED, "value": math.nan, "failure": str(run.run_record.why)}
+    metric = next(iter(target)) if goal in COST_GOALS else goal
+    trial |= {"rounds": run.rounds, "value": float(run.trace[metric][-1])}
     if run.status == "diverged" or (goal not in COST_GOALS and not math.isfinite(run.trace[metric][-1])):
         return trial | {"cost": DIVERGED}
+    trial["grew"] = _has_grown(run, metric)
     if goal not in COST_GOALS:
         return trial | {"cost": run.sign(goal) * float(run.trace[goal][-1]), "reached": True}
     spent = run.along("bytes_per_agent" if goal == "bytes" else goal)
     if (row := first_row(run, target)) is not None:
         return trial | {"cost": float(spent[row]), "reached": True, "rounds": int(run.trace["round"][row])}
     share = min(_progress(run, metric, level) for metric, level in target.items())
-    return trial | {"cost": float(spent[-1]) / max(share, 1e-3)}
+    return trial | {"cost": float(spent[-1]) / max(share, LEAST_PROGRESS)}
+
+
+def _has_grown(run: Run, metric: str) -> bool:
+    """Whether a run ended with a higher loss than it began. Without a recorded loss, this metric decides."""
+    if "loss" in run.trace:
+        metric = "loss"
+    values = run.sign(metric) * finite(run, metric)
+    return bool(values.size and values[-1] > values[0])
+
+
+def _overshoots(trial: Trial) -> bool:
+    """Whether the step sizes of a trial may be far too long: it diverged, failed, or ended worse than it began."""
+    return bool(trial["cost"] >= DIVERGED or trial.get("grew"))
 
 
 def _progress(run: Run, metric: str, level: float) -> float:

@@ -10,7 +10,7 @@ from pathlib import Path
 import tomli_w
 from msgspec.structs import replace
 
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, DecentralError, import_failure
 from decentral.experiment import Experiment
 from decentral.report.runs import TUNED
 from decentral.storage.folder import write_text
@@ -86,8 +86,10 @@ def tune_study(study: Study, search: Search, workers: int, join: bool, printer: 
     for tuning in tunings:
         try:
             tuning.open()
-        except ConfigError as error:  # as in a study, one refused run does not stop the others
+        except DecentralError as error:  # as in a study, one refused run does not stop the others
             refused[tuning] = str(error)
+        except Exception as error:
+            refused[tuning] = import_failure(error, "")
     if len(refused) == len(tunings):
         raise ConfigError(refused[tunings[0]])
     run_trials([tuning for tuning in tunings if tuning not in refused], workers, join, printer)

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
 import tomli_w
 
 from decentral import logs
-from decentral.errors import ConfigError, unknown
+from decentral.errors import ConfigError, DecentralError, unknown
 from decentral.experiment import Experiment
 from decentral.launcher import launched
 from decentral.logs import byte_text
@@ -29,7 +29,7 @@ from decentral.report.targets import direction_notes
 from decentral.report.tuned import COST_GOALS
 from decentral.storage.folder import write_text
 from decentral.study.grid import MOST_RUNS
-from decentral.study.trials import Trial, Tuning
+from decentral.study.trials import DIVERGED, VALIDATION_RUNS, Trial, Tuning, is_running, ran
 from decentral.study.workers import take_turn, warn_of_reuse, worker
 
 log = logs.Logger(__name__)
@@ -39,7 +39,7 @@ COSTS = COST_GOALS
 
 
 class Progress(Protocol):
-    """Shows how many trials are done."""
+    """Shows how many trials and validation runs are done."""
 
     def say(self, sentence: str) -> None: ...
     def count(self, first: int, total: int, unit: str) -> None: ...
@@ -80,6 +80,7 @@ def tune(
 
     Raises:
         ConfigError: If an argument is invalid, or a method has nothing to tune.
+        DecentralError: If every trial raises an error. Otherwise, such a trial only counts as a miss.
 
     Examples:
         >>> experiment = decentral.configure(algorithm="nids", graph="ring:4", problem="quadratic", target={"gap": 1e-8})
@@ -93,6 +94,11 @@ def tune(
     for tuning in tunings:
         tuning.open()
     run_trials(tunings, workers, join, printer)
+    if printer is None and not join:  # The command prints these notes below its table.
+        with logs.listening(logs.to_warnings):
+            for tuning in tunings:
+                for note in failure_notes(tuning):
+                    log.warning(f"{tuning.name}: {note}")
     return tunings
 
 
@@ -140,31 +146,46 @@ def run_trials(tunings: list[Tuning], workers: int, join: bool, printer: Progres
     if experiment.kind.reuse_warning and not join and any(tuning.done() for tuning in tunings):
         with logs.listening(listener):
             warn_of_reuse(experiment, tunings[0].folder)
+    failed_before = [(tuning, n) for tuning in tunings for n in tuning.failures]
     processes = min(workers, trials * len(tunings))
     helpers = [worker(_work, tunings, trials, True, None, place=(w, workers)) for w in range(1, processes)]
     try:
         with take_turn(0, workers):
+            if not join:
+                for tuning, n in failed_before:  # as in a study, because the cause may be gone
+                    tuning.run(n)
             _work(tunings, trials, join, printer)
-            if not join and goal in COST_GOALS:
+            if join:
+                return
+            if all(len(tuning.failures) == trials for tuning in tunings):
+                raise DecentralError(f"all trials failed, the first with: {tunings[0].failures[0]}")
+            if goal in COST_GOALS:
+                runs = [e for tuning in tunings for e in tuning.validation_runs()]
+                if experiment.device == "cpu":  # else this process has used CUDA, which then fails in a fork
+                    for w in range(1, min(workers, len(runs))):
+                        helpers.append(worker(_validate, tunings[::-1][w - 1 :], runs, None))
                 if printer:
                     printer.stop()
                     with logs.listening(listener):
                         log.info(
                             "confirming the best trial of each method: beyond the target, and with five other seeds"
                         )
-                    printer.count(0, len(tunings), "method")
-                if experiment.device == "cpu":  # else this process has used CUDA, which then fails in a fork
-                    helpers += [
-                        worker(_confirm, tunings[::-1][k:], None) for k in range(min(workers, len(tunings)) - 1)
-                    ]
-                _confirm(tunings, printer)
+                _validate(tunings, runs, printer)
     finally:
         for helper in helpers:
             helper.terminate()  # an interrupted run writes a checkpoint
             helper.join()
-    if not join:
-        with logs.listening(listener):
-            _warn_of_direction(tunings)
+    with logs.listening(listener):
+        _warn_of_direction(tunings)
+
+
+def failure_notes(tuning: Tuning) -> Iterator[str]:
+    """Yield notes on the trials that raised an error, and on a search in which no trial was stable."""
+    errors = list(tuning.failures.values())
+    if errors:
+        yield f"{len(errors)} of {tuning.trials} trials failed, the first with: {errors[0]}"
+    if tuning.best["cost"] >= DIVERGED:
+        yield "every trial diverged or failed, so nothing was tuned"
 
 
 def _warn_of_direction(tunings: Sequence[Tuning]) -> None:
@@ -194,6 +215,14 @@ def _set_search_space(tunings: list[Tuning], vary: Sequence[str], samples_per_ro
             tuning.hold_samples(samples_per_round)
 
 
+def _total_runs(tunings: Sequence[Tuning]) -> int:
+    """Return the number of trials and validation runs. Winners that the validation rejects need some more."""
+    each = tunings[0].trials
+    if tunings[0].goal in COST_GOALS:
+        each += VALIDATION_RUNS
+    return each * len(tunings)
+
+
 def _work(tunings: list[Tuning], trials: int, join: bool, printer: Progress | None) -> None:
     """Run the trials that no other process is running, until all have ended."""
     parent = os.getppid()
@@ -202,23 +231,37 @@ def _work(tunings: list[Tuning], trials: int, join: bool, printer: Progress | No
         return sum(len(tuning.done()) for tuning in tunings)
 
     if printer:
-        printer.count(done(), trials * len(tunings), "trial")
+        printer.count(done(), _total_runs(tunings), "run")
     while done() < trials * len(tunings):
-        ran = False
+        has_run = False
+        may_leave = join and all(tuning.has_direction or len(tuning.done()) == trials for tuning in tunings)
         for n in range(trials):
             for tuning in tunings:
                 if join and os.getppid() != parent:  # the parent was killed
                     return
                 if n not in tuning.done() and tuning.run(n):
-                    ran = True
+                    has_run = True
                     if printer:
                         printer.at(done(), f"{tuning.name}: {spent(tuning, tuning.best)}")
-        if not ran and join:
+        if not has_run and may_leave:
             return
-        time.sleep(0 if ran else 0.2)
+        time.sleep(0 if has_run else 0.2)
 
 
-def _confirm(tunings: list[Tuning], printer: Progress | None) -> None:
+def _validate(tunings: list[Tuning], runs: list[Experiment], printer: Progress | None) -> None:
+    """Execute those validation runs that no other process is executing, and then confirm the best trials."""
+    first = 0
+    if printer:
+        first = _total_runs(tunings) - len(runs)
+        printer.count(first, first + len(runs), "run")
+    for k, e in enumerate(runs, first + 1):
+        if not is_running(e):
+            ran(e)
+        if printer:
+            printer.at(k, "validation")
+    if printer:  # This takes time only if a winner is rejected.
+        printer.stop()
+        printer.count(0, len(tunings), "method")
     for k, tuning in enumerate(tunings, 1):
         tuning.confirm()
         if printer:
@@ -227,6 +270,10 @@ def _confirm(tunings: list[Tuning], printer: Progress | None) -> None:
 
 def spent(tuning: Tuning, trial: Trial) -> str:
     """The cost of a trial as text, in the unit of the goal."""
+    if "failure" in trial:
+        return "failed"
+    if trial["cost"] >= DIVERGED:
+        return "diverged"
     if not trial["reached"]:
         return f"not reached: {trial['value']:.3g}"
     if tuning.goal not in COST_GOALS:

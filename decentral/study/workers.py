@@ -33,7 +33,6 @@ from decentral.kernels import devices
 from decentral.launcher import RANK, SIZE, local_rank
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
-from decentral.report.runs import stopped_early
 from decentral.runner.changed_inputs import family
 from decentral.runner.checkpoint_choice import Request
 from decentral.runner.driver import run_as_requested
@@ -41,7 +40,8 @@ from decentral.runner.resume import done, set_aside_if_changed
 from decentral.storage.checkpoint import checkpoints
 from decentral.storage.folder import Lock, busy, now, write_text
 from decentral.storage.recorder import write_record
-from decentral.storage.records import DONE, read_record, read_settings
+from decentral.storage.records import DONE, read_run_record, read_settings
+from decentral.storage.run_record import RunRecord
 
 log = logs.Logger(__name__, stderr=True)
 LOOK = 0.25
@@ -151,16 +151,15 @@ def over(e: Experiment, begun: str) -> str:
     A run must be executed if it has not ended, or if it ended before the time `begun` and had failed, used fallback data, or
     has damaged files.
     """
-    record = read_record(e.folder) or {}
-    status = str(record.get("status", ""))
-    ended_since = str(record.get("end") or "") >= begun
-    if status == "failed" and ended_since:
-        return "refused" if record.get("refused") else status
-    if status not in DONE or not (ended_since or done(e)):
+    record = read_run_record(e.folder)
+    ended_since = (record.end or "") >= begun
+    if record.status == "failed" and ended_since:
+        return "refused" if record.refused else "failed"
+    if record.status not in DONE or not (ended_since or done(e)):
         return ""
-    if stopped_early(record):
+    if record.stopped_early:
         return "stopped early"
-    return status
+    return record.status
 
 
 def fail(e: Experiment, why: str, refused: bool = False) -> None:
@@ -169,10 +168,24 @@ def fail(e: Experiment, why: str, refused: bool = False) -> None:
     with suppress(ConfigError, OSError):
         lock.take()
         write_text(e.folder / "config.toml", tomli_w.dumps(e.table()))
-        facts = {"format": FORMATS["run folder"], "name": e.name, "label": e.method()[0].label, "start": now()}
-        ending = {"status": "failed", "why": why, "refused": refused, "end": now()}
-        write_record(e.folder, facts | (read_record(e.folder) or {}) | ending)
+        identity = RunRecord(format=FORMATS["run folder"], name=e.name, label=e.method()[0].label, start=now())
+        record = RunRecord.of(identity.content | read_run_record(e.folder).content)
+        record.status = "failed"
+        record.why = why
+        record.refused = refused
+        record.end = now()
+        write_record(e.folder, record)
     lock.release()
+
+
+def record_error(e: Experiment, error: BaseException, begun: str) -> None:
+    """Record that a run has raised this error, unless it has ended since the time `begun`, or another process has it."""
+    if over(e, begun) or busy(e.folder):
+        return
+    if isinstance(error, DecentralError):
+        fail(e, str(error), refused=not (e.folder / "trace.csv").exists())
+    else:
+        fail(e, import_failure(error, ""))
 
 
 def continued(e: Experiment, try_remedies: bool = True, relatives: Sequence[Path] | None = None) -> runner.Outcome:
@@ -262,15 +275,11 @@ def _execute(e: Experiment, relatives: list[Path], begun: str) -> None:
             raise ConfigError("a file in its configuration has changed since the study started: start the study again")
         outcome = continued(e, relatives=relatives)
     except (Exception, SystemExit) as error:
-        if not over(e, begun) and not busy(e.folder):  # otherwise another worker took it first
-            if isinstance(error, DecentralError):
-                fail(e, str(error), refused=not (e.folder / "trace.csv").exists())
-            else:
-                fail(e, import_failure(error, ""))
+        record_error(e, error, begun)
         return
     if outcome.status == "interrupted":
         sys.exit(outcome.exit_status)
     missed = bool(e.target) and outcome.status == "finished"
-    if outcome.record.get("seconds", 0.0) < QUICK and not missed and not outcome.again:
+    if outcome.run_record.seconds < QUICK and not missed and not outcome.again:
         for part in ("checkpoint", "tables"):
             shutil.rmtree(e.folder / part, ignore_errors=True)

@@ -211,7 +211,7 @@ def test_the_study_of_a_metric_has_the_rounds_of_the_trials_and_each_method_its_
     config: Path, command: Command
 ) -> None:
     found = command("tune", config, "--methods", "extra,d-psgd", "--trials", 3, "--for", "consensus", "--workers", 1)
-    assert found.status == 0 and "--to consensus=" in found.out
+    assert found.status == 0 and "decentral compare results/small-tuned-consensus\n" in found.out
     assert {
         run.experiment.target == {} for run in study.load("results/small-tune/other-seeds-consensus.toml").runs
     } == {True}
