@@ -20,12 +20,12 @@ ROUNDING = 1e-9  # relative error of a cumulative cost
 
 def cost_along(run: Run, axis: str) -> FloatArray:
     """Return a cumulative cost at each recorded round: "epochs", "bits" per agent, or one of `Run.along`."""
+    if not run.rows:
+        return np.empty(0)
     if axis == "bits":
         return 8 * run.along("bytes_per_agent")
-    if axis == "epochs" and run.rows:
-        return run.along("rounds") / _rounds_per_epoch(run)
     if axis == "epochs":
-        return np.empty(0)
+        return run.along("rounds") / _rounds_per_epoch(run)
     return run.along(axis)
 
 

@@ -104,14 +104,14 @@ def compared(
         raise ConfigError("no run to compare; give run folders, e.g. decentral compare results/*")
     if to and (at is not None or metrics):
         raise ConfigError("give either a target (--to), or a budget and its metrics (--at, --metrics)")
+    if "test_accuracy" in (to or metrics):
+        runs = with_accuracy(runs)
     if to or (at is None and not metrics and shared_target(runs)):
         target = chosen(runs, to)
         return of_rows(table(runs, target, sort=sort or "rounds"), target, runs)
     budget = Budget()
     if at is not None:
         budget = Budget.parse(at)
-    if "test_accuracy" in metrics:
-        runs = with_accuracy(runs)
     rows = at_budget.rows_at(runs, budget, at_budget.metrics_of(runs, metrics), sort)
     columns = at_budget.columns_at(rows, budget, are_named=bool(metrics))
     notes = [*at_budget.notes_at(rows, budget, _main_metrics(columns)), *notes_on(rows, {})]

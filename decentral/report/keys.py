@@ -64,7 +64,7 @@ def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:
     for key, declaration in ROLES.items():
         if _only_shapes_the_files(key) and declaration.hashed is not Hashed.NOWHERE:
             values = [setting.get(key) for setting in settings]
-            known = [[run.label for run in runs], *found.values()]
+            known: list[Sequence[object]] = [[run.label for run in runs], *found.values()]
             if _count_distinct([*known, values]) > _count_distinct(known):
                 found[key] = values
     return found

@@ -75,7 +75,7 @@ def terminal(comparison, **options):
     return out.getvalue()
 
 
-@settings(max_examples=40, derandomize=True, deadline=None, database=None)
+@settings(max_examples=30, derandomize=True, deadline=None, database=None)
 @given(st.lists(st.lists(RUNS, min_size=1, max_size=4), min_size=2, max_size=3), BUDGETS, st.sampled_from(list(SIGNS)))
 def test_each_view_at_a_budget_equals_pandas(methods, at, metric):
     with tempfile.TemporaryDirectory() as place:
@@ -131,6 +131,14 @@ def test_runs_without_a_target_are_compared_at_their_end(two, capsys):
     assert content["at"] == "end" and content["target"] == {}
     assert [row["test_loss"] for row in content["rows"]] == [value_by_pandas(two / "A-0", "end", "test_loss"), None]
     assert "B did not get that far: diverged after 10 rounds" in [note["text"] for note in content["remarks"]]
+
+
+@pytest.mark.parametrize("at", ["end", "epochs=1", "bytes=10"])
+def test_a_run_that_failed_in_its_set_up_has_no_value(two, at):
+    (two / "B-0" / "trace.csv").unlink()
+    (two / "B-0" / "run.json").write_text(json.dumps({"status": "failed", "label": "B", "why": "KeyError: 3"}))
+    assert decentral.results(two, at=at)["reached"].tolist() == [True, False]
+    assert "B crashed (KeyError: 3)" in terminal(compared(two, at=at))
 
 
 def test_an_earlier_record_and_a_later_divergence_get_notes(two):

@@ -13,9 +13,10 @@ from rich.console import Console
 import decentral
 from decentral.experiment import marks
 from decentral.report import Run, groups, show, table
+from decentral.report.comparison import compared, of_rows
 from decentral.report.figures import looks_of
-from decentral.report.html import page
-from decentral.report.latex import latex
+from decentral.report.html import page_of
+from decentral.report.latex import latex_table
 from decentral.report.notes import footnotes
 from decentral.report.tidy import tidy
 
@@ -70,17 +71,17 @@ def test_every_table_has_the_mark_and_the_label_stays(runs):
         "‡ Unpublished method of the decentral package.",
     ]
     show(table(runs, to), to, Console(file=(terminal := io.StringIO()), width=80))
-    for text in (latex(table(runs, to), to), page(runs, [], to), terminal.getvalue()):
+    for text in (latex_table(of_rows(table(runs, to), to)), page_of(compared(runs, to), []), terminal.getvalue()):
         assert "LEAD*" in text and text.count("Variant of the published method") == 1
         assert not re.search(r"(?i)\bours?\b", text)
-    assert "<h1>5 methods on quadratic over ring:4</h1>" in page(runs, [], to)
+    assert "<h1>5 methods on quadratic over ring:4</h1>" in page_of(compared(runs, to), [])
 
 
 def test_a_label_replaces_the_name_and_keeps_the_mark(command, runs, tmp_path):
     mine = ran(tmp_path, LEAD | {"label": "A&B $1", "local_steps": 5})
     both, to = [runs[0], mine], {"gap": 1e-3}
     assert [group.label for group in groups(both)] == ["LEAD", "A&B $1*"]
-    assert tidy(both)["method"] == ["LEAD", "A&B $1"] and r"A\&B \$1* &" in latex(table(both, to), to)
+    assert tidy(both)["method"] == ["LEAD", "A&B $1"] and r"A\&B \$1* &" in latex_table(of_rows(table(both, to), to))
     assert "A&B $1 (variant: 5 local steps)" in command("show", mine.folder / "config.toml").out
 
 

@@ -10,8 +10,9 @@ from rich.console import Console
 from decentral import report
 from decentral.errors import ConfigError
 from decentral.report.compare import show
+from decentral.report.comparison import compared, of_rows
 from decentral.report.cost_plots import heading
-from decentral.report.latex import latex
+from decentral.report.latex import latex_table
 from decentral.report.notes import cautions
 from decentral.report.plots import convergence
 from decentral.report.targets import stays, why_not
@@ -54,7 +55,7 @@ def test_a_target_is_a_lower_limit_and_the_highest_ranks_first(scored):
     for text in ("to reach test_f1 ≥ 0.75", "0.912", "not reached in 4 rounds: best -0.125"):
         assert text in out.getvalue()
     assert "maximize" not in out.getvalue()
-    assert "Best: the largest" in latex(rows, to)
+    assert "Best: the largest" in latex_table(of_rows(rows, to))
 
 
 def test_levels_may_be_zero_or_negative(scored):
@@ -72,7 +73,7 @@ def test_levels_may_be_zero_or_negative(scored):
 
 
 def test_the_page_follows_the_direction(scored):
-    text = report.html.page([scored("LEAD"), scored("NIDS")], [], {"test_f1": 0.8})
+    text = report.html.page_of(compared([scored("LEAD"), scored("NIDS")], {"test_f1": 0.8}), [])
     for part in ("Cost to reach test_f1 ≥ 0.8", "Best is the largest", "test_f1=0.72"):
         assert part in text
 

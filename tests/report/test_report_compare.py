@@ -8,7 +8,8 @@ from rich.console import Console
 
 from decentral.errors import ConfigError
 from decentral.report import Run, common_target, parse_target, read_runs, show, table
-from decentral.report.latex import latex
+from decentral.report.comparison import of_rows
+from decentral.report.latex import latex_table
 from decentral.report.modelled_time import timed
 from decentral.report.note import Kind
 from decentral.report.notes import notes_on
@@ -88,7 +89,7 @@ def test_a_run_that_failed_after_reaching_the_target_is_counted_with_a_note(writ
     assert rows[0].median("rounds") == 1 and sentences(rows, TO) == [("LEAD", note)]
     out = io.StringIO()
     show(rows, TO, Console(file=out, width=200))
-    assert note in out.getvalue() and note in latex(rows, TO)
+    assert note in out.getvalue() and note in latex_table(of_rows(rows, TO))
 
 
 def test_step_sizes_for_a_stricter_target_get_a_note(write_run, tmp_path):

@@ -16,9 +16,10 @@ import decentral
 from decentral.errors import ConfigError
 from decentral.logs import byte_text
 from decentral.report import Group, Row, Run, cost_plots, groups, read_runs, report, show, summary, table
+from decentral.report.comparison import compared, of_rows
 from decentral.report.figures import Picture, looks_of
-from decentral.report.html import page
-from decentral.report.latex import latex
+from decentral.report.html import page_of
+from decentral.report.latex import latex_table
 from decentral.report.notes import sentences, untold
 from decentral.report.plots import convergence, pictures
 from decentral.report.tidy import tidy, to_csv
@@ -70,12 +71,12 @@ def test_tables_have_the_spectral_gap_and_how_far_a_miss_came(
     never = {"gap": 1e-300}
     show(rows := table(study, never), never)
     assert "spectral gap 0.33" in capsys.readouterr().out
-    assert f"-- & -- & -- & {rows[0].best:.1e} " in latex(rows, never, methods="rows", width="page")
-    assert "& best" not in latex(table(study), {"gap": 1e-3})
+    assert f"-- & -- & -- & {rows[0].best:.1e} " in latex_table(of_rows(rows, never), methods="rows", width="page")
+    assert "& best" not in latex_table(of_rows(table(study), {"gap": 1e-3}))
     mixed = [replace(row, group=replace(row.group, place={"graph.agents": k % 2})) for k, row in enumerate(rows)]
     mixed.sort(key=lambda row: row.group.where)  # two graphs below each heading
     show(mixed, never)
-    assert "spectral gap" not in capsys.readouterr().out + latex(mixed, never)
+    assert "spectral gap" not in capsys.readouterr().out + latex_table(of_rows(mixed, never))
 
 
 def test_a_figure_names_what_all_its_runs_share(study: list[Run]) -> None:
@@ -252,7 +253,7 @@ def test_runs_that_failed_before_their_first_round_have_a_row_and_no_panel(study
     assert summary(rows) == summary(table(study)) != ""
     shown = [panel.get_title() for panel in convergence(groups([*study, *failed])).axes]
     assert sorted(shown) == ["complete", "ring"]
-    assert "hypercube" in page([*study, *failed], [], {"gap": 1e-3})
+    assert "hypercube" in page_of(compared([*study, *failed], {"gap": 1e-3}), [])
 
 
 def test_a_page_of_600_runs_is_small(study: list[Run]) -> None:
@@ -266,7 +267,7 @@ def test_a_page_of_600_runs_is_small(study: list[Run]) -> None:
         runs.append(
             Run(like.folder / str(k), like.config.replace("mu = 0.1", f"mu = {0.1 + 0.001 * k}"), like.record, trace)
         )
-    text = page(runs, [], {"gap": 1e-3})
+    text = page_of(compared(runs, {"gap": 1e-3}), [])
     assert len(groups(runs)) == 600 and len(text) < 3e6
 
 
@@ -369,7 +370,7 @@ def test_agents_that_disagree_at_the_target_get_a_note(tmp_path: Path) -> None:
         to = run.record["target"]
         return " ".join([*(note.finding for note in sentences(table([run]), to)), *uneven(groups([run]), to)])
 
-    assert "set target.grad_norm_sq_worst = 0.01" in said("ring:16") and not said("complete:16")
+    assert "the worst agent was at least" in said("ring:16") and not said("complete:16")
     assert " of consensus" in said("ring:16", consensus=1e-9)  # the floor that keeps it from the target
 
 
@@ -385,7 +386,7 @@ def test_the_page_tells_of_each_problem_by_itself(study: list[Run]) -> None:
         "problem": {"name": "logistic", "d": 7},
         "graph": study[0].record["graph"] | {"agents": 4},
     }
-    text = page([replace(study[0], record=other), *study[1:]], [], {"gap": 1e-3})
+    text = page_of(compared([replace(study[0], record=other), *study[1:]], {"gap": 1e-3}), [])
     assert "The problems are logistic with 7 unknowns; " in text and "shared by 4 to 6 agents on 2 graphs" in text
 
 
@@ -496,7 +497,7 @@ def test_what_decides_the_costs_is_said_where_it_does_not_vary(write_run, tmp_pa
         ("LT-ADMM-CC and LEAD", "compress with quantize, bits=8"),
         ("LT-ADMM-CC", "takes 5 local steps per round"),
     ]
-    assert "% LT-ADMM-CC takes 5 local steps per round" in latex(rows, {"grad_norm_sq": 1e-10})
+    assert "% LT-ADMM-CC takes 5 local steps per round" in latex_table(of_rows(rows, {"grad_norm_sq": 1e-10}))
 
 
 def test_the_size_of_a_compressor_is_named_where_compressors_vary(write_run, tmp_path: Path) -> None:
