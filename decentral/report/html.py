@@ -11,7 +11,7 @@ from typing import Any
 from decentral.experiment import marks, shell
 from decentral.report import notes, page_data
 from decentral.report.columns import MAIN, number
-from decentral.report.comparison import Comparison, Kind, compared
+from decentral.report.comparison import Comparison, Kind
 from decentral.report.extras import need
 from decentral.report.figures import COLORS, MARK, looks_of
 from decentral.report.groups import Group, listed, method_titles, problem_text, value_in_words
@@ -22,10 +22,6 @@ from decentral.report.verdict import summary
 
 TITLE = 60  # characters that fit one line
 SHOWN = 40  # most entries in the lists of parameters, remarks and commands to resume
-
-
-def page(runs: Sequence[Run], images: Sequence[tuple[str, str, bytes]], to: Mapping[str, float]) -> str:
-    return page_of(compared(runs, to), images)
 
 
 def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) -> str:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import itertools
 import re
 import textwrap
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from decentral.errors import ConfigError, unknown
 from decentral.report import columns as priorities
 from decentral.report.columns import Cell
 from decentral.report.compare import TUNED_HEADINGS
-from decentral.report.comparison import Column, Comparison, Kind, of_rows
+from decentral.report.comparison import Column, Comparison, Kind
 from decentral.report.escaping import FORMULA, as_typeset, check_labels, for_latex, words_of
 from decentral.report.notes import tuned_values
 from decentral.report.rows import Row
@@ -59,10 +59,6 @@ class Sheet:
     numbers: list[Strip]
     above: dict[int, str]
     quartiles: bool
-
-
-def latex(rows: Sequence[Row], to: Mapping[str, float], *options, **named) -> str:  # type: ignore[no-untyped-def]
-    return latex_table(of_rows(rows, to), *options, **named)
 
 
 def latex_table(
