@@ -183,6 +183,8 @@ def _cells(comparison: Comparison, rows: Sequence[Row], cost: str) -> dict[tuple
 
 def _with_ratios(cells: Sequence[Cell], is_maximized: bool) -> list[Cell]:
     """Return the values on one graph with their ratios to the best, which are infinite if the signs differ."""
+    if not any(cell.wins for cell in cells):
+        return list(cells)
     values = np.array([cell.value for cell in cells], dtype=float)
     best = np.fmin.reduce(values)
     if is_maximized:

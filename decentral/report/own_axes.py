@@ -14,6 +14,7 @@ from decentral.report.figures import Panel, words_above
 from decentral.report.rows import Row
 from decentral.report.runs import COSTS, Run, Source, as_runs, maximized
 from decentral.report.targets import chosen, target_text
+from decentral.report.tuned import how_tuned
 from decentral.report.wording import COST_WORDS
 
 if TYPE_CHECKING:
@@ -49,7 +50,7 @@ def draw(
         to: The target, whose first metric the curves show. By default it is that of the runs.
         cost: The cost on the y-axis of "agents", "gap" and "properties".
         legend: Whether to add a legend to the last axes.
-        metric: Another recorded metric for the curves.
+        metric: The recorded metric that the curves show.
         at: A budget in place of the target, such as "epochs=20". The curves end there.
         xscale: The scale of the curves' cost, "linear" or "log". By default it suits the curves.
         yscale: The scale of their metric.
@@ -87,6 +88,8 @@ def draw(
         panels = cost_panels(figure, [row for row in rows if not row.refused], cost, comparison.to)
     else:
         plots.require_rounds(found)
+        if not metric and at is None and not how_tuned(found[0]).metric:
+            metric = next(iter(chosen(found, to)))
         panels = _curves(figure, rows, metric or comparison.metrics[0], comparison.to, scales)
     axes = list(np.ravel(np.array(ax, dtype=object)))
     if len(axes) != len(panels):

@@ -116,7 +116,10 @@ def latex_files(comparison: Comparison, drawn: Sequence[Picture], width: str | f
             parts.reverse()
         return "\n".join([HEADER, rf"\begin{{{kind}{star}}}", *parts, rf"\end{{{kind}{star}}}", ""])
 
-    table = latex_table(comparison, width=width)
+    columns = []
+    if comparison.budget:  # even where they need another layout
+        columns = ["quartiles"]
+    table = latex_table(comparison, columns, width=width)
     files = {"table.tex": float_of("table", "costs", _table_caption(comparison), table)}
     if tuned := tuned_latex(comparison.rows, width):
         files["tuned.tex"] = float_of("table", "tuned", "The values chosen for each setting.", tuned)

@@ -54,7 +54,6 @@ FEW = 4  # most labels for which the expected rates are drawn too
 GRAPHS = 12  # most graphs that get a figure
 SPLITS = 4  # most data partitions that get one
 EXPECTED = (*WORST, *WORST.values())  # metrics for which the step-size search predicts a rate
-UNITS = {"bytes_per_agent": "B", "bytes_per_arc": "B", "bits": "bit"}
 POINTS = 4000  # of a curve; longer ones are thinned
 WIDE = 12.0  # an axis of cost is logarithmic where the methods' needs differ by more than this factor
 
@@ -535,8 +534,8 @@ def _format_x_axis(panel: Axes, costs: Sequence[FloatArray], axis: str, right: f
         panel.set_xlim(min(positive), right * 1.1)
     elif right:
         panel.set_xlim(-0.015 * right, right)
-    if axis in UNITS:
-        panel.xaxis.set_major_formatter(ticker.EngFormatter(unit=UNITS[axis]))
+    if axis.startswith("bytes"):
+        panel.xaxis.set_major_formatter(ticker.EngFormatter(unit="B"))
         if not logarithmic:
             panel.xaxis.set_major_locator(ticker.MaxNLocator(5))
     elif not logarithmic:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 
+from decentral.report.budget import END, Budget
 from decentral.report.escaping import DIGITS, SUPERSCRIPTS
-from decentral.report.runs import maximized
+from decentral.report.runs import Run, maximized
 from decentral.report.targets import relation
 
 if TYPE_CHECKING:
@@ -57,9 +58,20 @@ def metric_as_subject(metric: str) -> str:
 
 def aim_in_words(comparison: Comparison) -> str:
     """Return a text such as "after 20 epochs" or "to reach test error ≤ 0.1"."""
-    if comparison.budget:
-        return comparison.aim
-    return f"to reach {target_in_words(comparison.to, maximized(comparison.runs))}"
+    if comparison.budget is None:
+        return f"to reach {target_in_words(comparison.to, maximized(comparison.runs))}"
+    ended = [run for run in comparison.runs if comparison.budget.row_of(run) is not None]
+    if comparison.budget.cost == END and len(lengths := set(map(_length, ended))) == 1:
+        return lengths.pop().in_words
+    return comparison.aim
+
+
+def _length(run: Run) -> Budget:
+    """Return how long a run was, in the unit of its configuration."""
+    epochs = run.settings.get("epochs")
+    if epochs and run.rounds == run.run_record.rounds:
+        return Budget("epochs", epochs)
+    return Budget("rounds", run.rounds)
 
 
 def target_in_words(to: Mapping[str, float], maximize: Collection[str]) -> str:

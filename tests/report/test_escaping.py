@@ -16,10 +16,11 @@ from matplotlib.text import Text
 from decentral.cli.tables import _print_table
 from decentral.experiment import shell
 from decentral.report import cost_plots, groups, plots, read_runs, show, table
+from decentral.report.comparison import compared, of_rows
 from decentral.report.escaping import for_latex
 from decentral.report.figures import looks_of, render
-from decentral.report.html import page
-from decentral.report.latex import latex
+from decentral.report.html import page_of
+from decentral.report.latex import latex_table
 from decentral.report.modelled_time import timed
 from decentral.report.tidy import tidy, to_csv
 
@@ -73,7 +74,7 @@ def test_latex_escapes_headings_and_keeps_comments_on_their_lines(write_run, tmp
             config = write_run(tmp_path / f"{method}{k}", method, rounds=3, edit={"label": f"{method}\n^"})
             config /= "config.toml"
             config.write_text(f"{config.read_text()}[data]\nmin_rows = {k}\n")
-    comments, _, body = latex(table(read_runs(tmp_path), TO), TO).partition("\\noindent")
+    comments, _, body = latex_table(of_rows(table(read_runs(tmp_path), TO), TO)).partition("\\noindent")
     assert all(line.startswith("% ") for line in comments.splitlines())
     assert r"min\_rows &" in body and r"LEAD \textasciicircum{}" in body and "1 & -- & --" in body
 
@@ -95,7 +96,7 @@ def test_the_terminal_shows_markup_as_text(named, capsys: pytest.CaptureFixture[
 
 def test_the_page_shows_tags_as_text(named) -> None:
     text = '</script><i id="mine">&amp;'
-    html = page(named(text), [], TO)
+    html = page_of(compared(named(text), TO), [])
     assert "<i id" not in html and text in unescape(html)
     assert text in json.loads(html.partition('id="data">')[2].partition("</script>")[0])["looks"]
 

@@ -14,7 +14,8 @@ from matplotlib.figure import Figure
 import decentral
 from decentral.errors import ConfigError
 from decentral.report import Run, common_target, draw, figures, groups, html, plots, read_runs, table
-from decentral.report.latex import latex
+from decentral.report.comparison import compared, of_rows
+from decentral.report.latex import latex_table
 from decentral.report.notes import cautions
 from decentral.report.targets import why_not
 from decentral.report.uneven import uneven
@@ -59,7 +60,7 @@ def test_a_study_keeps_its_order_and_tells_a_refusal_from_a_crash(command):
     )
     study = command("study", "s.toml", "--workers", 2)
     assert study.status == 1 and "3 refused" in study.out
-    text = command("compare", "results", "--latex", "--columns", "rounds").out
+    text = command("compare", "results", "--latex", "--columns", "rounds", "--to", "gap=1e-10").out
     assert re.search(r"NIDS.* & DIGing.* & .*EXTRA", text)
     assert re.findall(r"^(\w+) & -- & n/a & --", text, re.MULTILINE) == ["star", "complete", "ring"]
     assert "DIGing did not run" in text and "crashed" not in text and "not recorded" not in text
@@ -71,7 +72,9 @@ def test_a_study_keeps_its_order_and_tells_a_refusal_from_a_crash(command):
 
 @pytest.mark.parametrize("count", [4, 6])
 def test_methods_on_several_graphs_make_one_table(made, count):
-    text = latex(table([made(label, on(graph)) for graph in GRAPHS for label in METHODS[:count]], sort="study"), TO)
+    text = latex_table(
+        of_rows(table([made(label, on(graph)) for graph in GRAPHS for label in METHODS[:count]], sort="study"), TO)
+    )
     _, body = text.split(r"\toprule")
     assert sorted(METHODS[:count], key=body.index) == list(METHODS[:count])
 
@@ -134,8 +137,8 @@ def test_a_metric_of_the_user_keeps_its_sign():
     draw("rounds", outcomes, panel, metric="negative")
     median = np.median([outcome.trace["negative"] for outcome in outcomes], axis=0)
     assert np.array_equal(panel.lines[0].get_ydata(), median) and panel.get_ylim()[0] < median.min()
-    page = html.page(read_runs(*outcomes), [], {})
-    assert '"size":"size"' in page and '"target":{"distance_sq":null}' in page
+    page = html.page_of(compared(read_runs(*outcomes)), [])
+    assert '"size":"size"' in page and '"target":{"negative":null' in page
 
 
 @pytest.mark.parametrize(
@@ -155,17 +158,17 @@ def test_labels_show_no_code(made, one, other, expected):
 def test_the_problem_is_described_without_code(made):
     run = made("LEAD", 'problem = { name = "torch", params.hidden = [32] }')
     run.record["problem"]["description"] = "torch module, params = {'hidden': [32]}"
-    assert "is torch module, hidden=32 with" in html.page([run], [], TO)
+    assert "is torch module, hidden=32 with" in html.page_of(compared([run], TO), [])
 
 
 def test_a_schedule_for_one_method_is_uneven(made):
     runs = [made("LEAD", "schedule.b = 9.0"), made("DPDC")]
-    assert "only LEAD used a step-size schedule: give all the same [schedule]" in uneven(groups(runs), TO)
+    assert "only LEAD used a step-size schedule" in uneven(groups(runs), TO)
 
 
 def test_the_page_leads_with_the_published_methods(made):
     variant = made("LT-ADMM-CC", algorithm="lead", origin="paper", variant="5 local steps")
-    page = html.page([made("LEAD"), made("DPDC"), variant], [], TO)
+    page = html.page_of(compared([made("LEAD"), made("DPDC"), variant], TO), [])
     assert 'class="said">Published methods: LEAD needs' in page and "With variants: LT-ADMM-CC*" in page
     assert page.index("<th>DPDC") < page.index("<th>LT-ADMM-CC*")
 
@@ -173,7 +176,7 @@ def test_the_page_leads_with_the_published_methods(made):
 def test_the_page_joins_the_rows_that_have_the_metric(made):
     run = made("LEAD")
     run.trace["grad_norm_sq"][run.trace["round"] % 100 > 0] = np.nan
-    assert '"rounds":[0,100,200,300,400]' in html.page([run], [], TO)
+    assert '"rounds":[0,100,200,300,400]' in html.page_of(compared([run], TO), [])
 
 
 def test_the_default_target_is_not_met_at_the_start(made):

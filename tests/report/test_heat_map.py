@@ -11,8 +11,9 @@ import pytest
 
 from decentral.errors import ConfigError
 from decentral.report import Run, cost_plots, groups, heat_map, plots, size_plots, table
+from decentral.report.comparison import compared
 from decentral.report.figures import looks_of, render
-from decentral.report.html import page
+from decentral.report.html import page_of
 
 TO = {"gap": 1e-3}
 
@@ -88,7 +89,7 @@ def test_no_texts_overlap_with_eight_methods_and_twenty_graphs():
 def test_it_comes_first_and_needs_methods_and_graphs(mixed):
     pictures = plots.pictures(mixed, TO)
     assert pictures[0].name == "heatmap"
-    text = page(mixed, [("heatmap", "the map", render(pictures[0].figure))], TO)
+    text = page_of(compared(mixed, TO), [("heatmap", "the map", render(pictures[0].figure))])
     assert text.count('alt="the map"') == 1 and text.index('alt="the map"') < text.index("<h2>Progress")
     for runs in (mixed[:3], [run for run in mixed if run.label == "A"]):
         with pytest.raises(ConfigError, match="several methods on the same graphs"):

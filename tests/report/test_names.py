@@ -13,7 +13,8 @@ from matplotlib.text import Text
 import decentral
 from decentral.errors import ConfigError
 from decentral.report import draw, groups, heat_map, html, paper, read_runs, report, table
-from decentral.report.latex import latex
+from decentral.report.comparison import compared, of_rows
+from decentral.report.latex import latex_table
 from decentral.report.notes import tuned_values
 from decentral.report.verdict import in_the_verdict
 
@@ -42,7 +43,7 @@ def test_a_graph_is_named_by_its_label_its_name_or_its_file():
     Path("Campus2024.txt").write_text("a b\nb c\nc d\nd a\na c\nd e\ne f\n")
     given = [{"topology": "ring:8", "label": "Ring"}, wheel, "Campus2024.txt", "star:6"]
     assert places(*given) == ["Ring", "Wheel $1", "Campus2024, agents=6", "star, agents=6"]
-    text = latex(table("results"), TO, width=150)
+    text = latex_table(of_rows(table("results"), TO), width=150)
     assert "Campus2024" in text and r"Wheel \$1" in text
 
 
@@ -62,7 +63,7 @@ def test_a_new_label_does_not_repeat_the_run():
 
 def test_the_title_does_not_count_seeds_as_graphs():
     runs = [run(graph, seed=seed) for graph in ("ring:6", "erdos-renyi:6", "star:6") for seed in range(2)]
-    assert "over 3 graphs" in re.search("<h1>(.*)</h1>", html.page(read_runs(*runs), [], TO))[1]
+    assert "over 3 graphs" in re.search("<h1>(.*)</h1>", html.page_of(compared(read_runs(*runs), TO), []))[1]
 
 
 def test_step_sizes_by_graph_leave_the_label_but_a_grid_of_them_does_not():
@@ -88,7 +89,8 @@ def test_an_untuned_run_is_drawn_only_where_it_costs_less():
 def test_runs_that_stopped_at_their_own_target_are_not_ranked():
     runs = [run(graph, method) for graph in ("ring:4", "star:4") for method in ("nids", "extra")]
     cells = heat_map(runs, to={"grad_norm_sq_worst": 1e-12}).axes[0].texts
-    assert {(cell.get_text(), cell.get_fontweight()) for cell in cells} == {("own target", "normal")}
+    assert all(0 < float(cell.get_text()) <= 1e-6 and cell.get_fontweight() == "normal" for cell in cells)
+    assert len({patch.get_facecolor() for patch in cells[0].axes.patches}) == 1
 
 
 def test_the_notes_of_draw_say_what_is_uneven():

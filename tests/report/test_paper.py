@@ -11,9 +11,10 @@ from matplotlib.figure import Figure
 import decentral
 from decentral.errors import ConfigError
 from decentral.report import Run, draw, groups, read_runs, size_plots, table
+from decentral.report.comparison import compared, of_rows
 from decentral.report.figures import add_footnotes
-from decentral.report.html import page
-from decentral.report.latex import latex
+from decentral.report.html import page_of
+from decentral.report.latex import latex_table
 from decentral.report.notes import cautions
 from decentral.report.plots import pictures
 from decentral.report.tidy import tidy
@@ -56,15 +57,15 @@ def ran(out, algorithm, graph="ring:4"):
 def test_a_study_has_its_methods_as_columns(sizes):
     rows = table(sizes)
     rounds = {row.group.label: f"{row.median('rounds'):.0f}" for row in rows}
-    text = latex(rows, TO, ["rounds"])
+    text = latex_table(of_rows(rows, TO), ["rounds"])
     assert "& LEAD & DPDC \\\\" in text and "bytes" not in text
     assert text.count(f"& \\textbf{{{rounds['LEAD']}}} & {rounds['DPDC']} \\\\") == 6
-    assert "method & rounds \\\\" in latex(rows, TO, ["rounds"], methods="rows")
+    assert "method & rounds \\\\" in latex_table(of_rows(rows, TO), ["rounds"], methods="rows")
 
 
 def test_columns_that_do_not_fit_continue_below(nine):
     rows, columns = table(read_runs(nine)), ["rounds", "gradients", "bytes", "bytes_per_arc", "modelled", "best"]
-    narrow, wide = (latex(rows, TO, columns, width=width) for width in ("column", "page"))
+    narrow, wide = (latex_table(of_rows(rows, TO), columns, width=width) for width in ("column", "page"))
     assert (narrow.count("\\toprule"), wide.count("\\toprule")) == (2, 1)
     assert narrow.count("3,133,900") == 1 and narrow.count("\nLT-ADMM-CC* & ") == 2
 
@@ -74,11 +75,11 @@ def test_a_study_has_quartiles_on_request_and_one_cost_if_two_are_too_tall(sizes
         replace(row, group=replace(row.group, runs=2 * row.group.runs, seeds=(0, 1)), costs=(*row.costs, {"rounds": 1}))
         for row in table(sizes)
     ]
-    assert "quartiles" not in latex(rows, TO) and "rounds" in latex(rows, TO)
-    assert latex(rows, TO, ["rounds", "quartiles"]).count("--") == len(rows)
+    assert "quartiles" not in latex_table(of_rows(rows, TO)) and "rounds" in latex_table(of_rows(rows, TO))
+    assert latex_table(of_rows(rows, TO), ["rounds", "quartiles"]).count("--") == len(rows)
     many = [replace(row, group=replace(row.group, place={"graph.agents": k})) for k in range(40) for row in rows[:2]]
-    assert "rounds" not in latex(many, TO) and "taller than a page" not in latex(many, TO)
-    assert "taller than a page" in latex(many, TO, ["rounds", "bytes"])
+    assert "rounds" not in latex_table(of_rows(many, TO)) and "taller than a page" not in latex_table(of_rows(many, TO))
+    assert "taller than a page" in latex_table(of_rows(many, TO), ["rounds", "bytes"])
 
 
 def test_footnotes_and_legend_lie_below_the_panels(sizes):
@@ -112,7 +113,7 @@ def test_a_table_in_a_pipe_has_80_columns_and_whole_numbers(command, write_run, 
 def test_each_method_and_family_has_a_line_over_the_agents(sizes):
     panel = Figure().add_subplot()
     (note,) = draw("agents", sizes, panel)
-    assert "give the same curve" in note  # made-up runs
+    assert note.startswith("LEAD and DPDC") and "quantiz" in note
     labels = [text.get_text() for text in panel.get_legend().get_texts()]
     assert labels == ["LEAD, ring", "DPDC, ring", "LEAD, star", "DPDC, star"]
     lines = [line for line in panel.lines if line.get_label() in labels]
@@ -194,5 +195,5 @@ def test_a_run_without_bytes_and_a_crash_get_notes_everywhere(made):
         "D-PSGD crashed (KeyError). A crash counts as a miss, but says nothing about convergence.",
     ]
     below = " ".join(text.get_text() for text in pictures(runs, TO)[0].figure.texts)
-    for text in (latex(table(runs), TO), page(runs, [], TO), below):
+    for text in (latex_table(of_rows(table(runs), TO)), page_of(compared(runs, TO), []), below):
         assert "LEAD sent no bytes" in text and "D-PSGD crashed" in text

@@ -10,7 +10,8 @@ import pytest
 
 from decentral.errors import ConfigError
 from decentral.report import Group, Run, figures, groups, plots, read_runs, report, setting_plots, table
-from decentral.report.html import _times, page
+from decentral.report.comparison import compared
+from decentral.report.html import _times, page_of
 
 NAMES = [
     "overview",
@@ -77,7 +78,7 @@ def test_the_page_says_what_was_compared_and_how_to_go_on(reported):
 
 def test_each_host_is_named_once(write_run, tmp_path):
     runs = few(write_run, tmp_path, ["LEAD"], edit={"hosts": ["vm", "vm", "other", "vm"]})
-    assert "by 8 MPI ranks on vm, other with" in page(runs, [], {"grad_norm_sq": 1e-10})
+    assert "by 8 MPI ranks on vm, other with" in page_of(compared(runs, {"grad_norm_sq": 1e-10}), [])
 
 
 def test_a_record_without_a_graph_has_no_bytes_per_arc(write_run, tmp_path):
@@ -85,14 +86,14 @@ def test_a_record_without_a_graph_has_no_bytes_per_arc(write_run, tmp_path):
     (folder / "run.json").write_text("{}")
     runs = [Run.read(folder)]
     assert table(runs, {"grad_norm_sq": 1e-10})[0].median("bytes_per_arc") is None
-    assert ">-</td>" in page(runs, [], {"grad_norm_sq": 1e-10}) and plots.pictures(runs)
+    assert ">-</td>" in page_of(compared(runs, {"grad_norm_sq": 1e-10}), []) and plots.pictures(runs)
 
 
 def test_text_of_a_run_is_never_markup(write_run, tmp_path):
     evil = "<script>alert(1)</script>"
     edit = {"label": evil, "notes": [evil], "cite": [evil], "command": evil, "parameters": {evil: evil}}
     runs = few(write_run, tmp_path, ["LEAD"], edit=edit)
-    text = page(runs, [("overview", evil, PNG)], {"grad_norm_sq": 1e-10})
+    text = page_of(compared(runs, {"grad_norm_sq": 1e-10}), [("overview", evil, PNG)])
     assert evil not in text and text.count("&lt;script&gt;") >= 7
 
 
@@ -144,7 +145,7 @@ def test_diverged_empty_and_incomplete_runs_are_drawn(write_run, tmp_path, monke
     runs[2].trace["grad_norm_sq"][20:] = 0.0  # exact
     del runs[3].trace["consensus"]
     record = runs[4].record
-    record |= {"graph": {"agents": 1, "edges": 0, "arcs": []}, "data": {"agents": [{"samples": 9}]}}
+    record |= {"graph": {"agents": 1, "edges": 0, "arcs": []}, "data": {"agents": [{"samples": 9}]}, "placement": [[0]]}
     drawn = plots.pictures(runs, {"grad_norm_sq": 1e-10})
     monkeypatch.setattr(plots, "pictures", lambda *how: drawn)
     assert [picture.name for picture in drawn] == [*NAMES[:8], "graph", "graph-2", "split"]  # one bar shows nothing
