@@ -13,7 +13,9 @@ from decentral.cli.printing import Printer
 from decentral.errors import ConfigError
 from decentral.experiment.notebook import graph_table, tables_of
 from decentral.experiment.parsing import as_plain_data
+from decentral.experiment.schema import Top
 from decentral.launcher import launched, launched_rank
+from decentral.report.budget import Budget
 from decentral.report.extras import need
 from decentral.report.tidy import results
 from decentral.storage.recorder import unwritable
@@ -32,16 +34,18 @@ def run_study(
     trials: int = 0,
     goal: str = "rounds",
     quiet: bool = False,
+    at: str | None = None,
 ) -> DataFrame:
     """Run the unfinished runs of a study, as `decentral study` does, and return their results.
 
     Args:
         study: A study file, or its content as a dictionary. That takes the arguments of `configure` and the key "study".
-            The graphs that it varies may be networkx graphs.
+            It may vary networkx graphs and arrays of data.
         workers: The number of processes. 0 uses one per core.
         trials: If it is not 0, each method first gets this many trials in each setting, as with `decentral tune`.
         goal: What the trials minimize, as in `tune`.
         quiet: Whether to print only the outcome, and no progress.
+        at: The budget at which the frame has the metrics, such as "rounds=500" or "end"; see `results`.
 
     Returns:
         The frame of `results`, with one row per run. Its `attrs["folder"]` is the folder of the study.
@@ -63,6 +67,8 @@ def run_study(
     need("pandas", "decentral.run_study", "")
     if launched() > 1:
         raise ConfigError("run_study starts its own processes: on MPI ranks, use decentral launch study FILE")
+    if at is not None:
+        Budget.parse(at)  # refuses a mistake before any run
     if isinstance(study, Mapping):
         plan = _from_mapping(study)
     elif isinstance(study, str | os.PathLike):
@@ -74,7 +80,7 @@ def run_study(
         plan = grid.load(tune(plan, Search(trials, goal), workers, Printer(quiet)))
     if execute(plan, plan.runs, count_workers(workers), quiet) > 128:
         raise KeyboardInterrupt
-    frame = results(plan.folder)
+    frame = results(plan.folder, at=at)
     frame.attrs["folder"] = str(plan.folder)
     return frame
 
@@ -86,17 +92,48 @@ def _from_mapping(content: Mapping[str, Any]) -> grid.Study:
     if not isinstance(study, Mapping):
         raise ConfigError('the dictionary needs a key "study", e.g. {"vary": {"graph": ["ring:8", "star:8"]}}')
 
-    def saved(graph: Any) -> Any:
-        return graph if isinstance(graph, str) else graph_table(graph, keys)
-
     study = dict(study)
-    vary, cases = study.get("vary"), study.get("cases")
-    if isinstance(vary, dict) and isinstance(vary.get("graph"), list | tuple):
-        study["vary"] = vary | {"graph": [saved(graph) for graph in vary["graph"]]}
-    if isinstance(cases, list) and all(isinstance(case, dict) for case in cases):
-        study["cases"] = [case | {"graph": saved(case["graph"])} if "graph" in case else case for case in cases]
+    if isinstance(study.get("vary"), dict):
+        study["vary"] = _with_files(study["vary"], keys, is_varied=True)
+    if isinstance(study.get("cases"), list) and all(isinstance(case, dict) for case in study["cases"]):
+        study["cases"] = [_with_files(case, keys, is_varied=False) for case in study["cases"]]
     base, overrides = tables_of(keys)
     return grid.from_tables(as_plain_data(base | {"study": study}), overrides, Path("study"))
+
+
+def _with_files(table: dict[str, Any], keys: dict[str, Any], is_varied: bool) -> dict[str, Any]:
+    """Return `study.vary` or a case, with files in place of its graphs and data. `keys` are those of all runs."""
+    converted = {}
+    for key, given in table.items():
+        if not is_varied:
+            converted[key] = _as_file(key, given, keys)
+        elif key == "graph" and isinstance(given, dict):
+            converted |= _with_files({f"graph.{inner}": values for inner, values in given.items()}, keys, is_varied)
+        elif isinstance(given, list | tuple):
+            converted[key] = [_as_file(key, value, keys) for value in given]
+        else:
+            converted[key] = given
+    return converted
+
+
+def _as_file(key: str, value: Any, keys: dict[str, Any]) -> Any:
+    """Save a graph or data as `configure` does, and return the value that names the file. Other values are unchanged."""
+    if isinstance(value, str):
+        return value
+    if key == "graph":
+        return graph_table(value, keys)
+    if key == "graph.topology":
+        graph = graph_table(value, keys)
+        if graph.keys() - {"topology", "label"}:
+            raise ConfigError(
+                'a graph under "graph.topology" has weights or an order of its own: give it under "graph"'
+            )
+        return graph["topology"]
+    if key == "graph.weights" and not isinstance(value, dict):
+        return graph_table({"weights": value}, keys)["weights"]
+    if key in ("data", "x0"):
+        return tables_of({key: value, "out": keys.get("out", Top().out)})[0][key]
+    return value
 
 
 def count_workers(workers: int) -> int:
@@ -138,11 +175,11 @@ def execute(plan: grid.Study, runs: Sequence[grid.Planned], workers: int, quiet:
         printer.stop()
     if rank == 0:
         try:
-            notes = grid.summary(plan)
+            comparison = grid.summary(plan)
         except OSError as error:
             raise unwritable(plan.folder, error) from None
         status.report(status.Status(status.Event.ENDED, str(plan.folder)))
-        tables.print_study(plan.folder, ended, len(runs), notes, stale)
+        tables.print_study(plan, ended, len(runs), comparison, stale)
     if signal:
         return 128 + signal
     return int(rank == 0 and (ended["failed"] + ended["refused"] > 0 or ended.total() < len(runs)))

@@ -18,12 +18,13 @@ from decentral.errors import ConfigError
 from decentral.experiment import marks, shell
 from decentral.logs import byte_text
 from decentral.report.compare import WIDTH, number
+from decentral.report.comparison import Comparison, Kind
 from decentral.report.groups import groups, in_words
 from decentral.report.runs import Run
 from decentral.report.targets import target_text
 from decentral.report.tuned import COST_GOALS
 from decentral.runner.resume import done
-from decentral.study.grid import Estimate, Planned, estimates
+from decentral.study.grid import Estimate, Planned, Study, estimates, unsettled
 from decentral.study.trials import Tuning
 from decentral.study.tuned_study import TunedStudy
 from decentral.study.tuning import failure_notes, spent, write_results
@@ -77,16 +78,17 @@ def print_plan(planned: Sequence[Planned], workers: int) -> None:
     print(f"\nestimate  {len(runs)} runs, {time} with {workers} in parallel, at most {sent} sent between agents")
 
 
-def print_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str], others: int) -> None:
+def print_study(study: Study, ended: Counter[str], runs: int, comparison: Comparison | None, others: int) -> None:
     """Print the outcome of a study.
 
     Args:
-        folder: The folder of the study.
+        study: The study.
         ended: The number of ended runs by status.
         runs: The number of planned runs.
-        why: Notes, each with the number of runs that it applies to.
+        comparison: That of the runs which have begun, if there are any.
         others: The number of runs in the folder that the study no longer has.
     """
+    folder = study.folder
     words = {
         "target": "reached the target",
         "finished": "ran all rounds",
@@ -99,12 +101,9 @@ def print_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str],
     if missing := runs - ended.total():
         counts.append(f"{missing} unfinished (run the same command to continue)")
     print(f"outcome   {runs} runs: {', '.join(counts) or 'the study has fewer runs than parts'}")
-    for note, count in why.most_common(NOTES):
-        print(f"          {count} x {note}")
-    if len(why) > NOTES:
-        print(f"          and {len(why) - NOTES} more: see the column why of {folder / 'study.csv'}")
-    if any("--set" in note for note in why):
-        print("          if the study varies one of these keys, change it in the study's file")
+    if comparison:
+        for line in _study_notes(study, comparison):
+            print(f"          {line}")
     if others:
         print(f"          {others} runs of an earlier version of the study remain in {folder}; reports ignore them")
     if ended:
@@ -112,6 +111,19 @@ def print_study(folder: Path, ended: Counter[str], runs: int, why: Counter[str],
     if ended.total() > ended["failed"] + ended["refused"]:
         print(f"next      {shell.command('compare', folder)}")
         print(f"          {shell.command('report', folder)}")
+
+
+def _study_notes(study: Study, comparison: Comparison) -> list[str]:
+    """Return the first `NOTES` notes of the comparison, beginning with the gravest, and the runs that are to be repeated."""
+    kinds = (Kind.DOUBT, Kind.CAUTION, Kind.ADVICE, Kind.OUTCOME, Kind.UNEVEN)
+    notes = [note for kind in kinds for note in comparison.notes_of(kind)]
+    notes = [note for note in notes if f"{note.text}." not in study.dropped]  # these were printed at the start
+    lines = [note.line for note in notes[:NOTES]]
+    if len(notes) > NOTES:
+        lines.append(f"and {len(notes) - NOTES} more notes, which compare prints")
+    if any(symbol in line for line in lines for symbol in marks.SYMBOLS.values()):
+        lines += [note.line for note in comparison.notes_of(Kind.MARK)]
+    return lines + [f"{count} x {note}" for note, count in unsettled(comparison.runs).most_common()]
 
 
 def print_tuned(tunings: Sequence[Tuning], command: str) -> None:

@@ -43,14 +43,13 @@ from decentral.loop import rounds
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.prepare import setup
 from decentral.registry import construct
-from decentral.report.groups import groups
-from decentral.report.notes import advice
-from decentral.report.runs import LISTED, STUDY, check_study, read_runs
-from decentral.report.tidy import tidy, to_csv
+from decentral.report.comparison import Comparison, compared
+from decentral.report.runs import LISTED, STUDY, Run, check_study, read_runs
+from decentral.report.tidy import by_run, to_csv
 from decentral.report.tuned import StoredTuning
 from decentral.runner.relabel import relabel
 from decentral.storage.folder import write_text
-from decentral.storage.records import read_record
+from decentral.storage.records import read_run_record
 from decentral.study.dropped import Dropped, dropped_keys, notes_on
 
 MOST_RUNS = 100_000
@@ -337,7 +336,7 @@ def begin(study: Study) -> int:
     """
     check_study(study.folder)
     for run in study.runs:
-        read_record(run.experiment.folder)  # refuses a newer format before any worker meets it
+        read_run_record(run.experiment.folder)  # refuses a newer format before any worker meets it
         relabel(run.experiment)
     names = [folder.name for folder in study.folders]
     content = formats.stamp("study") | {"dropped": study.dropped} | to_builtins(study.tuning)
@@ -346,36 +345,39 @@ def begin(study: Study) -> int:
     return sum(path.parent.name not in names for path in study.folder.glob("*/run.json"))
 
 
-def summary(study: Study) -> Counter[str]:
-    """Write study.csv, with a row per existing run. Returns notes, such as reasons of failure, with their numbers of runs."""
+def summary(study: Study) -> Comparison | None:
+    """Write study.csv, with a row per existing run. Return the comparison of these runs, or None if there are none."""
     folders = [folder for folder in study.folders if (folder / "run.json").exists()]
     if not folders:
-        return Counter()
-    runs = read_runs(*folders)
-    write_text(study.folder / "study.csv", to_csv(tidy(runs)))
-    notes = Counter(str(run.fact("why")) for run in runs if run.status == "failed")
+        return None
+    comparison = compared(read_runs(*folders))
+    write_text(study.folder / "study.csv", to_csv(by_run(comparison)))
+    return comparison
+
+
+def unsettled(runs: Sequence[Run]) -> Counter[str]:
+    """Return the reasons to run some runs of a study again or further, each with its number of runs."""
+    notes: Counter[str] = Counter()
+    expected: dict[str, float] = {}
+    short = 0
     for run in runs:
-        if run.began_again:
-            notes['restarted because the first "auto" step sizes failed'] += 1
-        if run.spoiled:
-            notes[f"{run.label}: {run.spoiled}: remove its folder to run it again"] += 1
-        elif run.status != "failed" and (other := formats.other_version(run.record)):
-            notes[f"was computed by {other}, and may differ now: remove its folder to run it again"] += 1
-        if run.changed:
-            notes[f"{run.label}: {run.changed}: remove its folder to run it again"] += 1
+        record = run.run_record
+        if run.status != "failed" and record.other_version:
+            notes[f"was computed by {record.other_version}, and may differ now: remove its folder to run it again"] += 1
+        if record.changes:
+            notes["was continued with --accept-changes: remove its folder to run it again"] += 1
         if (run.folder / "unused").is_dir():
             notes["has unused checkpoints in its subfolder unused/"] += 1
-        if (asked := run.settings.get("data.name")) and (used := run.fact("data", "name")) not in (None, asked):
+        asked, used = run.settings.get("data.name"), record.data.name
+        if asked and used and used != asked:
             notes[f'used the data "{used}" because "{asked}" was unavailable: run the same command to retry'] += 1
-    if any(run.advice for run in runs):
-        for label, text, count in advice(groups(runs)):
-            notes[f"{label} {text}"] += count
-    missed = [run for run in runs if run.status == "finished" and run.fact("target") and not run.advice]
-    if short := [run for run in missed if run.fact("expected_rounds", default=0) > run.rounds]:
-        short.sort(key=lambda run: run.fact("expected_rounds"))
-        most = {run.label: run.fact("expected_rounds") for run in short}
-        needs = ", ".join(f"{label} up to {count:,.0f}" for label, count in most.items())
-        notes[f"missed its target, and was expected to need more rounds: {needs}"] = len(short)
+        needed = record.expected_rounds or 0
+        if run.status == "finished" and record.target and not record.advice and needed > run.rounds:
+            expected[run.label] = max(needed, expected.get(run.label, 0))
+            short += 1
+    if short:
+        needs = ", ".join(f"{label} up to {count:,.0f}" for label, count in expected.items())
+        notes[f"missed its target, and was expected to need more rounds: {needs}"] = short
     return notes
 
 

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import networkx as nx
+import numpy as np
 import pandas as pd
 import pytest
 
@@ -55,9 +56,42 @@ def test_a_dictionary_with_graph_objects_in_another_thread(capfd):
     pd.testing.assert_frame_equal(frame, decentral.run_study(study))  # even the seconds: nothing is repeated
 
 
+GRAPHS = [nx.wheel_graph(6), nx.cycle_graph(6)]
+
+
+@pytest.mark.parametrize(
+    "study",
+    [
+        {"vary": {"graph.topology": GRAPHS}},
+        {"vary": {"graph": {"topology": [nx.to_numpy_array(graph) for graph in GRAPHS], "label": ["Wheel", "Ring"]}}},
+        {"cases": [{"graph.topology": graph} for graph in GRAPHS]},
+    ],
+)
+def test_graph_objects_under_any_spelling_of_their_key(study):
+    frame = decentral.run_study({"algorithm": "nids", "problem": "quadratic", "rounds": 2, "study": study}, workers=1)
+    assert frame["edges"].tolist() == [10, 6]
+
+
+def test_arrays_of_data_and_weights_can_vary():
+    X = np.random.default_rng(0).normal(size=(12, 2))
+    vary = {"data": [(X, X[:, 0] > 0), (X[:9], X[:9, 0] > 0)], "graph.weights": [np.full((3, 3), 1 / 3)]}
+    frame = decentral.run_study(
+        {"algorithm": "nids", "graph": "ring:3", "rounds": 2, "study": {"vary": vary}}, workers=1
+    )
+    assert [run.run_record.data.rows for run in read_runs(*frame["folder"])] == [12, 9]
+
+
+def test_the_frame_has_the_metrics_at_a_budget():
+    study = {"algorithm": "nids", "graph": "ring:4", "rounds": 9, "record": {"every": 1}, "study": {"seeds": 1}}
+    frame = decentral.run_study(study, workers=1, at="rounds=4")
+    (run,) = read_runs(frame.attrs["folder"])
+    assert frame["loss"].tolist() == [run.trace["loss"][4]]
+
+
 @pytest.mark.parametrize(
     ("call", "message"),
     [
+        (lambda: decentral.run_study("missing.toml", at="round=5"), 'did you mean "rounds"'),
         (lambda: decentral.run_study({"rounds": 3}), 'needs a key "study"'),
         (lambda: decentral.run_study(["a.toml"]), "give the path"),
         (lambda: decentral.configure(study={}), "decentral.run_study"),

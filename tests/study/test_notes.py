@@ -93,6 +93,14 @@ def test_study_and_comparison_print_a_dropped_key(written, command, tmp_path):
     assert not cautions(table([run for run in read_runs(tmp_path / "s") if run.label == "NIDS"]))
 
 
+def test_a_study_ends_with_the_notes_of_its_comparison(written, command):
+    file = written(
+        'graph = "ring:4"\nproblem = "quadratic"\nalgorithm = { name = "d-psgd", step_size = 0.05 }\n'
+        "faults = [{ round = 2, agents = [1] }]\nstudy.seeds = 1"
+    )
+    assert "lost 1 agent" in command("study", file, "--workers", "1").out
+
+
 def test_labels_have_sizes_and_options_of_graphs(ran):
     runs = ran(
         f'problem = "quadratic"\nalgorithm = {{ {LEAD} }}\n[study.vary]\n'

@@ -56,7 +56,7 @@ def test_tuning_picks_the_highest_value_of_a_maximized_metric(monkeypatch, capsy
     assert "maximize" not in said and "stored run" not in said
     print_tuned([tuning], "")
     printed = capsys.readouterr().out
-    assert "to maximize test_score" in printed and f"test_score={1.05 * max(values):.3g}" in printed
+    assert "to maximize test_score" in printed and "compare results/job-tuned-test_score\n" in printed
     again, said = tuned()
     assert again.best == tuning.best and said.count("only a few samples") == 1
 
