@@ -234,7 +234,8 @@ class Data(Struct, eq=False):
             return SiteRows(rows, problem, hood)
         return CommonRows(rows, problem, hood)
 
-    def facts(self) -> DataFacts:
+    def facts(self) -> dict[str, Any]:
+        """Return the entry "data" of run.json."""
         dataset = self.dataset
         test = len(dataset.test[1]) if dataset.test else 0
         holdings = self.shares.agents if self.shares else data.summary(dataset, self.owner)
@@ -245,7 +246,7 @@ class Data(Struct, eq=False):
             scale=dataset.parameters.get("scale"), intercept=dataset.parameters.get("intercept"),
             source=dataset.source, split=self.split, classes=[*dataset.classes],
             agents=[Holding.of(holding) for holding in holdings],
-        )  # fmt: skip
+        ).content  # fmt: skip
 
 
 def needs_dense(experiment: Experiment) -> str:

@@ -18,6 +18,7 @@ from decentral.problems.network import Network, NetworkKind
 from decentral.registry.sources import is_reference
 from decentral.state import Array
 from decentral.storage.layout import Layout
+from decentral.storage.run_record import ProblemFacts
 
 if TYPE_CHECKING:
     from decentral.kernels.devices import Device
@@ -29,8 +30,8 @@ class ModuleKind(NetworkKind):
 
     has_module = True
 
-    def fixed_parts(self, problem: Network) -> str:
-        return task_digest.of_fixed_parts(problem.module)
+    def problem_entries(self, problem: Network) -> dict[str, Any]:
+        return ProblemFacts(fixed_parts=task_digest.of_fixed_parts(problem.module)).content
 
     def stored_buffers(self, problem: Any) -> list[Any]:
         """Return the buffers that each agent has of its own, in the order of its statistics."""

@@ -120,8 +120,8 @@ class TaskKind(ModuleKind):
 
     # --- the run folder ---
 
-    def data_entry(self, problem: TaskProblem) -> DataFacts:
-        return problem.data_facts
+    def data_entry(self, problem: TaskProblem) -> dict[str, Any]:
+        return problem.data_facts.content
 
     def digests(
         self, e: Configuration, model_sizes: list[int] | None, problem: Any = None, sites: Iterable[int] = ()

@@ -132,8 +132,6 @@ def changed(e: Experiment, record: RunRecord, ranks: Ranks | None = None) -> str
 
     Each function of the user is called where a run calls it: a rank that loads alone may look dead to the others.
     """
-    if isinstance(record, dict):  # TEMPORARY
-        record = RunRecord.of(record)
     ranks = ranks or Ranks()
     code = ranks.share(lambda: {"what": changed_code(e, record)})["what"]
     if code or not record.inputs:

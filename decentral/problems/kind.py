@@ -14,7 +14,6 @@ from decentral.problems.base import Problem
 from decentral.roles import Hashed, Roles, declared
 from decentral.state import Array
 from decentral.storage.layout import Layout
-from decentral.storage.run_record import DataFacts
 
 if TYPE_CHECKING:
     from decentral.data import Dataset
@@ -153,13 +152,13 @@ class ProblemKind:
         """Return the names and shapes of the tensors that a model consists of, if it has any."""
         return None
 
-    def data_entry(self, problem: Any) -> DataFacts | None:
+    def data_entry(self, problem: Any) -> dict[str, Any] | None:
         """Return the entry "data" if the problem brings its own."""
         return None
 
-    def fixed_parts(self, problem: Any) -> str | None:
-        """Return a digest of the parts of a model that are not trained."""
-        return None
+    def problem_entries(self, problem: Any) -> dict[str, Any]:
+        """Return additions to the entry "problem"."""
+        return {}
 
     def digests(
         self, e: Configuration, model_sizes: list[int] | None, problem: Any = None, sites: Iterable[int] = ()

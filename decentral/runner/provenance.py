@@ -38,9 +38,9 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         floor = floor_reason(method, estimator, graph.n_agents, has_random_snapshots)
     owners = len(data.shares.agents) if data and data.shares else graph.n_agents + len(experiment.gone)
     kind = kind_of(setup.problem)
-    described = kind.data_entry(setup.problem)
+    described = DataFacts.of(kind.data_entry(setup.problem) or {})
     if data:
-        described = data.facts()
+        described = DataFacts.of(data.facts())
         mean = data.rows / owners
     elif described:
         mean = described.rows / graph.n_agents
@@ -77,8 +77,9 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         versions["torch"] = sys.modules["torch"].__version__
     problem = ProblemFacts(
         name=e.problem["name"], d=setup.problem.d, L=_known(facts.L), mu=_known(facts.mu), f_star=setup.f_star,
-        fixed_parts=kind.fixed_parts(setup.problem), description=describe(e),
     )  # fmt: skip
+    problem.content |= kind.problem_entries(setup.problem)
+    problem.description = describe(e)
     if data and data.dataset.y.ndim > 1:
         problem.target_shape = data.dataset.y.shape[1:]
     cost = Cost(

@@ -29,8 +29,6 @@ def notice(config: Mapping[str, Any], record: RunRecord) -> str:
         config: The run's config.toml, or `Experiment.table()`.
         record: The run's run.json.
     """
-    if isinstance(record, dict):  # TEMPORARY
-        record = RunRecord.of(record)
     version = record.begun_by or record.version
     if version in WITHOUT_MIXING and _lacks_mixing(config, record):
         return f"decentral {version} ran this method with mixing_step = 0, which can leave agents with different data far apart"

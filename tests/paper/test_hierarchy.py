@@ -41,7 +41,8 @@ def test_total_cost(algorithm: dict[str, Any], cost: float, tmp_path: Path) -> N
     np.testing.assert_array_equal(timed(priced, t_c=0.25).along("modelled"), priced.along("modelled"))
     np.testing.assert_array_equal(priced.column("gap"), plain.column("gap"))
     del plain.record["cost"]["cohort_rounds"], plain.record["cost"]["t_server"]  # as an older version wrote it
-    assert timed(plain, 0.0, 0.25, t_server=2.0).along("modelled")[-1] == cost
+    older = Run(plain.folder, plain.config, plain.record, plain.trace)
+    assert timed(older, 0.0, 0.25, t_server=2.0).along("modelled")[-1] == cost
 
 
 def test_fedavg_keeps_a_cohort(tmp_path: Path) -> None:
