@@ -277,7 +277,8 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
         return f"not reached: stopped early after {rounds}: {best}"
     if grown(run, worst):
         return f"not reached in {rounds}: {worst} rose again to {last:.2g}"
-    if run.run_record.exact is False and not is_linear(run, worst) and values[-1] <= values[0]:
+    may_be_floor = values[-1] <= values[0] or worst == "consensus"  # which is 0 if all agents start alike
+    if run.run_record.exact is False and not is_linear(run, worst) and may_be_floor:
         floor, before = _last_tenths(values)
         if floor > 0.95 * before:  # the error has stopped falling
             floors = [_last_tenths(finite(other, worst))[0] for other in alike]

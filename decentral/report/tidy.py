@@ -16,19 +16,12 @@ from decentral.report.keys import varying
 from decentral.report.runs import Run, other_versions, read_runs
 from decentral.report.targets import spent
 
-__all__ = ["by_run", "frame_of", "results", "spent", "tidy", "to_csv", "to_json"]
+__all__ = ["by_run", "frame_of", "results", "spent", "to_csv", "to_json"]
 
 if TYPE_CHECKING:
     from pandas import DataFrame
 
 GRAPH = ("agents", "edges", "degree_min", "degree_max", "diameter", "gap", "effective_neighbors")
-
-
-def tidy(
-    runs: Sequence[Run], to: Mapping[str, float] | None = None, at: str | None = None, metrics: Sequence[str] = ()
-) -> dict[str, list[Any]]:
-    """Return `by_run` of the comparison of these runs."""
-    return by_run(compared(runs, to, at, metrics))
 
 
 def by_run(comparison: Comparison) -> dict[str, list[Any]]:

@@ -22,7 +22,7 @@ from decentral.report.figures import looks_of, render
 from decentral.report.html import page_of
 from decentral.report.latex import latex_table
 from decentral.report.modelled_time import timed
-from decentral.report.tidy import tidy, to_csv
+from decentral.report.tidy import by_run, to_csv
 
 TO = {"grad_norm_sq": 1e-3}
 NAME = "_a$10_$20"
@@ -83,7 +83,7 @@ def test_csv_has_no_formulas_and_keeps_numbers(named) -> None:
     formulas, others = ["=1+1", "+a", "-a", "@a", "\t=1", "-1+1"], [-1, -1e-9, "-1", "+2.5e3", "a=b"]
     cells = [row[0] for row in csv.reader(io.StringIO(to_csv({"=a": formulas + others})))]
     assert cells == [f"'{text}" for text in ("=a", *formulas)] + [str(value) for value in others]
-    assert "=a" in tidy(named("=a"))["method"]  # as in JSON and pandas
+    assert "=a" in by_run(compared(named("=a")))["method"]  # as in JSON and pandas
 
 
 def test_the_terminal_shows_markup_as_text(named, capsys: pytest.CaptureFixture[str]) -> None:

@@ -10,7 +10,7 @@ import pytest
 from decentral.report import Run
 from decentral.report.comparison import compared
 from decentral.report.latex import latex_table
-from decentral.report.tidy import tidy
+from decentral.report.tidy import by_run
 
 
 @pytest.fixture
@@ -30,14 +30,16 @@ def test_a_varied_key_of_the_record_names_the_rows(made, key, values):
     runs = [
         made(f"{value}-{seed}", f"seed = {seed}\n{key} = {json.dumps(value)}") for value in values for seed in (0, 1)
     ]
-    assert tidy(runs)[key] == [values[0]] * 2 + [values[1]] * 2
+    assert by_run(compared(runs))[key] == [values[0]] * 2 + [values[1]] * 2
     rows = compared(runs).rows
     assert [len(row.group.runs) for row in rows] == [2, 2]
     assert all(str(value) in row.label for value, row in zip(values, rows, strict=True))
 
 
 def test_a_key_that_is_left_out_has_its_default(made):
-    assert tidy([made("a", "seed = 0"), made("b", "record.early_stopping = 3")])["record.early_stopping"] == [0, 3]
+    assert by_run(compared([made("a", "seed = 0"), made("b", "record.early_stopping = 3")]))[
+        "record.early_stopping"
+    ] == [0, 3]
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from decentral.report.figures import looks_of
 from decentral.report.html import page_of
 from decentral.report.latex import latex_table
 from decentral.report.notes import footnotes
-from decentral.report.tidy import tidy
+from decentral.report.tidy import by_run
 
 pytestmark = pytest.mark.core
 
@@ -50,7 +50,7 @@ def runs(tmp_path_factory):
 
 
 def test_every_table_has_the_mark_and_the_label_stays(runs):
-    columns, to = tidy(runs), {"gap": 1e-3}
+    columns, to = by_run(compared(runs)), {"gap": 1e-3}
     assert [run.title for run in runs] == columns["title"] == list(TITLES)
     assert columns["method"] == [run.record["label"] for run in runs] == [title.split(" (")[0] for title in TITLES]
     assert columns["origin"] == ["paper", "paper", "reading", "reading", "paper", "paper", "ours"]
@@ -81,7 +81,9 @@ def test_a_label_replaces_the_name_and_keeps_the_mark(command, runs, tmp_path):
     mine = ran(tmp_path, LEAD | {"label": "A&B $1", "local_steps": 5})
     both, to = [runs[0], mine], {"gap": 1e-3}
     assert [group.label for group in groups(both)] == ["LEAD", "A&B $1*"]
-    assert tidy(both)["method"] == ["LEAD", "A&B $1"] and r"A\&B \$1* &" in latex_table(of_rows(table(both, to), to))
+    assert by_run(compared(both))["method"] == ["LEAD", "A&B $1"] and r"A\&B \$1* &" in latex_table(
+        of_rows(table(both, to), to)
+    )
     assert "A&B $1 (variant: 5 local steps)" in command("show", mine.folder / "config.toml").out
 
 

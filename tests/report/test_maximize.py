@@ -16,7 +16,7 @@ from decentral.report.latex import latex_table
 from decentral.report.notes import cautions
 from decentral.report.plots import convergence
 from decentral.report.targets import stays, why_not
-from decentral.report.tidy import tidy
+from decentral.report.tidy import by_run
 from decentral.study.trials import DIVERGED, judged
 
 MAXIMIZE = {"maximize": ["test_f1"]}
@@ -49,7 +49,7 @@ def test_a_target_is_a_lower_limit_and_the_highest_ranks_first(scored):
     found = [(row.group.method, row.median("rounds"), row.best) for row in rows]
     assert found == [("NIDS", 1, 0.875), ("LEAD", 3, 0.912), ("DPDC", None, 0.5), ("COLD", None, -0.125)]
     assert [row.group.method for row in report.table(runs, to, sort="best")] == ["LEAD", "NIDS", "DPDC", "COLD"]
-    assert tidy(runs[1:], to)["best"] == [-0.125, 0.5, 0.875]
+    assert by_run(compared(runs[1:], to))["best"] == [-0.125, 0.5, 0.875]
     out = io.StringIO()
     show(rows, to, Console(file=out, width=120))
     for text in ("to reach test_f1 ≥ 0.75", "0.912", "not reached in 4 rounds: best -0.125"):

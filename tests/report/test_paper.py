@@ -17,7 +17,7 @@ from decentral.report.html import page_of
 from decentral.report.latex import latex_table
 from decentral.report.notes import cautions
 from decentral.report.plots import pictures
-from decentral.report.tidy import tidy
+from decentral.report.tidy import by_run
 
 TO = {"grad_norm_sq": 1e-10}
 STEPS = {"step_size": 0.1, "mixing_step": 1.0}
@@ -155,7 +155,7 @@ def test_drawing_refuses_what_the_runs_do_not_have(sizes, nine):
 def test_the_network_is_a_setting_and_omitted_keys_have_their_defaults(made):
     runs = [made(label, text) for text in ("", "network.loss = 0.2") for label in ("LEAD", "DPDC")]
     assert [group.where for group in groups(runs)] == ["loss=0", "loss=0", "loss=0.2", "loss=0.2"]
-    assert tidy([runs[0], made("LEAD", "published = true")])["published"] == [False, True]
+    assert by_run(compared([runs[0], made("LEAD", "published = true")]))["published"] == [False, True]
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from decentral.report.html import page_of
 from decentral.report.latex import latex_table
 from decentral.report.notes import sentences, untold
 from decentral.report.plots import convergence, pictures
-from decentral.report.tidy import tidy, to_csv
+from decentral.report.tidy import by_run, to_csv
 from decentral.report.uneven import uneven
 from decentral.report.verdict import in_the_verdict
 
@@ -43,7 +43,7 @@ def study(tmp_path_factory: pytest.TempPathFactory) -> list[Run]:
 
 
 def test_the_tidy_table_has_what_varied_and_what_it_cost(study: list[Run]) -> None:
-    columns = tidy(study)
+    columns = by_run(compared(study))
     # not the step, which follows from the method
     assert list(columns)[:4] == ["method", "seed", "graph.topology", "status"]
     assert {len(column) for column in columns.values()} == {12}
@@ -53,12 +53,12 @@ def test_the_tidy_table_has_what_varied_and_what_it_cost(study: list[Run]) -> No
         assert row["bytes_per_agent"] == pytest.approx(row["bytes_per_arc"] * 2 * row["edges"] / row["agents"])
     (first, *_) = csv.DictReader(io.StringIO(to_csv(columns)))
     assert float(first["seconds"]) == columns["seconds"][0] and first["why"] == ""
-    never = tidy(study, {"gap": 1e-300})
+    never = by_run(compared(study, {"gap": 1e-300}))
     assert set(never["rounds"]) == {None} and never["why"][0] is not None
 
 
 def test_the_tidy_table_has_the_values_of_what_was_on_auto(study: list[Run]) -> None:
-    columns = tidy(study)
+    columns = by_run(compared(study))
     assert "chosen.step_size" not in columns
     assert columns["chosen.reference_step"] == [
         run.fact("parameters", "reference_step") if run.label == "LEAD" else None for run in study
@@ -506,7 +506,7 @@ def test_the_size_of_a_compressor_is_named_where_compressors_vary(write_run, tmp
     config.write_text(config.read_text().replace('"quantize"\nbits = 8', '"top-k"\nk = 3'))
     runs = read_runs(tmp_path)
     assert [group.label for group in groups(runs)] == ["LEAD (quantize, bits=8)", "LEAD (top-k, k=3)"]
-    assert tidy(runs)["algorithm.compressor.k"] == [None, 3]
+    assert by_run(compared(runs))["algorithm.compressor.k"] == [None, 3]
 
 
 def test_a_curve_says_how_many_seeds_reached_the_target(write_run, tmp_path: Path) -> None:
