@@ -85,7 +85,7 @@ def test_the_frame_has_the_metrics_at_a_budget():
     study = {"algorithm": "nids", "graph": "ring:4", "rounds": 9, "record": {"every": 1}, "study": {"seeds": 1}}
     frame = decentral.run_study(study, workers=1, at="rounds=4")
     (run,) = read_runs(frame.attrs["folder"])
-    assert frame["loss"].tolist() == [run.trace["loss"][4]]
+    assert frame["grad_norm_sq"].tolist() == [run.trace["grad_norm_sq"][4]]
 
 
 @pytest.mark.parametrize(
