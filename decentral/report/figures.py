@@ -145,6 +145,9 @@ def looks_of(together: Sequence[Group]) -> dict[str, dict[str, Any]]:
         color = PALETTE[hue % len(PALETTE)]
         variant = hues[:k].count(hue)
         marker = hue + 4 * (hue // len(COLORS)) + variant
+        taken = [look["marker"] for look in looks.values()]
+        while MARKERS[marker % len(MARKERS)] in taken and len(curves) <= len(MARKERS):
+            marker += 1
         dashes = list(dict.fromkeys(hues)).index(hue) + variant + variant // len(DASHES)
         looks[group.label] = {
             "label": for_matplotlib(titles[group.method] if len(curves) > MANY else group.label),

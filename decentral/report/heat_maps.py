@@ -104,11 +104,12 @@ def picture(
     places = places[:MOST_GRAPHS]
     cells = _cells(comparison, rows, cost)
     grid = [[cells.get((place, label), Cell(NOT_RUN)) for label in labels] for place in places]
+    aim = aim_in_words(comparison)
     subject, in_caption = AXES[cost], COST_WORDS[cost].capitalize()
     if comparison.budget:
         metric = comparison.metrics[0]
         grid = [_with_ratios(line, is_maximized=metric in comparison.runs[0].maximize) for line in grid]
-        subject, in_caption = f"{metric_label(metric)} {comparison.aim}", metric_as_subject(metric)
+        subject, in_caption = f"{metric_label(metric)} {aim}", metric_as_subject(metric)
     figure = _figure(grid, labels, places, width)
     inches = figure.get_figwidth()
     if width is None:
@@ -116,7 +117,6 @@ def picture(
     figure.suptitle(subject + cost_plots.not_shown(left_out, inches), fontsize=7)
     if footnotes:
         add_footnotes(figure, caption_notes(comparison))
-    aim = aim_in_words(comparison)
     return Picture("heatmap", figure, f"{in_caption} {aim}, by method and graph. The best of each row is framed.")
 
 
@@ -219,7 +219,7 @@ def _paint(panel: Axes, grid: Sequence[Sequence[Cell]]) -> None:
     panel.set(xlim=(-0.5, len(grid[0]) - 0.5), ylim=(len(grid) - 0.5, -0.5), frame_on=False)
     panel.grid(visible=False)
     panel.tick_params(length=0, labeltop=True, labelbottom=False, labelsize=7)
-    bar = panel.figure.colorbar(scale, ax=panel, location="bottom", aspect=60, shrink=0.7, pad=0.02)
+    bar = panel.figure.colorbar(scale, ax=panel, location="bottom", aspect=8 * len(grid[0]) + 8, shrink=0.7, pad=0.02)
     ticks = [tick for tick in TICKS if tick <= top]
     texts = [f"{tick:g}" for tick in ticks]
     if (ratios > top).any():

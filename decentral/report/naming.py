@@ -9,7 +9,7 @@ from typing import Any
 from decentral.report.runs import Run
 
 Varied = dict[str, list[Any]]
-"""The value of each varied key in each run, as `tidy.varying` returns them. A value of None does not appear in a name."""
+"""The value of each varied key in each run, as `keys.varying` returns them. A value of None does not appear in a name."""
 TOPOLOGY = "graph.topology"
 
 

@@ -19,7 +19,7 @@ PALETTE = (
 )  # fmt: skip
 OFTEN_COMPARED = (
     "lt-admm-cc", "lead", "nids", "d-psgd", "choco-sgd", "atc-tracking", "cedas", "cold", "dpdc",
-    "extra", "lt-admm", "beer", "all-reduce", "fedavg", "diging", "exact-diffusion", "scaffold", "diloco",
+    "extra", "lt-admm", "all-reduce", "beer", "fedavg", "diging", "exact-diffusion", "scaffold", "diloco",
 )  # fmt: skip
 BUILT_IN = tuple(dict.fromkeys([*OFTEN_COMPARED, *algorithms.NAMES]))
 """The built-in methods in the order of their colors."""

@@ -54,6 +54,7 @@ FEW = 4  # most labels for which the expected rates are drawn too
 GRAPHS = 12  # most graphs that get a figure
 SPLITS = 4  # most data partitions that get one
 EXPECTED = (*WORST, *WORST.values())  # metrics for which the step-size search predicts a rate
+RATES = ("error_rate", "test_error")  # how the metrics begin whose axis is linear and starts at 0
 POINTS = 4000  # of a curve; longer ones are thinned
 WIDE = 12.0  # an axis of cost is logarithmic where the methods' needs differ by more than this factor
 
@@ -86,7 +87,7 @@ def pictures(
     if comparison.to and not chosen:
         drawings += _cost_pictures(started, looks_of(curves_of(without_costs(started))), comparison)
     all_groups = [row.group for row in comparison.rows]
-    if _tuning_needs_remark(all_groups, [row.group for row in started]):
+    if comparison.to and _tuning_needs_remark(all_groups, [row.group for row in started]):
         _remark(
             drawings, "all methods were tuned; untuned runs are drawn where they cost less, or the target was missed"
         )
@@ -284,7 +285,7 @@ def convergence(
             if len(places) > 1:
                 panel.set_title(words_above(place[0].where, (width - 0.7) / columns), pad=3)
                 panel.set_xlabel("")
-                _thin_ticks(panel, min(7 - columns, round(1.5 * width / columns)))
+                _thin_ticks(panel, axis, min(7 - columns, round(1.5 * width / columns)))
         if len(places) == 1:
             panels[0, 0].set_ylabel(metric_label(metric))
         else:
@@ -295,10 +296,12 @@ def convergence(
     return figure
 
 
-def _thin_ticks(panel: Axes, most: int) -> None:
+def _thin_ticks(panel: Axes, axis: str, most: int) -> None:
     """Divide the x-axis of a small panel into at most about so many intervals."""
+    if not axis.startswith("bytes"):  # Numbers without a unit are shorter.
+        most += 2
     if panel.get_xscale() == "linear":
-        panel.locator_params(axis="x", nbins=most)
+        panel.locator_params(axis="x", nbins=most, steps=[1, 2, 5, 10])
     else:
         panel.locator_params(axis="x", numticks=most + 1)
         panel.tick_params(axis="x", which="minor", labelbottom=False)
@@ -463,7 +466,7 @@ def _draw(
             panel.fill_between(
                 x[kept], y[0, kept], y[2, kept], color=look["color"], alpha=0.18, linewidth=0, zorder=1.5
             )
-    _format_y_axis(panel, shared, to.get(metric), linear)
+    _format_y_axis(panel, shared, metric, to.get(metric), linear)
     _format_x_axis(panel, [x for x, _ in found], axis, right, logarithmic)
     panel.set_xlabel(_cost_label(together, axis))
     return handles
@@ -477,19 +480,25 @@ def _falls_by_decades(metric: str) -> bool:
 def _is_linear(metric: str, values: FloatArray) -> bool:
     """Whether a metric has a linear axis: an error rate, or a loss or a user's metric that spans less than a decade."""
     if (metric in METRICS and "loss" not in metric) or not values.size:
-        return metric.startswith(("error_rate", "test_error"))
+        return metric.startswith(RATES)
     return bool(values.min() <= 0 or values.max() < 10 * values.min())
 
 
-def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], level: float | None, linear: bool) -> None:
+def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], metric: str, level: float | None, linear: bool) -> None:
     """Set the limits and ticks of the metric's axis, and draw the target's level."""
     ticker = need("matplotlib.ticker", "a figure")
     if not linear:
         curves = [y[y > 0] for y in curves]
     shown = [y for y in curves if len(y)]
     if shown and linear:
-        values = np.concatenate([[0.0, level or 0.0], *shown])
-        panel.set_ylim(1.05 * values.min(), 1.05 * values.max() if values.any() else 1)
+        values = np.concatenate(shown)
+        if level is not None:
+            values = np.append(values, level)
+        margin = 0.05 * (np.ptp(values) or abs(values[0]) or 1.0)
+        bottom = values.min() - margin
+        if metric.startswith(RATES):
+            bottom = 0.0
+        panel.set_ylim(bottom, values.max() + margin)
     elif shown:
         low, start = min(float(y.min()) for y in shown), max(float(y[0]) for y in shown)
         top = min(max(float(y.max()) for y in shown), 1e4 * start)  # one that diverges does not set the scale
@@ -500,7 +509,7 @@ def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], level: float | Non
             bottom = min(bottom, level * min(level / start, 1e-2) ** share)
         panel.set_ylim(bottom, margin * max(top, level or 0.0, 2 * bottom))
     if level is not None and shown:
-        _draw_target(panel, level)
+        _draw_target(panel, level, is_above=any(y[0] > level and (y < level).sum() > 2 for y in shown))
     if not linear:
         decades = math.log10(panel.get_ylim()[1] / panel.get_ylim()[0])
         stride = max(1, 2 * round(decades / 14))
@@ -511,18 +520,21 @@ def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], level: float | Non
             panel.yaxis.set_major_formatter("{x:.3g}")
 
 
-def _draw_target(panel: Axes, level: float) -> None:
-    """Draw the level of the target, and name it below its line, or as low as the panel allows."""
+def _draw_target(panel: Axes, level: float, is_above: bool) -> None:
+    """Draw the level of the target, and name it inside the panel: below its line, or above if curves go on below it."""
     box = need("matplotlib.transforms", "a figure").Bbox
 
-    def below_the_line(renderer: object) -> Any:
-        line = panel.transData.transform((1, level))[1]
-        lowest = panel.bbox.y0 + 11 * panel.figure.dpi / 72
-        return box.from_extents(panel.bbox.x0, panel.bbox.y0, panel.bbox.x1, max(line, lowest))
+    def up_to_the_words(renderer: object) -> Any:
+        height = 11 * panel.figure.dpi / 72  # of the words
+        top = panel.transData.transform((1, level))[1]
+        if is_above:
+            top += height
+        top = np.clip(top, panel.bbox.y0 + height, panel.bbox.y1)
+        return box.from_extents(panel.bbox.x0, panel.bbox.y0, panel.bbox.x1, top)
 
     panel.axhline(level, color="0.35", linewidth=0.7, dashes=(4, 3), zorder=1)
-    panel.annotate(f"target {level:g}", (1, 1), (-1, -2.5), xycoords=below_the_line, in_layout=False,
-                   textcoords="offset points", ha="right", va="top", fontsize=7, color="0.35", zorder=2.4,
+    panel.annotate(f"target {level:g}", (1, 1), (-1, -2.5), xycoords=up_to_the_words, in_layout=False,
+                   textcoords="offset points", ha="right", va="top", fontsize=7, color="0.35", zorder=1.8,
                    bbox={"facecolor": "white", "alpha": 0.8, "linewidth": 0, "pad": 0.5})  # fmt: skip
 
 

@@ -164,6 +164,13 @@ def test_each_built_in_method_has_its_own_color_in_any_company(seeds):
     assert panel_of("rounds", labelled(seeds[0], "Ours")).lines[0].get_color() == colors(("nids", "NIDS"))[0]
 
 
+def test_a_few_methods_differ_in_their_markers_and_dashes():
+    for start in range(len(algorithms.NAMES)):
+        few = algorithms.NAMES[start::7]
+        looks = figures.looks_of([Group(name, name, {}, {}, (), ()) for name in few]).values()
+        assert len({look["marker"] for look in looks}) == len({look["dashes"] for look in looks}) == len(few)
+
+
 def test_a_formula_in_a_label_is_typeset_and_never_broken(seeds):
     assert for_latex(FORMULA) == for_matplotlib(FORMULA) == r"rand$_{1\%}, \tau = 5$ at \$5"
     assert wrapped(FORMULA, 3).splitlines() == [r"rand\(_{1\%}, \tau = 5\)", "at", "$5"]
