@@ -18,13 +18,14 @@ CONDITIONAL = (ADAMW_FLOOR, LOCAL_FLOOR, COMPRESSION_FLOOR)
 """The values of `Algorithm.floor` that describe a method's usual keys. With other keys it may be exact."""
 
 
-def floor_reason(method: Any, estimator: Any, agents: int, has_random_snapshots: bool) -> str | None:
+def floor_reason(method: Any, estimator: Any, agents: int, is_random: bool) -> str | None:
     """Return the reason for an error floor, or None if the run converges to the optimum.
 
     The configuration does not tell which of several causes is the largest, so all of them are listed.
+    `is_random` says whether even a gradient over all samples is random, as with dropout or with sampled snapshots.
     """
     causes = [*_of_method(method, agents), *_of_estimator(estimator)]
-    if has_random_snapshots:
+    if is_random and MINIBATCH_FLOOR not in causes:
         causes.append(SNAPSHOT_FLOOR)
     causes = list(dict.fromkeys(causes))
     if not causes:

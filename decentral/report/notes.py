@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import numpy as np
 
@@ -32,7 +33,7 @@ def notes_on(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     """Return all notes on these rows, in the order of the terminal. `to` is empty if the rows have no target."""
     together = [row.group for row in rows]
     notes = [Note("", line.removesuffix("."), kind=Kind.MARK) for line in footnotes(together)]
-    notes += [Note(who, finding, kind=Kind.SETTING) for who, finding in untold(rows)]
+    notes += _settings(rows)
     notes += sentences(rows, to)
     notes += _cautions(rows, to)
     return notes + uneven_notes(together, to)
@@ -80,11 +81,6 @@ def _cautions(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     ]
 
 
-def for_caption(rows: Sequence[Row], to: Mapping[str, float]) -> list[str]:
-    """Return the notes of a figure, except those on settings, which its title has."""
-    return [note.in_paper for note in notes_on(rows, to) if note.for_paper and note.kind is not Kind.SETTING]
-
-
 def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
     """Return (label, setting, values as text) for tuned rows and for values that the labels leave out, method by method.
 
@@ -96,13 +92,16 @@ def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
         keys = set(group.tuned)
         if group.is_tuned:
             keys |= {key for key, value in run.settings.items() if value == "auto" or STEP.fullmatch(key)}
-        for chosen in how_tuned(run).keys:  # it may name a table, such as algorithm.compressor
-            keys |= {key for key in run.settings if f"{key}.".startswith(f"{chosen}.")}
         used = flat(run.run_record.parameters, "algorithm.")
+        values = dict(run.settings)
+        for chosen in how_tuned(run).keys:
+            below = {key for key in run.settings if key.startswith(f"{chosen}.")}  # as of algorithm.compressor
+            keys |= below or {chosen}
+            values.setdefault(chosen, used.get(chosen))  # config.toml omits some keys that have their default
         given, searched = [], []
-        for key in filter(keys.__contains__, run.settings):
-            if run.settings[key] != "auto":
-                given.append(in_words(key, run.settings[key]))
+        for key in filter(keys.__contains__, values):
+            if values[key] != "auto":
+                given.append(in_words(key, values[key]))
             elif isinstance(used.get(key), int | float):
                 searched.append(in_words(key, used[key]))
         if searched:
@@ -162,12 +161,8 @@ def _spoiled(rows: Sequence[Row]) -> Iterator[Note]:
         yield Note(f"{name}:", f"{notice}, so a run from round 0 may end otherwise", kind=Kind.DOUBT)
 
 
-def advice(together: Sequence[Group]) -> list[tuple[str, str, int]]:
-    """Return (label, advice, number of runs) for the failed runs. Seeds with the same remedy share an entry."""
-    return [(*note.parts, count) for note, count in _advice(together)]
-
-
-def _advice(together: Sequence[Group]) -> Iterator[tuple[Note, int]]:
+def _advice(together: Sequence[Group]) -> Iterator[Note]:
+    """Yield the advice for the failed runs. Seeds with the same remedy share a note."""
     every = [run for group in together for run in group.runs]
     for group in together:
         by_remedy: dict[tuple[str, ...], list[Run]] = {}
@@ -180,7 +175,7 @@ def _advice(together: Sequence[Group]) -> Iterator[tuple[Note, int]]:
             finding = runs[0].advice.partition(" --set ")[0]
             if runs[0].run_record.advice.set and not remedy:
                 finding = finding.rpartition(". ")[0]  # the last sentence introduces the remedy
-            yield Note(group.label, place + finding, remedy, Kind.ADVICE, for_paper=False), len(runs)
+            yield Note(group.label, place + finding, remedy, Kind.ADVICE, for_paper=False)
 
 
 def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
@@ -189,23 +184,52 @@ def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
     Returns:
         Pairs such as ("LT-ADMM-CC", "takes 5 local steps per round").
     """
-    methods_by_phrase: dict[tuple[str, str, str], list[str]] = {}
+    return [(note.who, note.finding) for note in _settings(rows)]
+
+
+class _Phrase(NamedTuple):
+    """What is said of one or more methods."""
+
+    singular: str
+    plural: str
+    what: str
+    what_in_paper: str
+
+
+def _settings(rows: Sequence[Row]) -> list[Note]:
+    methods_by_phrase: dict[_Phrase, list[str]] = {}
     differing = _differing_keys([run for row in rows for run in row.group.runs])
     for method in dict.fromkeys(row.group.method for row in rows):
         runs = [run for row in rows if row.group.method == method for run in row.group.runs]
         constant = [key for key in differing if len({repr(run.settings.get(key)) for run in runs}) == 1]
         if words := [_key_in_words(key, runs[0].settings[key]) for key in constant if key in runs[0].settings]:
-            methods_by_phrase.setdefault(("has", "have", ", ".join(words)), []).append(method)
+            what = ", ".join(words)
+            phrase = _Phrase("has", "have", what, what.replace("=", " ").replace("_", " "))
+            methods_by_phrase.setdefault(phrase, []).append(method)
         compressors = {run.compressor for run in runs}
         steps = {run.run_record.parameters.get("local_steps", 1) for run in runs}
         if len(compressors) == 1 and (compressor := compressors.pop()) not in ("", "auto"):
-            methods_by_phrase.setdefault(("compresses", "compress", f"with {compressor}"), []).append(method)
+            phrase = _Phrase("compresses", "compress", f"with {compressor}", f"with {_compressor_in_words(runs[0])}")
+            methods_by_phrase.setdefault(phrase, []).append(method)
         if len(steps) == 1 and isinstance(count := steps.pop(), int) and count > 1:
-            methods_by_phrase.setdefault(("takes", "take", f"{count} local steps per round"), []).append(method)
-    return [
-        (listed(methods), f"{plural if methods[1:] else singular} {what}")
-        for (singular, plural, what), methods in methods_by_phrase.items()
-    ]
+            what = f"{count} local steps per round"
+            methods_by_phrase.setdefault(_Phrase("takes", "take", what, what), []).append(method)
+    notes = []
+    for phrase, methods in methods_by_phrase.items():
+        verb = phrase.plural if methods[1:] else phrase.singular
+        in_paper = f"{verb} {phrase.what_in_paper}"
+        notes.append(Note(listed(methods), f"{verb} {phrase.what}", kind=Kind.SETTING, paper_finding=in_paper))
+    return notes
+
+
+def _compressor_in_words(run: Run) -> str:
+    """Return a text for a paper, such as "4-bit quantization" or "top-k (k = 3)"."""
+    name, _, sizes = run.compressor.partition(", ")
+    if name == "quantize" and (bits := run.settings.get("algorithm.compressor.bits")):
+        return f"{bits}-bit quantization"
+    if sizes:
+        return f"{name} ({sizes.replace('=', ' = ')})"
+    return name
 
 
 def _differing_keys(runs: Sequence[Run]) -> list[str]:
@@ -224,7 +248,7 @@ def _key_in_words(key: str, value: object) -> str:
 
 def sentences(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     """Return the notes on what became of the runs: misses, remedies, restarts and lost agents."""
-    notes = [note for note, _ in _advice([row.group for row in rows])]
+    notes = list(_advice([row.group for row in rows]))
     if to:
         notes = [*_misses(rows, to), *notes, *_after_the_target(rows, to)]
     return [*notes, *_restarts(rows), *_other_targets(rows, to), *_lost_agents(rows)]
@@ -259,7 +283,8 @@ def _misses(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
         remedy: Remedies = ()
         # The reason is for constant step sizes, and trials may have found another cause.
         reason = run.run_record.floor_reason
-        if reason and run.status == "finished" and "error floor" in why and not (run.schedule or run.advice):
+        is_constant = not run.schedule and not run.settings.get("algorithm.decay")
+        if reason and run.status == "finished" and "error floor" in why and is_constant and not run.advice:
             text += f" ({reason})"
             if reason == WEIGHT_DECAY_FLOOR and why.startswith(AT_FLOOR):
                 remedy = remedies.for_methods([run], "algorithm.weight_decay", 0)

@@ -41,9 +41,10 @@ def without_freedoms(freedoms: Sequence[str], runs: Sequence[Run]) -> Remedies:
     """Return the settings with which none of the runs uses these freedoms, which are keys of `PLAIN_VALUES`."""
     remedies: list[Remedy] = []
     for run in runs:
-        for freedom in freedoms:
-            if freedom not in (run.freedoms or ()):
-                continue
+        taken = set(freedoms).intersection(run.freedoms or ())
+        if taken:  # Its next search could take these too. A searched dual step is a step size, and not a factor.
+            taken |= run.searched - {DUAL_STEP}
+        for freedom in filter(taken.__contains__, freedoms):
             found = _without(freedom, run, _of_same_method(run, runs))
             if not found or not _bears_the_loss_of(freedom, run):
                 return ()
@@ -56,14 +57,15 @@ def _without(freedom: str, run: Run, same_method: Sequence[Run]) -> Remedies:
     remedies: Remedies = ()
     used = _parameters(run)
     for key, plain in PLAIN_VALUES.get(freedom, {}).items():
-        if used.get(key, plain) == plain:
+        is_auto = run.settings.get(f"algorithm.{key}") == "auto"
+        if used.get(key, plain) == plain and not is_auto:
             continue
         values = [_parameters(other).get(key) for other in same_method]
         if None in values:  # another estimator
             return ()
         if freedom != OVER_RELAXATION:
             remedies += for_methods([run], f"algorithm.{key}", plain)
-        elif key == "mixing_step" and run.settings.get("algorithm.mixing_step") == "auto" and run.origin != "ours":
+        elif key == "mixing_step" and is_auto and run.origin != "ours":
             remedies += for_methods([run], "published", True)
         elif all(isinstance(value, int | float) and value >= plain for value in values):  # no run gets a larger step
             remedies += for_methods([run], f"algorithm.{key}", plain)

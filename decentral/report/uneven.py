@@ -141,9 +141,9 @@ def _estimators(methods: Methods) -> Iterator[tuple[str, Note]]:
             users.setdefault(" or ".join(sorted(used)), []).append(name)
     if len(users) > 1:
         parts = [f"{used} for {listed(names)}" for used, names in sorted(users.items())]
-        used = "; ".join(parts)
-        in_paper = f"the gradient estimators differ ({used})"
-        yield "estimators", _uneven(f"algorithm.estimator differs ({used})", in_paper=in_paper)
+        details = "; ".join(parts)
+        in_paper = f"the gradient estimators differ ({details})"
+        yield "estimators", _uneven(f"algorithm.estimator differs ({details})", in_paper=in_paper)
 
 
 def _estimator(run: Run) -> str:

@@ -10,11 +10,12 @@ import pytest
 
 import decentral
 from decentral.report import Run, groups
-from decentral.report.html import page
+from decentral.report.comparison import compared
+from decentral.report.html import page_of
 from decentral.report.uneven import uneven
 
 TO = {"grad_norm_sq_worst": 1e3}  # reached from the start
-MOMENTUM = "only LEAD used momentum: set algorithm.momentum = 0, unless the methods are to differ by design"
+MOMENTUM = "only LEAD used momentum: for lead, set algorithm.momentum = 0, unless the methods are to differ by design"
 
 
 @pytest.fixture
@@ -42,7 +43,7 @@ def test_an_even_comparison_says_nothing(ran):
 def test_other_problems(ran):
     weak, strong = ({"problem": {"l2": l2}} for l2 in (0.1, 10.0))
     lead, cedas = ran("lead", config=weak), ran("cedas", config=strong)
-    assert said(lead, cedas) == ["the methods ran with different values of problem.l2: give all the same"]
+    assert said(lead, cedas) == ["the methods ran with different values of problem.l2"]
     assert not said(lead, ran("lead", config=strong))  # a study of one method
     assert not said(lead, ran("lead", config=strong), cedas, ran("cedas", config=weak))
 
@@ -57,12 +58,12 @@ def test_rarely_recorded_rounds(ran):
     to = {"grad_norm_sq_worst": lead.trace["grad_norm_sq_worst"][50]}
     assert not said(lead, recorded("cedas", 1), to=to)
     (note,) = said(lead, recorded("cedas", 300), to=to)
-    assert note == "CEDAS may have reached the target well before it was recorded: lower record.every"
+    assert note == "CEDAS may have reached the target well before it was recorded: for cedas, set record.every = 1"
 
 
 def test_other_samples(ran):
     assert said(ran("lead", 40), ran("cedas", 8)) == [
-        "samples per round differ (40 for LEAD; 8 for CEDAS): set study.samples_per_round"
+        "samples per round differ (40 for LEAD; 8 for CEDAS): for cedas, set algorithm.estimator.batch = 40"
     ]
 
 
@@ -76,8 +77,10 @@ def test_other_samples(ran):
 )
 def test_a_freedom_that_only_some_had(ran, freedom, keys):
     (note,) = said(ran("lead", **keys), ran("cedas"))
-    advice = re.fullmatch(rf"only LEAD used {freedom}: set algorithm.(\w+) = (\d+), unless .* by design", note)
-    followed = keys | {advice[1]: int(advice[2]), "batch": 10}
+    advice = re.fullmatch(
+        rf"only LEAD used {freedom}: for lead, set algorithm.(\w+) = ([\d.]+), unless .* by design", note
+    )
+    followed = keys | {advice[1]: json.loads(advice[2]), "batch": 10}
     assert not said(ran("lead", **followed), ran("cedas"))
 
 
@@ -89,15 +92,15 @@ def test_published_removes_a_searched_over_relaxation(ran):
         )
 
     (note,) = said(*runs(False))
-    assert "over-relaxation: set published = true" in note
+    assert "over-relaxation: for lead, set published = true" in note
     assert not said(*runs(True))
 
 
 def test_a_local_optimizer(ran):
     assert said(ran("lead", estimator={"name": "momentum", "steps": 5, "batch": 2}), ran("cedas")) == [
-        "only LEAD used local steps and momentum: set algorithm.estimator.momentum = 0 and "
-        "algorithm.estimator.steps = 1, unless the methods are to differ by design",
-        "algorithm.estimator differs (momentum for LEAD; saga for CEDAS): give all the same",
+        "only LEAD used local steps and momentum: for lead, set algorithm.estimator.steps = 1 and "
+        "algorithm.estimator.momentum = 0, unless the methods are to differ by design",
+        "algorithm.estimator differs (momentum for LEAD; saga for CEDAS)",
     ]
 
 
@@ -105,7 +108,7 @@ def test_a_local_optimizer(ran):
 def test_other_estimators(ran, keys, words):
     other = {"name": "saga", "batch": 10} | keys
     runs = ran("lead"), ran("cedas", estimator=other)
-    assert said(*runs) == [f"algorithm.estimator differs (saga for LEAD; {words} for CEDAS): give all the same"]
+    assert said(*runs) == [f"algorithm.estimator differs (saga for LEAD; {words} for CEDAS)"]
     assert not said(*runs, ran("cedas"), ran("lead", estimator=other))
 
 
@@ -134,15 +137,13 @@ def test_a_freedom_that_the_search_did_not_take_was_had(ran):
 
 def test_tuned_against_untuned(ran):
     tuned = {"name": "x-tuned"}
-    assert said(ran("lead", config=tuned), ran("cedas")) == [
-        "only LEAD was tuned: let decentral tune choose algorithm.step_size for all"
-    ]
+    assert said(ran("lead", config=tuned), ran("cedas")) == ["only LEAD was tuned"]
     assert not said(ran("lead", config=tuned), ran("cedas", config=tuned), ran("cedas", step_size=0.2))
 
 
 def test_compressed_against_uncompressed_whatever_the_outcome(ran):
     runs = ran("lead", compressor="quantize"), ran("cedas")
-    text = "the bytes of CEDAS are uncompressed, and those of LEAD compressed: give all the same algorithm.compressor"
+    text = "the bytes of CEDAS are uncompressed, and those of LEAD compressed"
     assert said(*runs) == [text]
     assert said(runs[0], ran("nids"))[0].endswith("the methods differ by design")
     assert said(*runs, to={"grad_norm_sq_worst": 1e-30}) == said(*runs)
@@ -152,7 +153,7 @@ def test_a_run_that_crashed_at_its_start_counts(ran):
     lead, cedas = ran("lead", momentum=0.5), ran("cedas")
     crash = {"status": "failed", "refused": False, "label": "LEAD", "algorithm": "lead"}
     crashed = replace(lead, record=crash, trace={name: column[:0] for name, column in lead.trace.items()})
-    assert said(crashed, cedas) == [MOMENTUM]
+    assert said(crashed, cedas) == ["only LEAD used momentum"]
 
 
 @pytest.mark.parametrize("searches", [[{}], [{"dual_step": 0.01}, {"dual_step": 0.02}]])
@@ -162,12 +163,14 @@ def test_a_searched_dual_step_counts_even_if_the_search_failed(ran, searches):
     runs.append(ran("lead", dual_step=2.0))
     assert not said(*runs)
     (note,) = said(*runs, ran("cedas"))
-    assert note.startswith("only LT-ADMM-CC and LEAD used or searched a longer dual step: set algorithm.dual_step = 1")
+    finding, _, remedy = note.partition(": ")
+    assert finding == "only LT-ADMM-CC and LEAD used or searched a longer dual step"
+    assert remedy.startswith("for lead, set algorithm.dual_step = 1, unless")
 
 
 def test_a_step_size_that_only_some_searched(ran):
     (note,) = said(ran("lead"), ran("cedas", step_size="auto"))
-    assert note == 'algorithm.step_size was "auto" only for CEDAS, and given for LEAD: tune all methods'
+    assert note == 'algorithm.step_size was "auto" only for CEDAS, and given for LEAD'
 
 
 @pytest.mark.parametrize("recorded", ["grad_norm_sq_worst", "consensus"])
@@ -181,7 +184,7 @@ def test_agents_that_disagree(ran, recorded):
     ring = run("ring:16")
     ring = replace(ring, trace=ring.trace | {recorded: ring.trace[recorded] * 1e4})
     (text,) = said(ring, to=to)
-    assert "the worst agent was at least" in text and text.endswith("set target.grad_norm_sq_worst = 0.01")
+    assert "the worst agent was at least" in text and "set target" not in text  # its error floor is in the way
     assert not said(run("complete:16"), to=to) and not said(ring, to=to | {recorded: 1e30})
 
 
@@ -189,12 +192,12 @@ def test_every_format_says_it(ran, command, tmp_path):
     runs, text = [ran("lead", momentum=0.5), ran("cedas")], MOMENTUM
     compare = ("compare", tmp_path, "--to", "grad_norm_sq_worst=1e3")
     assert text in command(*compare).out.replace("\n", "")
-    assert text in command(*compare, "--latex").out and text in page(runs, [], TO)
+    assert text in command(*compare, "--latex").out and text in page_of(compared(runs, TO), [])
     assert json.loads(command(*compare, "--json").out)["uneven"] == [text] and text in command(*compare, "--csv").err
 
 
 def test_a_longer_dual_step_other_bits_and_rounds_without_exchange(ran):
-    assert said(ran("lead", dual_step=2.0), ran("cedas"))[0].startswith("only LEAD used a longer dual step: set")
+    assert said(ran("lead", dual_step=2.0), ran("cedas"))[0].startswith("only LEAD used a longer dual step: for lead")
     (bits,) = said(ran("lead", compressor="quantize:4"), ran("cedas", compressor="quantize:16"))
     assert "different compressors" in bits
     skipping = ran("proxskip", probability=0.2, config={"rounds": 30})

@@ -15,6 +15,7 @@ from decentral.errors import RunWarning
 from decentral.experiment import load
 from decentral.runner import advice
 from decentral.storage import wrong_start
+from decentral.storage.run_record import RunRecord
 
 CONFIG = """
 rounds = 600
@@ -128,10 +129,13 @@ def views(command, study):
 
 
 def test_study_compare_and_report_show_the_remedy(command):
-    vary = '[study.vary]\nalgorithm.compressor = ["quantize:8", "rand-k:8"]\n'
+    vary = '[study.vary]\nalgorithm.compressor = ["rand-k:8"]\n'
     Path("grid.toml").write_text(f"published = true\n{CONFIG}{vary}")
-    (remedy,) = {tuple(remedy_in(text)) for text in views(command, "grid")}
-    cured = decentral.run(load("run.toml", ["published=true", "algorithm.compressor=rand-k:8", *remedy]))
+    printed, of_the_run, *reports = views(command, "grid")
+    (remedy,) = {tuple(remedy_in(text)) for text in (printed, *reports)}
+    assert command("study", "grid.toml", "--workers", 1, *(f"--set={one}" for one in remedy)).status == 0
+    assert list(decentral.results("results/grid")["status"]) == ["target"]
+    cured = decentral.run(load("run.toml", ["published=true", "algorithm.compressor=rand-k:8", *remedy_in(of_the_run)]))
     assert cured.status == "target" and not cured.record["variant"]
 
 
@@ -212,7 +216,7 @@ def test_drift_is_reported_if_it_is_large_and_unwanted(method, agents, remedy):
 )
 def test_a_result_without_the_mixing_that_its_configuration_implies_is_marked(given, used, noticed):
     config = {"algorithm": {"name": "lt-admm-cc-inner", **given}}
-    assert bool(wrong_start.notice(config, {"begun_by": "0.4.0", "parameters": used})) == noticed
+    assert bool(wrong_start.notice(config, RunRecord(begun_by="0.4.0", parameters=used))) == noticed
 
 
 @pytest.mark.parametrize(("agents", "is_drift"), [(3.3, True), (2.6, False)])
