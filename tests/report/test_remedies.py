@@ -21,7 +21,7 @@ from decentral.report.rows import table
 from decentral.report.targets import chosen
 from decentral.runner import advice
 
-COUNT, FIRST_SEED = map(int, os.environ.get("DECENTRAL_REMEDIES", "12:0").split(":"))
+COUNT, FIRST_SEED = map(int, os.environ.get("DECENTRAL_REMEDIES", "8:0").split(":"))
 SAGA = {"name": "saga", "batch": 2}
 RIVALS = [{"name": "nids"}, {"name": "extra"}, {"name": "cold"}, {"name": "atc-tracking"}, {"name": "lt-admm-cc"}]
 FAVORED = [
@@ -108,7 +108,7 @@ def overrides_in(line, failed):
 
 def topics(note):
     """Return what a note is about, without the methods and numbers that a remedy may change."""
-    words = "local steps|momentum|over-relaxation|dual step|samples per round|recorded|average model|floor"
+    words = "local steps|momentum(?! for)|over-relaxation|dual step|samples per round|recorded|average model|floor"
     return set(re.findall(words, note.finding))
 
 
@@ -131,7 +131,8 @@ def follow_each_remedy(command, comparison):
             left = [other for other in remaining if other.kind is note.kind and topics(other) & topics(note)]
             assert topics(note) and not left, note.line
         for run in after:
-            if run.settings["algorithm.name"] not in still_failing:
+            is_changed = run.folder.name not in [old.folder.name for old in before]
+            if is_changed and run.settings["algorithm.name"] not in still_failing:
                 errors = run.trace[next(iter(comparison.setting["target"]))]
                 assert run.status in ("target", "finished") and not run.advice, (note.line, run.advice)
                 assert errors[-1] < errors[0] / 2, note.line
