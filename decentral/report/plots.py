@@ -534,7 +534,7 @@ def _draw_target(panel: Axes, level: float, is_above: bool) -> None:
 
     panel.axhline(level, color="0.35", linewidth=0.7, dashes=(4, 3), zorder=1)
     panel.annotate(f"target {level:g}", (1, 1), (-1, -2.5), xycoords=up_to_the_words, in_layout=False,
-                   textcoords="offset points", ha="right", va="top", fontsize=7, color="0.35", zorder=1.8,
+                   textcoords="offset points", ha="right", va="top", fontsize=7, color="0.35", zorder=2.4,
                    bbox={"facecolor": "white", "alpha": 0.8, "linewidth": 0, "pad": 0.5})  # fmt: skip
 
 
