@@ -67,6 +67,10 @@ class InnerDual(Algorithm):
         return []
 
     @property
+    def overlaps(self) -> bool:  # type: ignore[override]
+        return self.delay
+
+    @property
     def optimizer_rule(self) -> OptimizerRule:
         is_adamw = self.optimizer == "adamw"
         return OptimizerRule(is_adamw, self.weight_decay, has_momentum=is_adamw or self.beta1 > 0)

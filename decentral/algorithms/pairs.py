@@ -32,7 +32,7 @@ Symbols    x (n, d) iterate;  m, v (n, d) moments;  dual (n, d) λ;  raw (n, blo
 Parameters step_size, local_steps, optimizer, beta1, beta2, epsilon, weight_decay, warm_up, cosine: as in `primal_dual`.
            dual_step > 0: κ. "auto" is 0.5, and 0.125 with delay.
            mixing_step in (0, 1): w. "auto" is 0.55, and 0.5 with delay.
-           delay: apply (8) to (10) after the next gradient has been computed, so that an exchange can overlap that computation.
+           delay: apply (8) to (10) after the next gradient has been computed, so that the residues travel beside it.
 Per round  K gradients; two messages to one partner, with 136 bytes per block in all (4.25 bits per entry). A repair adds 256 bytes
            for its block, and a second repair 1024.
 Converges  unknown: there is no proof. Measured on networks (results/sorted-data, results/frontier).
@@ -53,6 +53,7 @@ References
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, ClassVar
@@ -72,6 +73,9 @@ from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.unreliable import TypicalPairing, Unreliable, working_partners
 from decentral.state import Agents, Array
+
+ByAgent = dict[int, list[Array]]
+"""The arrays of a message for each local row."""
 
 
 @dataclass
@@ -155,10 +159,15 @@ class Pairs(InnerDual):
         G = P * (self.dual_step / (T * _typical_pairing(hood.mixing).cycle) if T else 0.0)
         exchange = _Exchange(s, pairing, k, hood)
         exchange.agree(passes.narrow(G.astype(np.float32)))
-        failed = exchange.send_residues()  # (5), (6)
-        failed_again = exchange.send_more_bits(failed)  # (7)
-        exchange.send_integers(failed_again)
+        receive_residues = exchange.send_residues()  # (5)
         hood.vectors += 1
+
+        def receive() -> None:
+            failed = exchange.verify(receive_residues())  # (6)
+            failed_again = exchange.send_more_bits(failed)  # (7)
+            exchange.send_integers(failed_again)
+
+        hood.later(receive, sends=True)
 
     def _pull(self, s: State, k: int, hood: Neighborhood) -> None:
         pairing, last = _pairing(hood.mixing), s.last
@@ -206,12 +215,16 @@ class _Exchange:
             last.unit[i] = np.maximum(last.unit[i], unit)
             last.gain[i] = passes.to_float(np.minimum(gains[i], gain))
 
-    def send_residues(self) -> dict[int, Array]:
-        """Exchange four bits per entry. Returns the numbers of the failed blocks of each agent that has some."""
+    def send_residues(self) -> Callable[[], ByAgent]:
+        """Start to exchange four bits per entry. Returns a function that waits for those of the partners."""
         s, last = self.s, self.s.last
         for i in self.paired:
             passes.encode(s.x[i], last.unit[i], self.dither, last.codes[i], self.sums[i])
-        received = self._swap({i: [last.codes[i], self.sums[i]] for i in self.paired})
+        return self._start_swap({i: [last.codes[i], self.sums[i]] for i in self.paired})
+
+    def verify(self, received: ByAgent) -> dict[int, Array]:
+        """Take the partners' residues. Returns the numbers of the failed blocks of each agent that has some."""
+        last = self.s.last
         failed = np.zeros_like(self.sums, dtype=np.uint8)
         for i, (codes, sums) in received.items():
             last.other_codes[i] = codes
@@ -252,11 +265,14 @@ class _Exchange:
         passes.integers(self.s.x[i], chosen, self.s.last.unit[i], self.dither, a)
         return a
 
-    def _swap(self, arrays: dict[int, list[Array]]) -> dict[int, list[Array]]:
+    def _swap(self, arrays: ByAgent) -> ByAgent:
         """Send each agent's arrays to its partner as one message. Returns the partners' arrays, which have the same shapes."""
+        return self._start_swap(arrays)()
+
+    def _start_swap(self, arrays: ByAgent) -> Callable[[], ByAgent]:
         messages = {i: np.concatenate([a.reshape(-1).view(np.uint8) for a in own]) for i, own in arrays.items()}
-        received = self.hood.swap(self.partners, messages, self.k)
-        return {i: _unpacked(received[i], own) for i, own in arrays.items()}
+        wait = self.hood.start_swap(self.partners, messages, self.k)
+        return lambda: {i: _unpacked(received, arrays[i]) for i, received in wait().items()}
 
 
 @lru_cache(maxsize=4)

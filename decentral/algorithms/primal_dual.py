@@ -109,10 +109,6 @@ class _DualInOptimizer(InnerDual):
     compressor: Codec = FOUR_BITS
     cite: ClassVar[tuple[str, ...]] = ("adamw", "lt-admm-cc")
 
-    @property
-    def overlaps(self) -> bool:  # type: ignore[override]
-        return self.delay
-
     @staticmethod
     def takes(compressor: Codec) -> bool:
         """Return whether this method is known to work with a compressor."""

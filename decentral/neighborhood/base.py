@@ -240,6 +240,8 @@ class Neighborhood(Layout):
 
     defers = False
     """Whether `later` defers its work. `decentral.rounds` sets it during a round of a method that `overlaps`."""
+    will_send = False
+    """Whether deferred work sends messages, so that the traffic counters lack a part of the last round."""
     in_user_loop = False
     """Whether the gradients come from a user-defined training loop, which may change x while it computes one."""
 
@@ -712,16 +714,18 @@ class Neighborhood(Layout):
         each = zip(messages, received, references, strict=True)
         return tuple([self._read(m, ((0, m.payload), *blocks), u, step, then) for m, blocks, u in each])
 
-    def later(self, work: Callable[[], object]) -> None:
+    def later(self, work: Callable[[], object], sends: bool = False) -> None:
         """Call `work`, which finishes an exchange of this round, at the next `settle`. The next gradient may come first.
 
-        `work` sees the edges of this round. It must not send, and not write x or the estimator's memory. It is called
-        at once unless the method declares `overlaps`, and a run on several ranks drives it.
+        `work` sees the edges of this round. It must not write x or the estimator's memory. It is called at once unless
+        the method declares `overlaps`, and a run on several ranks drives it. If it `sends` messages of its own, a run
+        settles before it records the traffic of the round.
         """
-        if self.defers or self._deferred:
-            self._deferred.append((self.layout, work))
-        else:
+        if not (self.defers or self._deferred):
             work()
+            return
+        self._deferred.append((self.layout, work))
+        self.will_send |= sends
 
     def settle(self) -> None:
         """Do the work that was passed to `later`, in order. The state of the method is then complete."""
@@ -729,6 +733,7 @@ class Neighborhood(Layout):
             return
         current = self.layout
         deferred, self._deferred = self._deferred, []
+        self.will_send = False
         for layout, work in deferred:
             self._use(layout)
             work()
@@ -817,13 +822,22 @@ class Neighborhood(Layout):
         Returns:
             The bytes that each of these agents has received from its partner, by local row.
         """
+        return self.start_swap(partners, messages, k)()
+
+    def start_swap(self, partners: Array, messages: dict[int, Array], k: int) -> Callable[[], dict[int, Array]]:
+        """Start a `swap` with the same arguments, and return a function that waits for its result."""
         self._round = k
         self.begun += 1
         lengths = np.array([len(message) for message in messages.values()], np.int64)
         self.count_swap(self.agents[list(messages)], partners, lengths)
         by_agent = {int(self.agents[row]): message for row, message in messages.items()}
-        by_agent |= self._from_other_ranks(partners, by_agent, k)
-        return {row: by_agent[int(partners[self.agents[row]])] for row in messages}
+        from_other_ranks = self._swap_with_other_ranks(partners, by_agent, k)
+
+        def finish() -> dict[int, Array]:
+            sent = by_agent | from_other_ranks()
+            return {row: sent[int(partners[self.agents[row]])] for row in messages}
+
+        return finish
 
     def count_swap(self, senders: Array, partners: Array, nbytes: int | Array) -> None:
         """Count a message with a payload of `nbytes` from each sender, given by its global id, to its partner."""
@@ -833,9 +847,11 @@ class Neighborhood(Layout):
         self.wire_bytes += int((attempts * (HEADER + nbytes)).sum())
         self.ideal_bits += 8 * int((attempts * nbytes).sum())
 
-    def _from_other_ranks(self, partners: Array, messages: dict[int, Array], k: int) -> dict[int, Array]:
-        """Swap the messages whose partners are on other ranks. Both dictionaries are by the sender's global id."""
-        return {}
+    def _swap_with_other_ranks(
+        self, partners: Array, messages: dict[int, Array], k: int
+    ) -> Callable[[], dict[int, Array]]:
+        """Start to swap the messages whose partners are on other ranks. Both dictionaries are by the sender's global id."""
+        return lambda: {}
 
     # --- over all agents ---------------------------------------------------------------------------------------
 

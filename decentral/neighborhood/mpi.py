@@ -414,7 +414,9 @@ class ByMPI(Transfer):
 
 
 class Swap(Transfer):
-    """A single exchange in which each of some ranks returns as many bytes as it gets. It is not reused, as the lengths vary.
+    """A single exchange in which each of some ranks returns as many bytes as it gets. Creating it starts it.
+
+    It is not reused, as the lengths vary.
 
     Args:
         hood: The neighborhood.
@@ -428,7 +430,7 @@ class Swap(Transfer):
         self.arcs, self.round = arcs, k
         self.what = "the bytes of partners"
         self.buffers: dict[int, tuple[Array, Array]] = {}  # Each rank has a send and a receive buffer.
-        self.long_sends: list[tuple[int, Array]] = []
+        long_sends = []
         for rank, vectors in parts.items():
             lengths = [len(vector) for vector in vectors]
             header = np.frombuffer(_HEADER.pack(zlib.crc32(repr(lengths).encode()), k), np.uint8)
@@ -437,16 +439,16 @@ class Swap(Transfer):
             self.buffers[rank] = outgoing, incoming
             self.sent += outgoing.nbytes
             if self._is_long(rank, sum(lengths)):
-                self.long_sends.append((rank, outgoing[HEADER:]))
+                long_sends.append((rank, outgoing[HEADER:]))
                 self.long_receives.append((rank, incoming[HEADER:]))
                 outgoing, incoming = outgoing[:HEADER], incoming[:HEADER]
             self.requests.append(hood.comm.Recv_init([incoming, MPI.BYTE], rank, TAG))
             self.requests.append(hood.comm.Send_init([outgoing, MPI.BYTE], rank, TAG))
-
-    def run(self) -> dict[int, Array]:
-        """Return the bytes received from each rank. Raise TransportError if their round or lengths are unexpected."""
         self.under_way = True
-        self._post(self.long_sends)
+        self._post(long_sends)
+
+    def result(self) -> dict[int, Array]:
+        """Wait for and return the bytes received from each rank. Raise TransportError if their round or lengths are unexpected."""
         self._wait(self.round)
         self.free()
         return {rank: incoming[HEADER:] for rank, (_, incoming) in self.buffers.items()}
@@ -554,27 +556,33 @@ class MPINeighborhood(Neighborhood):
         visible = device.namespace.cuda.runtime.getDeviceCount()
         warn_of_idle_gpus(self.comm, device.number, visible)
 
-    def _from_other_ranks(self, partners: Array, messages: dict[int, Array], k: int) -> dict[int, Array]:
+    def _swap_with_other_ranks(
+        self, partners: Array, messages: dict[int, Array], k: int
+    ) -> Callable[[], dict[int, Array]]:
         senders: dict[int, list[int]] = {}  # It lists the local agents by the rank of their partner.
         for agent in sorted(messages, key=lambda agent: min(agent, partners[agent])):  # Both ends use this order.
             rank = int(self.placement[partners[agent]])
             if rank != self.rank:
                 senders.setdefault(rank, []).append(agent)
         if not senders:
-            return {}
+            return lambda: {}
         parts = {rank: [self.take(messages[agent]) for agent in agents] for rank, agents in senders.items()}
         ids = self.graph.ids
         arcs = {rank: f"{ids[partners[agents[0]]]}→{ids[agents[0]]}" for rank, agents in senders.items()}
         swap = Swap(self, parts, arcs, k)
         self.sent += swap.sent
-        received = {}
-        for rank, incoming in swap.run().items():
-            start = 0
-            for agent in senders[rank]:
-                end = start + len(messages[agent])
-                received[int(partners[agent])] = self.give(incoming[start:end])
-                start = end
-        return received
+
+        def finish() -> dict[int, Array]:
+            received = {}
+            for rank, incoming in swap.result().items():
+                start = 0
+                for agent in senders[rank]:
+                    end = start + len(messages[agent])
+                    received[int(partners[agent])] = self.give(incoming[start:end])
+                    start = end
+            return received
+
+        return finish
 
     # --- collectives over all agents ---
 

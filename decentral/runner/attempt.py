@@ -141,10 +141,12 @@ class Attempt:
 
         for k, state in states:
             self.k, self.state = k, state
+            is_recorded = self.output.records(k)
+            if self.hood.will_send and (is_recorded or self.clock):
+                self.hood.settle()
             if self.clock:
                 with self._counting("metrics"):
                     self.clock.advance()
-            is_recorded = self.output.records(k)
             must_save = every > 0 and k % every == 0 and k < self.until
             if not (is_recorded or must_save or k >= self._next_beat):
                 continue

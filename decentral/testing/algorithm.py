@@ -97,9 +97,11 @@ class Block(Neighborhood):
         order = np.argsort(np.concatenate([post[0] for post in posts]))
         return np.concatenate([post[1] for post in posts])[order]
 
-    def _from_other_ranks(self, partners: Array, messages: dict[int, Array], k: int) -> dict[int, Array]:
+    def _swap_with_other_ranks(
+        self, partners: Array, messages: dict[int, Array], k: int
+    ) -> Callable[[], dict[int, Array]]:
         posts = self.board.exchange(self.rank, dict(messages))
-        return {agent: message for post in posts for agent, message in post.items()}
+        return lambda: {agent: message for post in posts for agent, message in post.items()}
 
     def sum(self, values: Array) -> Array:
         return np.sum(self.board.exchange(self.rank, values), axis=0)
@@ -416,17 +418,19 @@ def _overlap(method: Any, case: Case, count: int) -> list[str]:
         for k, state in rounds(setup, complete=complete):
             # A run records these without waiting for the exchange.
             arrays = {name: a for name, a in _arrays(state).items() if k == count or name in ("x", *TOLD)}
-            arrays["bytes"] = np.array(hood.wire_bytes)
+            if not hood.will_send:
+                arrays["bytes"] = np.array(hood.wire_bytes)
             arrays["gradients"] = setup.oracle.evaluations
             seen.append({name: array.copy() for name, array in arrays.items()})
         return seen
 
     def work(hood: Neighborhood) -> list[str]:
         for k, (expected, found) in enumerate(zip(history(hood, True), history(hood, False), strict=True)):
-            if differing := [name for name in expected if not np.array_equal(expected[name], found[name])]:
+            if differing := [name for name in found if not np.array_equal(expected[name], found[name])]:
                 return [
                     f"the results of round {k} ({', '.join(differing)}) change if the work of hood.later is deferred: call "
-                    "hood.settle() before you use what that work writes, and do not let it write x, send or compute a gradient"
+                    "hood.settle() before you use what that work writes, and do not let it write x, compute a gradient, "
+                    "or send without sends=True"
                 ]
         return []
 

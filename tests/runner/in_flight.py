@@ -43,7 +43,7 @@ def configured(folder, method, **keys):
 
 
 def is_in_flight(hood):
-    return any(exchange.under_way for exchange in hood._exchanges.values())
+    return hood.will_send or any(exchange.under_way for exchange in hood._exchanges.values())
 
 
 def after_round(monkeypatch, k, happen=lambda: None):
@@ -71,13 +71,15 @@ def arrays_of(folder, k):
 
 
 def assert_like_one_process(outcome, folder, method, saved_at=(), **keys):
-    """Compare the models, the bytes, the last checkpoint and those of the rounds `saved_at`."""
+    """Compare the models, the costs in the trace, the last checkpoint and those of the rounds `saved_at`."""
     if Ranks.start().rank > 0:
         return
     alone = decentral.run(configured(folder / "alone", method, **keys), ranks=Ranks(), try_remedies=False)
     assert outcome.status == alone.status == "finished"
     np.testing.assert_array_equal(outcome.x, alone.x)
-    assert outcome.row["wire_bytes"] == alone.row["wire_bytes"]
+    for column in ("wire_bytes", "modelled_seconds"):
+        traces = [np.genfromtxt(run.folder / "trace.csv", delimiter=",", names=True) for run in (outcome, alone)]
+        np.testing.assert_array_equal(traces[0][column], traces[1][column])
     for k in (*saved_at, outcome.rounds):
         np.testing.assert_equal(arrays_of(outcome.folder, k), arrays_of(alone.folder, k))
 
@@ -161,20 +163,20 @@ def gradients_beside_messages(folder, monkeypatch, method):
     """Return whether each gradient of a run was computed between the start of an exchange and its end."""
     hoods = []
     beside = []
-    start = Neighborhood.start
+    turn = Neighborhood.turn
     gradient = decentral.estimators.Oracle.__call__
 
-    def noting_start(hood, *messages, **named):
+    def noting_turn(hood, k):
         hoods[:] = [hood]
-        return start(hood, *messages, **named)
+        return turn(hood, k)
 
     def noting_gradient(oracle, *arguments):
         beside.append(any(map(is_in_flight, hoods)))
         return gradient(oracle, *arguments)
 
-    monkeypatch.setattr(Neighborhood, "start", noting_start)
+    monkeypatch.setattr(Neighborhood, "turn", noting_turn)
     monkeypatch.setattr(decentral.estimators.Oracle, "__call__", noting_gradient)
-    keys = {"graph": {"topology": "path", "agents": 8}, "x0": "zero"}
+    keys = {"graph": {"topology": "path", "agents": 8}, "x0": "zero", "record": {"every": 12}}
     decentral.run(configured(shared(folder), method, **keys), try_remedies=False)
     return beside
 

@@ -37,7 +37,7 @@ def long_messages(monkeypatch):
 @pytest.mark.parametrize("name", GOSSIP)
 def test_a_method_overlaps_if_it_says_so(name, tmp_path, monkeypatch):
     method = {"name": name}
-    if name in ("lt-admm-cc-inner", "primal-dual"):
+    if name in ("lt-admm-cc-inner", "primal-dual", "pairs"):
         method["delay"] = True
     overlaps = algorithms.build(method).overlaps
     beside = in_flight.gradients_beside_messages(tmp_path, monkeypatch, method)
@@ -64,6 +64,14 @@ def test_long_messages_keep_their_order(method, tmp_path, long_messages):
     """Two messages of a round are in flight together, or their lengths vary."""
     outcome = decentral.run(configured(shared(tmp_path), method))
     in_flight.assert_like_one_process(outcome, tmp_path, method)
+
+
+@pytest.mark.parametrize("keys", [{}, {"time": {"latency": 0.01}}], ids=["rows", "clock"])
+def test_deferred_repairs_count_in_their_own_round(keys, tmp_path, long_messages):
+    method = {"name": "pairs", "delay": True}
+    keys = keys | {"record": {"every": 3, "checkpoint": 10}, "schedule": {"cosine": 12}}
+    outcome = decentral.run(configured(shared(tmp_path), method, **keys))
+    in_flight.assert_like_one_process(outcome, tmp_path, method, **keys)
 
 
 def test_a_restart(tmp_path, monkeypatch):

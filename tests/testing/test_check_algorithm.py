@@ -221,6 +221,7 @@ class Deferring(Algorithm):
 
 def test_a_method_may_defer_its_exchange():
     check_algorithm(Deferring)
+    check_algorithm("pairs", delay=True)  # Its deferred work sends.
 
 
 @pytest.mark.parametrize("fault", ["reads early", "writes x", "never settles"])
