@@ -56,7 +56,7 @@ def test_workers_of_a_tuning(used, tmp_path, monkeypatch):
 
     monkeypatch.setattr(workers, "local_rank", lambda: 1)
     monkeypatch.setattr(tuning, "worker", started)
-    for name in ("_work", "_confirm"):
+    for name in ("_work", "_validate"):
         monkeypatch.setattr(tuning, name, lambda *arguments: devices.choose("cuda"))
     asked = experiment(tmp_path, device="cuda", algorithm=METHOD, rounds=2, target={"grad_norm_sq": 1e-3})
     decentral.tune(asked, ["d-psgd", "nids"], trials=2, workers=2)
