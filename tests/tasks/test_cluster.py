@@ -138,7 +138,7 @@ def slow():
     def loss(model, batch):
         if model.training:
             steps.append(time.sleep(0.25))
-            if len(steps) == 3 and os.environ["OMPI_COMM_WORLD_RANK"] == "1":
+            if len(steps) == 3:  # A scheduler signals all ranks.
                 os.kill(os.getpid(), signal.SIGTERM)
         return jobs.cross_entropy(model, batch)
 
