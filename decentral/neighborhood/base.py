@@ -632,6 +632,8 @@ class Neighborhood(Layout):
 
     def finish_in_pieces(self, started: Any, onto: Known, step: float) -> Iterator[tuple[slice, Known]]:
         """Complete an exchange that `start` began. The other arguments and the result are those of `exchange_in_pieces`."""
+        if callable(started):  # from `start_ahead`
+            started = self.start(started())
         (message,), exchange = started
         in_pieces = self._piecewise_decoder(message)
         if in_pieces is None:
@@ -692,7 +694,7 @@ class Neighborhood(Layout):
     def start_ahead(self, make_message: Callable[[], Message]) -> Any:
         """Like `start`, before a gradient that the message does not depend on. `make_message` returns the message.
 
-        It is called only in `finish` if all agents are in one process, which saves memory, and in a user-defined loop.
+        In one process, where that saves memory, and in a user-defined loop, nothing starts until `finish`.
         """
         if self.ranks == 1 or self.in_user_loop:
             return make_message

@@ -329,3 +329,11 @@ def test_messages_of_one_size_are_counted_by_their_own_compressor() -> None:
         hood.exchange(hood.to_neighbors(compressor({"name": "quantize", "bits": b}), x, b))
         bits.append((hood.ideal_bits - before) / hood.m)
     assert bits == [32 + 2 * 5, 32 + 3 * 5]
+
+
+def test_an_exchange_that_was_started_ahead_can_be_finished_in_pieces():
+    hood = hood_of(nx.path_graph(3))
+    x = np.arange(12.0).reshape(3, 4)
+    sending = hood.start_ahead(lambda: hood.to_neighbors(PLAIN, x, 0))
+    ((columns, known),) = hood.finish_in_pieces(sending, np.ones((3, 4)), 1.0)
+    np.testing.assert_array_equal(known, x[:, columns] + 1)
