@@ -1,0 +1,80 @@
+"""The search that tunes every method, and the journal from which it resumes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+Settings = dict[str, float]
+Entry = dict[str, Any]
+
+LEAST_GAIN = 0.003
+"""A trial must lower the loss by this much to replace the best one."""
+
+
+@dataclass(frozen=True)
+class Axis:
+    """The values of a setting. The search moves by `stride` of them at a time."""
+
+    name: str
+    values: Sequence[float]
+    stride: int = 1
+
+
+STEP_SIZES = [float(f"{0.001 * 2 ** (power / 2):.2g}") for power in range(-12, 19)]
+STEP_SIZE = Axis("step_size", STEP_SIZES, stride=2)
+FINE_STEP_SIZE = Axis("step_size", STEP_SIZES)
+BETA1 = Axis("beta1", (0.0, 0.3, 0.6, 0.8, 0.9, 0.95, 0.98))
+BITS = Axis("bits", (1, 2, 3, 4))
+BATCHES = Axis("batches", (1, 2, 4, 8, 16, 32))
+OUTER_MOMENTUM = Axis("outer_momentum", BETA1.values)
+OUTER_STEP = Axis("outer_step", (0.2, 0.4, 0.7, 1.0, 1.4, 2.0))
+DUAL_STEP = Axis("dual_step", (0.001, 0.004, 0.016, 0.06, 0.25, 0.5, 0.9))
+PERIOD = Axis("period", [2.0**power for power in range(-8, 5)])
+"""The time of a site's gradients for each whole exchange, as a multiple of that exchange's time."""
+
+
+def search(loss_of: Callable[[Settings], float], start: Settings, axes: Sequence[Axis]) -> Settings:
+    """Move along each axis in turn while the loss falls. `loss_of` must remember its results."""
+    best = start
+    for axis in axes:
+        for stride in (-axis.stride, axis.stride):
+            index = axis.values.index(best[axis.name]) + stride
+            while 0 <= index < len(axis.values):
+                trial = best | {axis.name: axis.values[index]}
+                if loss_of(best) - LEAST_GAIN <= loss_of(trial):
+                    break
+                best = trial
+                index += stride
+    return best
+
+
+@dataclass(frozen=True)
+class Journal:
+    """A file with one line of JSON for each finished run."""
+
+    path: Path
+
+    def entries(self, **wanted: Any) -> list[Entry]:
+        if not self.path.exists():
+            return []
+        found = []
+        for line in self.path.read_text().splitlines():
+            entry = json.loads(line)
+            if all(entry.get(key) == value for key, value in wanted.items()):
+                found.append(entry)
+        return found
+
+    def once(self, run: Callable[[], Entry], **key: Any) -> Entry:
+        """Return the entry with this key. If there is none, call `run` and store its result."""
+        if found := self.entries(**key):
+            return found[0]
+        entry = key | run()
+        line = json.dumps(entry)
+        with self.path.open("a") as file:
+            file.write(line + "\n")
+        print(line, flush=True)
+        return entry
