@@ -26,6 +26,7 @@ import numpy as np
 
 from decentral.errors import ConfigError, DecentralError, unknown
 from decentral.report.figures import render
+from decentral.report.rows import quartiles
 from decentral.report.runs import Run, read_runs, title_of
 from decentral.report.tidy import spent
 from decentral.study import load
@@ -46,10 +47,32 @@ def runs(study: str) -> list[Run]:
     return ended
 
 
-def band(values: Iterable[float], spec: str = ".3g") -> str:
-    """The median of the values of several seeds, with their range if they differ: "41 (39 to 44)"."""
-    least, median, most = (format(value, spec) for value in np.quantile(list(values), [0, 0.5, 1], method="lower"))
-    return median if least == most else f"{median} ({least} to {most})"
+def median(values: Iterable[float]) -> float:
+    """The median as in `decentral compare`. Give infinity for a seed that missed its target: it is the largest cost."""
+    _, middle, _ = quartiles(values)
+    if middle is None:
+        return np.inf
+    return middle
+
+
+def median_curve(curves: Iterable[Iterable[float]]) -> list[float]:
+    """The `median` of the seeds' curves at each point."""
+    return [median(point) for point in zip(*curves, strict=True)]
+
+
+def band(values: Iterable[float], spec: str = ".3g", miss: str = "never") -> str:
+    """The `median` of several seeds, with their range if they differ: "41 (39 to 44)". Infinity and NaN appear as `miss`."""
+
+    def shown(value: float) -> str:
+        if value == np.inf:
+            return miss
+        return format(value, spec)
+
+    seeds = np.nan_to_num(list(values), nan=np.inf, posinf=np.inf)
+    least, most = shown(min(seeds)), shown(max(seeds))
+    if least == most:
+        return least
+    return f"{shown(median(seeds))} ({least} to {most})"
 
 
 def by(found: Iterable[Run], key: Callable[[Run], Key]) -> dict[Key, list[Run]]:
@@ -72,11 +95,11 @@ def costs(found: Iterable[Run], name: str = "rounds") -> list[float]:
 
 
 def cost(found: Iterable[Run], name: str = "rounds", spec: str = ",.0f", unit: float = 1) -> str:
-    """The `band` of a cost, in multiples of `unit`. "–" if no seed reached the target, and "41, 1 of 3 seeds" if only some did."""
-    values = costs(found, name)
-    reached = [value / unit for value in values if value < np.inf]
-    some = f", {len(reached)} of {len(values)} seeds" if len(reached) < len(values) else ""
-    return band(reached, spec) + some if reached else "–"
+    """The `band` of a cost, in multiples of `unit`. "–" if no seed reached the target."""
+    values = [value / unit for value in costs(found, name)]
+    if min(values) == np.inf:
+        return "–"
+    return band(values, spec)
 
 
 def markdown(header: Sequence[str], rows: Iterable[Sequence[Any]], text_columns: int = 1) -> str:

@@ -18,7 +18,7 @@ Parameters those of the optimizer, see `own_optimizer`.
            delay: step with a gradient that is one round old. It may need a smaller step size or beta1. `join` refuses it.
 Per round  one gradient, one vector to the mean and one back.
 Converges  as its optimizer does with N times the batch. An unbiased C adds variance.
-           Rounding to the nearest level is biased and draws a warning, but had the lower loss at 4 bits (results/frontier).
+           Rounding to the nearest level is biased and draws a warning.
 Reduces    uncompressed: AdamW or SGD on the mean loss, as PyTorch has them (tests/reductions).
 Differs    nothing without compression and delay. With compression, the mean is compressed as well, unless compress_down = false.
 

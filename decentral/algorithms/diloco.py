@@ -14,7 +14,8 @@ Parameters those of the inner optimizer, see `own_optimizer`.  local_steps ≥ 1
            compressor: C, unbiased; the paper has none.  compress_down: false leaves out the outer C of (2).
            parts ≥ 1: K, at most one for every 256 parameters.  delay: overlap the mean with a gradient. `join` refuses it.
 Per round  H gradients, one vector of d/K entries to the mean and one back. See `all_reduce` for how these bytes are counted.
-Converges  to a point that is biased where data differ, with AdamW also for small η. Measured on networks (results/frontier).
+Converges  to a point that is biased where data differ, with AdamW also for small η.
+           The default outer momentum can be too large for a run with few rounds.
            With delay and K = H = 1, every gradient is taken before a reset, and plain SGD needs η below 1/L.
 Reduces    inner SGD without momentum, γ = 1, μ = 0: FedAvg. (3) is PyTorch's SGD with nesterov=True (tests/reductions).
 Differs    we saw neither the whole paper nor code of its authors; the recursion is that of public re-implementations.

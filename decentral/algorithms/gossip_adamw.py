@@ -18,7 +18,7 @@ Parameters step_size > 0: η.  local_steps ≥ 1: K.  mixing_step in (0, 1]: γ.
            warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
            compressor: C, contractive; one bit is enough (low-bit).
 Per round  K gradients; E messages of three compressed vectors to all neighbors. The first x is sent uncompressed.
-Converges  unknown. Measured on networks (results/sorted-data, results/frontier).
+Converges  unknown. On data sorted by label, the agents stay far apart.
 Reduces    one agent: AdamW, as PyTorch has it (tests/reductions).
 Differs    the method is ours, so there is no paper to differ from.
 

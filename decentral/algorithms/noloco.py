@@ -11,7 +11,7 @@ Symbols    x (n, d) slow weights;  y (n, d) fast weights;  m, s (n, d) moments o
 Parameters those of the inner optimizer, see `own_optimizer`.  local_steps ≥ 1: H.  outer_step > 0: γ.  outer_momentum in [0, 1): μ.
            The defaults of H, γ and μ are those of the authors' configuration for 100 M parameters.
 Per round  H gradients, one vector to each neighbor.
-Converges  to a point that is biased where data differ, with AdamW also for small η. Measured on networks (results/frontier).
+Converges  to a point that is biased where data differ, with AdamW also for small η.
 Reduces    the complete graph and μ = 0: DiLoCo with μ = 0. Mixing leaves the mean of the agents alone (tests/reductions).
 Differs    it follows the authors' code (gensyn-ai/noloco), which sends x_i and y_i − x_i separately; (3) needs only their sum, so we send
            half the bytes. The code has Adam, which is weight_decay = 0 and beta2 = 0.999. Any other graph than "matchings" is our

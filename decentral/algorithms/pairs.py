@@ -38,7 +38,8 @@ Parameters step_size, local_steps, optimizer, beta1, beta2, epsilon, weight_deca
            delay: apply (8) to (10) after the next gradient has been computed, so that the residues travel beside it.
 Per round  K gradients; two messages to one partner, with 136 bytes per block in all (4.25 bits per entry). A repair adds 256 bytes
            for its block, and a second repair 1024.
-Converges  unknown: there is no proof. Measured on networks (results/sorted-data, results/frontier).
+Converges  unknown: there is no proof. Measured on neural networks (results/own-loop).
+           With delay, the agents stay far apart on data sorted by label.
            Weights that have a gradient at only some agents, such as embeddings, learn slowly: use `lt-admm-cc-inner` for them.
 Reduces    one agent: AdamW or SGD, as PyTorch has them (tests/reductions).
 Differs    the method is ours, so there is no paper to differ from.

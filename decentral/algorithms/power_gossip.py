@@ -15,7 +15,7 @@ Symbols    x (n, d) iterate;  p, q (m, Σ rows), (m, Σ columns) the unit vector
 Parameters step_size > 0: η; 1 with the estimators "momentum" and "adamw", which are the local optimizer.  mixing_step > 0: γ.
            iterations ≥ 1: E.
 Per round  one gradient; E messages along each arc, with one number per row, or per column, of each matrix.
-Converges  to a neighborhood of the optimum, as D-PSGD. Measured on networks (results/frontier).
+Converges  to a neighborhood of the optimum, as D-PSGD.
 Reduces    no matrices: D-PSGD. Mixing leaves the mean of the agents alone, and brings them to consensus (tests/reductions).
 Differs    it follows the authors' code (epfml/powergossip) at rank 1. All edges start from the same random vectors, which is an option
            there. The first iteration is not skipped, because starting points may differ. Where a_ji = a_ij, p keeps its value.

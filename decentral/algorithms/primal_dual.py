@@ -26,7 +26,8 @@ Parameters step_size > 0: η.  local_steps ≥ 1: K.  optimizer: "adamw", or "sg
            compressor: C, a quantizer that does not clip, with about 4 bits or more (`suits`). The default
            sends 4.25 bits per entry, including its scales and G.
 Per round  K gradients; one message to all neighbors. Starting points that differ are first exchanged uncompressed.
-Converges  unknown: there is no proof. Measured on networks (results/sorted-data, results/frontier).
+Converges  unknown: there is no proof. Measured on neural networks (results/own-loop).
+           On data sorted by label, it is more accurate on the exponential graph than on a ring.
            Weights that have a gradient at only some agents, such as embeddings, learn slowly: use `lt-admm-cc-inner` for them.
 Reduces    one agent: AdamW or SGD, as PyTorch has them (tests/reductions).
 Differs    the method is ours, so there is no paper to differ from.

@@ -16,7 +16,7 @@ Symbols    x (n, d) common model, the same row for all agents;  y (n, d) local m
 Parameters those of the inner optimizer, see `own_optimizer`.  local_steps ≥ 1: H.  outer_step > 0: γ.  error_decay in [0, 1]: β.
            average: see above.  compressor: C, contractive; by default 128 of every 4,096 entries, in two bits each.
 Per round  H gradients; one compressed vector to all other agents.
-Converges  unknown. Measured on networks (results/frontier).
+Converges  unknown. The default outer step can be too large for a run with few rounds.
 Reduces    no compression: DiLoCo with μ = 0. With β = 1 and "all", x − γ mean(e) moves by γ mean(y − x) (tests/reductions).
 Differs    we saw neither the paper nor its authors' repository, only descriptions and copies of their optimizer. Those copies average
            over the senders, and multiply by their learning rate both in (2) and in (4), so γ is its square. Their blocks are tiles of

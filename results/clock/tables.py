@@ -6,7 +6,6 @@ import csv
 import tempfile
 from dataclasses import dataclass
 from functools import cache
-from itertools import permutations
 
 from decentral.report.figures import PAGE, blank, legend, styled
 from decentral.report.modelled_time import Network, timed
@@ -16,7 +15,6 @@ from results.clock import jitter, measure
 from results.clock.steps import SCHEMES, step_seconds
 
 TOLERANCE = 0.25
-CLEAR_FACTOR = 1.5
 GPUS = (16, 32, 64, 128, 256)
 GBITS = (10, 25, 100)
 PARAMETERS = 100e6
@@ -88,13 +86,7 @@ def rounds() -> str:
 
 def agreement() -> str:
     close = [case for case in cases() if abs(case.error) <= TOLERANCE]
-    pairs = [(slow, fast) for slow, fast in permutations(cases(), 2) if slow.measured >= CLEAR_FACTOR * fast.measured]
-    ordered = [(slow, fast) for slow, fast in pairs if slow.modelled > fast.modelled]
-    return (
-        f"The modelled time is within {100 * TOLERANCE:.0f} % of the measured time in {len(close)} of {len(cases())} cases. "
-        f"Of the {len(pairs)} pairs of cases whose measured times differ by a factor of {CLEAR_FACTOR} or more, "
-        f"it puts {len(ordered)} in the right order."
-    )
+    return f"The modelled time is within {100 * TOLERANCE:.0f} % of the measured time in {len(close)} of {len(cases())} cases."
 
 
 def means() -> str:

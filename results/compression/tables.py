@@ -9,7 +9,7 @@ import numpy as np
 from decentral.report import Run
 from decentral.report.figures import COLORS, MARKERS, PAGE, blank, legend, styled
 from decentral.report.modelled_time import Network, timed
-from results.build import by, by_method, cost, costs, markdown, runs, save
+from results.build import by, by_method, cost, costs, markdown, median, runs, save
 
 PLAIN = "none"
 RATES = (1, 10, 100, 1000)  # Mbit/s
@@ -31,7 +31,7 @@ def methods() -> dict[str, dict[str, list[Run]]]:
 
 def seconds(same: list[Run], rate: int) -> float:
     network = Network.parse(f"{rate}mbit,0.1ms")
-    return float(np.median(costs((timed(run, GRADIENT, network=network) for run in same), "modelled")))
+    return median(costs((timed(run, GRADIENT, network=network) for run in same), "modelled"))
 
 
 def modelled() -> str:

@@ -6,13 +6,13 @@ import numpy as np
 
 from decentral.report import Run
 from decentral.report.runs import title_of
-from results.build import by, cost, costs, markdown, runs
+from results.build import by, cost, costs, markdown, median, runs
 
 SIZES = (16, 64, 100, 1024)
 
 
 def rounds_and_messages(same: list[Run]) -> str:
-    rounds, graph = np.median(costs(same)), same[0].fact("graph")
+    rounds, graph = median(costs(same)), same[0].fact("graph")
     if rounds == np.inf:
         return f"more than {same[0].rounds:,}"
     per_round = graph.get("messages", 2 * graph["edges"]) / graph["agents"]
@@ -34,7 +34,7 @@ def compressed_or_changing() -> str:
         return run.label, f"`{run.settings['graph.topology']}`", str(bits)
 
     found = by(runs("consensus/compressed-or-changing.toml"), key)
-    order = sorted(found, key=lambda row: np.median(costs(found[row], "bytes_per_agent")))
+    order = sorted(found, key=lambda row: median(costs(found[row], "bytes_per_agent")))
     rows = [
         [title_of(found[row]), *row[1:], cost(found[row]), cost(found[row], "bytes_per_agent", unit=1000)]
         for row in order

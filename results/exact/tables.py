@@ -9,7 +9,7 @@ import numpy as np
 from decentral.report import Run
 from decentral.report.figures import COLORS, MARKERS, PAGE, blank, styled
 from decentral.report.runs import title_of
-from results.build import band, by, costs, markdown, runs, save
+from results.build import band, by, costs, markdown, median, median_curve, runs, save
 
 study = cache(runs)
 GRAPHS, GROWTH = "exact/exact-graphs.toml", "exact/exact-growth.toml"
@@ -27,17 +27,17 @@ def values(same: list[Run], name: str) -> list[float]:
     return [value / COSTS[name][1] for value in found]
 
 
-def median(same: list[Run], name: str) -> float:
-    return float(np.quantile(values(same, name), 0.5, method="lower"))
+def median_cost(same: list[Run], name: str) -> float:
+    return median(values(same, name))
 
 
 def cell(same: list[Run], name: str, least: float) -> str:
     """The band of a cost, in bold if its median ties with the least."""
-    reached = [value for value in values(same, name) if value < np.inf]
-    if not reached:
+    seeds = values(same, name)
+    if min(seeds) == np.inf:
         return "–"
-    text = band(reached, ",.0f") + f", {len(reached)} of {len(same)} seeds" * (len(reached) < len(same))
-    return f"**{text}**" if median(same, name) <= TIE * least else text
+    text = band(seeds, ",.0f")
+    return f"**{text}**" if median_cost(same, name) <= TIE * least else text
 
 
 def title(same: list[Run]) -> str:
@@ -69,7 +69,7 @@ def columns(path: str) -> dict[str, dict[str, list[Run]]]:
 
 def table(path: str, name: str, corner: str) -> str:
     graphs = columns(path)
-    least = {graph: min(median(same, name) for same in methods.values()) for graph, methods in graphs.items()}
+    least = {graph: min(median_cost(same, name) for same in methods.values()) for graph, methods in graphs.items()}
     rows = [
         [method, *(cell(graphs[graph][method], name, least[graph]) for graph in graphs)]
         for method in next(iter(graphs.values()))
@@ -81,10 +81,6 @@ def rounds() -> str:
     restarted = sum(run.began_again for run in study(GRAPHS))
     note = f"{restarted} of the {len(study(GRAPHS))} runs restarted with smaller step sizes; only their last attempt counts."
     return f"{table(GRAPHS, 'rounds', 'rounds')}\n{note}"
-
-
-def kilobytes() -> str:
-    return table(GRAPHS, "bytes_per_agent", "kB sent per agent")
 
 
 def gradients() -> str:
@@ -99,7 +95,7 @@ def ratios() -> str:
         keys = ("algorithm.form", "algorithm.local_steps")
         ours = next(same for same in methods.values() if tuple(map(same[0].settings.get, keys)) == (form, 5))
         rivals = [same for same in methods.values() if same[0].settings["algorithm.name"] != "lt-admm-cc"]
-        return f"{median(ours, name) / min(median(same, name) for same in rivals):.2f}"
+        return f"{median_cost(ours, name) / min(median_cost(same, name) for same in rivals):.2f}"
 
     gaps = (next(iter(methods.values()))[0].fact("graph", "gap") for methods in graphs.values())
     rows = [["spectral gap", "", *(f"{gap:.2g}" for gap in gaps)]]
@@ -121,7 +117,7 @@ def figures() -> None:
         panel = figure.add_subplot()
         for method, color, marker in zip(graphs[str(sizes[0])], COLORS, MARKERS, strict=False):
             seeds = np.sort([values(methods[method], "rounds") for methods in graphs.values()])
-            panel.loglog(sizes, np.median(seeds, axis=1), color=color, marker=marker, markersize=4, label=method)
+            panel.loglog(sizes, median_curve(seeds.T), color=color, marker=marker, markersize=4, label=method)
             panel.fill_between(sizes, seeds[:, 0], seeds[:, -1], color=color, alpha=0.2, linewidth=0)
         panel.set(xlabel="agents on the ring", ylabel="rounds until every agent arrives")
         panel.set(xticks=sizes, xticklabels=sizes, yticks=(100, 300, 1000, 3000), yticklabels=(100, 300, 1000, 3000))

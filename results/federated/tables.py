@@ -11,7 +11,7 @@ from decentral.compressors.base import bits_for
 from decentral.neighborhood.base import HEADER
 from decentral.report.figures import COLORS, PAGE, blank, legend, styled
 from decentral.report.runs import Run
-from results.build import band, by, cost, costs, markdown, runs, save
+from results.build import band, by, cost, costs, markdown, median, median_curve, runs, save
 
 Seeds = list[Run]
 
@@ -28,7 +28,7 @@ def groups(study: str, *names: str) -> dict[tuple[Any, ...], list[Run]]:
 def tuned(found: Iterable[Run], score: Callable[[Run], float]) -> Seeds:
     """The seeds of the step size with the smallest median score."""
     by_step = by(found, lambda run: key(run, "step_size"))
-    return min(by_step.values(), key=lambda seeds: float(np.median([score(run) for run in seeds])))
+    return min(by_step.values(), key=lambda seeds: median([score(run) for run in seeds]))
 
 
 def last(metric: str) -> Callable[[Run], float]:
@@ -231,9 +231,7 @@ def figures() -> None:
             label = "4 layers (FedAvg)" if owned == 4 else f"{owned} layer{'s' * (owned > 1)}, {100 * keep:g} % kept"
             for panel, share in ((up, sent_share(seeds[0])), (both, 1)):
                 megabytes, color = seeds[0].along("bytes_per_agent") * share / 1e6, COLORS[4 - owned]
-                panel.plot(
-                    megabytes, np.median(accuracy, axis=0), "-" if keep > 0.5 else "--", color=color, label=label
-                )
+                panel.plot(megabytes, median_curve(accuracy), "-" if keep > 0.5 else "--", color=color, label=label)
                 panel.fill_between(megabytes, accuracy.min(axis=0), accuracy.max(axis=0), color=color, alpha=0.15, lw=0)
         up.set(xlabel="MB sent per client", ylabel="test accuracy, %", ylim=(60, 100))
         both.set(xlabel="MB sent and received per client")

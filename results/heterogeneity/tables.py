@@ -20,7 +20,7 @@ def alpha(run: Run) -> float:
 def cell(same: list[Run]) -> str:
     if np.isfinite(costs(same)).any():
         return cost(same)
-    return "at " + band((run.column("grad_norm_sq_worst")[-1] for run in same), ".0e").replace("e-0", "e-")
+    return "at " + band((run.column("grad_norm_sq_worst")[-1] for run in same), ".0e", "inf").replace("e-0", "e-")
 
 
 def partitions() -> str:

@@ -10,7 +10,7 @@ import numpy as np
 from decentral.report import Run
 from decentral.report.figures import COLORS, PAGE, blank, styled
 from decentral.report.runs import title_of
-from results.build import band, cost, costs, markdown, runs, save
+from results.build import band, cost, costs, markdown, median, median_curve, runs, save
 
 METRIC = "grad_norm_sq_worst"
 USUAL = {
@@ -55,7 +55,7 @@ def spent(keys: dict[str, Any]) -> list[str]:
     same = seeds(keys)
     restarted = str(sum(run.began_again for run in same))
     if min(costs(same)) == np.inf:
-        return [f"ends at {band((run.column(METRIC)[-1] for run in same), '.0e')}", "–", "–", restarted]
+        return [f"ends at {band((run.column(METRIC)[-1] for run in same), '.0e', 'inf')}", "–", "–", restarted]
     return [cost(same), cost(same, "bytes_per_agent", ",.1f", 1000), cost(same, "gradients"), restarted]
 
 
@@ -110,9 +110,9 @@ def figures() -> None:
         figure = blank(PAGE, 4.2)
         panel = figure.add_subplot()
         for (label, same), color in zip(lines.items(), COLORS, strict=False):
-            rounds = np.arange(min(350, int(np.median([run.rounds for run in same]))) + 1)
+            rounds = np.arange(min(350, int(median([run.rounds for run in same]))) + 1)
             errors = np.sort([np.interp(rounds, run.column("round"), run.column(METRIC)) for run in same], axis=0)
-            panel.semilogy(rounds, np.median(errors, axis=0), color=color, label=label)
+            panel.semilogy(rounds, median_curve(errors), color=color, label=label)
             panel.fill_between(rounds, errors[0], errors[-1], color=color, alpha=0.2, linewidth=0)
         panel.set(xlabel="rounds, each with 40 samples per agent", ylabel=r"$\max_i\Vert\nabla F(x_i)\Vert^2$")
         figure.legend(loc="outside lower center")

@@ -10,7 +10,7 @@ import numpy as np
 from decentral.report import Run
 from decentral.report.figures import COLORS, DASHES, PAGE, USUAL, blank, metric_label, styled
 from decentral.study import load
-from results.build import RESULTS, band, by, cost, costs, markdown, runs, save
+from results.build import RESULTS, band, by, cost, costs, markdown, median, median_curve, runs, save
 
 METRIC = "grad_norm_sq_worst"
 AXES = {
@@ -69,7 +69,7 @@ def table(corner: str, found: Cases) -> str:
     for label, seeds in found.items():
         rounds = cost(seeds)
         if min(costs(seeds)) == np.inf:
-            rounds = f"ends at {band((run.column(METRIC)[-1] for run in seeds), '.0e')}"
+            rounds = f"ends at {band((run.column(METRIC)[-1] for run in seeds), '.0e', 'inf')}"
         rows.append([label, rounds, cost(seeds, "modelled"), cost(seeds, "bytes_per_agent", ",.1f", 1000)])
     return markdown([corner, "rounds", "modelled time", "kB sent per agent"], rows)
 
@@ -101,7 +101,7 @@ def draw(panel: Any, seeds: list[Run], axis: str, **style: Any) -> None:
     """Draw the median and the range of the seeds. A run that has reached the target keeps its last value."""
     grid = np.linspace(0, max(run.along(axis)[-1] for run in seeds), 400)
     errors = np.array([np.interp(grid, run.along(axis), run.column(METRIC)) for run in seeds])
-    panel.semilogy(grid, np.median(errors, axis=0), linewidth=1.3, **style)
+    panel.semilogy(grid, median_curve(errors), linewidth=1.3, **style)
     panel.fill_between(grid, errors.min(axis=0), errors.max(axis=0), color=style["color"], alpha=0.13, linewidth=0)
     panel.set(xlabel=AXES[axis], ylim=(seeds[0].fact("target", METRIC), 10))
     panel.xaxis.set_major_formatter("{x:,.0f}")
@@ -176,11 +176,11 @@ def draw_family(panel: Any, members: list[list[Run]], axis: str, label: str, col
             panel.plot(size, 0.96, "x", color=color, transform=top)
             panel.annotate(f"{name}\ndiverges", (size, 0.96), (0, -6), xycoords=top, ha="center", va="top", **text)
             continue
-        least, median, most = np.quantile(costs(seeds, axis), [0, 0.5, 1], method="lower")
-        panel.vlines(size, least, most, color=color)
-        panel.annotate(name, (size, median), (3, 5), **text)
+        spent = costs(seeds, axis)
+        panel.vlines(size, min(spent), max(spent), color=color)
+        panel.annotate(name, (size, median(spent)), (3, 5), **text)
         sizes.append(size)
-        medians.append(median)
+        medians.append(median(spent))
     panel.plot(sizes, medians, marker="o", markersize=4, label=label, color=color)
 
 

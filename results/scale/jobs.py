@@ -1,4 +1,4 @@
-"""The tasks whose cost measure.py reports."""
+"""The tasks whose memory measure.py reports."""
 
 from __future__ import annotations
 

@@ -1,23 +1,19 @@
-"""Measure the memory and the time of a rank, and write costs.csv. Arguments such as "11 M,LEAD" select rows.
+"""Measure the peak memory of a rank, and write memory.csv. Arguments such as "11 M,LEAD" select rows.
 
 Each row is a new job of four ranks, which run this file too.
 """
 
-# It needs an idle machine.
+# It needs 16 GB of memory.
 from __future__ import annotations
 
 import csv
-import json
 import os
 import resource
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 from typing import Any
-
-import numpy as np
 
 import decentral
 from decentral.host import keep_freed_memory
@@ -28,22 +24,19 @@ from decentral.runner import Silent
 HERE = Path(__file__).resolve().parent
 JOBS = HERE / "jobs.py"
 MODELS: dict[str, dict[str, Any]] = {
-    "1 M": {"task": f"{JOBS}:mlp", "params": {"width": 300}},
     "11 M": {"task": f"{JOBS}:mlp", "params": {"width": 2150}},
     "82 M": {"task": f"{JOBS}:distilgpt2", "eval_batch": 2},
 }
+ADAMW = {"name": "lt-admm-cc-inner", "step_size": 1e-4, "delay": True}
 METHODS: dict[str, dict[str, Any]] = {
-    "LT-ADMM-CC": {"name": "lt-admm-cc"},
-    "LT-ADMM-CC with problem.model": {"name": "lt-admm-cc"},
+    "LT-ADMM-CC with AdamW": ADAMW,
+    "LT-ADMM-CC with AdamW and 4 parts": ADAMW | {"parts": 4},
+    "LT-ADMM-CC with SGD": {"name": "lt-admm-cc"},
     "LT-ADMM-CC with SVRG": {"name": "lt-admm-cc", "estimator": {"name": "svrg", "batch": 16}},
-    "LT-ADMM-CC in form A with 8 bits": {"name": "lt-admm-cc", "form": "A", "compressor": "quantize:8"},
-    "LT-ADMM-CC inside AdamW": {"name": "lt-admm-cc-inner", "local_steps": 5, "step_size": 1e-4},
     "LEAD": {"name": "lead", "local_steps": 5},
-    "CEDAS": {"name": "cedas", "local_steps": 5},
-    "COLD": {"name": "cold"},
 }
 PLAIN = "plain PyTorch"
-MEASURED = {"1 M": ["LT-ADMM-CC", "LT-ADMM-CC with problem.model"], "11 M": list(METHODS), "82 M": ["LT-ADMM-CC"]}
+MEASURED = {"11 M": list(METHODS), "82 M": ["LT-ADMM-CC with SGD"]}
 ROWS = [(model, way) for model in MODELS for way in (PLAIN, "DDP", *MEASURED[model])]
 
 
@@ -55,19 +48,11 @@ def configured(model: str, way: str, out: str, more_rounds: int = 0) -> decentra
     table["rounds"] = (2 if is_largest else 4) + more_rounds
     table["record"] = {"every": 1}
     table["transport"] = {"timeout": 600}
-    if "problem.model" in way:
-        table["problem"] = {
-            "name": "torch",
-            "model": "mlp",
-            "params": {"hidden": 2 * [MODELS[model]["params"]["width"]]},
-        }
-        table["data"] = {"name": f"{JOBS}:noise", "test": 32}
-        table["dtype"] = "float32"
     return decentral.parse(table)
 
 
-def own_loop(model: str, way: str, out: str, ranks: Ranks) -> float:
-    """Train with torch.optim.SGD, and return the median seconds of a step."""
+def own_loop(model: str, way: str, out: str, ranks: Ranks) -> None:
+    """Train with torch.optim.SGD."""
     import torch
 
     e = configured(model, way, out)
@@ -78,42 +63,38 @@ def own_loop(model: str, way: str, out: str, ranks: Ranks) -> float:
         module = torch.nn.parallel.DistributedDataParallel(module)
     optimizer = torch.optim.SGD(module.parameters(), e.algorithm["step_size"])
     loader = torch.utils.data.DataLoader(task.train, e.algorithm["estimator"]["batch"], shuffle=True)
-    ends = []
     for _ in range(e.rounds):
         for _, batch in zip(range(5), loader, strict=False):
             optimizer.zero_grad()
             loss = task.loss(module, batch) if task.loss else module(**batch).loss
             loss.backward()
             optimizer.step()
-        ranks.comm.Barrier()
-        ends.append(time.perf_counter())
-    return float(np.median(np.diff(ends))) / 5
 
 
-def configured_run(model: str, way: str, out: str, ranks: Ranks) -> float:
-    """Train, resume for another round and export. Return the median seconds of a step, with its share of the exchange."""
+def configured_run(model: str, way: str, out: str, ranks: Ranks) -> None:
+    """Train, resume for another round and export."""
     keep_freed_memory()  # as `decentral run` does
-    first = decentral.run(configured(model, way, out), watch=Silent())
-    e = configured(model, way, out, more_rounds=1)
-    resumed = decentral.run(e, resume=True, watch=Silent())
-    if ranks.rank > 0:
-        return 0.0
-    decentral.export(resumed)
-    return float(np.median(np.diff(first.trace["seconds"][1:]))) / e.algorithm.get("local_steps", 1)
+    decentral.run(configured(model, way, out), watch=Silent())
+    resumed = decentral.run(configured(model, way, out, more_rounds=1), resume=True, watch=Silent())
+    if ranks.rank == 0:
+        decentral.export(resumed)
 
 
 def on_rank(model: str, way: str, out: str) -> None:
     import torch._dynamo  # noqa: F401  torch.optim imports it, so all rows must.
 
     ranks = Ranks.start()
-    seconds = (configured_run if way in METHODS else own_loop)(model, way, out, ranks)
+    if way in METHODS:
+        configured_run(model, way, out, ranks)
+    else:
+        own_loop(model, way, out, ranks)
     peak = max(ranks.all_gather(1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss))
     if ranks.rank == 0:
-        Path(out, "result.json").write_text(json.dumps([peak, round(seconds, 5)]))
+        Path(out, "peak").write_text(str(peak))
 
 
 def main(selected: list[str]) -> None:
-    path = HERE / "costs.csv"
+    path = HERE / "memory.csv"
     stored = {(row[0], row[1]): row for row in csv.reader(path.read_text().splitlines())} if path.exists() else {}
     for model, way in ROWS:
         if selected and f"{model},{way}" not in selected:
@@ -121,10 +102,10 @@ def main(selected: list[str]) -> None:
         with tempfile.TemporaryDirectory() as out:
             command = [sys.executable, "-m", "decentral", "launch", "-n", "4", __file__, model, way, out]
             subprocess.run(command, check=True)
-            stored[model, way] = [model, way, *json.loads(Path(out, "result.json").read_text())]
+            stored[model, way] = [model, way, Path(out, "peak").read_text()]
         print(*stored[model, way], sep=", ", flush=True)
         with path.open("w") as file:
-            header = ["model", "way", "peak_bytes", "seconds_per_step"]
+            header = ["model", "way", "peak_bytes"]
             csv.writer(file, lineterminator="\n").writerows([header, *(stored[row] for row in ROWS if row in stored)])
 
 

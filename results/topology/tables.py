@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import cache
 
 import numpy as np
@@ -14,8 +13,7 @@ from decentral.report import Run, heat_map
 from decentral.report.figures import COLORS, MARKERS, PAGE, blank, styled
 from decentral.report.plots import pictures
 from decentral.report.runs import title_of
-from decentral.report.tidy import spent
-from results.build import band, by, by_method, cost, costs, markdown, runs, save
+from results.build import band, by, by_method, cost, costs, markdown, median, runs, save
 
 study = cache(runs)
 
@@ -36,40 +34,24 @@ def local_steps(run: Run) -> int:
     return int(run.fact("parameters", "local_steps", default=1))
 
 
-def by_graph(name: str, spec: str = ",.0f", unit: float = 1) -> str:
+def family_rounds() -> str:
     rows = []
     for methods in [*families(16), *families(64)]:
         graph = next(iter(methods.values()))[0].fact("graph")
-        rows.append(
-            [graph["name"], f"{graph['gap']:.2g}", *(cost(same, name, spec, unit) for same in methods.values())]
-        )
+        rows.append([graph["name"], f"{graph['gap']:.2g}", *(cost(same) for same in methods.values())])
     return markdown(["graph", "spectral gap", *methods], rows)
 
 
-def family_rounds() -> str:
-    return by_graph("rounds")
-
-
-def family_bytes() -> str:
-    return by_graph("bytes_per_agent", ",.1f", 1000)
-
-
 def exponents() -> str:
-    """The least-squares fit of rounds ~ gap^-p, and how far the worst agent lags behind the average model."""
+    """The least-squares fit of rounds ~ gap^-p."""
     rows, graphs = [], [*families(16), *families(64)]
     for title in graphs[0]:
         own = [methods[title] for methods in graphs]
-        points = np.array([(same[0].fact("graph", "gap"), np.median(costs(same))) for same in own])
+        points = np.array([(same[0].fact("graph", "gap"), median(costs(same))) for same in own])
         reached = points[np.isfinite(points[:, 1])]
         power = -np.polyfit(*np.log(reached).T, 1)[0]
-        lag = [
-            worst / spent(run, {"grad_norm_sq": run.fact("target", "grad_norm_sq_worst")})["rounds"]
-            for same in own
-            for run, worst in zip(same, costs(same), strict=True)
-            if worst < np.inf
-        ]
-        rows.append([title, local_steps(own[0][0]), f"{len(reached)} of {len(own)}", f"{power:.2f}", band(lag, ".1f")])
-    return markdown(["method", "gradients per round", "graphs", "p", "rounds, worst agent / average model"], rows)
+        rows.append([title, local_steps(own[0][0]), f"{len(reached)} of {len(own)}", f"{power:.2f}"])
+    return markdown(["method", "gradients per round", "graphs", "p"], rows)
 
 
 # --- hubs --------------------------------------------------------------------------------------------------------------------
@@ -77,13 +59,17 @@ def exponents() -> str:
 HUB_GRAPHS = {"star": "star", "barabasi-albert": "scale-free tree", "racks": "racks", "karate": "karate club"}
 
 
-def hub_table(file: str, cell: Callable[[list[Run]], str]) -> str:
+def hub_rounds() -> str:
     """A row for each method and a column for each graph. A cell has the results with Metropolis and with uniform weights."""
 
     def graph_of(run: Run) -> str:
         label = next(label for word, label in HUB_GRAPHS.items() if word in run.fact("graph", "name"))
         return f"{label} of {run.fact('graph', 'agents')}"
 
+    def cell(same: list[Run]) -> str:
+        return f"{median(costs(same)):,.0f}".replace("inf", "–")
+
+    file = "topology/hubs.toml"
     rows = []
     graphs = list(by(study(file), graph_of))
     for same in by_method(study(file)).values():
@@ -92,22 +78,6 @@ def hub_table(file: str, cell: Callable[[list[Run]], str]) -> str:
         cells = [f"{cell(found[graph, 'metropolis'])} → {cell(found[graph, 'uniform'])}" for graph in graphs]
         rows.append([title, *cells])
     return markdown(["method", *graphs], rows)
-
-
-def hub_rounds() -> str:
-    return hub_table("topology/hubs.toml", lambda same: f"{np.median(costs(same)):,.0f}".replace("inf", "–"))
-
-
-def hub_errors(metric: str = "test_error") -> str:
-    def median_error(same: list[Run]) -> str:
-        errors = [run.column(metric)[-1] if run.status == "finished" else np.inf for run in same]
-        return f"{100 * np.median(errors):.1f}".replace("inf", "diverged")
-
-    return hub_table("topology/hubs-network.toml", median_error)
-
-
-def hub_errors_of_agents() -> str:
-    return hub_errors("test_error_agents")
 
 
 # --- RelaySGD ----------------------------------------------------------------------------------------------------------------
@@ -142,7 +112,7 @@ def relay_sgd() -> str:
         rows.append([name, *map(cost, sizes)])
         if published:
             rows.append(["&emsp;*published*", *(f"*{rounds:,}*" for rounds in published)])
-            ratios += [np.median(costs(same)) / rounds for same, rounds in zip(sizes, published, strict=True)]
+            ratios += [median(costs(same)) / rounds for same, rounds in zip(sizes, published, strict=True)]
     fewer, more = sum(ratio < 0.85 for ratio in ratios), sum(ratio > 1.15 for ratio in ratios)
     summary = f"Of the {len(ratios)} published medians, {len(ratios) - fewer - more} are reproduced within 15 %."
     return f"{markdown(['agents', *map(str, SIZES)], rows)}\n{summary} Ours is lower in {fewer} and higher in {more}."
@@ -152,7 +122,7 @@ def relay_figure() -> None:
     figure = blank(PAGE, 3.6)
     panel = figure.add_subplot()
     for (name, sizes, published), color, marker in zip(relay_rows(), COLORS, MARKERS, strict=False):
-        medians = [np.median(costs(same)) for same in sizes]
+        medians = [median(costs(same)) for same in sizes]
         panel.loglog(SIZES, medians, "-" if published else "--", color=color, marker=marker, markersize=4, label=name)
         panel.plot(SIZES[: len(published)], published, "+", color=color, markersize=9)
     panel.plot([], [], "+", color="0.3", markersize=9, label="published")
@@ -185,7 +155,7 @@ def fastest() -> dict[str, list[Run]]:
 
 
 def rate(same: list[Run]) -> float:
-    return float(np.median(rates_of(same)))
+    return median(rates_of(same))
 
 
 def spectral_gap(same: list[Run]) -> float:

@@ -55,7 +55,7 @@ def published_time() -> str:
 
 
 def errors() -> str:
-    return table("last error", lambda same: band((run.trace["grad_norm_sq_worst"][-1] for run in same), ".0e"))
+    return table("last error", lambda same: band((run.trace["grad_norm_sq_worst"][-1] for run in same), ".0e", "inf"))
 
 
 def rounds() -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from math import inf, nan
 from pathlib import Path
 
 import pytest
@@ -79,6 +80,25 @@ def test_band_has_the_median_and_the_range() -> None:
     assert build.band([1.001, 1.002], ".2f") == "1.00"
 
 
-def test_cost_counts_the_seeds_that_reached_the_target(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(build, "costs", lambda found, name: [4000, float("inf"), 2000])
-    assert build.cost([], unit=1000) == "2 (2 to 4), 2 of 3 seeds"
+@pytest.mark.parametrize(
+    ("seeds", "expected"),
+    [
+        ([29, inf, 34], "34 (29 to never)"),
+        ([nan, 29, 34], "34 (29 to never)"),
+        ([29, inf, inf], "never (29 to never)"),
+        ([29, inf], "never (29 to never)"),
+        ([10, 20, 30, inf], "25 (10 to never)"),
+        ([inf, inf], "never"),
+    ],
+)
+def test_a_miss_is_the_largest_cost(seeds: list[float], expected: str) -> None:
+    assert build.band(seeds) == expected
+
+
+def test_median_curve_has_a_value_for_each_point() -> None:
+    assert build.median_curve([[1, 5], [2, inf], [9, inf]]) == [2, inf]
+
+
+def test_cost_keeps_the_seeds_that_missed_the_target(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(build, "costs", lambda found, name: [4000, inf, 2000])
+    assert build.cost([], unit=1000) == "4 (2 to never)"

@@ -39,5 +39,10 @@ def test_figures_are_drawn_by_a_script_and_shown(folder: Path) -> None:
         assert f"{figure.name})" in pages, f"no README in {folder} shows {figure.name}"
 
 
+def test_medians_come_from_the_package(folder: Path) -> None:
+    own = re.search(r"(np|statistics)\.\w*(median|quantile|percentile)", read(folder / "tables.py"))
+    assert not own, "use median, median_curve or band of results/build.py"
+
+
 def test_index_names_the_folder(folder: Path) -> None:
     assert f"]({folder.name}/" in read(RESULTS / "README.md")

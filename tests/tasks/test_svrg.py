@@ -32,11 +32,9 @@ def test_svrg_is_unbiased():
 
 
 def test_svrg_reduces_the_variance():
-    """`pytest -s` shows the figures of results/deep-networks/README.md."""
     sgd = estimates(200, samples=320, batch=16, name="sgd").var(axis=0).sum()
     whole = estimates(40, samples=320, batch=16, name="svrg").var(axis=0).sum() / sgd
     sampled = estimates(40, samples=320, batch=16, name="svrg", snapshot_samples=64).var(axis=0).sum() / sgd
-    print(f"variance relative to SGD: {whole:.2f} with all samples, {sampled:.2f} with 64")
     assert whole < sampled < 0.3
 
 

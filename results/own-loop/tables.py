@@ -8,8 +8,7 @@ from typing import NamedTuple
 import numpy as np
 
 from decentral.report.figures import COLORS, blank, styled
-from results.build import RESULTS, band, markdown, save
-from results.networks.time_to_loss import Curves, Point
+from results.build import RESULTS, markdown, save
 
 MARGINS = (0.10, 0.05, 0.01)
 """The targets lie above the final loss of DDP by these fractions. The figure has the last."""
@@ -22,58 +21,29 @@ LABELS = {
     "join, patience=1.5": "`join`, `patience=1.5` (ours)",
     "join, primal-dual": "`join`, `primal-dual` (ours)",
     "join, delay=True": "`join`, `delay=True` (ours)",
-    "PowerSGD": "DDP, PowerSGD of rank 8",
-    "compress": "`compress`, 4 bits (ours)",
-    "lt-admm-cc-inner": "`lt-admm-cc-inner` (ours)",
 }
-TARGET_ERRORS = (0.20, 0.17)
+FINE_TUNED = {
+    "all-reduce": "all-reduce",
+    "compress:4": "`compress`, 4 bits (ours)",
+    "compress:2": "`compress`, 2 bits (ours)",
+    "pairs": "`join` (ours)",
+    "primal-dual": "`join`, `primal-dual` (ours)",
+}
 
 
-class Evaluation(NamedTuple):
+class Point(NamedTuple):
+    step: int
     seconds: float
-    error: float
+    loss: float
 
 
-def read_jobs() -> dict[str, list[list[Evaluation]]]:
-    """For each method, the evaluations of each of its jobs."""
-    found: dict[str, dict[str, list[Evaluation]]] = {}
-    with (RESULTS / "networks/time-to-error.csv").open(encoding="utf-8", newline="") as file:
-        for row in csv.DictReader(file):
-            evaluation = Evaluation(float(row["seconds"]), float(row["test_error"]))
-            found.setdefault(row["method"], {}).setdefault(row["seed"], []).append(evaluation)
-    return {method: list(by_seed.values()) for method, by_seed in found.items()}
-
-
-def seconds_to_error(jobs: list[list[Evaluation]], target: float) -> str:
-    """The `band` of the times at which the jobs first saw an error of at most `target`."""
-    times = []
-    for job in jobs:
-        reached = [evaluation.seconds for evaluation in job if evaluation.error <= target]
-        if reached:
-            times.append(reached[0])
-    if not times:
-        return "not reached"
-    if len(times) < len(jobs):
-        return f"{band(times, '.0f')}, {len(times)} of {len(jobs)} seeds"
-    return band(times, ".0f")
-
-
-def time_to_error() -> str:
-    rows = []
-    for method, jobs in read_jobs().items():
-        start_up = band([job[0].seconds for job in jobs], ".0f")
-        to_targets = [seconds_to_error(jobs, target) for target in TARGET_ERRORS]
-        whole = band([job[-1].seconds for job in jobs], ".0f")
-        final_error = band([100 * job[-1].error for job in jobs], ".1f")
-        rows.append([LABELS.get(method, method), start_up, *to_targets, whole, final_error])
-    targets = [f"seconds to {100 * target:.0f} %" for target in TARGET_ERRORS]
-    return markdown(["", "start-up, seconds", *targets, "seconds to the end", "final error, %"], rows)
+Curves = dict[str, list[Point]]
 
 
 def read() -> tuple[Curves, list[float]]:
     """The curves, and the target losses."""
     curves: Curves = {}
-    with (RESULTS / "networks/time-to-loss.csv").open(encoding="utf-8", newline="") as file:
+    with (RESULTS / "own-loop/time-to-loss.csv").open(encoding="utf-8", newline="") as file:
         for row in csv.DictReader(file):
             point = Point(int(row["step"]), float(row["seconds"]), float(row["loss"]))
             curves.setdefault(row["variant"], []).append(point)
@@ -103,7 +73,7 @@ def time_to_loss() -> str:
 def read_stragglers() -> tuple[dict[str, Curves], float]:
     """The curves for each kind of trouble, and the target loss."""
     found: dict[str, Curves] = {}
-    with (RESULTS / "networks/stragglers.csv").open(encoding="utf-8", newline="") as file:
+    with (RESULTS / "own-loop/stragglers.csv").open(encoding="utf-8", newline="") as file:
         for row in csv.DictReader(file):
             point = Point(int(row["step"]), float(row["seconds"]), float(row["loss"]))
             found.setdefault(row["trouble"], {}).setdefault(row["variant"], []).append(point)
@@ -120,6 +90,17 @@ def stragglers() -> str:
             cells.append(f"{'not reached' if seconds is None else f'{seconds:.1f} s'} ({curves[variant][-1].loss:.3f})")
         rows.append([LABELS.get(variant, variant), *cells])
     return markdown([f"time to {target:.3f} (final loss)", *found], rows)
+
+
+def fine_tuning() -> str:
+    rows = []
+    with (RESULTS / "own-loop/finetune.csv").open(encoding="utf-8", newline="") as file:
+        for row in sorted(csv.DictReader(file), key=lambda row: float(row["error"])):
+            bits = "–"
+            if row["bits"]:
+                bits = f"{float(row['bits']):.1f}"
+            rows.append([FINE_TUNED[row["method"]], row["batch_norm"], f"{float(row['error']):.1f}", bits])
+    return markdown(["", "BatchNorm", "test error, %", "bits per parameter and step"], rows, text_columns=2)
 
 
 def figures() -> None:
@@ -142,7 +123,7 @@ def stragglers_figure() -> None:
             axes.set(xlabel="training time (s)", title=trouble)
             axes.legend(title=f"time to a loss of {target:.3f}", loc="upper right")
         panels[0].set(ylabel="held-out loss (nats per character)", xlim=(0, None))
-    save(figure, "networks/stragglers.png")
+    save(figure, "own-loop/stragglers.png")
 
 
 def time_to_loss_figure() -> None:
@@ -164,4 +145,4 @@ def time_to_loss_figure() -> None:
         )
         axes.set_xlim(left=0)
         axes.legend(title=f"time to a loss of {target:.3f}", loc="upper right")
-    save(figure, "networks/time-to-loss.png")
+    save(figure, "own-loop/time-to-loss.png")

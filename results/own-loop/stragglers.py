@@ -1,8 +1,8 @@
 """Held-out loss against training time with a slow rank, and with a rank that stalls: `decentral.torch.join` beside DDP.
 
     decentral data fetch shakespeare
-    decentral launch -n 4 results/networks/stragglers.py     # about 5 minutes
-    python results/build.py networks
+    decentral launch -n 4 results/own-loop/stragglers.py     # about 5 minutes
+    python results/build.py own-loop
 
 A small character GPT trains on shuffled data. Each step lasts at least `STEP` seconds, by sleeping, which stands for the computation
 of a larger model and lets four ranks share two cores. The loss is that of rank 0's own model, evaluated after the training.

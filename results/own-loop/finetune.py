@@ -1,8 +1,8 @@
 """Fine-tune a pretrained ResNet-18 on CIFAR-10: all-reduce against `compress` and two methods of `join`, on 8 ranks.
 
     pip install huggingface_hub safetensors
-    python results/pretrained/finetune.py     # starts the MPI ranks itself
-    python results/build.py pretrained        # the table, from the CSV file
+    python results/own-loop/finetune.py     # starts the MPI ranks itself
+    python results/build.py own-loop        # the table, from the CSV file
 
 Each run is appended to finetune.csv when it ends, and a run that the file has is skipped. Delete the file to measure again.
 """

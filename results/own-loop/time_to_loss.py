@@ -2,9 +2,9 @@
 
     decentral data fetch shakespeare
     launch/lab.sh up 4 --rate 200mbit
-    launch/lab.sh run -n 4 python results/networks/time_to_loss.py     # about 10 minutes on two cores
+    launch/lab.sh run -n 4 python results/own-loop/time_to_loss.py     # about 10 minutes on two cores
     launch/lab.sh down
-    python results/build.py networks                                   # the table and the figure, from the CSV file
+    python results/build.py own-loop                                   # the table and the figure, from the CSV file
 
 Each variant trains a character GPT of 1.25 M parameters from the same weights, on the same batches, with the same schedule of AdamW.
 The ranks copy their parameters at intervals, and evaluate the copies after the training, so that no message travels while the
