@@ -1,6 +1,6 @@
 """A pretrained GPT-2 of 82 million parameters reads Shakespeare: two ranks, each with half of the plays, share what they learn.
 
-pip install transformers
+pip install -e ".[openmpi,transformers]"
 decentral data fetch shakespeare
 decentral launch -n 2 launch/examples/finetune.py        # a minute on two cores, after a download of 330 MB
 """

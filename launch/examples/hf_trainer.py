@@ -1,6 +1,6 @@
 """Hugging Face `Trainer`: a tiny GPT-2 learns to count. Only the import of `Trainer` differs from a script for DDP.
 
-    pip install transformers accelerate
+    pip install -e ".[openmpi,transformers]"
     decentral launch -n 2 launch/examples/hf_trainer.py
 
 It writes to runs/hf_trainer. The same command resumes an interrupted run.

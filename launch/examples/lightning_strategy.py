@@ -1,6 +1,6 @@
 """PyTorch Lightning with `DecentralStrategy` in place of "ddp".
 
-    pip install pytorch-lightning
+    pip install -e ".[openmpi,lightning,data]"
     decentral launch -n 2 launch/examples/lightning_strategy.py
 
 It writes to runs/lightning. The same command resumes an interrupted run.

@@ -1,6 +1,6 @@
 """LoRA with PEFT and `Trainer`: a pretrained language model reads Python's language reference. Only the adapter is exchanged.
 
-    pip install transformers accelerate peft
+    pip install -e ".[openmpi,transformers]" peft
     decentral launch -n 2 launch/examples/lora.py        # after a download of 330 MB
 
 It writes checkpoints and the mean adapter to runs/lora. The same command resumes an interrupted run.
