@@ -48,7 +48,7 @@ class _Once(Action):
 
 
 def add_shared_arguments(parser: ArgumentParser) -> None:
-    """Add the arguments that select runs and a budget, and price their exchanges in a paper's units."""
+    """Add the arguments that select runs and a budget, and price their exchanges in arbitrary units."""
     add = parser.add_argument
     add("folders", nargs="+", help="run folders, folders that contain runs, or glob patterns")
     text = (
@@ -57,8 +57,8 @@ def add_shared_arguments(parser: ArgumentParser) -> None:
     add("--at", action=_Once, metavar="BUDGET", help=text + " (default without a target: end)")
     text = "recorded metrics to compare at the budget, e.g. test_error,loss (default: those that fit)"
     add("--metrics", action=_Once, metavar="A,B,...", help=text)
-    add("--t-c", type=float, help="time of exchanging one vector, in a paper's units")
-    add("--t-server", type=float, help="time of the hub-server exchange of a federated cohort, in a paper's units")
+    add("--t-c", type=float, help="time of exchanging one vector, in arbitrary units")
+    add("--t-server", type=float, help="time of the hub-server exchange of a federated cohort, in arbitrary units")
 
 
 def timed_runs(options: Namespace) -> list[Run]:

@@ -43,11 +43,11 @@ class Data(NamedTuple):
 LOCAL_LEAD = ("algorithm.name=lead", "algorithm.local_steps=5")
 PUBLISHED = "published=true"
 METHODS = {
-    "lt-admm-cc-a": Method("LT-ADMM-CC, form A", "†", 5, (PUBLISHED, "algorithm.form=A")),
+    "lt-admm-cc-a": Method("LT-ADMM-CC form A", "†", 5, (PUBLISHED, "algorithm.form=A")),
     "lead": Method("LEAD", "", 1, (PUBLISHED, "algorithm.name=lead")),
     "cedas": Method("CEDAS", "", 1, (PUBLISHED, "algorithm.name=cedas")),
     "cold": Method("COLD", "†", 1, (PUBLISHED, "algorithm.name=cold")),
-    "lt-admm-cc": Method("LT-ADMM-CC, form E", "*", 5),
+    "lt-admm-cc": Method("LT-ADMM-CC form E", "*", 5),
     "lead-local": Method("LEAD-local", "*", 5, LOCAL_LEAD),
     "lead-dual": Method("LEAD-dual", "*", 5, (*LOCAL_LEAD, "algorithm.dual_step=4")),
 }
@@ -86,18 +86,19 @@ def demo(options: Namespace) -> int:
 def _print_result(folders: list[Path], plot: str) -> None:
     """Print what was shown, the line on the plot, the table, and a few remarks. The report has all of them."""
     from decentral.report.compare import print_comparison
-    from decentral.report.comparison import Kind, compared
+    from decentral.report.comparison import compared
     from decentral.report.verdict import opening, scope
 
-    comparison = compared(folders, sort=None)
+    comparison = compared(folders, sort="bytes")
     print(opening(comparison.rows, comparison.to) or comparison.verdict() or "No method reached a target.")
     print(f"\n{plot}\n")
     print_comparison(comparison, remarks=False)
     print("* variant of a published method; † reconstructed without its paper's full text")
     if line := scope(comparison.runs):
         print(line)
-    if comparison.notes_of(Kind.UNEVEN):
-        print("The comparison is uneven, and the report says in which ways.", flush=True)
+    for note in comparison.notes:
+        if note.kind.changes_verdict:
+            print(note.in_paper)
 
 
 def _show_progress(text: str) -> None:

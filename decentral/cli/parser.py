@@ -231,6 +231,6 @@ def _add_shared_arguments(command: str, parser: argparse.ArgumentParser) -> None
         text = "model the seconds on a switch (1gbit,0.1ms), a cluster (25Gbps,per_node=4,inside=600Gbps) or the links "
         text += "of a file (map.csv,latency:ms,1gbit), each with an optional jitter=10%%"
         add("--network", help=text + '; "seconds" then means these, and "measured" the wall-clock time')
-        add("--t-g", type=float, help="time of a sample's gradient: in seconds on a network, else in a paper's units")
+        add("--t-g", type=float, help="time of a sample's gradient: in seconds on a network, else in arbitrary units")
     if command in ("run", "study"):
         add("--quiet", action="store_true", help="print only the outcome")

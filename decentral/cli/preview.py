@@ -120,7 +120,7 @@ def _cost_lines(experiment: Experiment, prepared: Setup, trial: Trial, timing: T
     if not seconds:
         price = vector_price(prepared.method, experiment.time.t_c, experiment.time.t_server)
         time = gradients * experiment.time.t_g + prepared.method.vectors * price
-        per_round += f", modelled time {time:,.4g} in a paper's units"
+        per_round += f", modelled time {time:,.4g} in arbitrary units"
     return [
         f"per round  {per_round}",
         f"total      {limit}{rounds} rounds, {all_bytes * rounds / 1e6:,.4g} MB",

@@ -230,7 +230,7 @@ def print_outcome(outcome: Outcome, chosen: Experiment, wall_seconds: float | No
         if lost and not chosen.data.get("adopt"):
             metrics += f", on the data of the {graph.agents} remaining agents"
         print(f"          {metrics}")
-        unit = "s" if outcome.run_record.cost.network else "in a paper's units"
+        unit = "s" if outcome.run_record.cost.network else "in arbitrary units"
         spent = f"modelled time {row['modelled_seconds']:,.6g} {unit}, measured {row['seconds']:.3g} s"
         print(f"          {row['gradients']:,.0f} gradients per agent, {per_arc}{spent}")
     _print_traffic(outcome.run_record)

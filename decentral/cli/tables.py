@@ -115,7 +115,7 @@ def print_study(study: Study, ended: Counter[str], runs: int, comparison: Compar
 
 def _study_notes(study: Study, comparison: Comparison) -> list[str]:
     """Return the first `NOTES` notes of the comparison, beginning with the gravest, and the runs that are to be repeated."""
-    kinds = (Kind.DOUBT, Kind.CAUTION, Kind.ADVICE, Kind.OUTCOME, Kind.UNEVEN)
+    kinds = (Kind.DOUBT, Kind.CAUTION, Kind.ASIDE, Kind.ADVICE, Kind.MISS, Kind.OUTCOME, Kind.UNEVEN)
     notes = [note for kind in kinds for note in comparison.notes_of(kind)]
     notes = [note for note in notes if f"{note.text}." not in study.dropped]  # these were printed at the start
     lines = [note.line for note in notes[:NOTES]]

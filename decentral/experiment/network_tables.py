@@ -18,7 +18,7 @@ class TimeTable(Struct, frozen=True):
     """The table [time], which sets the costs of the modelled time.
 
     Attributes:
-        t_g: The time of one sample gradient: in seconds with a bandwidth or a latency, and otherwise in a paper's units.
+        t_g: The time of one sample gradient: in seconds with a bandwidth or a latency, and otherwise in arbitrary units.
         t_c: The time of exchanging a vector with all neighbors, or between clients and hub in a federated method.
         t_server: The time of exchanging a vector between hub and server, which happens once per cohort.
         bandwidth, latency: A number for all edges, or the name of an edge attribute. Either replaces `t_c`.

@@ -65,7 +65,7 @@ def report(
         to: The target, such as `{"grad_norm_sq": 1e-8}`. By default it is that of the runs.
         formats: The formats of the figure files: any of "png", "pdf" and "svg".
         titles: Whether the figure files have titles.
-        footnotes: Whether the figures have notes below them. The page has these notes in any case.
+        footnotes: Whether the figure files have notes below them. The page has these notes in any case.
         forecasts: Whether the figure "rounds" shows the expected rates.
         width: "column", "page" or a number of points, for a paper. The figures then have this width and are also written
             as PDF. Their notes, and the tables, go into LaTeX files.
@@ -116,7 +116,7 @@ def report(
     images = []
     for picture in pictures:
         png = figures.render(picture.figure)
-        images.append((picture.name, picture.caption, png))
+        images.append((picture.name, picture.caption, figures.without_footnotes(picture.figure, png)))
         if not titles:
             picture.figure.suptitle("").set_in_layout(False)
             if picture.name.startswith("graph"):

@@ -128,8 +128,8 @@ def ratio_column(rows: Sequence[Row], priority: int, cost: str, marks_best: bool
         if ratio := row.ratios.get(cost):
             cells[k] = Cell(ratio, f"{ratio:.3g}", is_best=marks_best and marked_best(rows, row, cost))
     if cost == "modelled":
-        return Column("time_ratio", "time\nratio", "time to\nfastest", priority, cells)
-    return Column("ratio", "bytes\nratio", "bytes to\ncheapest", priority, cells)
+        return Column("time_ratio", "time\nratio", "time relative\nto the best", priority, cells)
+    return Column("ratio", "bytes\nratio", "bytes relative\nto the best", priority, cells)
 
 
 def best_column(rows: Sequence[Row], priority: int, of_run: Callable[[Run], float | None]) -> Column:
@@ -139,7 +139,7 @@ def best_column(rows: Sequence[Row], priority: int, of_run: Callable[[Run], floa
             cells.append(Cell(row.best, number(row.best)))
         else:
             cells.append(Cell(row.best, f"{row.best:.1e}"))
-    return Column("best", "best", "best", priority, cells, of_run)
+    return Column("best", "best", "best\nvalue", priority, cells, of_run)
 
 
 def empty_cell(row: Row) -> Cell:

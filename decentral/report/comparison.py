@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -57,6 +58,23 @@ class Comparison:
         if self.budget:
             return at_budget.verdict_at(self.rows, self.columns[0], self.budget)
         return summary(self.rows, self.to, first)
+
+    def best_first(self) -> list[int]:
+        """Return the indices of the rows, setting by setting, in the order of the quantity that the verdict begins with."""
+        if self.budget:
+            column, sign = self.columns[0], self.runs[0].sign(self.metrics[0])
+        else:
+            by_key = {column.key: column for column in self.columns}
+            column, sign = by_key.get("time_ratio", by_key["ratio"]), 1
+        places = [row.group.where for row in self.rows]
+
+        def rank(index: int) -> tuple[int, float]:
+            place, value = places.index(places[index]), column.cells[index].value
+            if value is None:
+                return place, math.inf
+            return place, sign * value
+
+        return sorted(range(len(self.rows)), key=rank)
 
     def notes_of(self, *kinds: Kind) -> list[Note]:
         return [note for note in self.notes if note.kind in kinds]

@@ -29,6 +29,8 @@ LATEX = str.maketrans(
     | {"<": r"\textless{}", ">": r"\textgreater{}", "|": r"\textbar{}", '"': r"\texttt{\char34}"}
     | {
         "–": "--",
+        "“": "``",
+        "”": "''",
         "∞": r"$\infty$",
         "≤": r"$\le$",
         "≥": r"$\ge$",

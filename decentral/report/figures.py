@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 MARK = "decentral report"  # written into every file that a report makes, so that it overwrites only its own
 FORMATS = ("png", "pdf", "svg")
+FOOTNOTES = "footnotes"  # identifies their text in a figure
 DPI = 200
 LINEWIDTH = 1.3
 COLUMN, PAGE = 3.5, 7.16  # inches: the widths of a column and of a page of two columns
@@ -193,7 +194,20 @@ def add_footnotes(figure: Figure, notes: Sequence[str]) -> None:
     for below in figure.legends:  # an anchor would take the legend out of the layout
         below.borderaxespad += 72 * added / STYLE["legend.fontsize"]
     text = for_matplotlib("\n".join(lines))
-    figure.text(0.06 / width, 0.04 / (height + added), text, fontsize=6.5, va="bottom", parse_math=True)
+    figure.text(0.06 / width, 0.04 / (height + added), text, fontsize=6.5, va="bottom", parse_math=True, gid=FOOTNOTES)
+
+
+def without_footnotes(figure: Figure, png: bytes) -> bytes:
+    """Cut the footnotes off the PNG of a figure. That is faster than drawing it again."""
+    for text in figure.texts:
+        if text.get_gid() == FOOTNOTES:
+            with styled():
+                top = math.ceil(text.get_window_extent(dpi=DPI).y1)
+            image = need("PIL.Image", "a figure").open(io.BytesIO(png))  # Matplotlib depends on Pillow.
+            out = io.BytesIO()
+            image.crop((0, 0, image.width, image.height - top)).save(out, format="png")
+            return out.getvalue()
+    return png
 
 
 def legend_rows(looks: Mapping[str, dict[str, Any]], width: float) -> int:

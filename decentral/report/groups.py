@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -62,6 +63,13 @@ class Group:
         """The place as text, such as "ring, agents=9", or "" if it does not vary."""
         given = {key: value for key, value in self.place.items() if value is not None}
         return ", ".join(in_words(key, value) for key, value in (given or self.place).items())
+
+    @property
+    def located(self) -> str:
+        """The label and the place for a sentence, such as "LEAD on ring"."""
+        if self.where:
+            return f"{quoted(self.label)} on {quoted(self.where)}"
+        return quoted(self.label)
 
     @cached_property
     def gap(self) -> float | None:
@@ -258,13 +266,19 @@ def method_titles(together: Sequence[Group]) -> dict[str, str]:
     return {method: marks.short(method, marks.mark(records)) for method, records in described.items()}
 
 
+def quoted(name: str) -> str:
+    """Return a name for a sentence: in quotation marks if a comma or semicolon in it would read as punctuation."""
+    unenclosed = re.sub(r"\(.*?\)|“.*?”", "", name)
+    if re.search("[,;] ", unenclosed):
+        return f"“{name}”"
+    return name
+
+
 def listed(labels: Iterable[str]) -> str:
     """Join the distinct labels as in "A, B and C". Of more than four, name three and count the rest."""
-    names = list(dict.fromkeys(labels))
+    names = [quoted(label) for label in dict.fromkeys(labels)]
     if len(names) > 4:
         names = [*names[:3], f"{len(names) - 3} more"]
-    if len(names) > 2 and any(", " in name.partition("(")[0] for name in names):  # such as "LT-ADMM-CC, form A"
-        return f"{'; '.join(names[:-1])}; and {names[-1]}"
     return " and ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)
 
 

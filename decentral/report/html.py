@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -12,14 +13,16 @@ from decentral.experiment import marks, shell
 from decentral.logs import number
 from decentral.report import notes, page_data
 from decentral.report.columns import MAIN
-from decentral.report.comparison import Comparison, Kind
+from decentral.report.comparison import Comparison
 from decentral.report.extras import need
 from decentral.report.figures import COLORS, MARK, looks_of
-from decentral.report.groups import Group, listed, method_titles, problem_text, value_in_words
+from decentral.report.groups import Group, listed, method_titles, problem_text, quoted, value_in_words
+from decentral.report.plots import left_out
 from decentral.report.rows import without_costs
 from decentral.report.runs import COSTS, Run, find_runs, flat, maximized, networks_of
 from decentral.report.targets import looser
 from decentral.report.verdict import opening, scope, summary
+from decentral.report.wording import aim_in_words
 
 TITLE = 60  # characters that fit one line
 SHOWN = 40  # most entries in the lists of parameters, remarks and commands to resume
@@ -37,13 +40,13 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
     )
     runs, rows = comparison.runs, comparison.rows
     together = [row.group for row in rows]
-    heading, plotted = f"Cost {comparison.aim}", rows
+    heading, plotted = f"Cost {aim_in_words(comparison)}", rows
     levels: Mapping[str, float | None] = comparison.to
     if comparison.budget:
         heading, plotted = f"Results {comparison.aim}", without_costs(rows)
         levels = dict.fromkeys(comparison.metrics[:1])
     said = [text for text in (opening(rows, comparison.to), *_verdicts(comparison)) if text]
-    cautions = [*comparison.notes_of(Kind.UNEVEN), *comparison.notes_of(Kind.CAUTION, Kind.DOUBT)]
+    cautions = [replace(note, remedy=(), hint="") for note in comparison.notes if note.kind.changes_verdict]
     names = list(dict.fromkeys(group.label for group in together))
     if len(names) > len(COLORS):
         names = list(method_titles(together).values())
@@ -71,10 +74,14 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         several=several,
         repeated=len(together) < len(runs),
         rows=rows,
+        order=comparison.best_first(),
+        symbols=_symbols(together),
+        left_out=left_out(comparison),
+        has_result=any(row.reached for row in rows),
         columns=comparison.columns,
         phone=MAIN,
         tuned=notes.tuned_values(rows),
-        footnotes=[note for note in comparison.notes if note not in cautions],
+        folded_notes=[note for note in comparison.notes if note not in cautions],  # and the cautions that have remedies
         times=_times(runs),
         leading=[figure for figure in figures if figure["name"] == "heatmap"],
         figures=[figure for figure in figures if figure["name"] not in (*COSTS, "heatmap")],
@@ -112,6 +119,12 @@ def _verdicts(comparison: Comparison) -> list[str]:
     return [of_all] if of_all else []
 
 
+def _symbols(together: Sequence[Group]) -> str:
+    """One line with the meaning of each symbol in the labels."""
+    used = {kind for group in together for kind in marks.details(group.mark)}
+    return " ".join(f"{symbol}\N{NBSP}{marks.MEANINGS[kind]}" for kind, symbol in marks.SYMBOLS.items() if kind in used)
+
+
 def _pixels(png: bytes) -> int:
     """The width of a PNG."""
     return int.from_bytes(png[16:20])
@@ -132,7 +145,7 @@ def _title(runs: Sequence[Run]) -> str:
 
 def _summary(runs: Sequence[Run], names: Sequence[str]) -> str:
     """What was compared, on what, by which machine, in one paragraph."""
-    text = f"{_count(len(runs), 'run')}: {', '.join(names)}."
+    text = f"{_count(len(runs), 'run')}: {', '.join(map(quoted, names))}."
     problems = _distinct(_problem(run) for run in runs)
     if problems:
         text += f" The problem{'s are' if problems[1:] else ' is'} {_distinct_text(problems)}."
@@ -274,7 +287,7 @@ def _times(runs: Sequence[Run]) -> str:
     cost = runs[0].run_record.cost
     if any(networks_of(runs)):
         return "computed from the gradients and the traffic of each run, on the network named above"
-    text = "in a paper's units, and not in seconds: gradients per agent · t_g + exchanges · t_c"
+    text = "in arbitrary units, and not in seconds: gradients per agent · t_g + exchanges · t_c"
     if any(run.run_record.retransmits for run in runs):
         text += " + waits for retransmissions"
     if cost.per_agent:

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from decentral.report.groups import Group, listed, settings_text, value_in_words
 from decentral.report.keys import role_of
-from decentral.report.note import Note
+from decentral.report.note import Kind, Note
 from decentral.report.runs import STUDY, Run
 from decentral.roles import Role
 
@@ -25,7 +25,7 @@ def dropped_by_studies(runs: Sequence[Run]) -> Iterator[Note]:
             notes = json.loads((folder / STUDY).read_text(encoding="utf-8")).get("dropped", {})
             for sentence, concerned in notes.items():
                 if names.intersection(concerned):
-                    yield Note("", sentence.removesuffix("."), for_paper=False)
+                    yield Note("", sentence.removesuffix("."), kind=Kind.ASIDE, for_paper=False)
 
 
 def ignored(together: Sequence[Group]) -> list[Note]:
@@ -46,8 +46,9 @@ def ignored(together: Sequence[Group]) -> list[Note]:
                 methods_by_note.setdefault(note, []).extend(labels)
         for note in _equal_curves(own, explained):
             methods_by_note.setdefault(note, []).append(method)
+    for_paper = (SERVER, EDGES)  # the others name keys
     return [
-        Note("", f"For {listed(methods)}, {note}", for_paper=note in (SERVER, EDGES))  # the others name keys
+        Note("", f"For {listed(methods)}, {note}", kind=Kind.ASIDE, for_paper=note in for_paper)
         for note, methods in methods_by_note.items()
     ]
 

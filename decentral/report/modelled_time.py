@@ -1,6 +1,6 @@
-"""Recompute the modelled time of a recorded run, in a paper's units or in seconds on a network.
+"""Recompute the modelled time of a recorded run, in arbitrary units or in seconds on a network.
 
-In a paper's units it is  gradients · t_g + vectors · t_c + cohorts · t_server.  t_g is the time of a component gradient,
+In arbitrary units it is  gradients · t_g + vectors · t_c + cohorts · t_server.  t_g is the time of a component gradient,
 t_c that of exchanging a vector, and t_server that of the exchange between hub and server in each cohort of a federated
 method. `decentral.timing` has the seconds.
 """

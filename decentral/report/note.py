@@ -16,19 +16,28 @@ class Kind(Enum):
     SETTING = "setting"
     """A setting of a method that no label shows."""
     OUTCOME = "outcome"
-    """What happened in some runs, such as a missed target or a restart."""
+    """What happened in some runs that their numbers hide, such as a restart or lost agents."""
+    MISS = "miss"
+    """Why some runs missed the target. The table shows that they did."""
     ADVICE = "advice"
     """Why some runs failed, and what helps."""
     CAUTION = "caution"
     """What could mislead a reader of the table."""
+    ASIDE = "aside"
+    """What explains the table and leaves its ranking as it is, such as two methods that coincide."""
     DOUBT = "doubt"
     """Why the numbers may not be what they seem. A frame warns of these."""
     UNEVEN = "uneven"
     """An advantage that only some methods had."""
 
+    @property
+    def changes_verdict(self) -> bool:
+        """Whether a reader who skips such a note may believe in the wrong winner. A page folds all others away."""
+        return self in (Kind.OUTCOME, Kind.CAUTION, Kind.DOUBT, Kind.UNEVEN)
 
-PREFIXES = {Kind.CAUTION: "Note:", Kind.DOUBT: "Note:", Kind.UNEVEN: "Uneven:"}
-BESIDE_A_NAME = (Kind.SETTING, Kind.OUTCOME, Kind.ADVICE)  # printed after the name in bold, and without a period
+
+PREFIXES = {Kind.CAUTION: "Note:", Kind.ASIDE: "Note:", Kind.DOUBT: "Note:", Kind.UNEVEN: "Uneven:"}
+BESIDE_A_NAME = (Kind.SETTING, Kind.OUTCOME, Kind.MISS, Kind.ADVICE)  # after the name in bold, without a period
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ import numpy as np
 from decentral.algorithms.floors import WEIGHT_DECAY_FLOOR
 from decentral.experiment import marks
 from decentral.report import remedies
-from decentral.report.groups import NAMED_VARIANTS, Group, in_words, listed
+from decentral.report.groups import NAMED_VARIANTS, Group, in_words, listed, quoted
 from decentral.report.ignored import dropped_by_studies, ignored
 from decentral.report.note import Kind, Note
 from decentral.report.remedies import Remedies
@@ -41,7 +41,7 @@ def notes_on(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
 
 def _networks(runs: Sequence[Run]) -> Iterator[Note]:
     """Name the network of the modelled seconds, or warn that there are several."""
-    units = listed(f"seconds on {network}" if network else "a paper's units" for network in networks_of(runs))
+    units = " and ".join(f"seconds on {network}" if network else "arbitrary units" for network in networks_of(runs))
     if len(networks_of(runs)) > 1:
         yield Note("", f"the modelled times are not comparable, as they are in {units}", hint="give one --network")
     elif any(networks_of(runs)):
@@ -83,7 +83,7 @@ def _cautions(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     return [
         *dict.fromkeys(dropped_by_studies(runs)),
         *ignored([row.group for row in rows]),
-        *(Note("", sentence.removesuffix(".")) for sentence in twins([row.group for row in rows])),
+        *(Note("", sentence.removesuffix("."), kind=Kind.ASIDE) for sentence in twins([row.group for row in rows])),
         *_silent(rows, to),
         *_refusals(rows),
         *_crashes(rows),
@@ -122,17 +122,13 @@ def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
     return lines
 
 
-def _located(row: Row) -> str:
-    return f"{row.group.label} on {row.group.where}" if row.group.where else row.group.label
-
-
 def _silent(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[Note]:
     def sent_nothing(run: Run) -> bool:
         return run.rounds > 0 and "wire_bytes" in run.trace and run.trace["wire_bytes"][-1] == 0
 
-    if silent := [_located(row) for row in rows if any(map(sent_nothing, row.group.runs))]:
+    if silent := [row.group.located for row in rows if any(map(sent_nothing, row.group.runs))]:
         yield Note(listed(silent), "sent no bytes: no agent communicated with another")
-    at_start = [_located(row) for row in rows if any(spent.get("rounds") == 0 for spent in row.costs)]
+    at_start = [row.group.located for row in rows if any(spent.get("rounds") == 0 for spent in row.costs)]
     if to and at_start:
         yield Note(listed(at_start), "met the target at the starting point and sent no bytes for it")
 
@@ -143,7 +139,7 @@ def _refusals(rows: Sequence[Row]) -> Iterator[Note]:
     names_by_reason: dict[str, list[str]] = {}
     for row in rows:
         if refused := [run for run in row.group.runs if run.refused]:
-            name = _located(row) if row.group.label in started else row.group.label
+            name = row.group.located if row.group.label in started else quoted(row.group.label)
             if not row.refused:
                 name += f" with {len(refused)} of {len(row.costs)} seeds"
             names_by_reason.setdefault(refused[0].run_record.why or "", []).append(name)
@@ -160,14 +156,14 @@ def _crashes(rows: Sequence[Row]) -> Iterator[Note]:
             why = crashed[0].run_record.why or "no reason was recorded"
             count = f" in {len(crashed)} of {len(outcomes)} runs" if len(outcomes) > 1 else ""
             meaning = "A crash counts as a miss, but says nothing about convergence"
-            yield Note(method, f"crashed{count} ({why}). {meaning}", paper_finding=f"crashed{count}. {meaning}")
+            yield Note(quoted(method), f"crashed{count} ({why}). {meaning}", paper_finding=f"crashed{count}. {meaning}")
 
 
 def _spoiled(rows: Sequence[Row]) -> Iterator[Note]:
     notices = [(row.group.method, run.spoiled) for row in rows for run in row.group.runs if run.spoiled]
     for method, notice in dict.fromkeys(notices):
         yield Note(f"{method}:", f"{notice}. Run it again before you compare it", kind=Kind.DOUBT, paper_finding=notice)
-    changed = [(_located(row), run.changed) for row in rows for run in row.group.runs if run.changed]
+    changed = [(row.group.located, run.changed) for row in rows for run in row.group.runs if run.changed]
     for name, notice in dict.fromkeys(changed):
         yield Note(f"{name}:", f"{notice}, so a run from round 0 may end otherwise", kind=Kind.DOUBT)
 
@@ -180,13 +176,13 @@ def _advice(together: Sequence[Group]) -> Iterator[Note]:
         for run in group.runs:
             if run.advice:
                 by_remedy.setdefault(tuple(run.run_record.advice.set), []).append(run)
-        place = f"on {group.where} " if group.where else ""
+        place = f"on {quoted(group.where)} " if group.where else ""
         for runs in by_remedy.values():
             remedy = remedies.after_failure(runs[0], group.runs, every)
             finding = runs[0].advice.partition(" --set ")[0]
             if runs[0].run_record.advice.set and not remedy:
                 finding = finding.rpartition(". ")[0]  # the last sentence introduces the remedy
-            yield Note(group.label, place + finding, remedy, Kind.ADVICE, for_paper=False)
+            yield Note(quoted(group.label), place + finding, remedy, Kind.ADVICE, for_paper=False)
 
 
 def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
@@ -304,12 +300,12 @@ def _misses(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
                 "; the step-size search failed, so the run used the method's default formulas: better ones may exist"
             )
         if others:
-            places = [other.group.where for other in others]
+            places = [quoted(other.group.where) for other in others]
             named = "in 1 more row" if len(places) == 1 else f"in {len(places)} more rows"
             if all(places) and len(places) < 3:
                 named = f"on {' and on '.join(places)}"
             text += f"; some seeds also missed it {named}" if partly else f"; also missed {named}"
-        notes.append(Note(name, text, remedy, Kind.OUTCOME, for_paper=False))
+        notes.append(Note(quoted(name), text, remedy, Kind.MISS, for_paper=False))
     return notes
 
 
@@ -335,7 +331,9 @@ def _after_the_target(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[
             events.append(f"left it again in {left} of {len(row.costs)} runs")
         place = f"on {row.group.where}: " if row.group.where else ""
         for event in events:
-            yield Note(row.group.label, f"{place}reached the target, then {event}", kind=Kind.OUTCOME, for_paper=False)
+            yield Note(
+                quoted(row.group.label), f"{place}reached the target, then {event}", kind=Kind.OUTCOME, for_paper=False
+            )
 
 
 def _restarts(rows: Sequence[Row]) -> Iterator[Note]:
@@ -356,7 +354,7 @@ def _lost_agents(rows: Sequence[Row]) -> Iterator[Note]:
         if lost := max(len(run.run_record.lost_agents) for run in row.group.runs):
             agents = "1 agent" if lost == 1 else f"{lost} agents"
             finding = f"lost {agents}, and continued towards the optimum of the remaining agents"
-            yield Note(_located(row), finding, kind=Kind.OUTCOME)
+            yield Note(row.group.located, finding, kind=Kind.OUTCOME)
 
 
 def _chose_for_stricter_target(run: Run, to: Mapping[str, float]) -> bool:

@@ -218,6 +218,8 @@ def setting_pictures(runs: Sequence[Run]) -> list[Picture]:
             drawings.append(Picture(name if k == 1 else f"{name}-{k}", draw(run), describe(run)))
         if omitted := [describe(run).removesuffix(".") for run in examples[most:]]:
             add_footnotes(drawings[-1].figure, [cost_plots.not_shown(omitted, COLUMN).strip()])
+            caption = f"{drawings[-1].caption} Only {most} of {len(examples)} are drawn."
+            drawings[-1] = replace(drawings[-1], caption=caption)
     return drawings
 
 

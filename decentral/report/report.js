@@ -170,6 +170,8 @@ for (const head of document.querySelectorAll("table.sorts thead th")) {
   head.onkeydown = event => event.key === "Enter" && head.click();
 }
 
+onbeforeprint = () => find("notes").open = true;
+
 function start() {
   document.body.classList.add("lives");
   fill(find("metric"), Object.entries(data.metrics));

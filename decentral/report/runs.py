@@ -43,7 +43,7 @@ COST_WORDS = {
     "bits": "bits sent per agent",
     "bytes_per_agent": "bytes sent per agent",
     "bytes_per_arc": "bytes sent per directed link",
-    "modelled": "time in a paper's units",
+    "modelled": "time in arbitrary units",
     "seconds": "measured seconds",
 }
 SEARCH_DEPTH = 4  # folders below the one asked for in which runs are looked for
@@ -347,7 +347,7 @@ def maximized(runs: Iterable[Run]) -> set[str]:
 
 
 def networks_of(runs: Iterable[Run]) -> Networks:
-    """Return the networks on which the runs' times are modelled. "" stands for a time in a paper's units."""
+    """Return the networks on which the runs' times are modelled. "" stands for a time in arbitrary units."""
     return tuple(sorted({run.run_record.cost.network for run in runs if run.rows})) or ("",)
 
 

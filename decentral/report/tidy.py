@@ -117,10 +117,11 @@ def to_json(comparison: Comparison) -> dict[str, Any]:
         content["at"] = str(comparison.budget)
     content["rows"] = [dict(zip(table, row, strict=True)) for row in zip(*table.values(), strict=True)]
     content["uneven"] = [note.text for note in comparison.notes_of(Kind.UNEVEN)]
-    content["notes"] = [f"{note.text}." for note in comparison.notes_of(Kind.CAUTION, Kind.DOUBT)]
+    content["notes"] = [f"{note.text}." for note in comparison.notes_of(Kind.CAUTION, Kind.ASIDE, Kind.DOUBT)]
+    broader_kinds = {Kind.MISS: Kind.OUTCOME, Kind.ASIDE: Kind.CAUTION}  # the values that programs know
     content["remarks"] = [
         {
-            "kind": note.kind.value,
+            "kind": broader_kinds.get(note.kind, note.kind).value,
             "who": note.who,
             "finding": note.finding,
             "remedy": [{"method": one.method, "key": one.path, "value": one.value} for one in note.remedy],

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from decentral.problems import nonsmooth
-from decentral.report.groups import Group, listed
+from decentral.report.groups import Group, listed, quoted
 from decentral.report.runs import Run
 
 DIFFUSIONS = ("lead", "cedas", "cold", "nids", "exact-diffusion")
@@ -44,7 +44,7 @@ def _note(families: Sequence[Sequence[Group]], together: Sequence[Group]) -> str
     if all(group in members for group in together if group.method in methods):
         who = listed(methods)
     else:
-        where = f" on {families[0][0].where}" if families[0][0].where else ""
+        where = f" on {quoted(families[0][0].where)}" if families[0][0].where else ""
         more = f", as in {len(families) - 1} more of the settings," if families[1:] else ""
         who = listed(group.label for group in families[0]) + where + more
     if any(_recursion(group.runs[0]) is None for group in members):

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from decentral.logs import number
-from decentral.report.groups import listed, method_titles, problem_text
+from decentral.report.groups import listed, method_titles, problem_text, quoted
 from decentral.report.rows import MORE, TIE, Row, with_ratios
 from decentral.report.runs import Run, networks_of
 from decentral.report.targets import finite, target_text
@@ -85,7 +85,7 @@ def opening(rows: Sequence[Row], to: Mapping[str, float]) -> str:
     if other_tasks or any(row.group.where for row in rows) or not (to and task and rounds and traffic and is_plain):
         return ""
     if len(rows) == 1:
-        return f"{task}: {rows[0].label} reached the target in {rows[0].median('rounds'):,.0f} rounds."
+        return f"{task}: {quoted(rows[0].label)} reached the target in {rows[0].median('rounds'):,.0f} rounds."
     winners = f"{listed(rounds)} needed the fewest rounds and bytes to reach the target"
     if rounds != traffic:
         winners = (
@@ -110,7 +110,7 @@ def scope(runs: Sequence[Run]) -> str:
     """Return a line that keeps a convex comparison from being read as one of training time, or else ""."""
     if any(networks_of(runs)) or any(run.run_record.problem.f_star is None for run in runs):  # F* implies convexity
         return ""
-    return "This counts rounds and bytes on a convex problem; its modelled time is in a paper's units, not in seconds."
+    return "This counts rounds and bytes on a convex problem, not the seconds of training."
 
 
 def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: str = "") -> str:
@@ -149,12 +149,12 @@ def _fastest(rows: Sequence[Row]) -> Iterator[str]:
     times = {row.group: row.median("modelled") or MORE for row in rows if "modelled" in row.ratios}
     if {key.partition(".")[0] for group in times for key in group.place} == {"graph"} and _is_ranked("modelled", rows):
         least = min(times.values())
-        names = [f"{group.label} on {group.where}" for group, time in times.items() if time < (1 + TIE) * least]
+        names = [group.located for group, time in times.items() if time < (1 + TIE) * least]
         yield f"Fastest of all, after {number(least)} modelled seconds: {listed(names)}"
 
 
 def _is_ranked(cost: str, rows: Sequence[Row]) -> bool:
-    return cost != "modelled" or all(networks_of(row.group.middle for row in rows))  # A paper's units are not.
+    return cost != "modelled" or all(networks_of(row.group.middle for row in rows))  # Arbitrary units are not.
 
 
 def _has_ended(row: Row, to: Mapping[str, float]) -> bool:
@@ -256,19 +256,19 @@ def _own_standing(rows: Sequence[Row], ranking: Ranking, lead: Claim) -> Iterato
             others += baselines[:1]
         if others:
             parts = [_against(ranking, label, other) for other in others]
-            yield f"{label} needs {', and '.join(parts)}"
+            yield f"{quoted(label)} needs {', and '.join(parts)}"
 
 
 def _own_misses(rows: Sequence[Row]) -> list[str]:
     successful = {row.group.method for row in rows if row.reached}
     missing = dict.fromkeys(row.group.method for row in _own_rows(rows) if row.group.method not in successful)
-    return [f"{method} does not reach the target" for method in missing]
+    return [f"{quoted(method)} does not reach the target" for method in missing]
 
 
 def _missed_seeds(rows: Sequence[Row], named: set[str]) -> Iterator[str]:
     for row in rows:
         if row.group.label in named and not row.group.place and (missed := len(row.told) - row.reached):
-            yield f"{row.group.label} missed the target with {missed} of {len(row.told)} seeds"
+            yield f"{quoted(row.group.label)} missed the target with {missed} of {len(row.told)} seeds"
 
 
 def _sole_success(rows: Sequence[Row]) -> str:
@@ -279,18 +279,18 @@ def _sole_success(rows: Sequence[Row]) -> str:
     ((method, title),) = successful.items()
     costs = [spent for row in rows if row.group.method == method for spent in row.costs]
     count = "" if all(costs) else f", in {sum(map(bool, costs))} of {len(costs)} runs"
-    return f"Only {title} reaches the target{count}."
+    return f"Only {quoted(title)} reaches the target{count}."
 
 
 def _against(ranking: Ranking, label: str, other: str) -> str:
     """E.g. "1.3 times fewer bytes than LEAD, but more in 1 of 5"."""
     times, ratios, noun = ranking.ratio(label, other), ranking.sample_ratios(label, other), ranking.noun
     if 1 / (1 + TIE) < times < 1 + TIE:
-        return f"about as many {noun} as {other}"
+        return f"about as many {noun} as {quoted(other)}"
     text = f"{times:.2g} times as many {noun} as" if times > 1 else f"{1 / times:.2g} times fewer {noun} than"
     if exceptions := sum(ratio < 1 if times > 1 else ratio > 1 for ratio in ratios):
-        return f"{text} {other}, but {'fewer' if times > 1 else 'more'} in {exceptions} of {len(ratios)}"
-    return f"{text} {other}"
+        return f"{text} {quoted(other)}, but {'fewer' if times > 1 else 'more'} in {exceptions} of {len(ratios)}"
+    return f"{text} {quoted(other)}"
 
 
 def in_the_verdict(rows: Sequence[Row]) -> list[Row]:

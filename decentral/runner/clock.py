@@ -1,6 +1,6 @@
 """The modelled time of a run with retransmissions, links of its own or unequal agents.
 
-With a bandwidth or a latency it is in seconds; see `decentral.timing`. Otherwise it is in a paper's units: each attempt
+With a bandwidth or a latency it is in seconds; see `decentral.timing`. Otherwise it is in arbitrary units: each attempt
 takes t_c per vector, and nothing overlaps.
 """
 
@@ -74,7 +74,7 @@ class Clock:
         price(self.timeline, RoundCost(computing, nbytes, latencies, up_bytes / clients, down_bytes / clients))
 
     def _exchange_vectors(self, vectors: int, arcs: Array, attempts: Array) -> None:
-        """Add an exchange on these arcs in a paper's units."""
+        """Add an exchange on these arcs in arbitrary units."""
         timeline = self.timeline
         timeline.done += vectors * self._vector_price
         timeline.wait(arcs, attempts[arcs] * vectors * self._vector_price)

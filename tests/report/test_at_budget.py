@@ -108,10 +108,12 @@ def test_each_view_at_a_budget_equals_pandas(methods, at, metric):
     assert comparison.verdict()[:1] == "".join(winners)
 
     text, tex = terminal(comparison, columns=[metric]), latex_table(comparison, [metric], "rows")
+    on_page = dict(re.findall(r"<th>([A-C])[^<]*</th><td[^>]*>([^<]+)", page))
+    assert list(on_page) == list((SIGNS[metric] * medians).sort_values(kind="stable").index)
     for printed in (
         re.findall(r"(?m)^ [A-C] (?:\(\S+\))? +(\S+) *$", text),
         re.findall(r"(?m)^[A-C](?: \(\S+\))? & (?:\\textbf\{)?(-?\d[\d.e-]*|--)", tex),
-        re.findall(r"<th>[A-C][^<]*</th><td[^>]*>([^<]+)", page),
+        [on_page[method] for method in medians.index],
     ):
         np.testing.assert_allclose(pd.to_numeric(printed, errors="coerce"), medians, rtol=5e-3)
     typeset = tex.partition("\\noindent")[2]

@@ -126,5 +126,5 @@ def test_our_own_formulas_stay_formulas(named) -> None:
     runs = [timed(run, t_g=0.1, t_c=1) for run in named("LEAD")]
     figure = plots.convergence(groups(runs), "modelled", to=TO)
     texts = [text.get_text() for text in figure.findobj(Text)]
-    assert "time in a paper's units ($t_g$ = 0.1, $t_c$ = 1)" in texts
+    assert "time in arbitrary units ($t_g$ = 0.1, $t_c$ = 1)" in texts
     assert not [text for text in texts if r"\$" in text]

@@ -73,7 +73,7 @@ def test_every_table_has_the_mark_and_the_label_stays(runs):
     ]
     show(table(runs, to), to, Console(file=(terminal := io.StringIO()), width=80))
     for text in (latex_table(of_rows(table(runs, to), to)), page_of(compared(runs, to), []), terminal.getvalue()):
-        assert "LEAD*" in text and text.count("Variant of the published method") == 1
+        assert "LEAD*" in text and text.count("* Variant of the published method") == 1
         assert not re.search(r"(?i)\bours?\b", text)
     assert "<h1>5 methods on quadratic over ring:4</h1>" in page_of(compared(runs, to), [])
 

@@ -74,7 +74,7 @@ def test_levels_may_be_zero_or_negative(scored):
 
 def test_the_page_follows_the_direction(scored):
     text = report.html.page_of(compared([scored("LEAD"), scored("NIDS")], {"test_f1": 0.8}), [])
-    for part in ("Cost to reach test_f1 ≥ 0.8", "Best is the largest", "test_f1=0.72"):
+    for part in ("Cost to reach test f1 ≥ 0.8", "The best value is the largest", "test_f1=0.72"):
         assert part in text
 
 

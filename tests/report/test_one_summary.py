@@ -138,7 +138,8 @@ def test_each_view_shows_the_summary(frame):
 
     page = html.page_of(compared(runs), [])
     lines = re.findall(r'<th>[A-D] ?(\(\S+\))?</th><td data-value="[^"]*"( class="least")?>([^<]+)', page)
-    assert [(count, bool(bold), text) for count, bold, text in lines] == list(zip(counts, wins, texts, strict=True))
+    ranked = [(counts[index], wins[index], texts[index]) for index in compared(runs).best_first()]
+    assert [(count, bool(bold), text) for count, bold, text in lines] == ranked
     plotted = json.loads(re.search(r'id="data">(.*?)</script>', page)[1])["groups"]
     for group, median in zip(plotted, cells["median"].dropna().reindex(cells.index), strict=True):
         x = group["x"]["rounds"]

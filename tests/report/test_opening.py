@@ -1,16 +1,21 @@
-"""The sentence with which a page and the demo begin."""
+"""What a page and the demo show first, and what they fold away."""
 
 from __future__ import annotations
 
+import io
+import re
 from dataclasses import replace
 
 import pytest
+from matplotlib.image import imread
 
 import decentral
-from decentral.report import Run
+from decentral.report import Run, figures
 from decentral.report.comparison import compared, priced
+from decentral.report.escaping import for_latex
 from decentral.report.groups import listed
 from decentral.report.html import page_of
+from decentral.report.tidy import to_json
 from decentral.report.verdict import opening, scope
 
 TASK = "4 agents on the graph ring:4 worked on "
@@ -55,12 +60,60 @@ def test_there_is_no_sentence_for_another_question_or_an_unfinished_run(runs):
 
 def test_a_page_has_the_sentence_the_plot_the_table_and_then_the_notes(runs):
     page = page_of(compared(runs), [])
-    parts = [f'class="said">{TASK}', 'id="curves"', '<table class="cost', "on a convex problem", "<b>Uneven:"]
+    parts = [
+        f'class="said">{TASK}',
+        'id="curves"',
+        '<table class="cost',
+        "<b>Uneven:",
+        "<details",
+        "on a convex problem",
+    ]
     places = [page.index(part) for part in parts]
     assert places == sorted(places)
     assert scope(priced(runs, "1gbit,1ms", 1e-6)) == ""
 
 
 def test_names_with_commas_stay_apart():
-    assert listed(["A", "B, form E", "C"]) == "A; B, form E; and C"
+    assert listed(["A", "B, form E", "C"]) == "A, “B, form E” and C"
+    assert listed(["A on “ring, agents=9”", "B; new"]) == "A on “ring, agents=9” and “B; new”"
+    assert for_latex(listed(["B, form E"])) == "``B, form E''"
     assert listed(["A", "B (k=1, bits=2)", "C"]) == "A, B (k=1, bits=2) and C"
+
+
+def ranked_on_page(comparison):
+    return re.findall(r"<th>(\w+)</th><td data-value", page_of(comparison, []))
+
+
+def test_the_table_of_a_page_begins_with_the_best(runs):
+    fast, slow, small = runs
+    assert ranked_on_page(compared([slow, fast, small])) == ["Small", "Fast", "Slow"]
+    assert ranked_on_page(compared(priced([slow, small, fast], "1gbit,1ms", 1e-6)))[0] == "Fast"
+    assert ranked_on_page(compared([slow, fast], at="rounds=20")) == ["Fast", "Slow"]
+    assert ranked_on_page(compared([cut_short(fast), slow])) == ["Slow", "Fast"]
+
+
+def cut_short(run, status="finished"):
+    trace = {name: values[:5] for name, values in run.trace.items()}
+    return replace(run, record=run.record | {"status": status}, trace=trace)
+
+
+def test_only_notes_that_change_the_verdict_are_unfolded(runs):
+    fast, slow, small = runs
+    restarted = replace(slow, record=slow.record | {"attempts": [{"restart": 0}, {"restart": 1}]})
+    comparison = compared([cut_short(fast), restarted, cut_short(small, "failed")])
+    shown, folded = page_of(comparison, []).split('<details id="notes">')
+    for words in ("restarted with", "Small crashed", "are uncompressed"):
+        assert words in shown and words not in folded
+    for words in ("not reached", "compresses with", "same recursion"):
+        assert words in folded and words not in shown
+    assert {note["kind"] for note in to_json(comparison)["remarks"]} == {"setting", "outcome", "caution", "uneven"}
+    assert '<details id="notes" open>' in page_of(compared(cut_short(fast)), [])
+
+
+@pytest.mark.parametrize("lines", [1, 25])
+def test_a_figure_on_the_page_loses_its_footnotes_and_nothing_else(lines):
+    with figures.styled():
+        figure = figures.blank(3, 1)
+    figures.add_footnotes(figure, ["† Left out"] * lines)
+    pixels = imread(io.BytesIO(figures.without_footnotes(figure, figures.render(figure))))
+    assert pixels.min() == 1 and len(pixels) >= figures.DPI

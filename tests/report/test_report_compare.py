@@ -20,7 +20,7 @@ TO = {"grad_norm_sq": 1e-10}
 
 
 def sentences(rows, to):
-    return [note.parts for note in notes_on(rows, to) if note.kind is Kind.OUTCOME]
+    return [note.parts for note in notes_on(rows, to) if note.kind in (Kind.MISS, Kind.OUTCOME)]
 
 
 def trace(folder, values, gap=None):

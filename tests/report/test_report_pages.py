@@ -1,12 +1,14 @@
 """The figures and the page are complete and self-contained, and do not overwrite other files."""
 
 import base64
+import io
 import re
 import subprocess
 import sys
 
 import numpy as np
 import pytest
+from matplotlib.image import imread
 
 from decentral.errors import ConfigError
 from decentral.report import Group, Run, figures, groups, plots, read_runs, report, setting_plots, table
@@ -54,7 +56,12 @@ def test_the_page_needs_nothing_but_itself(reported):
     outside = outside.replace("/*! https://github.com/leeoniya/uPlot", "")  # whose work it is
     assert not re.search(r"<script src|<link|@import|url\(|src=\"(?!\")|https?://|fetch\(|import\(", outside)
     pictures = [base64.b64decode(code) for code in re.findall(r"base64,([A-Za-z0-9+/=]+)", text)]
-    assert sorted(pictures) == sorted((path.parent / f"{name}.png").read_bytes() for name in NAMES)
+    inlined = [imread(io.BytesIO(png)) for png in pictures]
+    files = [imread(path.parent / f"{name}.png") for name in NAMES]
+    assert len(inlined) == len(files)
+    assert sum(map(len, inlined)) < sum(map(len, files))  # only the files have footnotes
+    for file in files:
+        assert any(np.array_equal(file[: len(picture)], picture) for picture in inlined)
 
 
 def test_the_page_says_what_was_compared_and_how_to_go_on(reported):

@@ -72,7 +72,7 @@ def test_the_table_begins_with_the_fastest_method_and_graph(folder, ends, comman
         (OPTIONS, "seconds", "modelled seconds", "expected"),
         (OPTIONS, "measured", "measured seconds", "seconds"),
         ((), "seconds", "measured seconds", "seconds"),
-        ((), "modelled", "time in a paper's units", "modelled_seconds"),
+        ((), "modelled", "time in arbitrary units", "modelled_seconds"),
     ],
 )
 def test_each_heading_says_which_time_it_has(folder, ends, command: Command, options, name, heading, column):
