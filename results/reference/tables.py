@@ -7,9 +7,8 @@ from decentral.logs import byte_text
 from decentral.report import Run, groups, read_runs, table
 from decentral.report.compare import number
 from decentral.report.figures import AXES, METRICS, PAGE, add_footnotes, blank, legend, looks_of, styled
-from decentral.report.notes import cautions, footnotes
+from decentral.report.notes import footnotes
 from decentral.report.runs import progress_of
-from decentral.report.uneven import uneven
 from results.build import RESULTS, markdown, save
 
 METRIC = "grad_norm_sq_worst"
@@ -24,14 +23,20 @@ def demo() -> list[Run]:
 
 def costs() -> str:
     runs, lines = demo(), []
-    for row in table(runs):
+    for row in table(runs, sort="bytes"):
         (run,) = row.group.runs
         samples = f"{run.fact('parameters', 'local_steps', default=1)} × {run.fact('parameters', 'estimator', 'batch')}"
         spent = number(row.median("rounds")), number(row.median("gradients")), byte_text(row.median("bytes_per_agent"))
         lines.append([row.label.replace("*", r"\*"), samples, *spent, number(row.ratio and round(row.ratio, 1))])
-    header = ["method", "local steps × batch", "rounds", "gradients per agent", "bytes per agent", "ratio of bytes"]
-    notes = ["\n" + line.replace("*", r"\*") + "\n" for line in (*footnotes(groups(runs)), *cautions(table(runs)))]
-    notes += [f"\nUneven: {reason}.\n" for reason in uneven(groups(runs), runs[0].fact("target"))]
+    header = [
+        "method",
+        "local steps × batch",
+        "rounds",
+        "gradients per agent",
+        "bytes per agent",
+        "bytes relative to the best",
+    ]
+    notes = ["\n" + line.replace("*", r"\*") + "\n" for line in footnotes(groups(runs))]
     return markdown(header, lines) + "".join(notes)
 
 
