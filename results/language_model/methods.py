@@ -31,14 +31,14 @@ class Method:
     delay: bool = True
     budget: float = setting.BUDGET_SECONDS
     free_network: bool = False
-    shuffled: bool = False
+    sites: int = setting.SITES
 
     def exchange_seconds(self, bits: float) -> float:
         """Return the time for which a whole exchange occupies a site's link."""
         if self.name == OURS:
             sent_bits = 2 * (bits + SCALE_BITS + GAIN_BITS)
         else:
-            sent_bits = 2 * (setting.SITES - 1) / setting.SITES * (bits + SCALE_BITS)
+            sent_bits = 2 * (self.sites - 1) / self.sites * (bits + SCALE_BITS)
         return setting.PARAMETERS * sent_bits / (setting.MEGABITS * 1e6)
 
     def counts(self, settings: Settings) -> dict[str, int]:
@@ -64,11 +64,11 @@ class Method:
             hidden = min(step, message)
         return round((self.budget - hidden) / (counts["local_steps"] * step + message - hidden))
 
-    def configuration(self, settings: Settings) -> dict[str, Any]:
+    def configuration(self, settings: Settings, batch: int = setting.BATCH) -> dict[str, Any]:
         """Return the keys of a run, without its task and its records."""
         counts = self.counts(settings)
         algorithm: dict[str, Any] = {"name": self.name, "delay": self.delay}
-        algorithm["estimator"] = {"name": "sgd", "batch": setting.BATCH * counts.pop("batches")}
+        algorithm["estimator"] = {"name": "sgd", "batch": batch * counts.pop("batches")}
         if self.name != "all-reduce":
             algorithm |= counts
         for key, value in settings.items():
@@ -81,7 +81,7 @@ class Method:
             family = "ring"
         return {
             "algorithm": algorithm,
-            "graph": f"{family}:{setting.SITES}",
+            "graph": f"{family}:{self.sites}",
             "rounds": self.rounds(settings),
             "schedule": {"warm_up": f"{setting.WARM_UP_PERCENT}%", "cosine": "100%"},
         }

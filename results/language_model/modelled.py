@@ -40,7 +40,7 @@ def train(method: Method, settings: Settings, seed: int) -> Entry:
         links["agent_bandwidth"] = 1e9
     else:
         links |= {"agent_bandwidth": setting.MEGABITS, "latency": setting.LATENCY_MS / 1000}
-    keys = method.configuration(settings) | {"task": task.make(seed, method.shuffled), "time": links, "seed": seed}
+    keys = method.configuration(settings) | {"task": task.make(seed), "time": links, "seed": seed}
     row = final_row(keys, ["test_loss"])
     rounding = max(0.01, 1 / keys["rounds"])
     seconds = row["modelled_seconds"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import sysconfig
 from collections import Counter
-from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 
@@ -60,15 +59,12 @@ def next_token_loss(model: torch.nn.Module, ids: torch.Tensor) -> torch.Tensor:
     return model(ids, labels=ids).loss
 
 
-def make(seed: int, shuffled: bool = False, loss: Callable = next_token_loss) -> decentral.torch.Task:
-    """Return the task. With `shuffled`, every site trains on all kinds of text."""
+def make(seed: int) -> decentral.torch.Task:
     held_out = TEST_ROWS
     if seed == TUNING_SEED:
         held_out = VALIDATION_ROWS
     rows = rows_by_site()
     train = rows[:, TRAINING_ROWS]
-    if shuffled:
-        train = train.transpose(0, 1).reshape(train.shape)
     config = GPT2Config(
         vocab_size=VOCABULARY,
         n_positions=LENGTH,
@@ -87,5 +83,5 @@ def make(seed: int, shuffled: bool = False, loss: Callable = next_token_loss) ->
     model = GPT2LMHeadModel(config)
     model.loss_type = "ForCausalLM"
     return decentral.torch.Task(
-        model, lambda site: list(train[site]), test=lambda site: list(rows[site, held_out]), loss=loss
+        model, lambda site: list(train[site]), test=lambda site: list(rows[site, held_out]), loss=next_token_loss
     )
