@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.neighborhood import overhead
 from decentral.neighborhood.base import in_order
 from decentral.neighborhood.collectives import as_bytes
 from decentral.neighborhood.fragments import Parcel
@@ -21,6 +22,8 @@ from decentral.state import Array
 MPINeighborhood = Any  # Its module imports this one.
 STAGES = 2
 """A mean has at most this many stages, which share the requests that a courier may post."""
+LONG_SHARE = 1 << 14
+"""A sum between hosts is a `RankSum` if each rank then adds up a range of at least this many bytes."""
 in_flight: set[AllToAll] = set()
 """The transfers that were not waited for. After a failure they stay here, because MPI may still write to their buffers."""
 
@@ -30,7 +33,7 @@ class AllToAll:
 
     def __init__(self, hood: MPINeighborhood):
         self.hood = hood
-        self._counts, self._agent_order = hood.clients()
+        self._counts, self._agent_order = self._senders()
         # Each rank begins with another receiver.
         self._others = [(hood.rank + offset) % hood.ranks for offset in range(1, hood.ranks)]
         self._parcels: list[Parcel] = []
@@ -44,6 +47,14 @@ class AllToAll:
             self.hood.courier.wait(parcels=self._parcels)
         in_flight.discard(self)
 
+    def _senders(self) -> tuple[Array, Any]:
+        """Return the number of rows of each rank, and the index that puts all rows in order."""
+        counts, order = self.hood.clients()
+        return counts, order
+
+    def _count(self, sent_bytes: int) -> None:
+        self.hood.sent += sent_bytes
+
     def _exchange_rows(self, outgoing: list[Array]) -> Array:
         """Send each rank its entry of `outgoing`, and return the array into which the rows of all ranks arrive."""
         own = outgoing[self.hood.rank]
@@ -53,7 +64,7 @@ class AllToAll:
         for rank in self._others:
             self._receive(rank, incoming[rank], Tag.MEAN_ROWS)
             self._send(rank, outgoing[rank], Tag.MEAN_ROWS)
-            self.hood.sent += outgoing[rank].nbytes
+            self._count(outgoing[rank].nbytes)
         return rows
 
     def _receive(self, rank: int, buffer: Array, tag: Tag) -> None:
@@ -97,7 +108,7 @@ class ColumnSum(AllToAll):
         for rank in self._others:
             self._receive(rank, self._total[:, ranges[rank]], Tag.MEAN_SUMS)
         own_sum = self._total[:, ranges[hood.rank]]
-        hood.sent += own_sum.nbytes * len(self._others)
+        self._count(own_sum.nbytes * len(self._others))
         self._is_queued = False
         hood.courier.after(first_stage, lambda: self._send_sum(columns, own_sum))
 
@@ -113,3 +124,24 @@ class ColumnSum(AllToAll):
         self.wait()
         total: Array = self.hood.give(self._total)
         return total
+
+
+class RankSum(ColumnSum):
+    """The sum of one host array from each rank, as for the mean model of an evaluation. It counts as overhead.
+
+    Open MPI's own all-reduce may send whole arrays along a tree, which takes twice as long on narrow links.
+    """
+
+    def __init__(self, hood: MPINeighborhood, values: Array):
+        super().__init__(hood, values.reshape(1, -1))
+        self._shape = values.shape
+
+    def _senders(self) -> tuple[Array, Any]:
+        return np.ones(self.hood.ranks, np.int64), slice(None)
+
+    def _count(self, sent_bytes: int) -> None:
+        overhead.add(sent_bytes)
+
+    def result(self) -> Array:
+        self.wait()
+        return self._total.reshape(self._shape)

@@ -670,6 +670,10 @@ class MPINeighborhood(Neighborhood):
         return f"after round {self._round + self.first}" if self._round >= 0 else "in set-up"
 
     def sum(self, values: Array) -> Array:
+        values = np.asarray(values)
+        is_long = values.nbytes >= self.ranks * means.LONG_SHARE
+        if is_long and self.remote and values.dtype in (np.float32, np.float64):
+            return means.RankSum(self, values).result()
         return collectives.all_reduce(self.comm, values, MPI.SUM)
 
     def max(self, values: Array) -> Array:

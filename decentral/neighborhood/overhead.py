@@ -27,10 +27,16 @@ class Overhead:
             _account.reset(token)
 
 
+def add(sent_bytes: float) -> None:
+    """Count bytes for the current purpose, if there is one."""
+    if account := _account.get():
+        sent, purpose = account
+        sent[purpose] += sent_bytes
+
+
 def count(comm: Any, call: str, buffer: Any) -> None:
     """Count an MPI call, by the bytes that a rank sends on average in a bandwidth-optimal algorithm."""
-    account = _account.get()
-    if account is None:
+    if _account.get() is None:
         return
     others = comm.size - 1
     match call:
@@ -44,5 +50,4 @@ def count(comm: Any, call: str, buffer: Any) -> None:
             copies = 1
         case _:
             return
-    sent, purpose = account
-    sent[purpose] += copies * buffer.nbytes
+    add(copies * buffer.nbytes)

@@ -11,6 +11,7 @@ import pytest
 from decentral import compressors
 from decentral.graph import Graph, mixing
 from decentral.neighborhood import InProcess, StartedExchange, collectives, fragments, means, place
+from decentral.neighborhood.overhead import Overhead
 from decentral.neighborhood.progress import Progress, progress
 from decentral.neighborhood.thread_gpu import thread_gpu
 
@@ -169,3 +170,21 @@ def test_both_threads_that_call_mpi_select_the_gpu_of_device_buffers(hood, monke
     compute_until(lambda: len(selected) == 2)
     finish_heartbeat()
     assert selected == {"decentral-progress": 1, "decentral-watch": 1}
+
+
+@pytest.mark.parametrize("dtype", [np.float32, np.float64])
+def test_a_long_sum_between_hosts_goes_by_columns_beside_a_started_mean(hood, dtype, monkeypatch):
+    monkeypatch.setattr(means, "LONG_SHARE", 8)
+    values = np.random.default_rng(0).normal(size=(hood.ranks, 3, 101)).astype(dtype)
+    started = hood.start_mean(message(hood))
+    sent_by_method = hood.sent
+    overhead = Overhead({})
+    with monkeypatch.context() as patch, overhead.counting("metrics"):
+        if hood.ranks > 1:
+            patch.delattr(collectives, "all_reduce")
+        total = hood.sum(values[hood.rank].T)
+    np.testing.assert_array_equal(total, sum(values).T, strict=True)
+    assert hood.sent == sent_by_method
+    assert sum(hood.comm.allgather(overhead.sent["metrics"])) == 2 * (hood.ranks - 1) * total.nbytes
+    single = alone(hood)
+    np.testing.assert_array_equal(hood.finish_mean(started), single.mean(message(single)))
