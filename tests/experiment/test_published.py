@@ -98,6 +98,7 @@ def test_tuning_varies_local_steps_only_where_the_paper_has_them():
     assert admm.vary("algorithm.local_steps=1,5") == "" and admm.varied
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(("name", "l1"), [("nids", 0), ("nids", 0.3), ("exact-diffusion", 0), ("d2", 0), ("extra", 0)])
 def test_first_steps_are_those_of_the_papers(name, l1, tmp_path):
     random, step = np.random.default_rng(0), 0.1

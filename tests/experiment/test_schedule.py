@@ -18,6 +18,7 @@ EXACT += [{"name": "lt-admm-cc", "form": form, "compressor": "quantize:6"} for f
 EXACT += [{"name": name, "local_steps": 3, "momentum": 0.4, "compressor": "quantize:6"} for name in ("lead", "cedas")]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("schedule", "steps"),
     [

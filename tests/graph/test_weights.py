@@ -8,6 +8,7 @@ import tracemalloc
 from pathlib import Path
 from typing import Any
 
+import networkx as nx
 import numpy as np
 import pytest
 
@@ -264,6 +265,13 @@ def test_fastest_weights_of_symmetric_graphs_have_their_closed_form() -> None:
         graph = topologies.build(spec)
         expected = mixing(graph, "best-constant").spectral_gap
         assert mixing(graph, "fastest", nonnegative=False).spectral_gap == pytest.approx(expected, abs=1e-6)
+
+
+def test_the_fastest_markov_chain_has_its_published_rate():
+    """An example of Boyd, Diaconis and Xiao 2004: a triangle with one more edge."""
+    pytest.importorskip("cvxpy")
+    graph = Graph.from_networkx(nx.Graph([(0, 1), (1, 2), (1, 3), (2, 3)]))
+    assert mixing(graph, "fastest").spectral_gap == pytest.approx(1 - 7 / 11, abs=1e-6)
 
 
 def test_fastest_says_what_it_needs(monkeypatch: pytest.MonkeyPatch) -> None:

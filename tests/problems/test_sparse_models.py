@@ -52,6 +52,7 @@ def results(p: Any, dtype: str) -> list[Any]:
     ]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("dtype", ["float64", "float32"])
 @pytest.mark.parametrize("name", ["logistic", "nonconvex-logistic", "least-squares", "softmax"])
 def test_like_the_dense_problem(name: str, dtype: str) -> None:
@@ -67,6 +68,7 @@ def test_like_the_dense_problem(name: str, dtype: str) -> None:
         assert np.array_equal(alone.constants(), np.array(ours.constants())[:, who])
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", ["logistic", "least-squares", "softmax"])
 def test_f_star_is_that_of_the_dense_problem(name: str, tmp_path: Path) -> None:
     keys = {

@@ -559,6 +559,7 @@ def test_who_trains_half_of_the_units_trains_a_network_of_half_the_width(bias: b
         assert (found != p).sum() == (expected != p[here]).sum() and (some != p).any(dim=-1).all()
 
 
+@pytest.mark.core
 def test_clients_of_fedp3_send_their_own_layers_and_get_the_others_pruned() -> None:
     torch.manual_seed(0)
     net = torch.nn.Sequential(*(torch.nn.Linear(4, 4) for _ in range(4)))  # 20 entries a layer

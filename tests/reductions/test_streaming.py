@@ -104,7 +104,6 @@ def test_delayed_all_reduce_steps_with_the_previous_mean(optimizer, tmp_path):
     assert_same_weights(our_run(tmp_path, {"name": "all-reduce", "optimizer": optimizer, "delay": True}), workers)
 
 
-@pytest.mark.slow
 @optimizers
 @pytest.mark.parametrize("local_steps", [1, 2])
 @pytest.mark.parametrize("delay", [False, True])

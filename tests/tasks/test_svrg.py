@@ -38,6 +38,7 @@ def test_svrg_reduces_the_variance():
     assert whole < sampled < 0.3
 
 
+@pytest.mark.core
 def test_without_noise_the_snapshot_is_the_full_gradient():
     setup = decentral.setup(jobs.configured("plain", ["algorithm.estimator.name=svrg"]))
     memory = setup.oracle.init(setup.start.copy())
@@ -48,6 +49,7 @@ def test_without_noise_the_snapshot_is_the_full_gradient():
 NETWORK = {"name": "torch", "model": "resnet20", "params": {"width": 2, "dropout": 0.3}, "crop": 1}
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "keys", [{}, {"problem": NETWORK, "data": {"name": "digits", "rows": 34}}], ids=["task", "model"]
 )

@@ -332,6 +332,7 @@ def test_the_wait_for_an_overdue_neighbor_is_limited():
     assert EarlyCalls(schedule).run().last_step < 10
 
 
+@pytest.mark.core
 def test_a_rank_that_stalls_under_patience_leaves_the_team_and_returns():
     stall = Fault(2, 5, 0, seconds=8.0)
     simulation = Simulation(Schedule(0, 3, patience=1.5, timeout=60, epochs=1, steps=120, faults=(stall,))).run()
@@ -340,6 +341,7 @@ def test_a_rank_that_stalls_under_patience_leaves_the_team_and_returns():
     assert simulation.losses(2) == 0
 
 
+@pytest.mark.core
 def test_a_rank_whose_data_end_early_does_not_count():
     simulation = Simulation(Schedule(0, 3, epochs=2, batches=(5, 50, 50))).run()
     assert simulation.means[0][0].counted == (1, 2)
