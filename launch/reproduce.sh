@@ -58,6 +58,7 @@ echo "reproduce: this takes about $minutes minute$( ((minutes == 1)) || echo s) 
 
 [[ $list ]] || bash launch/setup.sh test # the scripts need more than PyTorch
 PATH=$(realpath -m "${DECENTRAL_VENV:-.venv}")/bin:$PATH
+export PYTHONPATH=$PWD${PYTHONPATH:+:$PYTHONPATH} # Scripts import each other as results.FOLDER.NAME.
 
 status=0
 step() { # a comment, then the command

@@ -16,9 +16,9 @@ TIMEOUT_SECONDS = 600
 
 
 @contextmanager
-def hosts(rate: str, latency: str) -> Iterator[None]:
+def hosts(rate: str, latency: str, *options: str) -> Iterator[None]:
     """Keep the hosts up inside the context. Their TCP uses CUBIC, Linux's default, whatever this machine has chosen."""
-    subprocess.run([*LAB, "up", str(HOSTS), "--rate", rate, "--latency", latency], check=True)
+    subprocess.run([*LAB, "up", str(HOSTS), "--rate", rate, "--latency", latency, *options], check=True)
     try:
         for number in range(1, HOSTS + 1):
             route = ["ip", "route", "replace", "10.77.0.0/24", "dev", "eth0", "congctl", "cubic"]

@@ -1,5 +1,6 @@
 """Tune each method for equal modelled seconds, and run its best settings on other seeds. Write modelled.jsonl."""
 
+# It takes 70 minutes on two cores.
 from __future__ import annotations
 
 import math
