@@ -11,8 +11,8 @@ from results.build import band, markdown, median, median_curve, save
 from results.language_model import job, limits, measured, methods, modelled, setting, task
 from results.language_model.search import Entry, Journal, Settings
 
-COLORS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#777777")
-MARKERS = "osD^v"
+COLORS = ("#0072b2", "#009e73", "#d55e00", "#777777")
+MARKERS = "os^v"
 
 
 def against(values: Sequence[float], ours: Sequence[float]) -> str:
@@ -133,18 +133,23 @@ def other_cases() -> str:
 
 
 def figures() -> None:
-    figure = Figure(figsize=(8, 3), layout="constrained")
+    figure = Figure(figsize=(8.5, 2.5), layout="constrained")
     axes = figure.subplots()
-    for (label, entries), color, marker in zip(jobs_by_method().items(), COLORS, MARKERS, strict=True):
+    jobs = jobs_by_method()
+    del jobs[measured.best_diloco().label]  # Our implementation sends twice the bytes that the method needs.
+    for (label, entries), color, marker in zip(jobs.items(), COLORS, MARKERS, strict=True):
         curves = np.array([entry["curve"] for entry in entries])
         seconds = median_curve(curves[:, :, 0])
         losses = curves[:, :, 1]
-        legend = f"{label}: {median(final_losses(entries)):.2f}"
+        final = median(final_losses(entries))
+        end = median(entry["seconds"] for entry in entries)
+        axes.plot([seconds[-1], end], [final, final], color=color, linestyle=":")
+        legend = f"{label}: {final:.2f}"
         axes.plot(seconds, median_curve(losses), color=color, marker=marker, markersize=4, label=legend)
         axes.fill_between(seconds, losses.min(axis=0), losses.max(axis=0), color=color, alpha=0.15, linewidth=0)
     axes.set(xlabel="measured seconds, with evaluations and checkpoints", ylabel="test loss", xlim=0, ylim=(3, 5.2))
     axes.spines[["top", "right"]].set_visible(False)
-    axes.legend(title="final loss", alignment="left", frameon=False, loc="center left", bbox_to_anchor=(1, 0.5))
+    axes.legend(reverse=True, frameon=False, loc="center left", bbox_to_anchor=(1, 0.4))
     hosts = f"{setting.SITES} emulated hosts at {setting.MEGABITS} Mbit/s"
     figure.suptitle(f"A GPT-2 of {setting.PARAMETERS:,} parameters on {hosts}")
     save(figure, "language_model/loss.png")
