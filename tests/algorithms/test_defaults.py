@@ -30,6 +30,7 @@ def configured(name: str, out: Path) -> decentral.Experiment:
     return decentral.configure(algorithm=method, graph="ring:4", problem="quadratic", rounds=20, out=str(out))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", algorithms.NAMES)
 def test_built_in_methods_derive_from_algorithm(name: str) -> None:
     kind = algorithms.load(name)
@@ -37,6 +38,7 @@ def test_built_in_methods_derive_from_algorithm(name: str) -> None:
     assert not {f.name for f in fields(kind)} & Algorithm.__annotations__.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DIGESTS)
 def test_a_method_from_a_file_runs_in_the_same_folder(name: str, tmp_path: Path) -> None:
     experiment = configured(name, tmp_path)

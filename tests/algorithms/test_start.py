@@ -66,6 +66,7 @@ def test_published_keeps_references_of_zero(name, reference, published):
     np.testing.assert_array_equal(getattr(state, reference), 0 if published else setup.start)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["lt-admm-cc", "lead", "choco-sgd"])
 def test_a_loss_of_agents_keeps_the_models_and_costs_one_exchange(name, tmp_path):
     """All agents have the same optimum, so the remaining ones have nothing new to learn."""

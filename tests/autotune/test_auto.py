@@ -237,6 +237,7 @@ def test_compressors_that_cause_a_warning_are_skipped(method: str, left: int, tm
     assert done.record["parameters"]["compressor"] in allowed[:left]
 
 
+@pytest.mark.core
 def test_what_costs_more_than_another_is_stopped() -> None:
     made, methods = descents(0.2, 0.1, 0.3)
     (first, _), (rounds, stopped), (last, last_stopped) = compression._rounds(made, methods, [1.0, 1.0, 1.0], 0.0, 60.0)

@@ -19,6 +19,7 @@ def parsed(target, algorithm="lead", **tables):
     return experiment.parse({**RING, "algorithm": algorithm, "target": target, **tables})
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("metric", ["grad_norm_sq", "gap"])
 @pytest.mark.parametrize("rank", [3, 5])
 def test_the_worst_error_of_the_surrogate_is_the_largest_of_its_rows(metric, rank):

@@ -36,6 +36,7 @@ def test_lt_admm_cc_leaves_the_plateau(algorithm):
     assert error < 0.15
 
 
+@pytest.mark.core
 def test_a_rate_that_diverges_late_is_rejected(monkeypatch):
     def late_loss(trial, count):
         step = trial.method.step_size

@@ -223,6 +223,7 @@ def test_local_steps_suit_what_gradients_and_messages_cost(tmp_path) -> None:
     assert chosen[0] < 5 < chosen[1] and outcome.record["parameters"]["form"] == "E"
 
 
+@pytest.mark.core
 def test_local_steps_that_cannot_be_tried_are_the_default() -> None:
     messages: list[str] = []
     e = parsed(algorithm={"name": "scaffold", "local_steps": "auto", "estimator": "sgd"}, **LOGISTIC)

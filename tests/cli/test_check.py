@@ -57,6 +57,7 @@ def test_bad_arguments(command: Command, words: str) -> None:
     assert result.status == 2 and not result.out and len(result.err.splitlines()) == 1
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("passed", [True, False])
 def test_the_gpu_decides_the_status(command: Command, monkeypatch: pytest.MonkeyPatch, capfd, passed: bool) -> None:
     monkeypatch.setattr("decentral.cli.gpu_check.check_gpu", lambda: print("report") or passed)
@@ -64,6 +65,7 @@ def test_the_gpu_decides_the_status(command: Command, monkeypatch: pytest.Monkey
     assert cluster.check_gpus(Ranks()) == passed and capfd.readouterr().out.startswith("host 1\nreport\n")
 
 
+@pytest.mark.core
 def test_a_report_of_a_thousand_ranks_is_short(capsys: pytest.CaptureFixture[str]) -> None:
     hosts, report = [f"node{rank // 8}" for rank in range(1000)], Report()
     own = machines.this_process(1, "Some MPI", "multiple")
@@ -95,6 +97,7 @@ def test_a_dense_graph_is_sampled_with_all_pairs_of_hosts() -> None:
     assert len({(hosts[a], hosts[b]) for turn in turns for a, b in turn}) == 10
 
 
+@pytest.mark.core
 def test_a_token_that_shows_late(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     answers, sees, report = [True, False, False], folders._sees, Report(prints=False)
     monkeypatch.setattr(folders, "_sees", lambda *arguments: answers.pop() and sees(*arguments))
@@ -103,6 +106,7 @@ def test_a_token_that_shows_late(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert not answers and not report.warnings and not os.listdir(tmp_path)
 
 
+@pytest.mark.core
 def test_read_only_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*arguments: object) -> None:
         raise OSError(errno.EROFS, "Read-only file system")
@@ -117,6 +121,7 @@ def test_read_only_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         assert not folders._sees(other, folders._mark(tmp_path, cleanup))
 
 
+@pytest.mark.core
 def test_the_suggestion_follows_the_network(monkeypatch: pytest.MonkeyPatch) -> None:
     def timed(method, oracle, graph, weights):
         """1 ns per entry without compression, and 3 ns with it."""
@@ -134,6 +139,7 @@ def test_the_suggestion_follows_the_network(monkeypatch: pytest.MonkeyPatch) -> 
     assert found[0].seconds == pytest.approx(2 * 4e6 / 25e6, rel=0.01)  # a vector to each of two neighbors
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("latency", [1e-5, 0.005, 0.04, 0.15])
 @pytest.mark.parametrize("bandwidth", [1e6, 25e6, 125e6])
 def test_the_bandwidth_of_a_distant_link(monkeypatch: pytest.MonkeyPatch, latency: float, bandwidth: float) -> None:
@@ -156,6 +162,7 @@ def test_the_bandwidth_of_a_distant_link(monkeypatch: pytest.MonkeyPatch, latenc
     assert min(bandwidth, links.LONGEST / (2 * latency)) / 2 < measured < 1.1 * bandwidth
 
 
+@pytest.mark.core
 def test_tcp_restarts_are_mentioned_where_they_matter() -> None:
     def warnings(latency=0.04, bandwidth=25e6, hosts=("near", "far"), restarts=(False, True)):
         report = Report()

@@ -80,6 +80,7 @@ def test_show_says_what_auto_chose_and_where(config: Path, command: Command) -> 
     assert "measured here, in one process" in shown.out
 
 
+@pytest.mark.slow
 def test_show_averages_over_rounds_that_communicate(config: Path, command: Command) -> None:
     shown = command("show", config, "--set", "algorithm.name=proxskip", "--set", "algorithm.probability=0.25")
     assert "14 bytes per arc (headers included, on average)" in shown.out  # a quarter of 56

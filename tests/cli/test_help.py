@@ -20,6 +20,7 @@ from decentral.errors import FOREIGN_KEYS
 from tests.commands import TEXT, Command
 
 
+@pytest.mark.core
 def test_the_overview_has_each_command_once(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "70")
     bare = command()
@@ -80,6 +81,7 @@ def test_a_slip_gets_a_suggestion(arguments: str, sentence: str, config: Path, c
     assert result.status == 2 and sentence in result.err and len(result.err.splitlines()) == 1
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("path", FOREIGN_KEYS)
 def test_a_foreign_key_in_a_file_points_to_a_key_that_exists(path: str, config: Path, command: Command) -> None:
     overrides = ["rounds=", "algorithm.estimator=sgd"]
@@ -116,6 +118,7 @@ def test_bash_completes(line: str, expected: str, config: Path, command: Command
     assert done.stdout.split() == [expected], done.stderr
 
 
+@pytest.mark.core
 def test_zsh_gets_its_own_script(command: Command) -> None:
     script = command("completion", "zsh").out
     assert script.startswith("#compdef decentral") and "--accept-changes" in script

@@ -59,6 +59,7 @@ def test_a_restart_waits_and_keeps_the_placement(launch, shared, option, seconds
     assert errors.count(f"waiting up to {seconds} s (--wait) for b,") == 1
 
 
+@pytest.mark.core
 def test_a_host_that_stays_away_fails_the_run(launch):
     status, placed, errors = launch(f"--restarts 5 --wait 0 {ALL}", LOST)
     assert (status, placed) == (1, [ALL]) and "unfinished: no answer from b" in errors
@@ -109,6 +110,7 @@ def planned(typed):
     return families.mpirun(families.identify(path), parse(["-n", "2", *typed.split()]), path)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("override", "seconds"),
     [("", 300), ("--set transport.timeout=7", 7), ("--set=transport={timeout=1e4}", 1e4), ("--set transport.timeout=0", 2.5e6)],
@@ -125,6 +127,7 @@ def test_the_launcher_knows_the_default_timeout():
     assert experiment.load("job.toml").transport.timeout == program.DEFAULT_TIMEOUT
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("lines", "option", "mapping"),
     [

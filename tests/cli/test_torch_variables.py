@@ -71,6 +71,7 @@ def test_several_hosts(hosts, variables, expected):
     assert lines(*torch_variables.START, hosts, rank_start.FIRST_HOST, "7", *SHOW, **given) == [expected]
 
 
+@pytest.mark.core
 def test_jobs_on_one_host_get_different_ports(monkeypatch):
     assert len({torch_variables._free_port() for _ in range(4)}) > 1
     with socket.create_server(("127.0.0.1", 0)) as other_job:

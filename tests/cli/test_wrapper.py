@@ -158,6 +158,7 @@ def test_other_uses_of_python_are_unchanged(words: str) -> None:
     assert wrapped(command, PATH) == command
 
 
+@pytest.mark.core
 def test_other_programs_are_unchanged() -> None:
     Path("python").symlink_to(PYTHON)  # as in another virtual environment
     scripts = executable("shell", "#!/bin/sh\n"), executable("decentral", f"#!{PYTHON}\n")

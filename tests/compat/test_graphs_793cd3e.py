@@ -59,6 +59,7 @@ def test_all_ranks_get_the_time_varying_graph():
     assert_ends_as_expected("arrows-active")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["links", "pairs"])
 def test_the_recorded_columns_suffice(name):
     remove_listed_edges(name)

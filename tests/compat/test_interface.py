@@ -100,11 +100,13 @@ def broken(tmp_path_factory):
     return dict(line.split("\t") for line in done.stdout.splitlines())
 
 
+@pytest.mark.slow
 def test_every_released_item_works(broken):
     lost = [f"{item}\n    {broken[item]}" for item in RELEASED if item in broken]
     assert not lost, "\n".join(lost)
 
 
+@pytest.mark.slow
 def test_every_released_module_can_be_imported(broken):
     modules = [item for item in RELEASED if item.startswith("module ")]
     for module in ("torch.rows", "torch.states", "experiment.checkpoint", "runner.final"):
@@ -118,6 +120,7 @@ def test_a_new_module_is_public_only_if_the_documents_name_it(monkeypatch):
     assert interface.public(modules) == modules[:2]
 
 
+@pytest.mark.slow
 def test_mutated_items_fail(broken):
     for item, old, new in MUTATIONS:
         assert item in RELEASED

@@ -77,7 +77,6 @@ def test_a_report_is_drawn() -> None:
     assert "NIDS" in (folder / "report.html").read_text()
 
 
-@pytest.mark.core
 def test_a_tuning_continues(release: str) -> None:
     (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=3, goal="grad_norm_sq", workers=1)
     costs = [trial["cost"] for trial in tuning.done().values()]

@@ -60,7 +60,6 @@ def assert_close(name, found, expected):
         np.testing.assert_allclose(found[key], array, **tolerances, err_msg=key, strict=True)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("name", RUNS)
 def test_a_run_keeps_its_folder(name):
     for out in ("results", "straight"):

@@ -119,6 +119,7 @@ def test_a_finished_run_keeps_its_folder_and_is_returned_and_extended(release, n
     assert watch.first == 8
 
 
+@pytest.mark.slow
 @for_each(NAMES)
 def test_a_stopped_run_ends_with_the_models_and_metrics_of_the_release(release, name):
     finished = stored_folder("straight", name)
@@ -145,6 +146,7 @@ def test_each_entry_of_each_run_json_is_read():
         assert_whole(Run.read(folder).record, stored)
 
 
+@pytest.mark.slow
 @OF_0_7
 @pytest.mark.parametrize(("name", "entry"), [("target", "worst_at_target"), ("diverged", "advice"), ("fault", "lost")])
 def test_a_run_with_another_ending_is_returned_whole(name, entry):
@@ -155,6 +157,7 @@ def test_a_run_with_another_ending_is_returned_whole(name, entry):
     assert_whole(outcome.record, stored)
 
 
+@pytest.mark.slow
 @for_each(NETWORKS)
 def test_a_finished_run_exports_the_weights_that_the_release_exported(release, name):
     folder = stored_folder("straight", name)
@@ -167,6 +170,7 @@ def test_a_finished_run_exports_the_weights_that_the_release_exported(release, n
     assert_close(name, exported, expected)
 
 
+@pytest.mark.slow
 def test_a_run_that_stopped_early_is_returned_with_its_best_model():
     outcome = decentral.run("patience.toml")
     assert outcome.again and "stopped early" in outcome.why

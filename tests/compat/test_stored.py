@@ -81,7 +81,6 @@ def test_a_finished_run_is_extended():
     assert watch.first == 40
 
 
-@pytest.mark.core
 def test_a_study_continues_and_is_compared(capsys):
     first, *others = (run.experiment.folder for run in study.load("study.toml").runs)
     before = [contents(folder) for folder in others]

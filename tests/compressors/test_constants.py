@@ -38,6 +38,7 @@ def test_variance_of_rand_k_is_exactly_omega(d, k):
         np.testing.assert_allclose(error, expected * d)  # for equal entries every draw costs the same
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "compressor, top", [(CompK(k=2), 10), (CompK(k=5, share=0.25), 5), (MixK(k=4), 20), (MixK(k=6, share=0.0), 20)]
 )
@@ -54,6 +55,7 @@ def test_bias_and_variance_of_what_is_partly_drawn(compressor, top):
     assert apart(np.r_[np.ones(top), np.zeros(20 - top)])[1] == pytest.approx(omega, rel=0.02, abs=1e-12)
 
 
+@pytest.mark.core
 def test_the_constants_are_those_of_the_literature():
     assert Quantize(8, symbols="paper", block=0).omega(5) == 5 / 4**8
     assert Quantize(2, symbols="paper", block=0).omega(512) == min(512 / 4**2, np.sqrt(512) / 2)

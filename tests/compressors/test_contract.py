@@ -44,7 +44,6 @@ def test_bytes_of_other_numbers_are_refused(backend, spec, dtype, key_of):
         build(spec).encode(np.ones((2, 8), dtype), key_of(2))
 
 
-@pytest.mark.core
 def test_is_frozen_configuration(compressor):
     spec = {"name": compressor.name, **dataclasses.asdict(compressor)}
     again = build({k: v for k, v in spec.items() if v is not None})

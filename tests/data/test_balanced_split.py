@@ -27,6 +27,7 @@ def counts(dataset: Dataset, agents: int, seed: int, **parameters: Any) -> np.nd
     return np.bincount(owner * 10 + dataset.indices(), minlength=agents * 10).reshape(agents, 10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("alpha", [0.001, 0.1, 1.0])
 @pytest.mark.parametrize("agents", [1, 7, 11, 16, 100])
 def test_each_agent_has_half_the_mean_size_and_stops_filling_at_the_mean(

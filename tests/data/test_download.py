@@ -73,6 +73,7 @@ def test_corrupted_archive_is_refused(offline: Path) -> None:
     assert not list((offline.parent / "cache").iterdir())
 
 
+@pytest.mark.core
 def test_one_changed_byte_is_refused(tmp_path: Path) -> None:
     (tmp_path / "archive").write_bytes(b"content")
     pin = hashlib.sha256(b"content").hexdigest()

@@ -105,6 +105,7 @@ PROBLEMS: list[dict[str, Any]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("problem", PROBLEMS, ids=lambda problem: problem["name"])
 def test_metrics_are_those_of_the_models(tmp_path: Path, problem: dict[str, Any]) -> None:
     """Loss and errors of linear models by their formula, of the average model and of each agent's own."""

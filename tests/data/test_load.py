@@ -241,6 +241,7 @@ def test_the_slower_of_two_writers_finds_the_work_done(monkeypatch: pytest.Monke
     assert np.array_equal(raw.X, load("iris", scale="none").X)
 
 
+@pytest.mark.slow
 def test_processes_may_load_at_once_into_an_empty_cache(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("DECENTRAL_DATA", str(tmp_path))
     with get_context("fork").Pool(2) as pool:

@@ -97,6 +97,7 @@ def test_the_bits_are_those_of_arrays_in_memory(source, scale, monkeypatch):
     np.testing.assert_array_equal(found.data.dataset.test[0][::-2], expected.data.dataset.test[0][::-2], strict=True)
 
 
+@pytest.mark.core
 def test_rows_on_disk_work_like_the_array_of_released_versions():
     found, expected = (data.load("file", path="0.npz", on_demand=flag).X for flag in (True, False))
     np.testing.assert_array_equal(found.T @ (2 * found) - found.mean(), expected.T @ (2 * expected) - expected.mean())
@@ -133,6 +134,7 @@ def test_the_digest_covers_the_labels(source):
     assert experiment(SOURCES[source]).digest != before
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "table, message",
     [

@@ -64,6 +64,7 @@ def test_white_is_the_same_in_all_files_and_in_the_test_set():
     assert levels(found.test[0], found.unit) == [0.2, 1000 / 65535]
 
 
+@pytest.mark.core
 def test_sites_of_different_depth_agree_and_predict_takes_16_bits():
     for site, dtype, white in ((0, "uint8", 255), (1, "uint16", 65535)):
         save(f"site{site}/dark/0.png", white // 5, dtype)
@@ -75,6 +76,7 @@ def test_sites_of_different_depth_agree_and_predict_takes_16_bits():
     assert decentral.predict(decentral.run(e), rows).tolist() == ["dark", "light"]
 
 
+@pytest.mark.core
 def test_unusable_images_are_refused():
     save("scans/a/0.png", 1, "uint8")
     save("scans/b/0.png", 1000, "uint16")

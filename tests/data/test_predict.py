@@ -52,6 +52,7 @@ def test_rows_are_scaled_as_those_of_the_data(tmp_path: Path, name: str, classes
         assert np.square(found - y).mean() / 2 + ridge == pytest.approx(outcome.row["loss"], rel=1e-9)
 
 
+@pytest.mark.slow
 def test_a_network_predicts(tmp_path: Path) -> None:
     pytest.importorskip("torch")
     datasets = pytest.importorskip("sklearn.datasets", reason="the digits come with scikit-learn")

@@ -53,6 +53,7 @@ def no_pause(monkeypatch):
     monkeypatch.setattr(transfer, "PAUSE", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "headers", [{"ETag": '"1"'}, {"Last-Modified": DATE}, {"ETag": 'W/"1"', "Last-Modified": DATE}]
 )

@@ -118,6 +118,7 @@ def test_parquet_in_pieces_has_the_text_of_the_whole_frame(index, monkeypatch):
     assert (found.index, found.strings, found.categories) == ({*range(levels)}, {2 + levels}, {3 + levels})
 
 
+@pytest.mark.core
 def test_a_disk_that_fills_up_loses_nothing(monkeypatch):
     write_at = os.pwrite
 

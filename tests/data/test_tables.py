@@ -88,6 +88,14 @@ def test_text_and_truth_values_are_encoded(tmp_path: Path) -> None:
     assert len(read(tmp_path, "0,1,2\n4,4,1\n3,3,0\n", label=-1, header=True).y) == 2
 
 
+def test_regression_takes_the_values_of_labels_and_refuses_names(tmp_path: Path) -> None:
+    grades = read(tmp_path, "a,label\n5,30\n2,10\n3,20\n4,10\n")
+    assert grades.classes == (10, 20, 30)
+    assert grades.numbers().tolist() == [30, 10, 20, 10]
+    with pytest.raises(DataError, match="3 classes where numbers are needed"):
+        read(tmp_path, "a,label\n5,cat\n2,dog\n3,eel\n").numbers()
+
+
 def test_missing_labels_are_no_classes(tmp_path: Path) -> None:
     text = "a,label\n5,cat\n2,NA\n3,?\n4,dog\n"
     with pytest.raises(DataError, match='line 3, column "label": "NA" .* the 2 rows with empty cells'):

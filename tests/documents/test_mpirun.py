@@ -35,7 +35,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     stub(tmp_path, "")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(os, "environ", {"PATH": f"{tmp_path}:/usr/bin:/bin"})
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: range(8))
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: range(8), raising=False)
     monkeypatch.setattr(mpirun, "CPU_LIMIT", tmp_path / "cpu.max")
     monkeypatch.setattr("decentral.cli.launch.search_path", lambda _: os.environ["PATH"])
     return tmp_path

@@ -93,6 +93,7 @@ def test_all_other_methods_refuse_and_name_these(tmp_path):
             decentral.setup(configured(tmp_path, name, l1=0.1))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("keys", "message"),
     [

@@ -75,6 +75,7 @@ def test_matrices_are_graph_and_weights(data: tuple[Any, Any]) -> None:
     np.testing.assert_array_equal(alone.weights.dense(), same.weights.dense())
 
 
+@pytest.mark.slow
 def test_warnings_are_those_of_python(data: tuple[Any, Any]) -> None:
     e = decentral.configure(algorithm="lead", compressor={"name": "top-k", "k": 2}, graph="ring:6", data=data, rounds=3)
     with pytest.warns(RunWarning, match="unbiased") as heard:
@@ -167,6 +168,7 @@ def test_rounds_may_have_mixing_matrices(data: tuple[Any, Any]) -> None:
     assert "[0, 1, 0.1]" in Path(made.graph.topology.removeprefix("file:")).read_text()
 
 
+@pytest.mark.slow
 def test_a_frame_may_hold_the_labels(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     frame = pandas.DataFrame(
@@ -200,6 +202,7 @@ def test_a_second_call_returns_what_the_first_did(data: tuple[Any, Any]) -> None
     assert second.status == "diverged" and second.x is None and second.row == first.row
 
 
+@pytest.mark.slow
 def test_a_stopped_run_goes_on(data: tuple[Any, Any], monkeypatch: pytest.MonkeyPatch) -> None:
     chosen, straight = (decentral.configure(algorithm="nids", graph="ring:6", data=data, out=out) for out in ("a", "b"))
     with monkeypatch.context() as patch:

@@ -92,6 +92,7 @@ def test_tuning_stays_within_the_paper(tmp_path):
     assert len(set(tried)) > 1 and max(tried) <= 1
 
 
+@pytest.mark.core
 def test_tuning_varies_local_steps_only_where_the_paper_has_them():
     lead, admm = (Tuning(published("lead"), name, 4, "rounds", True) for name in ("lead", "lt-admm-cc"))
     assert "beyond its paper (5 local steps)" in lead.vary("algorithm.local_steps=1,5") and not lead.varied

@@ -63,6 +63,7 @@ def test_cedas_with_a_schedule_is_marked_as_a_variant(tmp_path):
     assert run(tmp_path, "cedas", decay=0.1, **keys).record["variant"] == ""
 
 
+@pytest.mark.core
 def test_a_method_that_cannot_follow_refuses(tmp_path):
     with pytest.raises(ConfigError, match=r"SPPM-AS cannot follow \[schedule\]"):
         run(tmp_path, "sppm-as", schedule={"b": 10})

@@ -43,6 +43,7 @@ def test_a_header_and_decimal_commas_are_no_values(tmp_path, text):
     assert start_of_two(tmp_path, "0.0,1, 2 ,3\n7;7;7;7") == [[0, 1, 2, 3], [7] * 4]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("text", ["0\n7\n7\n7", "0,7,7,7\n1,7,7,7"])
 def test_numbering_that_completes_the_shape_is_a_warning(tmp_path, text):
     with pytest.warns(RunWarning, match="x0 = .* may number the"):

@@ -37,6 +37,7 @@ def test_they_are_the_largest_of_the_global_loss_at_each_model(tmp_path, monkeyp
     assert run.trace["gap_worst"][-1] == pytest.approx(losses.max() / 5 - run.fact("problem", "f_star"), rel=1e-7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("average", "worst"), metrics.WORST.items())
 def test_every_agent_arrives_later_than_the_average(tmp_path, average, worst):
     graph = {"topology": "ring", "agents": 16}

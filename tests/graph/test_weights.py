@@ -228,6 +228,7 @@ REFUSED: dict[str, tuple[str, dict[str, Any], str]] = {
 }  # fmt: skip
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("case", REFUSED)
 def test_invalid_mixing_matrices_are_refused(case: str) -> None:
     rule, params, message = REFUSED[case]
@@ -274,6 +275,7 @@ def test_the_fastest_markov_chain_has_its_published_rate():
     assert mixing(graph, "fastest").spectral_gap == pytest.approx(1 - 7 / 11, abs=1e-6)
 
 
+@pytest.mark.core
 def test_fastest_says_what_it_needs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "cvxpy", None)  # as if it were not installed
     with pytest.raises(GraphError, match=r'needs cvxpy: .*pip install cvxpy; or use "best-constant"'):

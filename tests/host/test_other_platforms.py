@@ -66,6 +66,7 @@ def test_memory_has_a_limit_without_proc(monkeypatch, tmp_path):
     assert limits.available_memory() == 40960
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("sign", ["ROCm", "AMD's driver", "Mac"])
 def test_other_vendors_are_not_told_to_install_cupy(monkeypatch, tmp_path, sign):
     def missing():

@@ -34,15 +34,22 @@ GRAPHS = {"ring": nx.cycle_graph(10), "random": nx.erdos_renyi_graph(10, 0.4, se
 # launch/test.sh --all runs all on 3 ranks and on 8: every method has one of these there, and both on other numbers
 PLACES = {3: ["block"], 8: ["random"]}.get(launched(), ["block", "random"])
 Q3 = {"name": "quantize", "bits": 3}
+SAGA = {"name": "saga", "batch": 2}
+
+
+def cases_of_every_method():
+    """Yield two pairs of a compressor and an estimator for each method. The core tests take the first."""
+    for name in algorithms.NAMES:
+        if hasattr(algorithms.load(name), "compressor"):
+            yield name, Q3, SAGA
+            yield pytest.param(name, {"name": "top-k", "k": 2}, {"name": "sgd", "batch": 3}, marks=pytest.mark.slow)
+        else:
+            yield name, None, SAGA
+            yield pytest.param(name, None, {"name": "l-svrg", "batch": 2}, marks=pytest.mark.slow)
+
+
 CASES = [
-    (name, c, e)
-    for name in algorithms.NAMES
-    for c, e in (
-        [(Q3, {"name": "saga", "batch": 2}), ({"name": "top-k", "k": 2}, {"name": "sgd", "batch": 3})]
-        if hasattr(algorithms.load(name), "compressor")
-        else [(None, {"name": "saga", "batch": 2}), (None, {"name": "l-svrg", "batch": 2})]
-    )
-] + [
+    *cases_of_every_method(),
     ("lt-admm-cc", {"name": "rand-k", "k": 3}, {"name": "svrg", "batch": 2, "every": 3}),
     ("lead", Q3, {"name": "full"}),
     ("choco-sgd", {"name": "low-bit", "bits": 1}, {"name": "adamw", "batch": 2, "steps": 3, "outer_momentum": 0.5}),
@@ -396,7 +403,6 @@ def test_who_catches_an_error_is_not_ended_for_waiting() -> None:
     hood.close()
 
 
-@pytest.mark.core
 def test_late_ranks_are_waited_for() -> None:
     hood = mpi_hood(GRAPHS["ring"], "block")
     x = np.arange(10.0)[:, None] + np.arange(4)

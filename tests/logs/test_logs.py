@@ -30,6 +30,7 @@ def warned(tmp_path):
     )
 
 
+@pytest.mark.slow
 def test_the_root_logger_gets_what_is_not_issued_as_a_warning(warned, caplog):
     with caplog.at_level(logging.INFO), pytest.warns(RunWarning):
         decentral.run(warned)

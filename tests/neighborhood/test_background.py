@@ -75,6 +75,7 @@ def compute_until(is_done):
         time.sleep(0.002)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_thread", [True, False])
 @pytest.mark.parametrize("back", [PLAIN, QUANTIZED, VARYING], ids=str)
 @pytest.mark.parametrize("compressor", [PLAIN, QUANTIZED, VARYING], ids=str)

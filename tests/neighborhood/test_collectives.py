@@ -48,6 +48,7 @@ def ranks(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ra
     return Ranks.start()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_arrays_of_ranks(ranks: Ranks, layout: str) -> None:
     lay, comm, counts = LAYOUTS[layout], ranks.comm, 2 * np.arange(ranks.size)[::-1]  # the last rank has no rows

@@ -68,6 +68,7 @@ def use_tcp(monkeypatch, answer):
     monkeypatch.setattr("decentral.neighborhood.mpi.may_use_tcp", lambda: answer)
 
 
+@pytest.mark.slow
 @pytest.mark.mpi
 @pytest.mark.parametrize("everywhere", [True, False])
 def test_a_channel_has_fragments_only_if_all_ranks_want_them(everywhere, comm, monkeypatch):
@@ -90,6 +91,7 @@ def test_a_channel_has_fragments_only_if_all_ranks_want_them(everywhere, comm, m
     assert comm.receives == 12 * len(others) * (PARTS if everywhere else 1)
 
 
+@pytest.mark.slow
 @pytest.mark.mpi
 def test_a_mailbox_follows_the_sender_and_passes_a_rank_that_does_not_receive(comm, monkeypatch):
     from decentral.neighborhood.mailbox import Mailbox
@@ -128,6 +130,22 @@ class Polls:
             self.served.remove(box)
             if box.advance():
                 self.serve(box)
+
+
+@pytest.mark.core
+@pytest.mark.mpi
+def test_an_idle_mailbox_stays_in_the_background_only_on_request(comm, monkeypatch):
+    from decentral.neighborhood import mailbox
+
+    polls = Polls()
+    monkeypatch.setattr(mailbox, "progress", polls)
+    box = mailbox.Mailbox(comm, list(range(comm.size)))
+    box.move_in_background(True)
+    polls.poll()
+    assert polls.served == {box}
+    box.move_in_background(False)
+    polls.poll()
+    assert not polls.served
 
 
 @pytest.mark.mpi

@@ -19,6 +19,7 @@ from decentral.neighborhood.serialization import Kind, decode, encode
 from decentral.runner.outcome import Reason
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "value",
     [

@@ -6,6 +6,7 @@ import pytest
 from decentral.neighborhood.stragglers import Patience
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("seconds", [[1, 8], [1, 8, 1], [8, 1, 1, 8]])
 def test_up_to_half_of_the_ranks_can_be_stragglers(seconds):
     patience = Patience(3, 0, len(seconds), 0)

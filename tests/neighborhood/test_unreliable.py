@@ -121,6 +121,7 @@ def test_a_search_is_not_reused_on_another_network():
     assert lossy > 1.5 * reliable
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("algorithm", "keys", "reason"),
     [

@@ -154,6 +154,7 @@ def test_a_scale_below_all_numbers_is_no_division_by_zero(name: str, dtype: Any)
     assert np.isfinite(state.x).all() and hood.saturated > 0
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("name", "c", "says"),
     [

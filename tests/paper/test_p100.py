@@ -103,7 +103,6 @@ def ids(value: Any) -> str | None:
     return value if isinstance(value, str) else None
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(("count", "name", "estimator", "p"), WITHIN_3_PERCENT, ids=ids)
 def test_round_counts(count: int, name: str, estimator: Any, p: dict[str, Any]) -> None:
     assert abs(rounds(name, estimator, p, 2 * count) - count) <= max(3, 0.03 * count)

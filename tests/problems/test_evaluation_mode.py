@@ -54,6 +54,7 @@ def test_a_loss_that_is_a_module_is_switched_too(dropout):
     assert problem.loss.training
 
 
+@pytest.mark.core
 def test_probabilities_of_evaluation_mode_are_compared_with_a_half():
     def loss(outputs, targets):
         return nn.functional.binary_cross_entropy_with_logits(outputs[:, 0], targets.double())

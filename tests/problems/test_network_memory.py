@@ -55,6 +55,7 @@ def test_copies_of_the_model(normalized):
     assert copies(problem._check) < 1.3
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("kind", ["vmap", "loop", "training mode"])
 def test_a_gradient_in_parts_has_the_bits_of_a_flat_one(kind):
     nn = torch.nn

@@ -101,6 +101,7 @@ def test_a_network_is_evaluated_now_and_then() -> None:
     assert experiment.parse(experiments[0].table()) == experiments[0]
 
 
+@pytest.mark.core
 def test_error_messages(tmp_path: Path) -> None:
     for model, table, message in (
         ("cn", DIGITS, 'give mlp, cnn, lenet, resnet18, resnet20, gpt, lstm, "file.py:function".*did you mean "cnn"'),

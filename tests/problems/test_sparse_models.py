@@ -118,6 +118,7 @@ def test_a_class_for_dense_samples_gets_them_if_they_fit(tmp_path: Path, monkeyp
         decentral.setup(experiment)
 
 
+@pytest.mark.core
 def test_the_state_is_estimated_once_the_width_is_known(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "rows.svm").write_text("1 1:1\n-1 1000000:1\n" * 50)
     monkeypatch.setattr(memory, "available_memory", lambda: 10**9)

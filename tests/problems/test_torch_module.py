@@ -63,6 +63,7 @@ def points(problem: Any, seed: int = 1) -> Any:
 INDEX = np.array([[0, 3, 6], [5, 1, 11], [2, 9, 0], [20, 8, 7]])
 
 
+@pytest.mark.core
 def test_linear_with_cross_entropy_is_softmax() -> None:
     problem, formula = problem_of(linear), Softmax(*data(), classes=3, l2=0.1)
     x, tolerance = points(problem), {"rtol": 1e-12, "atol": 1e-14}
@@ -245,6 +246,7 @@ def test_a_given_step_size_is_all_that_a_method_needs_to_know(name: str) -> None
         assert np.isfinite(numbers).all() and not tuned.check(known)
 
 
+@pytest.mark.core
 def test_the_gpt_sees_no_character_that_comes_later() -> None:
     """Its activations are held in pieces."""
     rng = np.random.default_rng(1)

@@ -76,6 +76,7 @@ def test_random_reshuffling_has_a_lower_noise_floor(tmp_path):
     assert floor(False) < floor(True) / 2
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("estimator", "method", "keys", "message"),
     [

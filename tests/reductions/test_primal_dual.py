@@ -148,7 +148,6 @@ def test_parts_and_exponents_follow_the_equations(keys, delay):
     np.testing.assert_allclose(found, by_the_equations(method, 36, uneven(), GRAPHS["random"], x0), atol=1e-5)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("parts", [1, 7])
 def test_no_message_of_two_bits_takes_more_than_2_4_bits_per_parameter(parts):
     d, hood, sent = 7 * 40 * 256, hood_of(GRAPHS["ring"], dtype=np.float32), [0]

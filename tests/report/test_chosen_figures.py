@@ -141,6 +141,7 @@ def test_the_report_of_an_earlier_release_is_removed_too(tmp_path):
     assert {path.name for path in tmp_path.iterdir()} == {"report.html", "heatmap-copy.png", "table.tex"}
 
 
+@pytest.mark.core
 def test_a_report_that_cannot_be_written_leaves_the_earlier_one(tmp_path):
     mark = figures.MARK.encode()
     folder.write_report(tmp_path, figures.MARK, {"a.png": mark, "b.png": mark})

@@ -68,6 +68,7 @@ def test_a_cell_of_latex(text: str, cell: str) -> None:
     assert for_latex(text) == cell
 
 
+@pytest.mark.core
 def test_latex_escapes_headings_and_keeps_comments_on_their_lines(write_run, tmp_path: Path) -> None:
     for k in (1, 2):
         for method in ("LEAD", "NIDS"):

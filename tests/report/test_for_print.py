@@ -130,6 +130,7 @@ def test_outcomes_are_drawn_with_a_target_only_if_there_is_one():
         draw("rounds", [first.trace], panel)
 
 
+@pytest.mark.core
 def test_a_metric_of_the_user_keeps_its_sign():
     Path("m.py").write_text("def negative(x): return -abs(x).sum()\ndef size(x): return 1 + abs(x).sum()")
     record = {"metrics": ["distance_sq", "m.py:negative", "m.py:size"]}

@@ -56,6 +56,7 @@ def test_cells_have_costs_and_tell_the_misses_apart(mixed):
     assert cells(heat_map(mixed, to=TO))[0][:2] == ["4 kB", "[2 kB]"]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("metric", "maximize", "first"),
     [("test_error", [], ["[0.1]", "0.2"]), ("test_score", ["test_score"], ["0.1", "[0.2]"])],
@@ -70,6 +71,7 @@ def test_without_a_target_cells_have_the_final_value(metric, maximize, first):
     assert cells(heat_map(runs)) == [first, ["diverged", "[0.9]"]]
 
 
+@pytest.mark.core
 def test_a_variant_on_some_graphs_is_marked_in_its_cells():
     runs = [made(method, "ring", 10, origin="paper") for method in "AB"]
     runs += [made("A", "star", 10, origin="paper", variant="uniform weights"), made("B", "star", 20, origin="paper")]
@@ -96,6 +98,7 @@ def test_it_comes_first_and_needs_methods_and_graphs(mixed):
             heat_map(runs, to=TO)
 
 
+@pytest.mark.core
 def test_curves_name_the_graphs_that_they_leave_out(monkeypatch, mixed):
     monkeypatch.setattr(plots, "PANELS", 2)
     figure = plots.convergence(groups(mixed), metric="gap")

@@ -93,6 +93,7 @@ def test_a_stored_label_loses_the_mark_of_its_release(runs):
     assert groups([stored])[0].label == "LT-ADMM-CC with AdamW‡"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("optimizer", ["adamw", "sgd"])
 def test_a_run_with_the_earlier_label_shares_a_row_with_a_new_one(tmp_path, optimizer):
     method = {"name": "lt-admm-cc-inner", "step_size": 0.01, "optimizer": optimizer}
@@ -133,6 +134,7 @@ def test_seeds_with_other_numbers_are_one_group(runs, variants, mark):
     assert [group.mark for group in groups(seeds)] == [mark]
 
 
+@pytest.mark.slow
 def test_the_commands_print_the_mark(command, runs, tmp_path):
     config, title = runs[1].folder / "config.toml", runs[1].title
     assert title in command("run", config, "--set", f"out={tmp_path}").out and title in command("show", config).out

@@ -78,6 +78,7 @@ def test_the_page_follows_the_direction(scored):
         assert part in text
 
 
+@pytest.mark.core
 def test_a_rising_metric_that_is_minimized_gets_one_note(scored):
     runs = [scored("LEAD", {}), scored("NIDS", {})]
     notes = [note for note in cautions(report.table(runs, {"test_f1": 0.8})) if "maximize" in note]
@@ -85,6 +86,7 @@ def test_a_rising_metric_that_is_minimized_gets_one_note(scored):
     assert not any("maximize" in note for note in cautions(report.table(runs, {"test_loss": 1})))
 
 
+@pytest.mark.core
 def test_trials_are_judged_in_the_direction_of_the_metric(scored):
     runs = {label: scored(label) for label in SCORES}
     assert [judged(run, "test_f1", {})["cost"] for run in runs.values()] == [-0.912, DIVERGED, 0.125, -0.125]

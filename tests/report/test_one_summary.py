@@ -198,6 +198,7 @@ def test_each_view_has_every_note(frame, at, data):
             assert named == list(happened.get(event, ""))
 
 
+@pytest.mark.slow
 @examples(40)
 @given(studies())
 def test_a_curve_ends_on_the_target_at_the_median_cost(frame):

@@ -110,6 +110,7 @@ def test_only_notes_that_change_the_verdict_are_unfolded(runs):
     assert '<details id="notes" open>' in page_of(compared(cut_short(fast)), [])
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("lines", [1, 25])
 def test_a_figure_on_the_page_loses_its_footnotes_and_nothing_else(lines):
     with figures.styled():

@@ -110,6 +110,7 @@ def test_a_table_in_a_pipe_has_80_columns_and_whole_numbers(command, write_run, 
     assert max(map(len, out.splitlines())) <= 80 and "3,133,900" in out and "88.1 kB" in out
 
 
+@pytest.mark.core
 def test_each_method_and_family_has_a_line_over_the_agents(sizes):
     panel = Figure().add_subplot()
     (note,) = draw("agents", sizes, panel)

@@ -192,6 +192,7 @@ def test_delay_and_parts_of_only_one_method_are_uneven(command, name, is_study):
     assert "algorithm.parts = 1" in printed
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "methods",
     [

@@ -179,6 +179,7 @@ def test_targets_are_parsed():
             parse_target(wrong)
 
 
+@pytest.mark.slow
 def test_the_printed_table_is_whole_at_eighty_columns_and_says_why_not(nine):
     out = io.StringIO()
     show(table(read_runs(nine)), TO, Console(file=out, width=80))

@@ -159,6 +159,7 @@ def test_the_figure_of_costs_says_what_it_shows_and_who_missed_the_target(study:
     assert "10^{\N{MINUS SIGN}2}" in single and "one run each" in single and "some" not in single
 
 
+@pytest.mark.core
 def test_rounds_over_the_gap_of_many_graphs() -> None:
     """One method needs 3/gap rounds, the other 5/√gap: these powers are in the legend."""
     rows = []
@@ -315,6 +316,7 @@ def test_the_remark_on_tuning_does_not_depend_on_the_text_of_a_label(study: list
     assert "were tuned" in pictures([run])[0].figure.legends[0].get_title().get_text()
 
 
+@pytest.mark.core
 def test_a_few_graphs_stand_at_their_spectral_gap() -> None:
     """With their names above; two of the same gap share a tick."""
     rows = []
@@ -390,6 +392,7 @@ def test_the_page_tells_of_each_problem_by_itself(study: list[Run]) -> None:
     assert "The problems are logistic with 7 unknowns; " in text and "shared by 4 to 6 agents on 2 graphs" in text
 
 
+@pytest.mark.core
 def test_a_baseline_that_was_tuned_for_bytes_keeps_its_fewer_gradients() -> None:
     def row(name: str, sent: int, gradients: int) -> Row:
         return replace(
@@ -436,6 +439,7 @@ def test_the_summary_takes_the_best_variant_of_a_rival_for_each_cost() -> None:
     assert summary(rows) == "A4 needs 4 times fewer bytes than B. B needs 2 times fewer gradients than A8."
 
 
+@pytest.mark.core
 def test_the_axis_names_the_key_that_varies() -> None:
     rows = [made_up(f"A ({bits})", "A", (100 // bits,)) for bits in (2, 4)]
     rows = [
@@ -458,6 +462,7 @@ def test_studies_with_the_same_settings_are_both_drawn() -> None:
     assert [text.get_text() for text in figure.legends[0].get_texts()] == ["A (before)", "A (after)"]
 
 
+@pytest.mark.core
 def test_a_method_of_ones_own_is_held_against_each_baseline() -> None:
     rows = fabricate({"A": [10, 10, 10], "Mine": [20, 20, 40], "B": [30, 30, 30]})
     rows[1].group.runs[0].record["files"] = {"algorithm": "12345678"}
@@ -465,6 +470,7 @@ def test_a_method_of_ones_own_is_held_against_each_baseline() -> None:
     assert summary(rows, first="gradients").startswith("B needs 1.5 times fewer gradients than Mine")
 
 
+@pytest.mark.core
 def test_the_expected_rate_falls_on_a_logarithmic_axis_too(study: list[Run]) -> None:
     """A line with only two points, the first at round 0, would be horizontal on such an axis."""
     figure = convergence(groups(study), to={"grad_norm_sq": 1e-8})
@@ -509,6 +515,7 @@ def test_the_size_of_a_compressor_is_named_where_compressors_vary(write_run, tmp
     assert by_run(compared(runs))["algorithm.compressor.k"] == [None, 3]
 
 
+@pytest.mark.core
 def test_a_curve_says_how_many_seeds_reached_the_target(write_run, tmp_path: Path) -> None:
     for seed, rounds in enumerate((1500, 1500, 50)):
         config = write_run(tmp_path / str(seed), rounds=rounds) / "config.toml"

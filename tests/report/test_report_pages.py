@@ -273,6 +273,7 @@ def test_splits_of_any_size_stack_up_to_all_samples(write_run, tmp_path, agents,
     assert len(figure.legends) == (classes == 2)
 
 
+@pytest.mark.core
 def test_invalid_arguments_get_an_error_message(write_run, tmp_path):
     runs = few(write_run, tmp_path, ["LEAD"])
     with pytest.raises(ConfigError, match=r'unknown axis "round".*did you mean "rounds"'):

@@ -96,6 +96,7 @@ def test_published_removes_a_searched_over_relaxation(ran):
     assert not said(*runs(True))
 
 
+@pytest.mark.core
 def test_a_local_optimizer(ran):
     assert said(ran("lead", estimator={"name": "momentum", "steps": 5, "batch": 2}), ran("cedas")) == [
         "only LEAD used local steps and momentum: for lead, set algorithm.estimator.steps = 1 and "

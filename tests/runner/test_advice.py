@@ -87,6 +87,7 @@ def test_an_error_floor_convergence_and_too_few_rounds_are_no_failures(settings)
     assert (outcome.status, outcome.advice, outcome.remedy) == ("finished", "", [])
 
 
+@pytest.mark.core
 def test_a_trial_that_runs_out_of_time_proves_nothing(monkeypatch):
     progress = advice.Trials.progress
 

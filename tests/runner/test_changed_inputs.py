@@ -59,6 +59,7 @@ def test_each_folder_has_its_own_neighbors():
     assert [function() for function in 2 * functions] == list("abab")
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", ["mine.py:level", "mine:level"])
 def test_an_edited_import_gives_a_new_run(name, monkeypatch, tmp_path):
     monkeypatch.setenv("DECENTRAL_TRUST", "mine")

@@ -108,6 +108,7 @@ def test_lt_admm_cc_ignores_losses_unless_told(retransmit, form, tmp_path):
     assert (setup.hood.meter is None) == (form == "D")
 
 
+@pytest.mark.core
 def test_a_server_waits_for_its_slowest_client(tmp_path):
     row = run(tmp_path, "ef21", time={"speed": SPEEDS}).row
     passes = row["gradients"] / np.mean(SAMPLES)
@@ -136,6 +137,7 @@ def test_an_invalid_attribute_is_named(value, tmp_path):
         run(tmp_path, graph=graph, time=TIME)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("keys", "reason"),
     [

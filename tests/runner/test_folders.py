@@ -100,7 +100,6 @@ def test_a_checkpoint_outlives_run_json(damage: Callable[[Path], object]) -> Non
     same(resumed, runner.run(chosen(out="straight")))
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("keep", [0, 100, -100])
 def test_a_damaged_checkpoint_falls_back_to_the_one_before(keep: int) -> None:
     e = chosen(**{"record.checkpoint": 20})
@@ -124,7 +123,6 @@ def test_a_checkpoint_of_another_run_is_refused(other: dict[str, object]) -> Non
     assert all(path.exists() for path in ours)
 
 
-@pytest.mark.core
 def test_parts_of_files_go_at_the_next_start() -> None:
     e = chosen(**{"record.checkpoint": 20})
     *_, newest = broken(e)
@@ -135,7 +133,6 @@ def test_parts_of_files_go_at_the_next_start() -> None:
     assert not any(part.exists() for part in parts)
 
 
-@pytest.mark.core
 def test_checkpoints_are_written_by_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a word in the configuration. The next one waits until the last has cost a hundredth of the time."""
     monkeypatch.setattr(runner.attempt, "CHECKPOINT_INTERVAL", 0.0)
@@ -177,7 +174,6 @@ def test_the_target_matters_where_steps_are_chosen_for_it() -> None:
         assert (one == other) == same_origin
 
 
-@pytest.mark.core
 def test_force_says_that_it_overrides_resume() -> None:
     runner.run(chosen(rounds=50))
     watch = Watch()
@@ -318,7 +314,6 @@ class Fills(Watch):
             free()
 
 
-@pytest.mark.core
 def test_a_full_disk_is_a_warning() -> None:
     watch = Fills()
     outcome = runner.run(chosen(**{"record.checkpoint": 10}), watch=watch)
@@ -349,7 +344,6 @@ def test_a_removed_folder_is_written_again(checkpoint: int) -> None:
 # --- growth -------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("metrics", ['["gap"]', '["consensus"]', "[]"])
 @pytest.mark.parametrize("every", [1, 60])
 def test_growth_beyond_all_reason_is_divergence(metrics: str, every: int) -> None:

@@ -1,8 +1,11 @@
 """Writing to a part that a record lacks adds the part, and reading does not."""
 
+import pytest
+
 from decentral.storage.run_record import RunRecord
 
 
+@pytest.mark.core
 def test_a_write_to_a_missing_part_is_kept():
     record = RunRecord()
     earlier = record.cost

@@ -188,6 +188,7 @@ def test_a_run_that_stays_where_it_is_begins_again_with_shorter_steps(
     assert done.record["attempts"][0]["reason"] == Reason.STALLED
 
 
+@pytest.mark.slow
 def test_a_resumed_run_continues_down_the_ladder_of_step_sizes(tmp_path, monkeypatch):
     """It has restarted once, and fails again after the checkpoint. It must not try the same step sizes twice."""
 

@@ -97,6 +97,7 @@ def test_metrics_are_their_definitions(config: Path, command: Command) -> None:
     assert 0 <= outcome.row["gap"] <= slope @ slope / (2 * 0.1) + 1e-12
 
 
+@pytest.mark.slow
 def test_not_run_again_unless_forced(config: Path, command: Command) -> None:
     command("run", config)
     folder = experiment.load(config).folder
@@ -167,6 +168,7 @@ def test_stop_and_resume_is_bit_identical(
     assert [path.name for path in (chosen.folder / "checkpoint").iterdir()] == ["round-300.npz"]
 
 
+@pytest.mark.slow
 def test_only_rounds_that_communicate_are_charged(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner.attempt, "HEARTBEAT", 0.0)
     skips = {"algorithm.name": "proxskip", "algorithm.probability": 0.3}
@@ -233,6 +235,7 @@ def test_clipped_entries_are_counted_and_said(config: Path, command: Command, de
     assert clips == any(f"{about['saturated']} entries" in text for text in about["warnings"])
 
 
+@pytest.mark.slow
 def test_clipped_entries_are_counted_across_a_stop(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner.attempt, "HEARTBEAT", 0.0)
     dpdc3 = {"algorithm.name": "dpdc3", "algorithm.compressor.name": "absolute", "algorithm.scale_decay": 0.5}
@@ -286,6 +289,7 @@ def test_ranks_that_fail_together_write_one_whole_file(tmp_path: Path) -> None:
     assert [file.name for file in tmp_path.iterdir()] == ["run.json"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [b"", b"plain text", b"PK\x03\x04 cut off"])
 def test_a_damaged_checkpoint_is_named(config: Path, monkeypatch: pytest.MonkeyPatch, damage: bytes) -> None:
     monkeypatch.setattr(runner.attempt, "HEARTBEAT", 0.0)
@@ -339,6 +343,7 @@ class Mine(DPSGD):
 """
 
 
+@pytest.mark.slow
 def test_own_method_by_path(config: Path, command: Command) -> None:
     Path("mine.py").write_text(OWN.format(extra=1.0))
     result = command("run", config, "--set", "algorithm.name=mine.py:Mine")
@@ -396,6 +401,7 @@ def test_large_iterates_are_measured_without_a_copy(config: Path, monkeypatch: p
             assert a[name] == pytest.approx(b[name], rel=1e-9, abs=1e-15)
 
 
+@pytest.mark.slow
 def test_thousand_records_are_cheap(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Records are evaluated and written in batches, not one at a time."""
     batches, flush = list[int](), metrics.Metrics.flush

@@ -43,7 +43,6 @@ def undeclared(part: JsonObject) -> list[str]:
     return found
 
 
-@pytest.mark.core
 def test_every_key_of_every_release_has_a_field_of_its_type():
     paths = list((ROOT / "tests").rglob("run.json"))
     assert len(paths) > 150
@@ -52,7 +51,6 @@ def test_every_key_of_every_release_has_a_field_of_its_type():
         assert record and undeclared(record) == [], path
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(
     "keys",
     [

@@ -57,6 +57,7 @@ def test_a_generator_spans_each_new_run(decorate, monkeypatch):
     assert seen[-1] == "failed"
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("body", "message"),
     [("yield 1 / 0", "round 0"), ("yield", "must yield a function"), ("yield len; 1 / 0", "at the end of the run")],

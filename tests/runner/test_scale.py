@@ -71,6 +71,7 @@ def test_a_waiting_rank_asks_few_for_a_heartbeat():
     assert asked == [0, 17, 499]
 
 
+@pytest.mark.core
 def test_large_models_give_the_same_metrics_and_are_read_on_first_use(tmp_path, monkeypatch):
     names = ["grad_norm_sq", "grad_norm_sq_worst", "loss", "distance_sq"]
     keys = {"graph": "star:5", "problem": "quadratic", "algorithm": "nids", "step_size": 0.01, "x0": "random"}

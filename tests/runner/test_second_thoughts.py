@@ -104,7 +104,6 @@ def test_a_longer_run_keeps_the_best_model_of_the_last_round(has_old_checkpoint)
     assert (observer.first, best_round(outcome)) == (7, 7)
 
 
-@pytest.mark.core
 def test_a_best_model_that_met_a_full_disk_is_written_later():
     write_score("-abs(k - 3)")
     assert best_round(run(edited(COUNTER, {"record.early_stopping": 9}), Mishap("full disk", 2))[0]) == 3
@@ -216,7 +215,6 @@ def test_a_change_applies_from_an_older_checkpoint_if_its_own_is_damaged():
     assert (observer.first, outcome.record["changes"][0]["round"], best_round(outcome)) == (4, 4, 6)
 
 
-@pytest.mark.core
 def test_the_round_of_a_loss_counts_once_for_the_patience():
     write_score("-abs(k - 3)")
     table = edited(COUNTER, {"faults": [{"round": 4, "agents": [2]}], "record.early_stopping": 6})
@@ -319,7 +317,6 @@ def test_less_memory_needs_acceptance():
         run(edited(COUNTER, {"problem.micro_batch": 1}), resume=True)
 
 
-@pytest.mark.core
 def test_a_stopped_run_does_not_block_a_sweep_over_schedules():
     run(CONVEX, Mishap("stop", 4))
     _, observer = run(edited(CONVEX, {"schedule.cosine": 20}), resume=True)
@@ -327,7 +324,6 @@ def test_a_stopped_run_does_not_block_a_sweep_over_schedules():
     assert observer.first == 0 and "schedule.cosine changed since" in warning and "--accept-changes" in warning
 
 
-@pytest.mark.core
 def test_a_run_that_cannot_be_continued_names_the_key():
     run(CONVEX)
     _, observer = run(edited(CONVEX, {"algorithm.step_size": 0.1, "rounds": 12}), accept_changes=True)
@@ -345,7 +341,6 @@ def test_another_graph_file_cannot_be_accepted():
         run(table | {"rounds": 12}, accept_changes=True)
 
 
-@pytest.mark.core
 def test_another_type_of_the_model_cannot_be_accepted():
     write_score("k")
     run(COUNTER, Mishap("stop", 5))
@@ -367,7 +362,6 @@ def test_a_file_that_has_only_moved_is_no_change():
 # --- the length ---
 
 
-@pytest.mark.core
 def test_the_search_plans_for_the_rounds_that_the_epochs_take():
     table = {"graph": "star:4", "data": "job.py:data", "algorithm": "d-psgd", "target": {"grad_norm_sq": 1e-9}}
     by_epochs = decentral.setup(decentral.parse(table | {"epochs": 30}))
@@ -450,7 +444,6 @@ def test_the_stored_agents_give_their_mean():
     np.testing.assert_allclose(mean.x, agents.x.mean(axis=0, keepdims=True), rtol=1e-14, strict=True)
 
 
-@pytest.mark.core
 def test_a_stored_trace_with_fewer_rows_says_so():
     run(edited(CONVEX, {"record.every": 5}))
     run(CONVEX | {"rounds": 12}, resume=True)

@@ -36,7 +36,6 @@ def test_the_factors_are_those_of_transformers_without_its_first_step_of_zero(to
     assert [ours.at(k) for k in range(total)] == pytest.approx([theirs(k) for k in range(total)], abs=1e-15)
 
 
-@pytest.mark.core
 def test_shares_of_epochs_give_the_iterates_of_their_rounds():
     shares = {"warm_up": "10%", "cosine": "90%", "milestones": ["50%", 3]}
     outcome, _ = run(edited(JOB, {"rounds": None, "epochs": 12, "schedule": shares}))
@@ -66,6 +65,7 @@ def test_an_extension_needs_accept_changes():
     np.testing.assert_array_equal(resumed.x, run(longer, out="empty")[0].x)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("schedule", "message"),
     [
@@ -83,6 +83,7 @@ def test_a_bad_length_is_refused(schedule, message):
         decentral.parse(JOB | {"schedule": schedule})
 
 
+@pytest.mark.core
 def test_the_description_and_the_progress_say_what_applies(monkeypatch, capsys):
     pytest.importorskip("torch", reason="PyTorch is not installed")
     edits = {"rounds": None, "epochs": 10, "schedule": TRAINER, "algorithm.step_size": 0.02}

@@ -32,6 +32,7 @@ def chosen(folder: Path, ranks: Ranks, *sets: str) -> Experiment:
     return experiment.load(folder / "small.toml", [f"out={folder}", f"graph.agents={3 * ranks.size}", *sets])
 
 
+@pytest.mark.slow
 def test_the_numbers_of_a_run_are_those_of_one_process(tmp_path: Path, ranks: Ranks) -> None:
     saga = "algorithm.estimator={name='saga', batch=3}"
     many = runner.run(chosen(tmp_path, ranks, saga, "transport.placement=random"), ranks=ranks)
@@ -98,6 +99,7 @@ def test_other_kernels_on_one_rank(tmp_path: Path, ranks: Ranks, monkeypatch: py
         runner.run(chosen(tmp_path, ranks), ranks=ranks)
 
 
+@pytest.mark.slow
 def test_threads_that_one_rank_alone_is_told_of(tmp_path: Path, ranks: Ranks, monkeypatch: pytest.MonkeyPatch) -> None:
     """Launchers pass the environment on to the ranks of their own machine, not always to others."""
     if ranks.rank == 1:

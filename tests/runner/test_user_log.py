@@ -27,6 +27,7 @@ def run(tmp_path, monkeypatch):
     return run
 
 
+@pytest.mark.core
 def test_a_slow_function_delays_no_round_and_gets_all_rows(run):
     ended = threading.Event()
     watch = Silent()
@@ -36,6 +37,7 @@ def test_a_slow_function_delays_no_round_and_gets_all_rows(run):
     assert seen == [(k, True) for k in range(41)]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(("timeout", "silence"), [(0.05, 1000), (0, 0.05)])
 def test_a_function_that_hangs_is_given_up(timeout, silence, run, monkeypatch):
     monkeypatch.setattr(user_log, "SILENCE", silence)

@@ -84,6 +84,7 @@ def test_the_probe_asks_for_no_gpu(name: str, tmp_path: Path, monkeypatch: pytes
     assert slurm.can_start("pmix")
 
 
+@pytest.mark.core
 def test_a_smaller_step_asks_for_the_gpus_that_each_node_has(monkeypatch: pytest.MonkeyPatch) -> None:
     job = (
         "JOB_GRES=gpu:5\n Nodes=a Mem=0 GRES=gpu:a100:2(IDX:0-1),gpu:v100:1(IDX:2)\n Nodes=b Mem=0 GRES=gpu:2(IDX:0-1)"
@@ -116,6 +117,7 @@ def test_array_index(chosen) -> None:
     assert chosen(typed).endswith(typed)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("text", "seconds"), [("0:59", 59), ("1:02:03", 3723), ("2-00:00:01", 172801), ("UNLIMITED", None), ("", None)]
 )
@@ -141,6 +143,7 @@ def test_a_job_that_an_array_has_submitted_has_its_own_id(monkeypatch: pytest.Mo
         assert slurm.job_id() == expected
 
 
+@pytest.mark.core
 def test_the_limit_is_watched_if_slurm_does_not_answer_at_first(monkeypatch: pytest.MonkeyPatch) -> None:
     answers, alarms = iter([None, None, 3600, 180]), []
     monkeypatch.delenv(time_limit.MARGIN, raising=False)

@@ -88,6 +88,7 @@ def test_the_frame_has_the_metrics_at_a_budget():
     assert frame["grad_norm_sq"].tolist() == [run.trace["grad_norm_sq"][4]]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("call", "message"),
     [

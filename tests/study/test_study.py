@@ -69,6 +69,7 @@ def test_runs_of_a_file(file: Path) -> None:
     assert sorted(id(run) for part in parts for run in part) == sorted(map(id, found.runs))
 
 
+@pytest.mark.core
 def test_base_and_cases(file: Path) -> None:
     """Tables of the file override its base, cases the tables, and each case goes with every combination."""
     file.write_text(file.read_text().partition("[study]")[0])
@@ -275,6 +276,7 @@ def test_ranks_share_the_runs(file: Path) -> None:
     assert len(rows(file.parent / "results" / "graphs")) == 6
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("change", "message"),
     [
@@ -342,6 +344,7 @@ def test_runs_of_an_earlier_version_are_left_out(file: Path, command: Command) -
     assert table.count(r" \\") == 7 and table.endswith("\\end{minipage}\n")
 
 
+@pytest.mark.core
 def test_set_changes_what_varies(file: Path, command: Command) -> None:
     """Also where the file is a configuration, and no study yet."""
     file.write_text('rounds = 5\ngraph.agents = 4\nproblem.name = "quadratic"\nalgorithm.name = "lead"\n')

@@ -361,6 +361,7 @@ def test_other_keys(config: Path) -> None:
     assert json.loads(space["algorithm.relaxation"])["attributes"]["low"] == 0.5
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(("arguments", "said", "remedy"), [
     (["--trials", "0"], "trials = 0", "at least 1"),
     (["--for", "byte"], 'unknown goal "byte"', '"bytes"'),
@@ -399,6 +400,7 @@ def test_steps_on_auto_that_nothing_improved_stay_on_auto_for_other_seeds(config
     assert [group.label for group in groups([Run.read(decentral.run(planned[0]).folder)])] == ["NIDS"]
 
 
+@pytest.mark.core
 def test_untuned_runs_do_not_inherit_tuned_steps(config: Path) -> None:
     e = decentral.load(config, ["algorithm.name=nids", "rounds=50"])
     (tuning,) = decentral.tune(e, trials=1, workers=1)

@@ -65,6 +65,7 @@ def test_a_step_size_that_is_far_off_is_corrected(step_size: float, workers: int
     assert tuning.best["reached"]
 
 
+@pytest.mark.core
 def test_a_step_size_that_only_oscillates_is_shortened_too() -> None:
     method = {"name": "nids", "step_size": 1e5}
     experiment = decentral.configure(rounds=50, graph="ring:4", data="breast-cancer", algorithm=method)

@@ -22,6 +22,7 @@ def predicted(text, before):
     return float(number.replace(",", "")) * UNITS[unit]
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("bits", [1, 2, 3, 4])
 @pytest.mark.parametrize("d", [1024, 1025, 1279, 1280, 1400])
 def test_eden_decodes_pieces_to_the_same_bits(bits, d, monkeypatch):

@@ -72,6 +72,7 @@ def test_an_evaluation_makes_three_all_reduces(tmp_path, monkeypatch):
     assert counts[2] - counts[1] == 3 * 10
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("spacing", [10, 100, 128])
 @pytest.mark.parametrize("best", ["", "test_loss"])
 def test_the_warning_advises_only_what_lowers_the_bytes(spacing, best):

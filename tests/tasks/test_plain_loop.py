@@ -84,7 +84,6 @@ def test_the_type_follows_the_module(module, rows):
     assert load_file(decentral.export(outcome))["0.weight"].dtype == getattr(torch, module)
 
 
-@pytest.mark.core
 def test_each_agent_has_its_own_buffers():
     def site(agent):
         return [(torch.full((5,), 3.0 * agent), 0)] * (2 + agent)
@@ -100,7 +99,6 @@ def test_each_agent_has_its_own_buffers():
     assert pooled["0.running_var"][0] == pytest.approx(np.var([0, 3, 6, 9]))
 
 
-@pytest.mark.core
 def test_exported_weights_give_the_reported_metrics():
     task = jobs.noisy()
     outcome = jobs.run(task, record={"metrics": ["test", "test_agents", "test_loss_worst"]}, data={"split": "sorted"})
@@ -120,7 +118,6 @@ def test_exported_weights_give_the_reported_metrics():
     assert outcome.record["final_losses"] == pytest.approx(expected)
 
 
-@pytest.mark.core
 def test_a_file_imports_its_neighbor():
     Path("code").mkdir()
     Path("code/my_layers.py").write_text("from tests.tasks.jobs import plain")

@@ -128,7 +128,6 @@ def test_a_large_lr_scale_keeps_the_agents_together():
     assert scaled == pytest.approx(consensus(1, 0.016), rel=1e-3)
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("name", ["lt-admm-cc-inner", "all-reduce"])
 def test_weight_decay_leaves_a_parameter_without_a_gradient_alone(name):
     outcome = jobs.run("tied_frozen_masked", algorithm={"name": name, "step_size": 0.03, "weight_decay": 0.5})
@@ -210,6 +209,7 @@ def test_only_the_workers_read_the_dataset(is_lazy):
     assert not data.is_open
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("groups", "message"),
     [

@@ -95,7 +95,6 @@ def test_changed_inputs_are_noticed():
         decentral.export(outcome)
 
 
-@pytest.mark.core
 def test_the_weights_of_problem_model_are_exported_too():
     problem = {"name": "torch", "model": "resnet20", "params": {"width": 2}}
     data = {"name": "digits", "rows": 40, "test": 50}

@@ -71,6 +71,7 @@ def test_sites_without_test_samples_do_not_count(where, tmp_path):
         jobs.run(problem=problem(range(9), testers=[]), **keys)
 
 
+@pytest.mark.core
 def test_show_needs_only_the_data_of_this_site():
     with pytest.raises(ProblemError, match=r"train\(0\) failed"):
         preview(jobs.configured(problem=problem([])))

@@ -129,7 +129,6 @@ def test_a_final_file_of_another_model_with_as_many_parameters_is_refused():
 STOPPING = {"every": 1, "best": "test_f1", "early_stopping": 3}
 
 
-@pytest.mark.core
 def test_early_stopping_keeps_the_best_model():
     outcome = jobs.run("scored", rounds=200, record=STOPPING)
     f1 = outcome.trace["test_f1"]

@@ -22,7 +22,6 @@ GOSSIP: list[tuple[str, dict[str, Any]]] = [
 ]
 
 
-@pytest.mark.core
 @pytest.mark.parametrize(("name", "more"), [*((name, {}) for name in algorithms.NAMES), *GOSSIP])
 def test_registered(name: str, more: dict[str, Any]) -> None:
     if name in ("diloco", "noloco", "sparseloco"):  # with AdamW inside, their bias on these data fails the last rule

@@ -128,6 +128,7 @@ PROBLEMS = {
 }
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("message", PROBLEMS)
 def test_broken_problems(message: str) -> None:
     with pytest.raises(ContractError) as found:

@@ -25,6 +25,7 @@ def configured(tmp_path: Path, file: Path = FILE, **more: Any) -> experiment.Exp
     })  # fmt: skip
 
 
+@pytest.mark.core
 def test_they_keep_their_contracts() -> None:
     for size in (2, 3, 4):
         check_compressor(f"{FILE}:Short", size=size)
@@ -94,6 +95,7 @@ def test_a_state_that_cannot_be_saved_is_refused_before_the_run(tmp_path: Path) 
         runner.run(configured(tmp_path, algorithm=method | {"name": f"{other}:Own"}, rounds=3, target={}))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("table", "message"),
     [

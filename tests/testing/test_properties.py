@@ -33,6 +33,7 @@ def test_a_method_trains_a_network_with_its_defaults(name):
     assert violated(name, dict.fromkeys(["rest", "shift", "renumbering"], "they are tested above")) == set()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("name", "parameters"),
     [
@@ -74,6 +75,7 @@ def test_each_property_catches_its_fault():
     assert violated(FavorsAgentZero, WITHOUT_NETWORK) == {"renumbering"}
 
 
+@pytest.mark.core
 def test_a_registered_name_gets_its_exceptions(monkeypatch):
     monkeypatch.delitem(PROPERTIES, "network")
     assert violated("deepsqueeze", None) == set()

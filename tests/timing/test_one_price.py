@@ -82,6 +82,7 @@ def test_the_three_clocks_agree(seed, no_search, tmp_path):
     assert_agreement(configured(tmp_path, method, **keys), tmp_path)
 
 
+@pytest.mark.core
 def test_sleeping_agents_are_drawn_again_or_refused(no_search, tmp_path):
     keys = {"network": {"sleep": 0.5, "loss": 0.1}, "time": {"t_g": 0.02, "bandwidth": 1e5, "latency": 0.005}}
     assert_agreement(configured(tmp_path, {"name": "atc"}, **keys), tmp_path)
@@ -128,6 +129,7 @@ def test_the_advised_parts_hide_the_messages(name, no_search, tmp_path):
         assert int(percent) == pytest.approx(100 * (1 - computing / step(table)), abs=1)
 
 
+@pytest.mark.core
 def test_measured_links_become_a_cluster():
     measured = [Link((0, 1), 1e-6, 9e9), Link((1, 2), 2e-3, 5e6), Link((0, 2), 1e-3, 4e6)]
     cluster = cluster_of(measured, ["a", "a", "b"], np.array([0, 1, 2, 2]))

@@ -135,6 +135,7 @@ def test_a_flag_of_the_edges_gets_a_warning():
     assert graph.edges.tolist() == SORTED and 'mask = "backbone"' in graph.note
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("header", [("node", "n1", "n2", "n3"), ("agent", "neighbors"), ("", 0, 1, 2)])
 @pytest.mark.parametrize("params", [{}, {"format": "neighbors"}, {"header": True}])
 @pytest.mark.parametrize("names", [range(8), "abcdefgh"])

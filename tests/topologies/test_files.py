@@ -231,6 +231,7 @@ def checkpoint_of_older_version(folder: Path, monkeypatch: pytest.MonkeyPatch, i
         assert checkpoints(decentral.run(configured(folder, record={"checkpoint": 3})).folder)
 
 
+@pytest.mark.slow
 def test_a_checkpoint_keeps_its_numbering(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = saved(tmp_path, "star.csv", STAR)
     checkpoint_of_older_version(tmp_path, monkeypatch, build(path, order="text"))

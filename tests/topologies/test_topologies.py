@@ -322,6 +322,7 @@ REFUSED = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", REFUSED)
 def test_what_cannot_be_built_is_refused_with_a_message(spec: str) -> None:
     with pytest.raises(GraphError) as caught:
@@ -368,6 +369,7 @@ def test_a_file_takes_only_its_own_parameters() -> None:
         build("file:karate.edges", p=0.1)
 
 
+@pytest.mark.slow
 def test_neither_names_nor_formulas_need_networkx() -> None:
     sizes = {family: SIZES.get(family, (12,))[-1] for family in FAMILIES if family not in RANDOM}
     code = f"""import sys, topologies

@@ -389,6 +389,7 @@ def test_an_optimizer_that_is_not_called_is_noticed(capfd: pytest.CaptureFixture
         assert capfd.readouterr().err.count("call optimizer.step() before peers.step()") == (not called)
 
 
+@pytest.mark.core
 def test_wrong_calls_say_so() -> None:
     model, other = model_of(), model_of()
     with pytest.raises(ConfigError, match="the optimizer has no parameter of this model"):

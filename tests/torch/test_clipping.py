@@ -85,6 +85,7 @@ def test_ranks_may_make_different_numbers_of_steps(keys):
             assert peers.mean(RANK) == (RANKS - 1) / 2
 
 
+@pytest.mark.core
 def test_with_patience_a_rank_that_is_elsewhere_is_not_awaited():
     model = nn.ParameterList([torch.ones(1)])
     with begin(model, patience=1.5)[1] as peers:

@@ -29,6 +29,7 @@ def test_the_frameworks_send_fewer_bytes(tmp_path):
     assert all(output.count(f"{name} passed") == 2 for name in ("accelerate", "hugging_face", "lightning"))
 
 
+@pytest.mark.core
 def test_a_single_process_needs_no_ddp():
     model = torch.nn.Linear(20, 20)
     assert decentral.torch.compress(model) is model

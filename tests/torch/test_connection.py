@@ -26,6 +26,7 @@ def test_uniform_weights_are_refused():
         connect(experiment, Ranks.start(), 300)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("name", "released"),
     [

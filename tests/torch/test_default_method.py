@@ -471,6 +471,7 @@ def test_pairs_count_their_bytes_with_checksums_and_repairs(monkeypatch):
         assert peers.metrics()["bytes_sent"] - statuses == peers.hood.wire_bytes == sum(sizes) > without_repairs
 
 
+@pytest.mark.core
 @pytest.mark.mpi
 @pytest.mark.parametrize("algorithm", ["pairs", "primal-dual"])
 def test_nan_is_named_and_the_training_can_be_closed(algorithm):

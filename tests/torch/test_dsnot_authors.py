@@ -62,6 +62,7 @@ def test_the_rule_of_the_authors(scale: float) -> None:
     assert sum(changes for _, changes in rows) > 0
 
 
+@pytest.mark.core
 def test_mlp_layers_are_pruned_but_not_refined() -> None:
     plain, refined = (
         decentral.torch.prune(block(64, "attention", "mlp", "wide_out"), [torch.from_numpy(samples(64))], method)

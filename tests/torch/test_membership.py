@@ -353,6 +353,7 @@ def test_ranks_that_wait_in_the_exchanges_of_two_models_form_no_cycle():
     assert len(Simulation(schedule).run().finished) == 4
 
 
+@pytest.mark.core
 def test_a_rank_that_clips_after_its_return_does_not_repeat_a_missed_call():
     fault = Fault(2, 9, 27, seconds=6.521631249015623)
     schedule = Schedule(2745, 4, latency=0.005, clips=True, epochs=4, batches=(5, 5, 10, 10), faults=(fault,))
@@ -361,6 +362,7 @@ def test_a_rank_that_clips_after_its_return_does_not_repeat_a_missed_call():
     assert means[3][2].attended == (0, 1, 2, 3)
 
 
+@pytest.mark.core
 def test_two_ranks_that_each_hold_one_of_two_models_both_catch_up():
     class Crossed(Simulation):
         def _step(self, process, trainings, step):

@@ -145,6 +145,7 @@ def test_muon_beside_adamw_resumes_with_the_same_bits(shared):
     assert torch.equal(whole, halves)
 
 
+@pytest.mark.core
 @needs_muon
 @pytest.mark.mpi
 def test_a_state_without_duals_for_muon_resumes_and_gets_them(shared, monkeypatch):

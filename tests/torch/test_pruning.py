@@ -50,6 +50,7 @@ def test_masks(method: str) -> None:
     np.testing.assert_array_equal(mask(1024 * W, of, method, 0.5), mask(W, of, method, 0.5))
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("how", ["dsnot", "r2-dsnot"])
 def test_exchanges_bring_the_mean_nearer(how: str) -> None:
     wide, totals = 20 * W, np.zeros(2)
@@ -93,6 +94,7 @@ def test_ranks_have_the_masks_of_all_samples() -> None:
     assert (together[0].weight == alone[0].weight).all() and (together[2].weight == alone[2].weight).all()
 
 
+@pytest.mark.core
 def test_what_is_wrong_is_said() -> None:
     samples = [torch.ones(3, 16)]
     for keys, sentence in (
@@ -109,6 +111,7 @@ def test_what_is_wrong_is_said() -> None:
         decentral.torch.prune(torch.nn.Embedding(4, 2), [torch.zeros(3, dtype=torch.int64)])
 
 
+@pytest.mark.core
 def test_a_run_is_pruned(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Its own file stays; each way starts from the whole model; what is written is what was measured."""
     problem = {"name": "torch", "model": "mlp", "params": {"hidden": [16]}}

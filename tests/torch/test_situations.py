@@ -429,6 +429,7 @@ def test_any_use_of_a_pending_parameter_gives_the_bits_without_overlap(use):
     assert results[0] == results[1]
 
 
+@pytest.mark.core
 def test_a_gradient_from_a_use_outside_python_is_refused():
     torch.compiler.reset()
     model = scalar()

@@ -20,6 +20,7 @@ class Calibrated(nn.Linear):
         self.extra = state
 
 
+@pytest.mark.core
 @pytest.mark.mpi
 def test_buffers_that_a_block_changes_keep_their_values(capfd):
     model = seeded(Calibrated)

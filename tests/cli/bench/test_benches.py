@@ -64,6 +64,7 @@ def test_kernels_for_no_time(seconds: str) -> None:
         bench.main(["kernels", "--size", "2000", "--seconds", seconds])
 
 
+@pytest.mark.core
 def test_kernels_without_torch(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "torch", None)  # what importing it then raises is an ImportError
     assert bench.main(["kernels", "--size", "2000", "--seconds", "0.001"]) == 0
@@ -79,6 +80,7 @@ def test_torch_has_one_thread_as_well() -> None:
     assert f"PyTorch {torch.__version__}" in bench.machine()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("bits", [4, 8])
 @pytest.mark.parametrize("d", [700, 4096, 50_001])
 def test_torch_does_the_same_work(bits: int, d: int) -> None:

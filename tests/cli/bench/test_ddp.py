@@ -81,6 +81,7 @@ def test_bad_usage(arguments: str, message: str, capsys: pytest.CaptureFixture[s
     assert message in line
 
 
+@pytest.mark.core
 def test_without_torch(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bench, "launched", lambda: 2)
     for name in "torch", "torch.distributed":

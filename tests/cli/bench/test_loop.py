@@ -11,6 +11,7 @@ from decentral.loop import Setup, rounds
 from decentral.neighborhood import InProcess
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", METHODS)
 def test_the_loop_computes_what_the_method_computes(name: str) -> None:
     graph = ring(6)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import fcntl
+import platform
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -129,6 +130,8 @@ def _kernel_names():
 
 @pytest.fixture(scope="session")
 def emulator(pytestconfig):
+    if platform.system() != "Linux":
+        pytest.skip("needs Linux")  # emulator.h switches stacks with ucontext.h
     compiler = shutil.which("g++")
     if compiler is None:
         pytest.skip("no g++")

@@ -269,6 +269,7 @@ def test_gradients(cuda, est, given, even, kind):
     np.testing.assert_array_equal(one.oracle.evaluations, other.oracle.evaluations)
 
 
+@pytest.mark.core
 def test_rows_of_a_torch_module_stay_where_they_are(cuda):
     X, y, ptr = logistic_data(samples=12)
     problem = network(X, y, ptr).to_device(cuda)
@@ -300,6 +301,7 @@ def test_rows_that_must_not_be_sent_are_raised_with_the_next_rows(cuda, c):
     hood.take(hood.give(v))  # it is said once
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("c", [*COMPRESSORS, *OTHERS])
 def test_damaged_bytes_are_raised_with_the_next_rows(cuda, c):
     codec, key = compressor(c), Key(1, Purpose.TEST, 0, np.arange(3))
@@ -455,6 +457,7 @@ def test_a_run(cuda, tmp_path):
         np.testing.assert_allclose(other.row[metric], one.row[metric], rtol=1e-9, atol=1e-18)
 
 
+@pytest.mark.core
 def test_a_preview_needs_no_gpu(tmp_path, monkeypatch):
     monkeypatch.setattr(gpu, "cupy", lambda: 1 / 0)
     on_gpu, on_cpu = (preview(experiment(tmp_path, device=d)).splitlines() for d in ("cuda", "cpu"))
@@ -549,6 +552,7 @@ def test_a_run_counts_what_it_clips(cuda, tmp_path):
     assert run_of(stopped, resume=True).record["saturated"] == one.record["saturated"]
 
 
+@pytest.mark.core
 def test_a_run_that_chooses_its_compressor(cuda, tmp_path):
     outcome = run_of(
         experiment(tmp_path, device="cuda", algorithm={"name": "deepsqueeze", "compressor": "auto"}, rounds=2)
@@ -559,6 +563,7 @@ def test_a_run_that_chooses_its_compressor(cuda, tmp_path):
     )
 
 
+@pytest.mark.core
 def test_a_run_that_diverges(cuda, tmp_path):
     table = {"name": "lead", "step_size": 1e160, "compressor": {"name": "quantize", "bits": 7}}
     outcome = run_of(experiment(tmp_path, device="cuda", algorithm=table, record={"every": 1}))
@@ -582,6 +587,7 @@ def test_what_a_configuration_may_not_ask(tmp_path, table, message):
         experiment(tmp_path, **table)
 
 
+@pytest.mark.core
 def test_devices_that_are_not_there(cuda, monkeypatch):
     with pytest.raises(ConfigError, match="visible GPUs is 2, and they are numbered from 0"):
         devices.choose("cuda:2")

@@ -44,6 +44,7 @@ def test_a_cupy_that_cannot_be_imported_is_not_called_missing(cupy, monkeypatch)
     assert "\n" not in str(caught.value)
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "driver, words",
     [

@@ -72,6 +72,7 @@ def test_a_wrong_kernel_is_replaced_at_its_first_call(selected, name, output, mo
     assert checked.record["fallback"] == [f"pairs_{name}"] and len(checked.record["passed"]) == len(PASSES) - 1
 
 
+@pytest.mark.core
 def test_the_samples_of_the_self_check_need_all_levels():
     for name, expected in ("verify", [0, 1, 1, 0, 0]), ("widen", [0, 0, 1, 0]):
         (arguments,) = gpu_samples.arguments((f"pairs_{name}",))

@@ -111,6 +111,7 @@ def test_a_kernel_that_fails_is_named_once_and_replaced(cupy, tmp_path, fault, w
     assert "quantize_mix<double, 7>" in found["passed"]
 
 
+@pytest.mark.core
 def test_a_kernel_of_the_method_is_checked_at_its_first_call(cupy, tmp_path, monkeypatch):
     monkeypatch.setattr(gpu_kernels, "_rehearse", lambda setup: None)
     cupy({"quantize": "compile"})
@@ -144,6 +145,7 @@ def test_the_fallback_has_the_bytes_of_the_cpu_on_long_rows(cupy, c, dtype):
     assert device.fetch(on_device)[0].tobytes() == u.tobytes()
 
 
+@pytest.mark.core
 @each_compressor
 def test_the_fallback_raises_at_the_next_fetch_as_the_kernels_do(cupy, c):
     cupy(forced=True)
@@ -160,6 +162,7 @@ def test_the_fallback_raises_at_the_next_fetch_as_the_kernels_do(cupy, c):
         device.fetch()
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("name", ["correct", "gain", "pull"])
 @pytest.mark.parametrize("real", "fd")
 def test_the_primal_dual_fallback_has_the_bits_of_the_kernels(cupy, name, real):
@@ -196,6 +199,7 @@ def test_a_kernel_that_ends_the_context_is_one_error(cupy, tmp_path):
         run(tmp_path, "cuda")
 
 
+@pytest.mark.core
 def test_a_fallback_that_fails_too_is_one_error(cupy, tmp_path):
     cupy({"quantize_encode": "compile"}).packbits = lambda a, bitorder: strict.ndarray(np.packbits(a.host))
     with pytest.raises(ConfigError, match=r'does not compile.*plain CuPy operations quantize_encode differs.*"cpu"'):
@@ -208,6 +212,7 @@ def test_a_fork_is_named_as_a_cause(cupy):
         gpu_kernels.choose("cuda")
 
 
+@pytest.mark.core
 def test_a_missing_nvrtc_is_one_error(cupy, tmp_path, monkeypatch, capsys):
     def missing(*args, **kwargs):
         raise RuntimeError("CuPy failed to load libnvrtc.so.12: cannot open shared object file")
@@ -247,6 +252,7 @@ def report(monkeypatch, capsys):
     return lambda: (gpu_check.check_gpu(), capsys.readouterr().out)
 
 
+@pytest.mark.core
 def test_the_report_covers_every_kernel(cupy, report, kernel_names):
     module = cupy()
     passed, text = report()
@@ -263,6 +269,7 @@ def test_the_report_covers_every_kernel(cupy, report, kernel_names):
     assert re.search(r"copy on the device +[\d.]+ +1.0\n", text) and "primal-dual: pull" in text
 
 
+@pytest.mark.core
 @pytest.mark.parametrize("fault, words", [(2, "differs"), ("compile", "does not compile"), ("poison", "unusable")])
 def test_the_report_names_a_failure_and_nobody(cupy, report, monkeypatch, fault, words):
     cupy({"total<float>": fault})
@@ -273,6 +280,7 @@ def test_the_report_names_a_failure_and_nobody(cupy, report, monkeypatch, fault,
     assert not {"alice", getpass.getuser(), os.uname().nodename} & set(re.findall(r"[\w.-]+", text))
 
 
+@pytest.mark.core
 def test_the_report_times_torch_where_it_can_use_the_gpu(cupy, report, monkeypatch):
     cupy()
     torch = MagicMock(__version__="2.6.0", version=SimpleNamespace(cuda="12.4"))

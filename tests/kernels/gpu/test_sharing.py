@@ -9,6 +9,7 @@ import pytest
 from decentral.neighborhood import gpu_sharing
 
 
+@pytest.mark.core
 @pytest.mark.parametrize(
     "on_a, on_b, visible, warns",
     [(7, 1, 4, True), (4, 4, 4, False), (8, 5, 4, False), (2, 1, 4, False), (7, 1, 1, False)],
