@@ -1,9 +1,12 @@
 """A problem that is too large for rank 0 gets its step size from trials on the ranks."""
 
+from dataclasses import replace
+
 import pytest
 
 import decentral
 from decentral.autotune import constants, direct
+from decentral.autotune.failures import TrialOracle
 from decentral.autotune.restarts import Searches
 from decentral.neighborhood.ranks import Ranks
 
@@ -44,3 +47,15 @@ def test_the_trials_do_not_depend_on_the_seed():
     setup.hood.seed = 7
     assert first is not None and direct.choose(setup, setup.facts) == first
     assert setup.hood.seed == 7
+
+
+@pytest.mark.core
+def test_a_short_trial_extrapolates_the_rounds_of_a_long_one():
+    experiment = decentral.configure(graph="complete:3", problem={"name": "quadratic", "d": 2}, algorithm="nids")
+    setup = decentral.setup(experiment, formulas=True)
+    method = replace(setup.method, step_size=0.2 / setup.facts.L)
+    oracle = TrialOracle(setup.problem, setup.oracle.estimator, setup.hood.agents, seed=1)
+    setup = replace(setup, method=method, oracle=oracle)
+    long = direct._run(setup, 5000, setup.facts.L)
+    short = direct._run(setup, int(long.expected) // 2, setup.facts.L)
+    assert short.expected == pytest.approx(long.expected, rel=0.1)

@@ -25,7 +25,6 @@ def run(out: Path, algorithm: dict[str, Any], **keys: Any) -> Run:
     return Run.read(decentral.run(config).folder)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "cost"), [
     ({"name": "sppm-as", "clients": 2, "cohort_rounds": 4, "penalty": 0.1}, (0.25 * 4 + 2) * 3),
     ({"name": "sppm-as", "clients": 2, "cohort_rounds": 5, "penalty": 0.1}, 0.25 * 12 + 2 * 3),  # the last cohort is cut short
