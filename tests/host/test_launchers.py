@@ -63,6 +63,7 @@ def test_a_command_in_the_shell_of_srun_is_one_process(monkeypatch: pytest.Monke
         assert launcher.launched() == 2
 
 
+@pytest.mark.skipif(not os.path.exists("/proc/self/stat"), reason="needs Linux")
 @pytest.mark.parametrize(("step", "size"), [("batch", 0), ("0", 2)])
 def test_a_job_that_was_submitted_from_that_shell(monkeypatch: pytest.MonkeyPatch, step: str, size: int) -> None:
     """sbatch passes the variables of the shell's step on."""
