@@ -1,6 +1,6 @@
 """Tune each method for equal modelled seconds, and run its best settings on other seeds. Write modelled.jsonl."""
 
-# It takes 70 minutes on two cores.
+# It takes 85 minutes on two cores.
 from __future__ import annotations
 
 import math
@@ -20,6 +20,8 @@ from results.language_model.search import Entry, Journal, Settings
 JOURNAL = Journal(Path(__file__).with_name("modelled.jsonl"))
 WORKERS = 2
 LONGER = (2, 4)
+OTHER_BETA2 = 0.99
+"""The search leaves `beta2` at its default, so every winner also runs with this value."""
 
 
 def final_row(keys: dict[str, Any], metrics: list[str]) -> Entry:
@@ -64,6 +66,11 @@ def seed_losses(method: Method) -> list[float]:
     return [loss_of(method, settings, seed) for seed in setting.SEEDS]
 
 
+def losses_with_other_beta2(method: Method) -> list[float]:
+    settings = tuned(method) | {"beta2": OTHER_BETA2}
+    return [loss_of(method, settings, seed) for seed in setting.SEEDS]
+
+
 def best_of(*candidates: Method) -> Method:
     """Return the method with the lowest validation loss."""
     return min(candidates, key=lambda method: loss_of(method, tuned(method)))
@@ -87,4 +94,6 @@ def workers() -> ProcessPoolExecutor:
 if __name__ == "__main__":
     with workers() as pool:
         list(pool.map(tuned, methods.METHODS))
-        list(pool.map(seed_losses, [*references(), *methods.METHODS]))
+        all_methods = [*references(), *methods.METHODS]
+        list(pool.map(seed_losses, all_methods))
+        list(pool.map(losses_with_other_beta2, all_methods))

@@ -29,12 +29,18 @@ def against(values: Sequence[float], ours: Sequence[float]) -> str:
 
 def equal_seconds() -> str:
     ours = modelled.seed_losses(methods.OURS_PARTS)
+    our_other = modelled.losses_with_other_beta2(methods.OURS_PARTS)
     ranked = sorted(methods.METHODS, key=lambda method: median(modelled.seed_losses(method)))
     rows = []
     for method in [*ranked, *modelled.references()]:
         losses = modelled.seed_losses(method)
-        rows.append([method.label, f"{method.budget:.0f}", band(losses, ".2f"), against(losses, ours)])
-    return markdown(["method", "modelled seconds", "test loss", "against the first row"], rows)
+        other = modelled.losses_with_other_beta2(method)
+        row = [method.label, f"{method.budget:.0f}", band(losses, ".2f"), against(losses, ours)]
+        row += [band(other, ".2f"), against(other, our_other)]
+        rows.append(row)
+    header = ["method", "modelled seconds", "test loss", "against the first row"]
+    header += [f"with beta2 = {modelled.OTHER_BETA2}", "against the first row"]
+    return markdown(header, rows)
 
 
 def tuned_settings() -> str:
