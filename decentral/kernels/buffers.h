@@ -148,6 +148,8 @@ static int take(Call *call, PyObject *const *args, Py_ssize_t nargs, const Argum
 
 #define FUNCTION(name) static PyObject *name(PyObject *Py_UNUSED(self), PyObject *const *args, Py_ssize_t nargs)
 #define METHOD(name) {#name, (PyCFunction)(void (*)(void))name, METH_FASTCALL, NULL}
+#define MODULE(name, doc) \
+    static struct PyModuleDef module = {.m_base = PyModuleDef_HEAD_INIT, .m_name = name, .m_doc = doc, .m_size = -1, .m_methods = methods}
 #define TAKE(...)                            \
     Call call[1];                            \
     const Argument wanted[] = {__VA_ARGS__}; \

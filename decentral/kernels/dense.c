@@ -354,24 +354,9 @@ CLONES static void softplus(double *restrict t, double *restrict loss, int64_t c
     }
 }
 
-#define REAL float
-#define BITS int32_t
-#define FLOOR floorf
-#define SUFFIX f32
-#include "dense.c"
-#undef REAL
-#undef BITS
-#undef FLOOR
-#undef SUFFIX
-#define REAL double
-#define BITS int64_t
-#define FLOOR floor
-#define SUFFIX f64
-#include "dense.c"
-#undef REAL
-#undef BITS
-#undef FLOOR
-#undef SUFFIX
+#define FLOOR BY_PRECISION(floorf, floor)
+#define SOURCE "dense.c"
+#include "precisions.h"
 
 /* --- Python: each function says what it takes; its arrays are described where its NumPy twin is --------------------- */
 
@@ -792,11 +777,7 @@ static PyMethodDef methods[] = {
     METHOD(softmax_errors), METHOD(logistic), METHOD(glm_evaluate), METHOD(glm_gram),
     {NULL, NULL, 0, NULL}};
 
-static struct PyModuleDef module = {.m_base = PyModuleDef_HEAD_INIT,
-                                    .m_name = "decentral.kernels._dense",
-                                    .m_doc = "Inner loops in C; NumPy twins stand where they are called.",
-                                    .m_size = -1,
-                                    .m_methods = methods};
+MODULE("decentral.kernels._dense", "Inner loops in C; NumPy twins stand where they are called.");
 
 PyMODINIT_FUNC PyInit__dense(void) {
 #ifdef HAVE_AVX2

@@ -373,10 +373,6 @@ FUNCTION(eden_decode) {
 
 static PyMethodDef methods[] = {METHOD(use_threads), METHOD(eden_encode), METHOD(eden_decode), {NULL, NULL, 0, NULL}};
 
-static struct PyModuleDef module = {.m_base = PyModuleDef_HEAD_INIT,
-                                    .m_name = "decentral.kernels._eden",
-                                    .m_doc = "Kernels for decentral.compressors.rotated.",
-                                    .m_size = -1,
-                                    .m_methods = methods};
+MODULE("decentral.kernels._eden", "Kernels for decentral.compressors.rotated.");
 
 PyMODINIT_FUNC PyInit__eden(void) { return PyModule_Create(&module); }

@@ -159,32 +159,11 @@ CLONES static void widen(void *context, const Part *part) {
     }
 }
 
-#define REAL float
-#define BITS int32_t
-#define ABS fabsf
-#define COPYSIGN copysignf
-#define FINEST 0x1p-22f
-#define SUFFIX f32
-#include "pairs.c"
-#undef REAL
-#undef BITS
-#undef ABS
-#undef COPYSIGN
-#undef FINEST
-#undef SUFFIX
-#define REAL double
-#define BITS int64_t
-#define ABS fabs
-#define COPYSIGN copysign
-#define FINEST 0x1p-29f
-#define SUFFIX f64
-#include "pairs.c"
-#undef REAL
-#undef BITS
-#undef ABS
-#undef COPYSIGN
-#undef FINEST
-#undef SUFFIX
+#define ABS BY_PRECISION(fabsf, fabs)
+#define COPYSIGN BY_PRECISION(copysignf, copysign)
+#define FINEST BY_PRECISION(0x1p-22f, 0x1p-29f)
+#define SOURCE "pairs.c"
+#include "precisions.h"
 
 /* --- Python --------------------------------------------------------------------------------------------------------- */
 
@@ -302,11 +281,7 @@ FUNCTION(pairs_apply) {
 static PyMethodDef methods[] = {METHOD(use_threads),    METHOD(pairs_propose), METHOD(pairs_encode), METHOD(pairs_verify),
                                 METHOD(pairs_integers), METHOD(pairs_widen),   METHOD(pairs_apply),  {NULL, NULL, 0, NULL}};
 
-static struct PyModuleDef module = {.m_base = PyModuleDef_HEAD_INIT,
-                                    .m_name = "decentral.kernels._pairs",
-                                    .m_doc = "Fused kernels for decentral.kernels.pairs.",
-                                    .m_size = -1,
-                                    .m_methods = methods};
+MODULE("decentral.kernels._pairs", "Fused kernels for decentral.kernels.pairs.");
 
 PyMODINIT_FUNC PyInit__pairs(void) {
     uint32_t power = 1;

@@ -230,23 +230,10 @@ AVX2 INLINE void squeeze_f64(__m256i x, unsigned mask, const uint32_t *from, uin
 static int avx2 = 0;
 #endif
 
-#define REAL float
-#define BITS int32_t
-#define TOP INT32_MAX
-#define INFINITE 0x7F800000
-#define SUFFIX f32
-#include "sparse.c"
-#undef REAL
-#undef BITS
-#undef TOP
-#undef INFINITE
-#undef SUFFIX
-#define REAL double
-#define BITS int64_t
-#define TOP INT64_MAX
-#define INFINITE 0x7FF0000000000000
-#define SUFFIX f64
-#include "sparse.c"
+#define TOP BY_PRECISION(INT32_MAX, INT64_MAX)
+#define INFINITE BY_PRECISION(0x7F800000, 0x7FF0000000000000)
+#define SOURCE "sparse.c"
+#include "precisions.h"
 
 /* --- Python ------------------------------------------------------------------------------------------------------- */
 
@@ -390,11 +377,7 @@ static PyMethodDef methods[] = {METHOD(use_threads),   METHOD(top_k),       METH
                                 METHOD(unpack_places), METHOD(sort_places), METHOD(sign_encode), METHOD(sign_decode),
                                 {NULL, NULL, 0, NULL}};
 
-static struct PyModuleDef module = {.m_base = PyModuleDef_HEAD_INIT,
-                                    .m_name = "decentral.kernels._sparse",
-                                    .m_doc = "Sparse and sign messages in C; NumPy twins stand where they are called.",
-                                    .m_size = -1,
-                                    .m_methods = methods};
+MODULE("decentral.kernels._sparse", "Sparse and sign messages in C; NumPy twins stand where they are called.");
 
 PyMODINIT_FUNC PyInit__sparse(void) {
 #ifdef HAVE_AVX2

@@ -112,20 +112,9 @@ INLINE void prefetch(const void *from, int bytes) {
     for (int i = 0; i < bytes; i += 64) __builtin_prefetch((const char *)from + AHEAD + i);
 }
 
-#define REAL float
-#define SQRT sqrtf
-#define SUFFIX f32
-#include "training.c"
-#undef REAL
-#undef SQRT
-#undef SUFFIX
-#define REAL double
-#define SQRT sqrt
-#define SUFFIX f64
-#include "training.c"
-#undef REAL
-#undef SQRT
-#undef SUFFIX
+#define SQRT BY_PRECISION(sqrtf, sqrt)
+#define SOURCE "training.c"
+#include "precisions.h"
 
 /* --- Python --------------------------------------------------------------------------------------------------------- */
 
@@ -260,11 +249,7 @@ FUNCTION(inner_pull) {
 static PyMethodDef methods[] = {METHOD(use_threads), METHOD(correct), METHOD(gain), METHOD(fold),
                                 METHOD(inner_step), METHOD(inner_gains), METHOD(inner_pull), {NULL, NULL, 0, NULL}};
 
-static struct PyModuleDef module = {.m_base = PyModuleDef_HEAD_INIT,
-                                    .m_name = "decentral.kernels._training",
-                                    .m_doc = "Fused kernels for decentral.kernels.primal_dual.",
-                                    .m_size = -1,
-                                    .m_methods = methods};
+MODULE("decentral.kernels._training", "Fused kernels for decentral.kernels.primal_dual.");
 
 PyMODINIT_FUNC PyInit__training(void) { return PyModule_Create(&module); }
 
