@@ -328,6 +328,11 @@ def departures(method: Any, *names: str) -> str:
     return ", ".join(filter(None, parts))
 
 
+def departure_in(*names: str) -> Any:
+    """Return a property for `Algorithm.departure`, which has the `departures` of the named fields."""
+    return property(lambda method: departures(method, *names))
+
+
 def is_auto(method: Any, name: str) -> bool:
     """Whether the method has this field and its value is "auto"."""
     return getattr(method, name, None) == "auto"

@@ -31,7 +31,7 @@ from decentral.algorithms.base import (
     Number,
     auto,
     contraction,
-    departures,
+    departure_in,
     first_references,
 )
 from decentral.algorithms.checks import check_positive, warn_contractive
@@ -60,6 +60,7 @@ class BEER(Algorithm):
     name: ClassVar[str] = "beer"
     label: ClassVar[str] = "BEER"
     origin: ClassVar[str] = "paper"
+    departure = departure_in("mixing_step")
     vectors: ClassVar[int] = 2
     cite: ClassVar[tuple[str, ...]] = ("beer",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
@@ -67,10 +68,6 @@ class BEER(Algorithm):
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> BEER:
         delta = contraction(self.compressor, facts.d)

@@ -26,36 +26,23 @@ References
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import Annotated, Any, ClassVar
+from dataclasses import dataclass
+from typing import Annotated, ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, LOCAL_STEPS, MOMENTA, PLAIN, Algorithm, Codec, Count, Number, departures
-from decentral.algorithms.checks import check_decay, check_local_steps, check_momentum, check_positive, warn_unbiased
+from decentral.algorithms.base import AUTO, PLAIN, Codec, Count, Number
+from decentral.algorithms.checks import check_decay, warn_unbiased
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lead import formulas
-from decentral.estimators import Memory, Oracle
+from decentral.algorithms.lead import LeadFamily, MomentumState, State
+from decentral.estimators import Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.roles import Role
-from decentral.state import Agents, Known, aligned_copy
-
-
-@dataclass
-class State:
-    x: Agents
-    dual: Agents
-    h: Known
-    memory: Memory | None
-
-
-@dataclass
-class MomentumState(State):
-    v: Agents
+from decentral.state import Agents, aligned_copy
 
 
 @dataclass(frozen=True)
-class CEDAS(Algorithm):
+class CEDAS(LeadFamily):
     step_size: Number = AUTO
     mixing_step: Number = AUTO
     reference_step: Number = AUTO
@@ -69,26 +56,12 @@ class CEDAS(Algorithm):
     label: ClassVar[str] = "CEDAS"
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("cedas",)
-    auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS, "momentum": MOMENTA}
     step_units: ClassVar[tuple[str, ...] | None] = ("dual",)
     takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
-        check_positive(self, "step_size", "mixing_step", "reference_step", "dual_step")
-        check_local_steps(self)
-        check_momentum(self)
+        super().__post_init__()
         check_decay(self)
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "local_steps", "momentum", "dual_step", "mixing_step")
-
-    @property
-    def state(self) -> type:  # type: ignore[override]
-        return MomentumState if self.momentum else State
-
-    def tuned(self, facts: Facts) -> CEDAS:
-        return replace(self, **formulas(self, facts))
 
     def check(self, facts: Facts) -> list[str]:
         return warn_unbiased(self, facts.d)

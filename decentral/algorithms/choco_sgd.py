@@ -33,7 +33,7 @@ from decentral.algorithms.base import (
     Number,
     auto,
     contraction,
-    departures,
+    departure_in,
     first_references,
 )
 from decentral.algorithms.checks import check_decay, check_positive, warn_contractive
@@ -61,6 +61,7 @@ class ChocoSGD(Algorithm):
     name: ClassVar[str] = "choco-sgd"
     label: ClassVar[str] = "CHOCO-SGD"
     origin: ClassVar[str] = "paper"
+    departure = departure_in("mixing_step")
     floor: ClassVar[str | None] = "a constant step size leaves a bias on heterogeneous data"
     cite: ClassVar[tuple[str, ...]] = ("choco-sgd",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
@@ -68,10 +69,6 @@ class ChocoSGD(Algorithm):
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
         check_decay(self)
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> ChocoSGD:
         return replace(

@@ -25,7 +25,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, contraction, departures, scale_at
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, contraction, departure_in, scale_at
 from decentral.algorithms.checks import check_positive, check_scale, warn_contractive, warn_relative
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.stability import largest_mixing, typical_variance
@@ -53,16 +53,13 @@ class COLD(Algorithm):
     name: ClassVar[str] = "cold"
     label: ClassVar[str] = "COLD"
     origin: ClassVar[str] = "reading"
+    departure = departure_in("mixing_step")
     cite: ClassVar[tuple[str, ...]] = ("cold",)
     step_units: ClassVar[tuple[str, ...] | None] = ("dual",)
     takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> COLD:
         mixing = self._mixing_step(facts)

@@ -24,7 +24,7 @@ from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar
 
 from decentral.algorithms.abilities import proximal_step
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures, scaled
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departure_in, scaled
 from decentral.algorithms.checks import check_decay, check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
@@ -49,6 +49,7 @@ class DPSGD(Algorithm):
     name: ClassVar[str] = "d-psgd"
     label: ClassVar[str] = "D-PSGD"
     origin: ClassVar[str] = "paper"
+    departure = departure_in("mixing_step")
     floor: ClassVar[str | None] = "a constant step size leaves a proportional bias on heterogeneous data"
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("d-psgd",)
@@ -59,10 +60,6 @@ class DPSGD(Algorithm):
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
         check_decay(self)
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> DPSGD:
         stable = 0.9 * (1 + facts.lambda_min) / facts.L

@@ -22,7 +22,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, contraction, departures
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, contraction, departure_in
 from decentral.algorithms.checks import check_positive, warn_contractive
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
@@ -45,6 +45,7 @@ class DeepSqueeze(Algorithm):
     name: ClassVar[str] = "deepsqueeze"
     label: ClassVar[str] = "DeepSqueeze"
     origin: ClassVar[str] = "paper"
+    departure = departure_in("mixing_step")
     floor: ClassVar[str | None] = (
         "a constant step size leaves a bias, and gossip adds the compression error to the models"
     )
@@ -53,10 +54,6 @@ class DeepSqueeze(Algorithm):
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> DeepSqueeze:
         delta = contraction(self.compressor, facts.d)

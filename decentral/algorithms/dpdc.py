@@ -96,9 +96,12 @@ class DPDC(Algorithm):
         check_positive(self, "step_size", "penalty", "dual_step", "reference_step")
 
     def tuned(self: Self, facts: Facts) -> Self:
-        facts = for_laplacian(self, facts)
         omega = self.compressor.omega(facts.d)
         noise = 1 + omega if omega is not None else 1 / (self.compressor.delta(facts.d) or 1 / facts.d)
+        return self._tuned_for_noise(facts, noise)
+
+    def _tuned_for_noise(self, facts: Facts, noise: float) -> Self:
+        facts = for_laplacian(self, facts)
         eta = auto(self.step_size, facts.step)
         penalty = auto(self.penalty, 0.9 / (eta * facts.l_u) / noise)
         return replace(
@@ -202,17 +205,7 @@ class DPDC3(DPDC):
         check_scale(self)
 
     def tuned(self, facts: Facts) -> DPDC3:
-        facts = for_laplacian(self, facts)
-        eta = auto(self.step_size, facts.step)
-        penalty = auto(self.penalty, 0.9 / (eta * facts.l_u))
-        return replace(
-            self,
-            step_size=eta,
-            penalty=penalty,
-            dual_step=auto(self.dual_step, largest_dual_step(eta, penalty, facts)),
-            reference_step=1.0,
-            zero_references=self.zero_references or facts.published,
-        )
+        return replace(self._tuned_for_noise(facts, noise=1.0), reference_step=1.0)
 
     def check(self, facts: Facts) -> list[str]:
         return check_product(self, facts) + warn_relative(self, facts.d)

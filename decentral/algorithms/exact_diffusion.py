@@ -28,7 +28,7 @@ from typing import ClassVar
 import numpy as np
 
 from decentral.algorithms.abilities import nonsmooth_of, proximal_step
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departure_in
 from decentral.algorithms.checks import check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
@@ -54,16 +54,13 @@ class ExactDiffusion(Algorithm):
     name: ClassVar[str] = "exact-diffusion"
     label: ClassVar[str] = "Exact diffusion"
     origin: ClassVar[str] = "paper"
+    departure = departure_in("mixing_step")
     cite: ClassVar[tuple[str, ...]] = ("exact-diffusion", "nids")
     step_units: ClassVar[tuple[str, ...] | None] = ("dual", "shift")
     takes_masses: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> ExactDiffusion:
         return replace(self, step_size=auto(self.step_size, facts.step), mixing_step=auto(self.mixing_step, 1.0))

@@ -30,7 +30,7 @@ from typing import ClassVar
 import numpy as np
 
 from decentral.algorithms.abilities import proximal_step
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures, scaled
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departure_in, scaled
 from decentral.algorithms.checks import check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
@@ -52,6 +52,7 @@ class EXTRA(Algorithm):
     name: ClassVar[str] = "extra"
     label: ClassVar[str] = "EXTRA"
     origin: ClassVar[str] = "paper"
+    departure = departure_in("mixing_step")
     cite: ClassVar[tuple[str, ...]] = ("extra",)
     step_units: ClassVar[tuple[str, ...] | None] = ("p",)
     overlaps: ClassVar[bool] = True
@@ -60,10 +61,6 @@ class EXTRA(Algorithm):
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> EXTRA:
         limit = (5 + 3 * facts.lambda_min) / (4 * facts.L)

@@ -12,17 +12,17 @@ from typing import Annotated, ClassVar, Literal, Protocol
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, Algorithm, Number, auto
+from decentral.algorithms.base import AUTO, Number, auto
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
-from decentral.errors import ConfigError
+from decentral.algorithms.own_optimizer import AdamWOrSGD
 from decentral.estimators import Memory, Oracle
-from decentral.estimators.optimizers import ADAMW_FLOOR, check_adamw, check_gradients, scheduled, segments_of
+from decentral.estimators.optimizers import scheduled, segments_of
 from decentral.kernels import inner_dual as passes
 from decentral.kernels.columns import blocks_of
 from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
-from decentral.problems.network import OptimizerRule, Segment, whole_rows
+from decentral.problems.network import Segment, whole_rows
 from decentral.roles import Role
 from decentral.state import Agents, Array
 
@@ -52,7 +52,7 @@ class OptimizerState(Protocol):
 
 
 @dataclass(frozen=True)
-class InnerDual(Algorithm):
+class InnerDual(AdamWOrSGD):
     """The keys of a method that has a `LocalStep`, and their checks."""
 
     step_size: Number = AUTO
@@ -66,26 +66,13 @@ class InnerDual(Algorithm):
     cosine: Annotated[int, Role.FROM_NOW_ON] = 0
     dual_step: float = 0.5
     delay: bool = False
-    floor: ClassVar[str | None] = ADAMW_FLOOR
     divides_steps: ClassVar[bool] = True  # Adam would cancel a factor on the gradient.
     adamw_keeps_weights: ClassVar[bool] = True  # The dual variable enters before Adam's division.
-    usual_step: ClassVar[float] = 0.001
 
     def __post_init__(self) -> None:
-        check_positive(self, "step_size", "dual_step")
+        super().__post_init__()
+        check_positive(self, "dual_step")
         check_local_steps(self)
-        check_adamw(self, "algorithm")
-        if self.optimizer not in ("adamw", "sgd"):
-            raise ConfigError(f'algorithm.optimizer = "{self.optimizer}": give "adamw" or "sgd"')
-
-    def check(self, facts: Facts) -> list[str]:
-        check_gradients(self.label, facts.estimator)
-        return []
-
-    @property
-    def optimizer_rule(self) -> OptimizerRule:
-        is_adamw = self.optimizer == "adamw"
-        return OptimizerRule(is_adamw, self.weight_decay, has_momentum=is_adamw or self.beta1 > 0)
 
     def _step_size(self, facts: Facts) -> float:
         return auto(self.step_size, 0.03 / facts.L if facts.L else self.usual_step)

@@ -24,7 +24,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Count, Number, auto, departures
+from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Count, Number, auto, departure_in
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
@@ -48,6 +48,7 @@ class KGT(Algorithm):
     name: ClassVar[str] = "k-gt"
     label: ClassVar[str] = "K-GT"
     origin: ClassVar[str] = "reading"
+    departure = departure_in("mixing_step")
     vectors: ClassVar[int] = 2
     cite: ClassVar[tuple[str, ...]] = ("k-gt",)
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS}
@@ -56,10 +57,6 @@ class KGT(Algorithm):
     def __post_init__(self) -> None:
         check_local_steps(self)
         check_positive(self, "step_size", "outer_step", "mixing_step")
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> KGT:
         # Both ends of the spectrum of W limit the step of a round.

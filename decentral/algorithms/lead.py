@@ -52,7 +52,7 @@ from decentral.algorithms.base import (
     Count,
     Number,
     auto,
-    departures,
+    departure_in,
 )
 from decentral.algorithms.checks import check_local_steps, check_momentum, check_positive, warn_unbiased
 from decentral.algorithms.facts import Facts
@@ -106,8 +106,27 @@ def formulas(method: Any, facts: Facts) -> dict[str, Any]:
     }
 
 
+class LeadFamily(Algorithm):
+    """What LEAD and CEDAS share. Each declares the parameters as fields, in the order of its own signature."""
+
+    departure = departure_in("local_steps", "momentum", "dual_step", "mixing_step")
+    auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS, "momentum": MOMENTA}
+
+    def __post_init__(self) -> None:
+        check_positive(self, "step_size", "mixing_step", "reference_step", "dual_step")
+        check_local_steps(self)
+        check_momentum(self)
+
+    @property
+    def state(self: Any) -> type:  # type: ignore[override]
+        return MomentumState if self.momentum else State
+
+    def tuned(self: Any, facts: Facts) -> Any:
+        return replace(self, **formulas(self, facts))
+
+
 @dataclass(frozen=True)
-class LEAD(Algorithm):
+class LEAD(LeadFamily):
     step_size: Number = AUTO
     mixing_step: Number = AUTO
     reference_step: Number = AUTO
@@ -120,26 +139,9 @@ class LEAD(Algorithm):
     label: ClassVar[str] = "LEAD"
     origin: ClassVar[str] = "paper"
     cite: ClassVar[tuple[str, ...]] = ("lead",)
-    auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS, "momentum": MOMENTA}
     step_units: ClassVar[tuple[str, ...] | None] = ()
     proximal: ClassVar[str] = "Prox-LEAD"
     takes_masses: ClassVar[bool] = True
-
-    def __post_init__(self) -> None:
-        check_positive(self, "step_size", "mixing_step", "reference_step", "dual_step")
-        check_local_steps(self)
-        check_momentum(self)
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "local_steps", "momentum", "dual_step", "mixing_step")
-
-    @property
-    def state(self) -> type:  # type: ignore[override]
-        return MomentumState if self.momentum else State
-
-    def tuned(self, facts: Facts) -> LEAD:
-        return replace(self, **formulas(self, facts))
 
     def check(self, facts: Facts) -> list[str]:
         warnings = warn_unbiased(self, facts.d)

@@ -24,7 +24,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Count, Number, auto, departures
+from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Count, Number, auto, departure_in
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lead import largest_mixing_step
@@ -49,6 +49,7 @@ class LED(Algorithm):
     name: ClassVar[str] = "led"
     label: ClassVar[str] = "LED"
     origin: ClassVar[str] = "reading"
+    departure = departure_in("mixing_step")
     cite: ClassVar[tuple[str, ...]] = ("led",)
     auto_choices: ClassVar[dict[str, tuple[Any, ...]]] = {"local_steps": LOCAL_STEPS}
     step_units: ClassVar[tuple[str, ...] | None] = ("y",)
@@ -56,10 +57,6 @@ class LED(Algorithm):
     def __post_init__(self) -> None:
         check_local_steps(self)
         check_positive(self, "step_size", "dual_step", "mixing_step")
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> LED:
         kappa = self.local_steps * auto(self.dual_step, 0.0)

@@ -31,7 +31,7 @@ from math import inf
 from typing import Any, ClassVar
 
 from decentral.algorithms.abilities import proximal_step
-from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Count, Number, auto, departures
+from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Count, Number, auto, departure_in
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
@@ -147,6 +147,7 @@ class LTADMM(Algorithm):
     name: ClassVar[str] = "lt-admm"
     label: ClassVar[str] = "LT-ADMM"
     origin: ClassVar[str] = "paper"
+    departure = departure_in("relaxation")
     asynchronous: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("lt-admm",)
     auto_choices: ClassVar[dict[str, tuple[int | str, ...]]] = {"local_steps": LOCAL_STEPS}
@@ -159,10 +160,6 @@ class LTADMM(Algorithm):
         check_positive(self, "step_size", "dual_step", "penalty")
         if self.relaxation != "auto" and not 0 < self.relaxation <= 1:  # type: ignore[comparison-overlap]
             raise ConfigError(f'algorithm.relaxation = {self.relaxation}: give a number above 0, at most 1, or "auto"')
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "relaxation")
 
     def tuned(self, facts: Facts) -> LTADMM:
         return replace(self, **tune(self, facts, USUAL_C), relaxation=auto(self.relaxation, 0.5))

@@ -105,8 +105,6 @@ class State(replicas.State):
 class WithReplicas(InnerDual):
     """A `LocalStep` composed with a `Gossip`. Under `join`, the script's optimizer replaces the step."""
 
-    dual_step: float = 0.5
-    delay: bool = False
     compressor: Codec = FOUR_BITS
     cite: ClassVar[tuple[str, ...]] = ("adamw", "lt-admm-cc")
     step_units: ClassVar[tuple[str, ...] | None] = ()

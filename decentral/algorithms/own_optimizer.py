@@ -27,8 +27,30 @@ from decentral.roles import Role
 from decentral.state import Agents
 
 
+class AdamWOrSGD(Algorithm):
+    """The checks of these parameters. A subclass declares them as fields, in the order of its own signature."""
+
+    floor: ClassVar[str | None] = ADAMW_FLOOR
+    usual_step: ClassVar[float] = 0.001
+
+    def __post_init__(self: Any) -> None:
+        check_positive(self, "step_size")
+        check_adamw(self, "algorithm")
+        if self.optimizer not in ("adamw", "sgd"):
+            raise ConfigError(f'algorithm.optimizer = "{self.optimizer}": give "adamw" or "sgd"')
+
+    def check(self, facts: Facts) -> list[str]:
+        check_gradients(self.label, facts.estimator)
+        return []
+
+    @property
+    def optimizer_rule(self: Any) -> OptimizerRule:
+        is_adamw = self.optimizer == "adamw"
+        return OptimizerRule(is_adamw, self.weight_decay, has_momentum=is_adamw or self.beta1 > 0)
+
+
 @dataclass(frozen=True)
-class OwnOptimizer(Algorithm):
+class OwnOptimizer(AdamWOrSGD):
     """A method whose state has the fields x, m, s and memory. m and s are the moments, and s is None with SGD."""
 
     step_size: Number = AUTO
@@ -39,28 +61,11 @@ class OwnOptimizer(Algorithm):
     weight_decay: float = 0.01
     warm_up: Annotated[int, Role.FROM_NOW_ON] = 0
     cosine: Annotated[int, Role.FROM_NOW_ON] = 0
-    floor: ClassVar[str | None] = ADAMW_FLOOR
     changing: ClassVar[bool] = True
-    usual_step: ClassVar[float] = 0.001
-
-    def __post_init__(self) -> None:
-        check_positive(self, "step_size")
-        check_adamw(self, "algorithm")
-        if self.optimizer not in ("adamw", "sgd"):
-            raise ConfigError(f'algorithm.optimizer = "{self.optimizer}": give "adamw" or "sgd"')
 
     def tuned(self, facts: Facts) -> Self:
         guess = 0.03 / (facts.L * local_steps_of(self)) if facts.L else self.usual_step
         return replace(self, step_size=auto(self.step_size, guess))
-
-    def check(self, facts: Facts) -> list[str]:
-        check_gradients(self.label, facts.estimator)
-        return []
-
-    @property
-    def optimizer_rule(self) -> OptimizerRule:
-        is_adamw = self.optimizer == "adamw"
-        return OptimizerRule(is_adamw, self.weight_decay, has_momentum=is_adamw or self.beta1 > 0)
 
     def moments(self, x: Agents) -> tuple[Agents, Agents | None]:
         """Return m and s at the start."""

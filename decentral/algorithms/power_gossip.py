@@ -33,7 +33,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departure_in
 from decentral.algorithms.checks import check_positive
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.fed_p3 import layers_of
@@ -75,6 +75,7 @@ class PowerGossip(Algorithm):
     name: ClassVar[str] = "powergossip"
     label: ClassVar[str] = "PowerGossip"
     origin: ClassVar[str] = "paper"
+    departure = departure_in("mixing_step")
     floor: ClassVar[str | None] = "constant step sizes leave a bias on heterogeneous data"
     cite: ClassVar[tuple[str, ...]] = ("powergossip",)
     step_units: ClassVar[tuple[str, ...] | None] = ()
@@ -84,10 +85,6 @@ class PowerGossip(Algorithm):
         check_positive(self, "step_size", "mixing_step")
         if self.iterations < 1:
             raise ConfigError(f"algorithm.iterations = {self.iterations}: give an integer, at least 1")
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> PowerGossip:
         return replace(self, step_size=auto(self.step_size, 0.1 * facts.step))

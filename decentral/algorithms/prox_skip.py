@@ -25,7 +25,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departure_in
 from decentral.algorithms.checks import check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
@@ -53,6 +53,7 @@ class ProxSkip(Algorithm):
     name: ClassVar[str] = "proxskip"
     label: ClassVar[str] = "ProxSkip"
     origin: ClassVar[str] = "paper"
+    departure = departure_in("mixing_step")
     cite: ClassVar[tuple[str, ...]] = ("proxskip", "decentralized-scaffnew")
     step_units: ClassVar[tuple[str, ...] | None] = ("y",)
 
@@ -66,10 +67,6 @@ class ProxSkip(Algorithm):
     @property
     def vectors(self) -> float:  # type: ignore[override]
         return self.probability
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> ProxSkip:
         p = max(0.2, sqrt(facts.mu / facts.L)) if facts.mu > 0 else 0.2

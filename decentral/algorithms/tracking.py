@@ -22,7 +22,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departures, scaled
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departure_in, scaled
 from decentral.algorithms.checks import check_positive
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
@@ -47,6 +47,7 @@ class DIGing(Algorithm):
     name: ClassVar[str] = "diging"
     label: ClassVar[str] = "DIGing"
     origin: ClassVar[str] = "paper"
+    departure = departure_in("mixing_step")
     vectors: ClassVar[int] = 2
     changing: ClassVar[bool] = True
     cite: ClassVar[tuple[str, ...]] = ("diging",)
@@ -57,10 +58,6 @@ class DIGing(Algorithm):
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
-
-    @property
-    def departure(self) -> str:  # type: ignore[override]
-        return departures(self, "mixing_step")
 
     def tuned(self, facts: Facts) -> DIGing:
         return replace(
