@@ -23,8 +23,6 @@ from decentral.transport.tags import Tag
 MPINeighborhood = Any  # Its module imports this one.
 STAGES = 2
 """A mean has at most this many stages, which share the requests that a courier may post."""
-LONG_SHARE = 1 << 14
-"""A sum between hosts is a `ColumnSum` if each rank then adds up a range of at least this many bytes."""
 
 
 @dataclass(frozen=True)
@@ -131,10 +129,7 @@ class AllGather(AllToAll):
 
 
 class ColumnSum(AllToAll):
-    """Each rank receives a range of the columns of all rows, and sends their sum to all. `rows` is as in `AllGather`.
-
-    Open MPI's own all-reduce may send whole arrays along a tree, which takes twice as long on narrow links.
-    """
+    """Each rank receives a range of the columns of all rows, and sends their sum to all. `rows` is as in `AllGather`."""
 
     def __init__(
         self, hood: MPINeighborhood, senders: Senders, rows: Array, reduce: Callable[[Array], Array] = in_order

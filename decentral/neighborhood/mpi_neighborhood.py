@@ -229,7 +229,7 @@ class MPINeighborhood(Neighborhood):
 
     def sum(self, values: Array) -> Array:
         values = np.asarray(values)
-        is_long = values.nbytes >= self.ranks * mpi_means.LONG_SHARE
+        is_long = values.nbytes >= self.ranks * collectives.LONG_SHARE
         if is_long and self.remote and values.dtype in (np.float32, np.float64):
             senders = mpi_means.Senders(np.ones(self.ranks, np.int64), slice(None), is_overhead=True)
             return mpi_means.ColumnSum(self, senders, values.reshape(1, -1)).result().reshape(values.shape)

@@ -14,6 +14,7 @@ from decentral import kernels
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 from decentral.torch import gpus
+from decentral.transport import collectives
 
 CHUNK = 1 << 20
 """Tensors are processed in chunks of at most this many entries, which bounds temporary copies and collective calls."""
@@ -182,21 +183,39 @@ def chunks(t: torch.Tensor, write: bool = False, count: int = 1) -> Iterator[tor
             yield part
 
 
+def _differing(tensors: Iterable[torch.Tensor], ranks: Ranks) -> list[torch.Tensor]:
+    """Return the tensors whose values are not the same on all ranks. This call is COLLECTIVE."""
+    if ranks.size == 1:
+        return []
+    tensors = list(tensors)
+    every = ranks.all_gather([fingerprint([t]) for t in tensors])
+    return [t for t, *fingerprints in zip(tensors, *every, strict=True) if len(set(fingerprints)) > 1]
+
+
+def _of_rank(part: torch.Tensor, ranks: Ranks, root: int) -> torch.Tensor:
+    """Return the root's values of a chunk, on the CPU. This call is COLLECTIVE."""
+    values = part.to("cpu", copy=True)  # A buffer that NumPy has viewed can no longer be resized.
+    ranks.comm.Bcast(values.view(torch.uint8).numpy(), root=root)
+    return values
+
+
 def broadcast(tensors: Iterable[torch.Tensor], ranks: Ranks) -> None:
-    """Overwrite the tensors on all ranks with the values of rank 0. This call is COLLECTIVE."""
-    for t in tensors if ranks.size > 1 else ():
+    """Give all ranks the values of rank 0. Tensors that are equal already are not sent. This call is COLLECTIVE."""
+    for t in _differing(tensors, ranks):
         for part in chunks(t, write=ranks.rank > 0):
-            here = part.to("cpu", copy=True)  # A buffer that NumPy has viewed can no longer be resized.
-            ranks.comm.Bcast(here.view(torch.uint8).numpy(), root=0)
+            values = _of_rank(part, ranks, 0)
             if ranks.rank:
-                part.copy_(here)
+                part.copy_(values)
 
 
 def total(t: torch.Tensor, ranks: Ranks, dtype: torch.dtype = torch.float64) -> torch.Tensor:
     """Return the sum of t over all ranks, in `dtype` on the CPU. This call is COLLECTIVE."""
-    return torch.from_numpy(ranks.sum(t.detach().cpu().to(dtype, copy=True).reshape(-1).contiguous().numpy())).view(
-        t.shape
-    )
+    own = t.detach().cpu().to(dtype, copy=True).reshape(-1).contiguous().numpy()
+    is_long = ranks.size * collectives.LONG_SHARE <= own.nbytes < collectives.LIMIT
+    is_mpi = hasattr(ranks.comm, "Alltoall")  # The group of an elastic training always adds by columns.
+    if is_long and is_mpi and len(set(ranks.hosts())) > 1:
+        return torch.from_numpy(collectives.sum_by_columns(ranks.comm, own)).view(t.shape)
+    return torch.from_numpy(ranks.sum(own)).view(t.shape)
 
 
 def average(tensors: Iterable[torch.Tensor], ranks: Ranks, counts: bool = True, write: bool = True) -> None:
@@ -210,18 +229,13 @@ def average(tensors: Iterable[torch.Tensor], ranks: Ranks, counts: bool = True, 
         counts: Whether this rank contributes to the means.
         write: Whether this rank stores the results.
     """
-    tensors = list(tensors) if ranks.size > 1 else []
-    every = ranks.all_gather((counts, [fingerprint([t]) for t in tensors]))
-    counted = [rank for rank, (its_counts, _) in enumerate(every) if its_counts]
-    for k, t in enumerate(tensors):
-        if len({fingerprints[k] for _, fingerprints in every}) == 1:
-            continue
+    counted = [rank for rank, its_counts in enumerate(ranks.all_gather(counts)) if its_counts]
+    for t in _differing(tensors, ranks):
         for part in chunks(t, write):
             if part.is_floating_point():
                 result = total(part if counts else torch.zeros_like(part), ranks, working_type([part])) / len(counted)
             else:
-                result = part.to("cpu", copy=True)
-                ranks.comm.Bcast(result.view(torch.uint8).numpy(), root=counted[0])
+                result = _of_rank(part, ranks, counted[0])
             if write:
                 part.copy_(result)
 

@@ -20,6 +20,8 @@ LIMIT = 1 << 30
 """One MPI call moves at most this many bytes."""
 SMALL_MEAN = 1 << 16
 """Up to this many bytes of all agents together, a mean is computed from one all-gather, not by columns in two calls."""
+LONG_SHARE = 1 << 14
+"""A sum between hosts goes by columns if each rank then adds up a range of at least this many bytes."""
 
 
 def broadcast(comm: Any, array: Array, root: int = 0) -> None:
@@ -38,6 +40,18 @@ def all_reduce(comm: Any, values: Array, *op: Any) -> Array:
     for own, out in zip(_pieces(values.reshape(-1)), _pieces(total.reshape(-1)), strict=True):
         comm.Allreduce(own, out, *op)
     return total
+
+
+def sum_by_columns(comm: Any, vector: Array) -> Array:
+    """Return the sum over all ranks of a vector below `LIMIT`. Each rank adds up one range, and sends it to all.
+
+    Open MPI's own all-reduce may send whole arrays along a tree, which takes twice as long on narrow links.
+    """
+    padded = np.pad(vector, (0, -len(vector) % comm.size))
+    ranges = np.empty_like(padded).reshape(comm.size, -1)
+    comm.Alltoall(padded, ranges)
+    comm.Allgather(ranges.sum(axis=0), padded)
+    return padded[: len(vector)]
 
 
 def counts_of(comm: Any, count: int) -> Array:

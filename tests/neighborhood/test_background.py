@@ -177,7 +177,7 @@ def test_both_threads_that_call_mpi_select_the_gpu_of_device_buffers(hood, monke
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 def test_a_long_sum_between_hosts_goes_by_columns_beside_a_started_mean(hood, dtype, monkeypatch):
-    monkeypatch.setattr("decentral.neighborhood.mpi_means.LONG_SHARE", 8)
+    monkeypatch.setattr("decentral.transport.collectives.LONG_SHARE", 8)
     values = np.random.default_rng(0).normal(size=(hood.ranks, 3, 101)).astype(dtype)
     started = hood.start_mean(message(hood))
     sent_by_method = hood.sent
