@@ -127,23 +127,15 @@ class Ranks:
             raise _error(*content["error"])
         return content
 
-    def gather(self, make: Callable[[], dict[int, dict[str, Any]]]) -> list[dict[str, Any]]:
-        """Call `make` on each rank, and return the dictionaries of all agents in agent order. This call is COLLECTIVE.
+    def gather(self, make: Callable[[], dict[int, T]]) -> list[T]:
+        """Call `make` on each rank, and return the values of all agents in agent order. This call is COLLECTIVE.
 
-        `make` takes no arguments, and returns a dictionary of arrays and JSON values for each local agent, by agent id.
+        `make` takes no arguments, and returns plain data or arrays for each local agent, by agent id.
         A DecentralError on any rank is raised on all ranks.
         """
-        found = self.together(make)
-        if self.comm is not None:
-            file = io.BytesIO()
-            for agent, content in found.items():
-                _write(file, content | {"": agent})
-            sizes = collectives.counts_of(self.comm, file.tell())
-            data = collectives.all_gather(self.comm, np.frombuffer(file.getbuffer(), np.uint8), sizes)
-            file, found = io.BytesIO(data.data), {}
-            while file.tell() < len(data):
-                content = _read(file)
-                found[content.pop("")] = content
+        found: dict[int, T] = {}
+        for of_one_rank in self.all_gather(self.together(make)):
+            found |= of_one_rank
         return [found[agent] for agent in sorted(found)]
 
     def together(self, make: Callable[[], T]) -> T:
@@ -395,6 +387,8 @@ def fail_together() -> None:
             sys.stderr = sys.__stderr__
         if launched_rank():
             time.sleep(1)
+        if issubclass(kind, (errors.ConfigError, errors.GraphError, errors.ProblemError, errors.DataError)):
+            mpi.abort(f"decentral: {error}", status=2)
         if issubclass(kind, DecentralError):
             mpi.abort(f"decentral: {error}")
         before(kind, error, trace)

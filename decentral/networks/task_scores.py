@@ -52,8 +52,7 @@ def of_all_ranks(problem: TaskProblem, own: Predictions, ranks: Ranks) -> dict[s
     """Return the scores of the predictions for the `own_batches` of all ranks. All ranks get the same. COLLECTIVE."""
     if problem.task.has_site_tests:
         return _weighted_means(ranks.gather(lambda: _of_sites(problem, own)))
-    named = {first: {str(i): array for i, array in enumerate(arrays)} for first, arrays in own.get(TEST, {}).items()}
-    batches = [list(batch.values()) for batch in ranks.gather(lambda: named)]
+    batches = ranks.gather(lambda: own.get(TEST, {}))
     return dict(ranks.share(lambda: {"scores": of_batches(problem, batches)})["scores"])
 
 

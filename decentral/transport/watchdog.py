@@ -310,13 +310,13 @@ class Watchdog(threading.Thread):
         self._over.set()
         self.join()
 
-    def end(self, message: str) -> None:
-        """Print an error message and abort all ranks with exit status 1."""
+    def end(self, message: str, status: int = 1) -> None:
+        """Print an error message and abort all ranks with this exit status."""
         print(message, file=sys.stderr, flush=True)
         time.sleep(0.2)  # On an abort, launchers drop output that they have not forwarded yet.
         if self.comm is None or (threading.current_thread() is self and not self.heartbeats):
-            os._exit(1)  # The launcher ends the other ranks.
-        self.comm.Abort(1)
+            os._exit(status)  # The launcher ends the other ranks.
+        self.comm.Abort(status)
 
 
 def _place(where: str | int) -> str:

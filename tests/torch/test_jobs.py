@@ -118,6 +118,12 @@ for _ in range(60):
     assert status == 1 and "rank 0 called average(), but rank 1 called peers.close(), or has ended" in last
 
 
+@pytest.mark.parametrize("arguments", ["part=8", "graph='rign'"])
+def test_a_wrong_argument_ends_the_job_with_status_2(arguments):
+    status, _, err = run(2, f"begin({arguments})")
+    assert status == 2 and len(err) == 1
+
+
 def test_torchrun_is_refused(monkeypatch):
     monkeypatch.setenv("WORLD_SIZE", "4")
     monkeypatch.setenv("RANK", "0")
