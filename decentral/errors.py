@@ -6,7 +6,7 @@ import difflib
 import shlex
 import sys
 import traceback
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -95,6 +95,12 @@ class NonFiniteError(DivergedError):
     def __init__(self, rows: Iterable[int], sentence: str = "") -> None:
         self.rows = [int(r) for r in rows]
         super().__init__(sentence or f"NaN or infinite entries in rows {self.rows}")
+
+
+def listing(names: Sequence[str], most: int = 5) -> str:
+    """Quote the first names, and count the others."""
+    shown = ", ".join(f'"{name}"' for name in names[:most])
+    return f"{shown} and {len(names) - most} more" if len(names) > most else shown
 
 
 def damaged(what: str) -> TransportError:

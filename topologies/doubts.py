@@ -6,10 +6,10 @@ import re
 import unicodedata
 from collections import Counter
 
-from decentral.errors import GraphError
+from decentral.errors import GraphError, listing
 
 from .cells import numeric
-from .links import Links, listing
+from .links import Links
 
 GROUPED = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}")
 """A number whose point or comma may separate thousands."""

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.errors import GraphError
+from decentral.errors import GraphError, listing
 from decentral.graph import Graph
 from decentral.graph.graph import ListedLinks
 
@@ -123,11 +123,6 @@ def natural(name: str) -> tuple[list[Any], str]:
     """A sort key in which runs of digits count by their value, n2 before n10, and all else as in `sorted`."""
     parts = re.findall(r"([0-9]{1,100})|(.)", name, re.DOTALL)
     return [("0", int(digits)) if digits else (other, 0) for digits, other in parts], name
-
-
-def listing(names: Sequence[str], most: int = 5) -> str:
-    shown = ", ".join(f'"{name}"' for name in names[:most])
-    return f"{shown} and {len(names) - most} more" if len(names) > most else shown
 
 
 def counted(count: int, noun: str) -> str:

@@ -6,11 +6,10 @@ from typing import Any
 
 import numpy as np
 
-from decentral.errors import GraphError
+from decentral.errors import GraphError, listing
 from decentral.graph import Graph
 
 from .from_file import read_matrix
-from .links import listing
 
 
 def weights_for(graph: Graph, path: str) -> Any:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 
-from decentral.errors import GraphError
+from decentral.errors import GraphError, listing
 
 from .cells import MISSING, Row, numeric
 from .columns import CLEAR_ENDS, named_ends
 from .comments import SPREADSHEET_ERROR
-from .links import ENTRIES, Links, Options, listing, of_entries, whole_numbers
+from .links import ENTRIES, Links, Options, of_entries, whole_numbers
 
 WITH_UNIT = re.compile(r"[\d.,]+ ?([mµu]?s|km)")
 SUMMARY = re.compile(r"(grand )?(totals?|sum|all|mean|median|average|avg|min(imum)?|max(imum)?|units?)", re.IGNORECASE)

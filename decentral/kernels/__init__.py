@@ -114,14 +114,20 @@ def sparse_of(v: Any) -> Any:
     return (sparse, np.empty) if device is None or isinstance(v, np.ndarray) else (device, device.empty)
 
 
-def training_of(v: Any) -> Any:
-    """Return the provider of the primal-dual kernels for the array v: `training`, the `Device`, or None for the NumPy code."""
-    return training if device is None or isinstance(v, np.ndarray) else device
+def training_of(v: Any, *others: Any) -> Any:
+    """Return the provider of the primal-dual kernels for these arrays: `training`, the `Device`, or None for the NumPy code."""
+    return _if_aligned(training, v, *others)
 
 
-def exchange_of(v: Any) -> Any:
-    """Return the provider of the kernels of `pairs` for the array v: `exchange`, the `Device`, or None for the NumPy code."""
-    return exchange if device is None or isinstance(v, np.ndarray) else device
+def exchange_of(v: Any, *others: Any) -> Any:
+    """Like `training_of`, for the kernels of `pairs`, which are in `exchange`."""
+    return _if_aligned(exchange, v, *others)
+
+
+def _if_aligned(compiled: Any, *arrays: Any) -> Any:
+    if any(isinstance(a, np.ndarray) and not a.flags.aligned for a in arrays):
+        return None  # The C code requires each array to be aligned to its item size.
+    return device_of(arrays[0]) or compiled
 
 
 def eden_of(v: Any) -> Any:

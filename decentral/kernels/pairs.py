@@ -76,7 +76,7 @@ def to_float(bits: Array) -> Array:
 
 def propose(x: Array, reach: Array, unit: Array) -> None:
     """See `plain_propose`."""
-    fused = _fused(x, reach, unit)
+    fused = kernels.exchange_of(x, reach, unit)
     (fused.pairs_propose if fused else plain_propose)(x, reach, unit)
 
 
@@ -95,7 +95,7 @@ def plain_propose(x: Array, reach: Array, unit: Array) -> None:
 
 def encode(x: Array, unit: Array, dither: Array, codes: Array, sums: Array) -> None:
     """Quantize x to integers on the grid `unit`. Write their four lowest bits to `codes`, and each block's checksum to `sums`."""
-    fused = _fused(x, unit, dither, codes, sums)
+    fused = kernels.exchange_of(x, unit, dither, codes, sums)
     (fused.pairs_encode if fused else plain_encode)(x, unit, dither, codes, sums)
 
 
@@ -109,7 +109,7 @@ def plain_encode(x: Array, unit: Array, dither: Array, codes: Array, sums: Array
 
 def verify(codes: Array, sums: Array, other_codes: Array, other_sums: Array, failed: Array) -> None:
     """See `plain_verify`."""
-    fused = _fused(codes, sums, other_codes, other_sums, failed)
+    fused = kernels.exchange_of(codes, sums, other_codes, other_sums, failed)
     (fused.pairs_verify if fused else plain_verify)(codes, sums, other_codes, other_sums, failed)
 
 
@@ -121,7 +121,7 @@ def plain_verify(codes: Array, sums: Array, other_codes: Array, other_sums: Arra
 
 def integers(x: Array, chosen: Array, unit: Array, dither: Array, out: Array) -> None:
     """See `plain_integers`."""
-    fused = _fused(x, chosen, unit, dither, out)
+    fused = kernels.exchange_of(x, chosen, unit, dither, out)
     (fused.pairs_integers if fused else plain_integers)(x, chosen, unit, dither, out)
 
 
@@ -143,7 +143,7 @@ def widen(
 ) -> None:
     """See `plain_widen`."""
     arrays = chosen, high, codes, sums, other_high, other_codes, other_sums, steps, failed
-    fused = _fused(*arrays)
+    fused = kernels.exchange_of(*arrays)
     (fused.pairs_widen if fused else plain_widen)(*arrays)
 
 
@@ -187,7 +187,7 @@ def apply(
 ) -> None:
     """See `plain_apply`."""
     arrays = codes, other_codes, rows, repaired, unit, gain, x, reach, dual, moment
-    fused = _fused(*arrays)
+    fused = kernels.exchange_of(*arrays)
     (fused.pairs_apply if fused else plain_apply)(*arrays, weight, carry)
 
 
@@ -229,13 +229,6 @@ def plain_apply(
         dual += change
         if moment is not None:
             moment += moment.dtype.type(carry) * change
-
-
-def _fused(*arrays: Array | None) -> Any:
-    """Return the fused kernels for these arrays, or None. The C code requires each array to be aligned to its item size."""
-    if any(isinstance(a, np.ndarray) and not a.flags.aligned for a in arrays):
-        return None
-    return kernels.exchange_of(arrays[0])
 
 
 def _blocks(x: Array) -> Array:

@@ -41,7 +41,7 @@ def correct(
         shrink: 1/√N for N agents.
         sign, decay: Adam will use sign · g + decay · x as its gradient. `x` is not read if `decay` is 0.
     """
-    fused = _fused(g, x, dual, moment, raw)
+    fused = kernels.training_of(g, x, dual, moment, raw)
     (fused.correct if fused else plain_correct)(g, x, dual, moment, raw, beta1, beta2, unbias, shrink, sign, decay)
 
 
@@ -61,20 +61,13 @@ def plain_correct(g: Array, x: Array, dual: Array, moment: Array | None, raw: Ar
 
 def gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:
     """Compute (4) for each block: out = min(a · mean of √second, b · √raw), as float32 of shape (blocks,)."""
-    fused = _fused(second, raw, out)
+    fused = kernels.training_of(second, raw, out)
     (fused.gain if fused else plain_gain)(second, raw, out, a, b)
 
 
 def plain_gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:
     """Implement `gain` with array operations of NumPy or CuPy."""
     out[...] = np.minimum(a * _block_means(np.sqrt(second)), b * np.sqrt(raw))
-
-
-def _fused(*arrays: Array | None) -> Any:
-    """Return the fused kernels for these arrays, or None. The C code requires each array to be aligned to its item size."""
-    if any(isinstance(a, np.ndarray) and not a.flags.aligned for a in arrays):
-        return None
-    return kernels.training_of(arrays[0])
 
 
 def _block_means(v: Array) -> Array:

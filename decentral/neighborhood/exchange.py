@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
 from decentral.compressors.base import PIECE
 from decentral.errors import TransportError
 from decentral.kernels.columns import column_ranges
-from decentral.neighborhood.handles import StartedExchange
 from decentral.neighborhood.local import LocalOperations
 from decentral.neighborhood.message import Message
 from decentral.neighborhood.traffic import HEADER, Traffic
@@ -26,6 +25,20 @@ Messages = tuple[Message, ...]
 Then = Callable[[Known], Agents]
 Steps = float | tuple[float, ...]
 References = Array | tuple[Array | None, ...] | None
+
+
+class StartedExchange(NamedTuple):
+    """The result of `Neighborhood.start` and `Neighborhood.start_ahead`.
+
+    Attributes:
+        messages: The messages in flight.
+        exchange: The `Exchange` that carries them, or None if the start is postponed until `finish`.
+        make_message: The function that returns the message of a postponed start.
+    """
+
+    messages: tuple[Message, ...] = ()
+    exchange: Any = None
+    make_message: Callable[[], Message] | None = None
 
 
 class Exchange:

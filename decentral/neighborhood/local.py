@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import numpy as np
 
 from decentral import kernels
 from decentral.neighborhood.turns import Turns
 from decentral.state import Agents, Arcs, Array, Known
-
-if TYPE_CHECKING:
-    pass
 
 
 class LocalOperations(Turns):

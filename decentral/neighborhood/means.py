@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -10,7 +11,6 @@ import numpy as np
 from decentral.neighborhood.coded_mean import in_order, sum_decoded
 from decentral.neighborhood.encoding import IDENTITY, PURPOSE
 from decentral.neighborhood.exchange import Messages
-from decentral.neighborhood.handles import StartedMean
 from decentral.neighborhood.message import Message
 from decentral.neighborhood.traffic import HEADER, Traffic
 from decentral.random import Key
@@ -22,6 +22,13 @@ if TYPE_CHECKING:
 Pending = Callable[[], Array]
 """A function that waits for an array, and returns it."""
 Summation = Callable[[Message, Agents | None], Pending]
+
+
+@dataclass(frozen=True)
+class StartedMean:
+    """The result of `Neighborhood.start_mean`. Each of the `results` waits for the mean of one message, and returns it."""
+
+    results: list[Pending]
 
 
 class Means(Traffic):

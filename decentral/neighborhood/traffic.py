@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from decentral.neighborhood.encoding import Encoding
 from decentral.state import Array
-
-if TYPE_CHECKING:
-    pass
 
 HEADER = 16
 """The header of one message between two neighbors has this many bytes. It is counted in `wire_bytes`."""

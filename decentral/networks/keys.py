@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from decentral.data.dataset import USE_TASK
 from decentral.errors import ConfigError
 from decentral.networks.losses import LOSSES
 from decentral.registry import own_function
-
-if TYPE_CHECKING:
-    pass
 
 CONVENTION = (
     f"The module must map one tensor (samples, features) to one tensor. For other inputs or outputs, {USE_TASK}"

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from decentral import logs
+from decentral.errors import listing
 from decentral.networks.tensors import import_torch
 
 log = logs.Logger(__name__)
@@ -23,7 +24,9 @@ def warn_unless_restored(module: Any, model: Any, folder: Path) -> None:
     """Compare the run's `module` with what loads from `folder`, into which its part `model` has saved itself."""
     inside = set(map(id, [*model.parameters(), *model.buffers()]))
     if outside := [name for name, tensor in _tensors(module).items() if id(tensor) not in inside]:
-        log.warning(f"the folder has only the {type(model).__name__}, without {_listed(outside)}. For all, {REMEDY}")
+        log.warning(
+            f"the folder has only the {type(model).__name__}, without {listing(outside, MOST_NAMES)}. For all, {REMEDY}"
+        )
     torch = import_torch()
     try:
         with torch.random.fork_rng(devices=[]), warnings.catch_warnings(action="ignore"):
@@ -37,7 +40,7 @@ def warn_unless_restored(module: Any, model: Any, folder: Path) -> None:
         return
     if lost:
         log.warning(
-            f"the folder may not give the run's loss, because from_pretrained does not restore {_listed(lost)}. "
+            f"the folder may not give the run's loss, because from_pretrained does not restore {listing(lost, MOST_NAMES)}. "
             f"Such tensors were drawn at random or changed after loading. To keep the run's model, {REMEDY}"
         )
 
@@ -95,10 +98,3 @@ def _differing(own: dict[str, Any], loaded: dict[str, Any]) -> list[str]:
         if not own[name].to("cpu", dtype).equal(loaded[name].to("cpu", dtype)):
             names.add(name)
     return sorted(names)
-
-
-def _listed(names: list[str]) -> str:
-    text = ", ".join(f'"{name}"' for name in names[:MOST_NAMES])
-    if len(names) > MOST_NAMES:
-        text += f" and {len(names) - MOST_NAMES} more"
-    return text

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 
 from decentral.algorithms.parts import parts_of
+from decentral.errors import listing
 from decentral.estimators import LOCAL, Oracle
 from decentral.estimators.oracle import adapt
 from decentral.loop import Setup
@@ -101,11 +102,8 @@ def buffer_warnings(
     with_own = float(hood.sum(np.array([own_losses]))[0]) / hood.graph.n_agents
     if not with_mean > with_own + WORSE * abs(with_own):
         return []
-    listed = ", ".join(f'"{name}"' for name in names[:4])
-    if len(names) > 4:
-        listed += f" and {len(names) - 4} more"
     return [
-        f"the agents' buffers {listed} differ, and their mean fits no agent: the mean model has the training loss "
+        f"the agents' buffers {listing(names, 4)} differ, and their mean fits no agent: the mean model has the training loss "
         f"{with_mean:.3g}, and {with_own:.3g} with each agent's own buffers. Make such a buffer an nn.Parameter that the "
         'loss trains, or take one agent\'s model: decentral export --agent 0, with record.final = "agents"'
     ]

@@ -67,7 +67,7 @@ def test_one_agent_is_a_plain_loop(name):
 
 
 def test_so_is_the_step_without_the_compiled_kernel(monkeypatch):
-    monkeypatch.setattr("decentral.kernels.training_of", lambda array: None)
+    monkeypatch.setattr("decentral.kernels.training_of", lambda *arrays: None)
     test_one_agent_is_a_plain_loop("lt-admm-cc-inner")
 
 
