@@ -100,7 +100,7 @@ class DPDC(Algorithm):
         noise = 1 + omega if omega is not None else 1 / (self.compressor.delta(facts.d) or 1 / facts.d)
         return self._tuned_for_noise(facts, noise)
 
-    def _tuned_for_noise(self, facts: Facts, noise: float) -> Self:
+    def _tuned_for_noise(self: Self, facts: Facts, noise: float) -> Self:
         facts = for_laplacian(self, facts)
         eta = auto(self.step_size, facts.step)
         penalty = auto(self.penalty, 0.9 / (eta * facts.l_u) / noise)
