@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from decentral.algorithms.abilities import declared
 from decentral.algorithms.stability import typical_variance
 from decentral.errors import ConfigError
 
@@ -13,12 +14,7 @@ def is_asynchronous(method: Any) -> bool:
 
     It says so by the attribute ``asynchronous``. A subclass that replaces `round` must say so again.
     """
-    for kind in type(method).__mro__:
-        if "asynchronous" in vars(kind):
-            return bool(method.asynchronous)
-        if "round" in vars(kind):
-            break
-    return False
+    return bool(declared(method, "asynchronous"))
 
 
 def tolerates_failures(method: Any) -> bool:
