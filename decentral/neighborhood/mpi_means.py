@@ -16,7 +16,7 @@ from decentral.neighborhood.coded_mean import CodedMean, column_ranges, in_order
 from decentral.state import Array
 from decentral.transport import overhead
 from decentral.transport.collectives import as_bytes
-from decentral.transport.fragments import Parcel
+from decentral.transport.fragments import Courier, Parcel
 from decentral.transport.mpi import in_flight
 from decentral.transport.tags import Tag
 
@@ -129,7 +129,10 @@ class AllGather(AllToAll):
 
 
 class ColumnSum(AllToAll):
-    """Each rank receives a range of the columns of all rows, and sends their sum to all. `rows` is as in `AllGather`."""
+    """Each rank receives a range of the columns of all rows, and sends their sum to all. `rows` is as in `AllGather`.
+
+    Open MPI's own all-reduce may send whole arrays along a tree, which takes twice as long on narrow links.
+    """
 
     def __init__(
         self, hood: MPINeighborhood, senders: Senders, rows: Array, reduce: Callable[[Array], Array] = in_order
@@ -144,6 +147,23 @@ class ColumnSum(AllToAll):
         """Wait for the sum of all rows, and return it on the host, with the shape (1, d)."""
         self.wait()
         return self._total
+
+
+class WithoutAgents:
+    """What a transfer needs of a neighborhood, for the ranks of any communicator."""
+
+    def __init__(self, comm: Any):
+        self.comm, self.rank, self.ranks = comm, comm.rank, comm.size
+        self.courier = Courier(comm.comm)
+
+    def is_fragmented(self, rank: int) -> bool:
+        return True
+
+
+def sum_of_ranks(hood: MPINeighborhood | WithoutAgents, values: Array) -> Array:
+    """Return the `ColumnSum` of one array from each rank. This call is COLLECTIVE."""
+    senders = Senders(np.ones(hood.ranks, np.int64), slice(None), is_overhead=True)
+    return ColumnSum(hood, senders, values.reshape(1, -1)).result().reshape(values.shape)
 
 
 class ColumnMean(AllToAll):

@@ -231,8 +231,7 @@ class MPINeighborhood(Neighborhood):
         values = np.asarray(values)
         is_long = values.nbytes >= self.ranks * collectives.LONG_SHARE
         if is_long and self.remote and values.dtype in (np.float32, np.float64):
-            senders = mpi_means.Senders(np.ones(self.ranks, np.int64), slice(None), is_overhead=True)
-            return mpi_means.ColumnSum(self, senders, values.reshape(1, -1)).result().reshape(values.shape)
+            return mpi_means.sum_of_ranks(self, values)
         return collectives.all_reduce(self.comm, values, MPI.SUM)
 
     def max(self, values: Array) -> Array:

@@ -211,10 +211,12 @@ def broadcast(tensors: Iterable[torch.Tensor], ranks: Ranks) -> None:
 def total(t: torch.Tensor, ranks: Ranks, dtype: torch.dtype = torch.float64) -> torch.Tensor:
     """Return the sum of t over all ranks, in `dtype` on the CPU. This call is COLLECTIVE."""
     own = t.detach().cpu().to(dtype, copy=True).reshape(-1).contiguous().numpy()
-    is_long = ranks.size * collectives.LONG_SHARE <= own.nbytes < collectives.LIMIT
-    is_mpi = hasattr(ranks.comm, "Alltoall")  # The group of an elastic training always adds by columns.
+    is_long = own.nbytes >= ranks.size * collectives.LONG_SHARE
+    is_mpi = hasattr(ranks.comm, "Send_init")  # The group of an elastic training always adds by columns.
     if is_long and is_mpi and len(set(ranks.hosts())) > 1:
-        return torch.from_numpy(collectives.sum_by_columns(ranks.comm, own)).view(t.shape)
+        from decentral.neighborhood.mpi_means import WithoutAgents, sum_of_ranks  # It starts MPI.
+
+        return torch.from_numpy(sum_of_ranks(WithoutAgents(ranks.comm), own)).view(t.shape)
     return torch.from_numpy(ranks.sum(own)).view(t.shape)
 
 

@@ -42,18 +42,6 @@ def all_reduce(comm: Any, values: Array, *op: Any) -> Array:
     return total
 
 
-def sum_by_columns(comm: Any, vector: Array) -> Array:
-    """Return the sum over all ranks of a vector below `LIMIT`. Each rank adds up one range, and sends it to all.
-
-    Open MPI's own all-reduce may send whole arrays along a tree, which takes twice as long on narrow links.
-    """
-    padded = np.pad(vector, (0, -len(vector) % comm.size))
-    ranges = np.empty_like(padded).reshape(comm.size, -1)
-    comm.Alltoall(padded, ranges)
-    comm.Allgather(ranges.sum(axis=0), padded)
-    return padded[: len(vector)]
-
-
 def counts_of(comm: Any, count: int) -> Array:
     """All-gather one integer from each rank, and return them in rank order."""
     counts = np.empty(comm.size, np.int64)

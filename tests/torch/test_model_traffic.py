@@ -40,4 +40,4 @@ def test_a_mean_between_hosts_goes_by_columns(long_calls, monkeypatch):
         monkeypatch.setattr(Ranks, "hosts", lambda ranks: [f"host{rank}" for rank in range(ranks.size)])
         model.weight.data.copy_(weights[RANK])
         torch.testing.assert_close(peers.average().weight, weights.mean(0))
-    assert [name for name, _ in long_calls] == ["Alltoall", "Allgather"] or RANKS == 1
+    assert not long_calls
