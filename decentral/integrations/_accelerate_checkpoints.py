@@ -7,7 +7,6 @@ renamed to `COMMITTED` inside it and its entries are moved up, which the next sa
 
 from __future__ import annotations
 
-import os
 import shutil
 import zipfile
 from collections.abc import Callable, Iterator
@@ -16,6 +15,7 @@ from pathlib import Path
 
 from decentral import logs
 from decentral.errors import ConfigError
+from decentral.storage.folder import sync
 from decentral.torch.loop.job import the_job
 
 log = logs.Logger(__name__, stderr=True)
@@ -71,7 +71,8 @@ def staged(destination: Path, scratch: Path) -> Iterator[Path]:
         if not folder.exists():  # another host has done it
             return
         (folder / OWN_STATES / SEAL).write_text(_checksums(folder))
-        _sync(folder)
+        for path in filter(Path.is_file, folder.rglob("*")):
+            sync(path)  # The frameworks omit this, and older checkpoints are deleted next.
         destination.parent.mkdir(parents=True, exist_ok=True)
         folder.rename(destination / COMMITTED if destination.exists() else destination)
         _move_up(destination)
@@ -113,13 +114,6 @@ def _checksums(folder: Path) -> str:
             with zipfile.ZipFile(path) as archive:
                 checksums += [f"{member.CRC:08x}" for member in archive.infolist()]
     return " ".join(checksums)
-
-
-def _sync(folder: Path) -> None:
-    """Flush all files in a folder to disk, which the frameworks omit, so that older checkpoints can be deleted safely."""
-    for path in filter(Path.is_file, folder.rglob("*")):
-        with path.open("rb") as file:
-            os.fsync(file.fileno())
 
 
 def _move_up(destination: Path) -> None:

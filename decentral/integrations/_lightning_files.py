@@ -20,6 +20,7 @@ import torch
 
 from decentral import formats
 from decentral.errors import ConfigError
+from decentral.storage.folder import sync
 from decentral.torch import tensors
 from decentral.torch.loop.saving.storage import KIND
 
@@ -70,7 +71,7 @@ def replace(path: Path, write: Callable[[Path], None], states: Path | None) -> N
     part = (states or path.parent) / f".{path.name}.part{os.urandom(4).hex()}"
     try:
         write(part)
-        _sync(part)
+        sync(part)
         os.replace(part, path)
     except OSError as error:
         raise ConfigError(f'cannot write the checkpoint "{path}": {error}') from None
@@ -78,7 +79,7 @@ def replace(path: Path, write: Callable[[Path], None], states: Path | None) -> N
         with suppress(OSError):
             part.unlink()
     with suppress(OSError):  # not every file system can sync a folder
-        _sync(path.parent)
+        sync(path.parent)
     remove_states(path, keep=states)
 
 
@@ -87,11 +88,3 @@ def remove_states(path: Path, keep: Path | None = None) -> None:
     root = states_root(path)
     for folder in [root] if keep is None else set(root.iterdir()) - {keep}:
         shutil.rmtree(folder, ignore_errors=True)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

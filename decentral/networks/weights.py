@@ -14,7 +14,7 @@ from decentral.errors import ConfigError, install_command, nearest
 from decentral.networks.tensors import import_torch, tensor_of
 from decentral.problems.network import Network
 from decentral.state import Array
-from decentral.storage.folder import replaced
+from decentral.storage.folder import replaced, sync
 from decentral.storage.layout import Layout, Slot
 
 log = logs.Logger(__name__)
@@ -78,8 +78,7 @@ def write(tensors: dict[str, Any], path: Path) -> None:
             mode = os.stat(file.name).st_mode
             safetensors.torch.save_file(tensors, file.name, metadata={"format": "pt"})
             os.chmod(file.name, mode)  # The library may have replaced the file by one that only its owner can read.
-            with open(file.name, "rb") as written:
-                os.fsync(written.fileno())
+            sync(file.name)
     except (OSError, ValueError, safetensors.SafetensorError) as error:
         raise ConfigError(f'cannot write "{path}": {getattr(error, "strerror", error)}') from None
 
