@@ -18,14 +18,8 @@ from results.language_model.search import Entry, Journal, Settings
 JOURNAL = Journal(Path(__file__).with_name("limits.jsonl"))
 IMAGES = Path(__file__).with_name("images.py")
 BATCH = 16
-FIRST_STEP_SIZE = 0.008
-METHODS = (
-    methods.OURS_PARTS,
-    methods.DILOCO_PARTS,
-    methods.ALL_REDUCE,
-    methods.DELAYED_ALL_REDUCE,
-    methods.FREE_ALL_REDUCE,
-)
+AXES = (search.BETA2, search.STEP_SIZE)
+METHODS = (*modelled.METHODS, methods.DELAYED_ALL_REDUCE, methods.FREE_ALL_REDUCE)
 
 
 @dataclass(frozen=True)
@@ -50,8 +44,8 @@ class Case:
 
     def errors(self, method: Method) -> list[float]:
         """Tune a method, and return its test error for each seed."""
-        start = method.start | {"step_size": FIRST_STEP_SIZE}
-        best = search.search(lambda settings: self.result(method, settings)["loss"], start, method.axes)
+        start = search.start_of(self.label, method.label)
+        best = search.search(lambda settings: self.result(method, settings)["loss"], start, AXES)
         return [self.result(method, best, seed)["error"] for seed in setting.SEEDS]
 
 

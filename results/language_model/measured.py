@@ -1,7 +1,7 @@
 """Time whole jobs on four emulated hosts with private disks. Write measured.jsonl.
 
-Our best method and the best DiLoCo make the rounds of the modelled study. The loops with DDP are then tuned for
-the seconds that our job has taken, with its evaluations and checkpoints.
+A short pilot job tells how many steps of each method fit into the budget, beside its evaluations and checkpoints.
+Our method and DiLoCo have the settings of the modelled study. The loops with DDP are tuned here.
 """
 
 # It needs root and an idle machine.
@@ -9,125 +9,134 @@ from __future__ import annotations
 
 import json
 import math
-import statistics
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import decentral
 from decentral.cli.bench.trainers import process_group
 from decentral.host import keep_freed_memory
 from results import lab
-from results.language_model import job, methods, modelled, search, setting, task
+from results.language_model import job, loops, methods, modelled, search, setting, task
+from results.language_model.job import JOURNAL
+from results.language_model.loops import Loop
 from results.language_model.methods import Method
-from results.language_model.search import Axis, Entry, Journal, Settings
+from results.language_model.search import Axis, Entry, Settings
 
-JOURNAL = Journal(Path(__file__).with_name("measured.jsonl"))
-TIMED_STEPS = 10
-
-
-def on_hosts(function: Callable[..., Entry], **arguments: Any) -> Entry:
-    """Call a function of `job` on new hosts."""
-    with tempfile.TemporaryDirectory() as folder:
-        disk = f"{folder}/disk"
-        answer = Path(folder, "answer.json")
-        with lab.hosts(f"{setting.MEGABITS}mbit", f"{setting.LATENCY_MS}ms", "--disks", disk):
-            launched = time.time()
-            lab.launch(job.__name__, function.__name__, json.dumps(arguments | {"disk": disk}), str(answer))
-        result = json.loads(answer.read_text())
-    if "began" in result:
-        result["startup_seconds"] = round(result.pop("began") - launched, 1)
-    return result
+TASK = "LT-ADMM-CC, Task"
+DILOCO = "DiLoCo, Task"
+PILOT_STEPS = 200
+LONGER = 1.5
 
 
-def our_best() -> Method:
-    return modelled.best_of(methods.OURS_PARTS, methods.OURS_LOCAL)
+def on_hosts(jobs: list[Entry]) -> list[Entry]:
+    """Return the journal's entry for each job. The missing ones first run on new hosts, one after another."""
+    missing = [wanted for wanted in jobs if not JOURNAL.entries(**wanted)]
+    if missing:
+        with tempfile.TemporaryDirectory() as folder:
+            disk = f"{folder}/disk"
+            with lab.hosts(f"{setting.MEGABITS}mbit", f"{setting.LATENCY_MS}ms", "--disks", disk):
+                lab.launch(job.__name__, json.dumps(missing), disk)
+    return [JOURNAL.entries(**wanted)[0] for wanted in jobs]
 
 
-def best_diloco() -> Method:
-    return modelled.best_of(methods.DILOCO_PARTS, methods.DILOCO_LOCAL)
+def pilot(**description: Any) -> Entry:
+    return {"role": "pilot", "seed": setting.TUNING_SEED} | description
 
 
-def timed_jobs(label: str, function: Callable[..., Entry], **arguments: Any) -> list[Entry]:
-    entries = []
-    for seed in setting.SEEDS:
-        run = partial(on_hosts, function, seed=seed, **arguments)
-        entries.append(JOURNAL.once(run, method=label, seed=seed, **arguments))
-    return entries
+def on_all_seeds(**description: Any) -> list[Entry]:
+    return on_hosts([{"role": "result", "seed": seed} | description for seed in setting.SEEDS])
+
+
+def seconds_outside_steps(entry: Entry) -> float:
+    return entry["seconds"] - entry["training_seconds"]
+
+
+def steps_that_fit(**description: Any) -> int:
+    """Return the steps with which a job takes the budget. The described job has PILOT_STEPS."""
+    (entry,) = on_hosts([pilot(**description)])
+    step_seconds = entry["training_seconds"] / PILOT_STEPS
+    return round((setting.JOB_SECONDS - seconds_outside_steps(entry)) / step_seconds)
 
 
 def timed_runs(method: Method) -> list[Entry]:
-    return timed_jobs(method.label, job.time_run, keys=method.configuration(modelled.tuned(method)))
+    keys = method.configuration(modelled.tuned(method))
+    rounds = steps_that_fit(keys=keys | {"rounds": PILOT_STEPS})
+    return on_all_seeds(keys=keys | {"rounds": rounds})
+
+
+def timed_join() -> list[Entry]:
+    settings = modelled.tuned(methods.OURS_PARTS)
+    counts = methods.OURS_PARTS.counts(settings)
+    loop = Loop(loops.JOIN, settings | counts, PILOT_STEPS, counts["batches"])
+    steps = steps_that_fit(loop=asdict(loop))
+    return on_all_seeds(loop=asdict(replace(loop, steps=steps)))
 
 
 @dataclass(frozen=True)
 class Rival:
-    """A hook of DDP, the levels of its compression, and the level at which its search begins."""
+    """A hook of DDP, the levels of its compression, and the length of a pilot job."""
 
     label: str
     levels: Axis
-    first_level: int
+    pilot_steps: int
 
-    def start(self, level: float) -> Settings:
-        return {"step_size": 0.004, "beta1": 0.8, "period": 1.0, self.levels.name: level}
-
-    def waits(self) -> dict[float, list[float]]:
-        """Return for each level the measured seconds that some steps take beyond their gradients."""
-        loops = []
+    def pilots(self) -> dict[float, Entry]:
+        """Return for each level a timed job with one batch in a step."""
+        jobs = []
         for level in self.levels.values:
-            loops.append(asdict(job.Loop(self.label, self.start(level), TIMED_STEPS, batches=1)))
-        run = partial(on_hosts, job.time_exchanges, loops=loops)
-        entry = JOURNAL.once(run, method=self.label, levels=list(self.levels.values))
-        return dict(zip(entry["levels"], entry["waits"], strict=True))
+            settings = search.start_of("transformer", self.label) | {self.levels.name: level}
+            jobs.append(pilot(loop=asdict(Loop(self.label, settings, self.pilot_steps, batches=1))))
+        return dict(zip(self.levels.values, on_hosts(jobs), strict=True))
 
-    def loop(self, settings: Settings) -> job.Loop:
-        """Return the loop whose steps take as long as our whole job."""
-        budget = statistics.median(entry["seconds"] for entry in timed_runs(our_best()))
-        waits = self.waits()[settings[self.levels.name]]
-        exchange = statistics.median(waits[job.FIRST_STEPS :])
-        slow_start = sum(waits[: job.FIRST_STEPS]) - job.FIRST_STEPS * exchange
+    def loop(self, settings: Settings, seconds: float = setting.JOB_SECONDS) -> Loop:
+        """Return the loop whose whole job takes so many seconds."""
+        entry = self.pilots()[settings[self.levels.name]]
+        later_steps = entry["training_seconds"] - entry["first_steps_seconds"]
+        pilot_step = later_steps / (self.pilot_steps - loops.FIRST_STEPS)
+        fixed_seconds = entry["seconds"] - self.pilot_steps * pilot_step
+        exchange = pilot_step - setting.GRADIENT_SECONDS
         batches = math.ceil(settings["period"] * exchange / setting.GRADIENT_SECONDS)
-        steps = math.ceil((budget - slow_start) / (batches * setting.GRADIENT_SECONDS + exchange))
-        return job.Loop(self.label, settings, steps, batches)
+        steps = round((seconds - fixed_seconds) / (batches * setting.GRADIENT_SECONDS + exchange))
+        return Loop(self.label, settings, steps, batches)
 
-    def tuned(self, loss_of: Callable[[job.Loop], float]) -> job.Loop:
-        axes = (search.STEP_SIZE, search.BETA1, self.levels, search.PERIOD, search.FINE_STEP_SIZE)
-        best = search.search(lambda settings: loss_of(self.loop(settings)), self.start(self.first_level), axes)
-        return self.loop(best)
+    def tuned(self, loss_of: Callable[[Loop], float]) -> Settings:
+        start = search.start_of("transformer", self.label)
+        axes = (*search.ADAMW, self.levels, search.PERIOD)
+        return search.search(lambda settings: loss_of(self.loop(settings)), start, axes)
 
-    def timed(self) -> list[Entry]:
-        return timed_jobs(self.label, job.time_loop, loop=asdict(self.tuned(stored_loss)))
+    def timed(self, seconds: float = setting.JOB_SECONDS) -> list[Entry]:
+        return on_all_seeds(loop=asdict(self.loop(self.tuned(stored_loss), seconds)))
 
 
+COMPRESS = Rival(loops.COMPRESS, Axis("bits", (1, 2)), pilot_steps=24)
 RIVALS = (
-    Rival(job.COMPRESS, search.BITS, 1),
-    Rival(job.POWER_SGD, Axis("rank", (1, 2, 4, 8, 16)), 4),
-    Rival(job.DDP, Axis("bits", (16,)), 16),
+    COMPRESS,
+    Rival(loops.POWER_SGD, Axis("rank", (1, 2, 4, 8)), pilot_steps=24),
+    Rival(loops.DDP, Axis("bits", (16,)), pilot_steps=4),
 )
 
 
-def trial_key(loop: job.Loop) -> Entry:
-    return {"method": loop.hook, "seed": setting.TUNING_SEED, "loop": asdict(loop)}
+def trial_key(loop: Loop) -> Entry:
+    return {"role": "trial", "method": loop.method, "seed": setting.TUNING_SEED, "loop": asdict(loop)}
 
 
-def stored_loss(loop: job.Loop) -> float:
+def stored_loss(loop: Loop) -> float:
     return JOURNAL.entries(**trial_key(loop))[0]["loss"]
 
 
-def trial_loss(comm: Any, loop: job.Loop) -> float:
+def trial_loss(comm: Any, loop: Loop) -> float:
     """Return the validation loss of a loop. It needs neither the hosts nor the clock. COLLECTIVE."""
     if not JOURNAL.entries(**trial_key(loop)):
-        loss = loop.train(task.make(setting.TUNING_SEED), setting.TUNING_SEED, job.Clock())
+        loss = loop.train(task.make(setting.TUNING_SEED), setting.TUNING_SEED, loops.Clock())
         if math.isnan(loss):
             loss = math.inf
         if comm.rank == 0:
-            JOURNAL.once(lambda: {"loss": loss}, **trial_key(loop))
+            JOURNAL.add(trial_key(loop) | {"loss": loss})
         comm.Barrier()
     return stored_loss(loop)
 
@@ -140,15 +149,25 @@ def tune_rivals() -> None:
             rival.tuned(partial(trial_loss, comm))
 
 
-def main() -> None:
-    timed_runs(our_best())
-    timed_runs(best_diloco())
+def equal_jobs() -> dict[str, list[Entry]]:
+    """Return the jobs of each method that take the budget."""
+    jobs = {TASK: timed_runs(methods.OURS_PARTS), loops.JOIN: timed_join(), DILOCO: timed_runs(methods.DILOCO_PARTS)}
     for rival in RIVALS:
-        rival.waits()
+        jobs[rival.label] = rival.timed()
+    return jobs
+
+
+def longer_jobs() -> list[Entry]:
+    return COMPRESS.timed(LONGER * setting.JOB_SECONDS)
+
+
+def main() -> None:
+    for rival in RIVALS:
+        rival.pilots()
     this_module = [sys.executable, "-m", "results.language_model.measured"]
     subprocess.run(["bash", "launch/mpirun.sh", "-n", str(setting.SITES), *this_module], check=True)
-    for rival in RIVALS:
-        rival.timed()
+    equal_jobs()
+    longer_jobs()
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ import math
 import multiprocessing
 import tempfile
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,9 +19,7 @@ from results.language_model.search import Entry, Journal, Settings
 
 JOURNAL = Journal(Path(__file__).with_name("modelled.jsonl"))
 WORKERS = 2
-LONGER = (2, 4)
-OTHER_BETA2 = 0.99
-"""The search leaves `beta2` at its default, so every winner also runs with this value."""
+METHODS = (methods.OURS_PARTS, methods.DILOCO_PARTS, methods.ALL_REDUCE)
 
 
 def final_row(keys: dict[str, Any], metrics: list[str]) -> Entry:
@@ -39,16 +37,16 @@ def final_row(keys: dict[str, Any], metrics: list[str]) -> Entry:
 
 def train(method: Method, settings: Settings, seed: int) -> Entry:
     links: dict[str, Any] = {"t_g": setting.GRADIENT_SECONDS / setting.BATCH, "bandwidth_unit": "mbit"}
-    if method.free_network:
-        links["agent_bandwidth"] = 1e9
-    else:
-        links |= {"agent_bandwidth": setting.MEGABITS, "latency": setting.LATENCY_MS / 1000}
+    links |= {"agent_bandwidth": setting.MEGABITS, "latency": setting.LATENCY_MS / 1000}
+    if "slow_share" in settings:
+        links["speed"] = [1 / setting.SLOWDOWN] + [1] * (setting.SITES - 1)
     keys = method.configuration(settings) | {"task": task.make(seed), "time": links, "seed": seed}
     row = final_row(keys, ["test_loss"])
+    budget = setting.BUDGET_SECONDS
     rounding = max(0.01, 1 / keys["rounds"])
     seconds = row["modelled_seconds"]
-    if math.isfinite(row["test_loss"]) and not math.isclose(seconds, method.budget, rel_tol=rounding):
-        raise RuntimeError(f"{method.label} with {settings} takes {seconds} modelled seconds, not {method.budget}")
+    if math.isfinite(row["test_loss"]) and not math.isclose(seconds, budget, rel_tol=rounding):
+        raise RuntimeError(f"{method.label} with {settings} takes {seconds} modelled seconds, not {budget}")
     return {"loss": round(row["test_loss"], 4), "seconds": round(seconds, 2)}
 
 
@@ -58,33 +56,21 @@ def loss_of(method: Method, settings: Settings, seed: int = setting.TUNING_SEED)
 
 
 def tuned(method: Method) -> Settings:
-    return search.search(lambda settings: loss_of(method, settings), method.start, method.axes)
+    start = search.start_of("transformer", method.label)
+    return search.search(partial(loss_of, method), start, method.axes)
+
+
+def tuned_for_slow_site(method: Method) -> Settings:
+    start = tuned(method) | {"slow_share": 1 / setting.SLOWDOWN}
+    return search.search(partial(loss_of, method), start, (search.SLOW_SHARE, search.STEP_SIZE))
 
 
 def seed_losses(method: Method) -> list[float]:
-    settings = tuned(method)
-    return [loss_of(method, settings, seed) for seed in setting.SEEDS]
+    return [loss_of(method, tuned(method), seed) for seed in setting.SEEDS]
 
 
-def losses_with_other_beta2(method: Method) -> list[float]:
-    settings = tuned(method) | {"beta2": OTHER_BETA2}
-    return [loss_of(method, settings, seed) for seed in setting.SEEDS]
-
-
-def best_of(*candidates: Method) -> Method:
-    """Return the method with the lowest validation loss."""
-    return min(candidates, key=lambda method: loss_of(method, tuned(method)))
-
-
-def references() -> list[Method]:
-    """Return the best all-reduce with more time, and all-reduce on a free network."""
-    best = best_of(methods.ALL_REDUCE, methods.DELAYED_ALL_REDUCE)
-    axes = (search.PERIOD, search.BITS, search.FINE_STEP_SIZE)
-    longer = []
-    for factor in LONGER:
-        label = f"{best.label}, {factor} times as long"
-        longer.append(replace(best, label=label, budget=factor * best.budget, start=tuned(best), axes=axes))
-    return [*longer, methods.FREE_ALL_REDUCE]
+def slow_site_losses(method: Method) -> list[float]:
+    return [loss_of(method, tuned_for_slow_site(method), seed) for seed in setting.SEEDS]
 
 
 def workers() -> ProcessPoolExecutor:
@@ -93,7 +79,5 @@ def workers() -> ProcessPoolExecutor:
 
 if __name__ == "__main__":
     with workers() as pool:
-        list(pool.map(tuned, methods.METHODS))
-        all_methods = [*references(), *methods.METHODS]
-        list(pool.map(seed_losses, all_methods))
-        list(pool.map(losses_with_other_beta2, all_methods))
+        list(pool.map(seed_losses, METHODS))
+        list(pool.map(slow_site_losses, METHODS))

@@ -17,38 +17,48 @@ LEAST_GAIN = 0.003
 
 @dataclass(frozen=True)
 class Axis:
-    """The values of a setting. The search moves by `stride` of them at a time."""
+    """The values of a setting, in ascending order."""
 
     name: str
     values: Sequence[float]
-    stride: int = 1
 
 
 STEP_SIZES = [float(f"{0.001 * 2 ** (power / 2):.2g}") for power in range(-12, 19)]
-STEP_SIZE = Axis("step_size", STEP_SIZES, stride=2)
-FINE_STEP_SIZE = Axis("step_size", STEP_SIZES)
+STEP_SIZE = Axis("step_size", STEP_SIZES)
 BETA1 = Axis("beta1", (0.0, 0.3, 0.6, 0.8, 0.9, 0.95, 0.98))
-BITS = Axis("bits", (1, 2, 3, 4))
-BATCHES = Axis("batches", (1, 2, 4, 8, 16, 32))
+BETA2 = Axis("beta2", (0.6, 0.8, 0.9, 0.95, 0.99, 0.999, 0.9999))
 OUTER_MOMENTUM = Axis("outer_momentum", BETA1.values)
 OUTER_STEP = Axis("outer_step", (0.2, 0.4, 0.7, 1.0, 1.4, 2.0))
 DUAL_STEP = Axis("dual_step", (0.001, 0.004, 0.016, 0.06, 0.25, 0.5, 0.9))
 PERIOD = Axis("period", [2.0**power for power in range(-8, 5)])
 """The time of a site's gradients for each whole exchange, as a multiple of that exchange's time."""
+SLOW_SHARE = Axis("slow_share", (0.25, 0.5, 1.0))
+"""The batch of the slow site, as a fraction of the others' batch."""
+ADAMW = (BETA2, STEP_SIZE, BETA1)
+FIRST_BETA2 = 0.99
+
+
+def start_of(case: str, method: str) -> Settings:
+    """Return the settings with which a method's search begins.
+
+    They are the winners of a search at beta2 = 0.95, which also varied the bits, the period and the batches.
+    """
+    starts = json.loads(Path(__file__).with_name("starts.json").read_text())
+    return starts[case][method] | {"beta2": FIRST_BETA2}
 
 
 def search(loss_of: Callable[[Settings], float], start: Settings, axes: Sequence[Axis]) -> Settings:
     """Move along each axis in turn while the loss falls. `loss_of` must remember its results."""
     best = start
     for axis in axes:
-        for stride in (-axis.stride, axis.stride):
-            index = axis.values.index(best[axis.name]) + stride
+        for direction in (-1, 1):
+            index = axis.values.index(best[axis.name]) + direction
             while 0 <= index < len(axis.values):
                 trial = best | {axis.name: axis.values[index]}
                 if loss_of(best) - LEAST_GAIN <= loss_of(trial):
                     break
                 best = trial
-                index += stride
+                index += direction
     return best
 
 
@@ -73,8 +83,11 @@ class Journal:
         if found := self.entries(**key):
             return found[0]
         entry = key | run()
+        self.add(entry)
+        return entry
+
+    def add(self, entry: Entry) -> None:
         line = json.dumps(entry)
         with self.path.open("a") as file:
             file.write(line + "\n")
         print(line, flush=True)
-        return entry
