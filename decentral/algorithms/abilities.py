@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from decentral import algorithms
+from decentral.algorithms.checks import declared
 from decentral.errors import ConfigError
 from decentral.graph.weights import MixingMatrix
 from decentral.neighborhood import Neighborhood
@@ -15,16 +16,6 @@ EDGES_ONLY = ("lt-admm", "lt-admm-cc", "pairs", "relay-sgd", "dpdc", "dpdc2", "d
 """The built-in methods that use the edges of the graph, but by default not their weights."""
 NOT_CHOSEN = ("metropolis", "its own", "uniform")
 """The names of mixing matrices that a method may ignore without a warning."""
-
-
-def declared(method: Any, name: str) -> Any:
-    """Return a class attribute that describes a method's `round`, or None. A class with a new `round` must repeat it."""
-    for kind in (method if isinstance(method, type) else type(method)).__mro__:
-        if name in vars(kind):
-            return getattr(method, name)
-        if "round" in vars(kind):
-            break
-    return None
 
 
 def has_one_model(method: Any) -> bool:

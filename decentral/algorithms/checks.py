@@ -4,9 +4,18 @@ from __future__ import annotations
 
 from typing import Any
 
-from decentral.algorithms.abilities import declared
 from decentral.algorithms.stability import typical_variance
 from decentral.errors import ConfigError
+
+
+def declared(method: Any, name: str) -> Any:
+    """Return a class attribute that describes a method's `round`, or None. A class with a new `round` must repeat it."""
+    for kind in (method if isinstance(method, type) else type(method)).__mro__:
+        if name in vars(kind):
+            return getattr(method, name)
+        if "round" in vars(kind):
+            break
+    return None
 
 
 def is_asynchronous(method: Any) -> bool:

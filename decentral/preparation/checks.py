@@ -9,9 +9,9 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule, declared
+from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule
 from decentral.algorithms.base import Algorithm, compressor_of
-from decentral.algorithms.checks import tolerates_failures
+from decentral.algorithms.checks import declared, tolerates_failures
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
 from decentral.estimators.site_batches import has_site_batches

@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 import numpy as np
 
 from decentral import algorithms, compressors
-from decentral.algorithms.abilities import declared
 from decentral.algorithms.base import Algorithm, compressor_of, with_defaults
+from decentral.algorithms.checks import declared
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.schedule import Schedule
 from decentral.compressors.base import Blocks

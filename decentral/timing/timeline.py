@@ -17,8 +17,8 @@ from typing import Any
 
 import numpy as np
 
-from decentral.algorithms.abilities import declared
 from decentral.algorithms.base import local_steps_of
+from decentral.algorithms.checks import declared
 from decentral.graph import Graph
 from decentral.state import Array
 from decentral.timing import mean
