@@ -1,6 +1,6 @@
 """Tune each method for equal modelled seconds, and run its best settings on other seeds. Write modelled.jsonl."""
 
-# It takes 15 seconds on two cores while modelled.jsonl has all runs, and about 85 minutes without that file.
+# It takes 15 seconds on two cores while modelled.jsonl has all runs, and about 45 minutes without that file.
 from __future__ import annotations
 
 import math

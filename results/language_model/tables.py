@@ -99,7 +99,10 @@ def figures() -> None:
     figure = Figure(figsize=(8.5, 3), layout="constrained")
     axes = figure.subplots()
     jobs = measured.equal_jobs()
-    for (label, entries), color, marker in zip(jobs.items(), COLORS, MARKERS, strict=True):
+    styles = dict(zip(jobs, zip(COLORS, MARKERS, strict=True), strict=True))
+    for label in sorted(jobs, key=lambda label: median(final_losses(jobs[label]))):
+        entries = jobs[label]
+        color, marker = styles[label]
         curves = np.array([entry["curve"] for entry in entries])
         seconds = median_curve(curves[:, :, 0])
         losses = curves[:, :, 1]
