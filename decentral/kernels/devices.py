@@ -13,7 +13,6 @@ from __future__ import annotations
 import errno
 import sys
 from collections.abc import Callable
-from functools import partialmethod
 from pathlib import Path
 from typing import Any
 
@@ -287,6 +286,12 @@ class Device:
             del self._searches[next(iter(self._searches))]
         self._encode(v, self.functions.top_k, v, minus, payload, start, k, low, values, search)
 
+    def quantize_decode(self, payload: Array, *rest: Any) -> bool:
+        return self._decode(self.functions.quantize_decode, payload, *rest)
+
+    def quantize_advance(self, payload: Array, *rest: Any) -> bool:
+        return self._decode(self.functions.quantize_advance, payload, *rest)
+
     def mix(
         self,
         blocks: Any,
@@ -302,23 +307,26 @@ class Device:
         if not grid[0] or rows > gpu.most_mixed(out.dtype):
             return None
         payload = blocks[0][1] if len(blocks) == 1 else np.concatenate([part for _, part in blocks])
-        return self._decode("quantize_mix", payload, u, ptr, head, weights, out, *grid)
+        return self._decode(self.functions.quantize_mix, payload, u, ptr, head, weights, out, *grid)
+
+    def absolute_decode(self, payload: Array, *rest: Any) -> bool:
+        return self._decode(self.functions.absolute_decode, payload, *rest)
+
+    def eden_decode(self, payload: Array, *rest: Any) -> bool:
+        return self._decode(self.functions.eden_decode, payload, *rest)
+
+    def sign_decode(self, payload: Array, *rest: Any) -> bool:
+        return self._decode(self.functions.sign_decode, payload, *rest)
 
     def unpack_places(self, stream: Array, *rest: Any) -> bool:
-        return self._decode("unpack_places", stream, *rest)
+        return self._decode(self.functions.unpack_places, stream, *rest)
 
     def _encode(self, rows: Array, encode: Callable[..., Any], *args: Any) -> None:
         encode(*args, _flags(self._refused, rows))
 
-    def _decode(self, function: str, payload: Array, *rest: Any) -> bool:
-        getattr(self.functions, function)(payload, *rest, _flags(self._damaged, payload))
+    def _decode(self, decode: Callable[..., Any], payload: Array, *rest: Any) -> bool:
+        decode(payload, *rest, _flags(self._damaged, payload))
         return True
-
-    quantize_decode = partialmethod(_decode, "quantize_decode")
-    quantize_advance = partialmethod(_decode, "quantize_advance")
-    absolute_decode = partialmethod(_decode, "absolute_decode")
-    eden_decode = partialmethod(_decode, "eden_decode")
-    sign_decode = partialmethod(_decode, "sign_decode")
 
     def all_finite(self, v: Array, to_send: bool = False) -> bool:
         """Flag the rows of v that hold NaN or infinity for the next `fetch`, and return True."""
