@@ -157,6 +157,7 @@ def survivors_write_a_checkpoint_at_scancel(user: User) -> None:
 @case
 def time_limit_reaches_each_rank_of_mpirun_once(user: User) -> None:
     job = user.hold(2, *TWO_NODES, "job.sh", "--with-ft", "ulfm", "waits.py")
+    user.submit("--hold", "--wrap", "true")  # a pending job makes scancel repeat its signal to a step
     user.shorten(job)
     assert job.wait() == "TIMEOUT" and "with mpirun" in job.log(), job.log()
     assert [file.read_text() for file in user.folder.glob("signals-*")] == ["[15]", "[15]"], job.log()

@@ -88,7 +88,9 @@ def steps() -> dict[int, str]:
 
 def terminate(step: str) -> None:
     """Send SIGTERM to the processes of a step, and no SIGKILL after it."""
-    _call("scancel", "--signal=TERM", step)  # Slurm 22.05 may report an error for a signal that it has delivered
+    # scancel signals a step twice if a later job is pending, so only its first attempt is confirmed.
+    # Its exit status is ignored: Slurm 22.05 may report an error for a signal that it has delivered.
+    _call("scancel", "--interactive", "--signal=TERM", step, answers="y\nn\n")
 
 
 def protocols() -> set[str]:
@@ -144,12 +146,12 @@ def _output(*command: str) -> str:
     return done.stdout if done else ""
 
 
-def _call(*command: str, **more: str) -> subprocess.CompletedProcess[str] | None:
+def _call(*command: str, answers: str = "", **more: str) -> subprocess.CompletedProcess[str] | None:
     """Run a command of Slurm, without the user's filters, formats and GPU request. None if it is missing or does not answer."""
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("SQUEUE_", "SCANCEL_"))}
     try:
         return subprocess.run(
-            command, env=_without_gpu_request(variables) | more, stdin=subprocess.DEVNULL, capture_output=True,
+            command, env=_without_gpu_request(variables) | more, input=answers, capture_output=True,
             text=True, errors="replace", timeout=ANSWER_SECONDS,
         )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired):
