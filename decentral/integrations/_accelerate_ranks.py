@@ -10,8 +10,9 @@ from typing import Any
 import torch
 from accelerate import DistributedType
 
-from decentral import launcher, logs
+from decentral import launcher
 from decentral.errors import ConfigError
+from decentral.integrations._peers import check_options
 from decentral.torch import Peers
 from decentral.torch.loop.job import the_job
 from decentral.torch.loop.options import Options
@@ -40,14 +41,7 @@ def checked_join(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
     keys = dict(arguments or {})
     every, config, overlap = keys.pop("every", None), keys.pop("config", ""), keys.pop("overlap", False)
     options = Options(has_optimizer=True, hooked=True, every=every, config=config, keys=keys, overlap=overlap)
-    with logs.listening(mute=True):
-        transport = options.experiment(the_job().ranks.size).transport
-    if transport.patience or transport.on_loss == "continue":
-        given = "patience" if transport.patience else 'on_loss="continue"'
-        raise ConfigError(
-            f"{given} cannot work with Trainer or Accelerate, whose own collective calls wait for every rank: leave it out, "
-            "or call decentral.torch.join in a plain loop"
-        )
+    check_options(options, the_job().ranks.size, "Trainer or Accelerate")
     return dict(arguments or {})
 
 

@@ -8,11 +8,26 @@ from contextlib import ExitStack, contextmanager
 from functools import wraps
 from typing import Any
 
+from decentral import logs
+from decentral.errors import ConfigError
 from decentral.torch import Peers
 from decentral.torch.loop.job import ANY, the_job
+from decentral.torch.loop.options import Options
 
 TERMINATED = 128 + signal.SIGTERM
 """The exit status after SIGTERM. The frameworks exit with 0, so a scheduler would take the training for complete."""
+
+
+def check_options(options: Options, ranks: int, framework: str) -> None:
+    """Raise a DecentralError for arguments that `join` would refuse, or that let a rank fall behind."""
+    with logs.listening(mute=True):
+        transport = options.experiment(ranks).transport
+    if transport.patience or transport.on_loss == "continue":
+        given = f"patience = {transport.patience:g}" if transport.patience else 'on_loss = "continue"'
+        raise ConfigError(
+            f"{given} does not work with {framework}, whose ranks wait for each other in torch.distributed: "
+            "leave it out, or use decentral.torch.join in a loop of your own"
+        )
 
 
 @contextmanager

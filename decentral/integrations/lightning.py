@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from decentral import logs
 from decentral.errors import ConfigError, install_command, unknown
+from decentral.integrations._peers import check_options
 
 if not all(map(find_spec, ["torch", "greenlet"])) or not any(map(find_spec, ["lightning", "pytorch_lightning"])):
     raise ConfigError(
@@ -115,7 +116,7 @@ class DecentralStrategy(DDPStrategy):
         environment = _derived(LauncherEnvironment, environments.ClusterEnvironment)()
         super().__init__(cluster_environment=environment, process_group_backend=process_group_backend, **of_ddp)
         super().set_world_ranks()  # from here on only rank 0 prints
-        _check_arguments(Options(True, True, every, config, keys, overlap), self.world_size)
+        check_options(Options(True, True, every, config, keys, overlap), self.world_size, "Lightning")
         self._arguments = {"every": every, "config": config, "overlap": overlap, **keys}
         self._callback = _derived(_Hooks, lightning.Callback)()
         self._plain_io = lightning.plugins.TorchCheckpointIO
@@ -394,18 +395,6 @@ def _pop_ddp_arguments(keys: dict[str, Any]) -> dict[str, Any]:
         arguments["timeout"] = keys["timeout"]
         keys["timeout"] = keys["timeout"].total_seconds()
     return arguments
-
-
-def _check_arguments(options: Options, ranks: int) -> None:
-    """Raise a DecentralError for arguments that `join` would refuse, or that let a rank fall behind."""
-    with logs.listening(mute=True):
-        transport = options.experiment(ranks).transport
-    if transport.patience or transport.on_loss == "continue":
-        given = f"patience = {transport.patience:g}" if transport.patience else 'on_loss = "continue"'
-        raise ConfigError(
-            f"{given} does not work with Lightning, whose ranks wait for each other in torch.distributed at every batch: "
-            "leave it out, or use decentral.torch.join in a loop of your own"
-        )
 
 
 def _local_path(filepath: str | Path) -> Path:

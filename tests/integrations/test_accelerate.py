@@ -144,7 +144,7 @@ def test_models_are_joined_with_their_optimizers_in_any_order(jobs):
 
 def test_refusals(jobs):
     for messages in jobs["refusals"]:
-        assert messages["patience"].startswith("patience cannot work")
+        assert messages["patience"].startswith("patience = 1.5 does not work with Trainer or Accelerate")
         assert messages["fsdp"].startswith("fsdp_plugin reduces the gradients itself")
         assert 'no folder "nowhere"' in messages["folder"]
 

@@ -174,8 +174,8 @@ def test_second_training_model_init_and_seq2seq(jobs):
 
 def test_refusals(jobs):
     for messages in jobs["refusals"]:
-        assert messages["patience"].startswith("patience cannot work")
-        assert messages["on_loss"].startswith('on_loss="continue" cannot work')
+        assert messages["patience"].startswith("patience = 1.5 does not work with Trainer or Accelerate")
+        assert messages["on_loss"].startswith('on_loss = "continue" does not work')
         assert messages["fsdp"].startswith("fsdp reduces the gradients itself")
         assert "has no complete checkpoint" in messages["checkpoint"]
     assert all("Accelerate counts 1" in result["message"] for result in jobs["too_early"])
