@@ -27,13 +27,13 @@ from typing import Annotated, ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto
+from decentral.algorithms.base import AUTO, PLAIN, Number, auto
 from decentral.algorithms.checks import check_positive
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.own_optimizer import SGDWithMomentum
 from decentral.estimators import Memory, Oracle
-from decentral.estimators.optimizers import check_gradients, check_momentum, scheduled
+from decentral.estimators.optimizers import check_momentum, scheduled
 from decentral.neighborhood import Neighborhood
-from decentral.problems.network import OptimizerRule
 from decentral.roles import Role
 from decentral.state import Agents
 
@@ -47,7 +47,7 @@ class State:
 
 
 @dataclass(frozen=True)
-class MomentumTracking(Algorithm):
+class MomentumTracking(SGDWithMomentum):
     step_size: Number = AUTO
     momentum: float = 0.9
     weight_decay: float = 0.0
@@ -74,14 +74,6 @@ class MomentumTracking(Algorithm):
     def tuned(self, facts: Facts) -> MomentumTracking:
         step = (1 - self.momentum) * min(0.3, 2 * facts.gap) * facts.step
         return replace(self, step_size=auto(self.step_size, step))
-
-    def check(self, facts: Facts) -> list[str]:
-        check_gradients(self.label, facts.estimator)
-        return []
-
-    @property
-    def optimizer_rule(self) -> OptimizerRule:
-        return OptimizerRule(is_adamw=False, weight_decay=self.weight_decay, has_momentum=self.momentum > 0)
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         return State(x, np.zeros_like(x), np.zeros_like(x), oracle.init(x))

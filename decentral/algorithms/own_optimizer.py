@@ -27,6 +27,18 @@ from decentral.roles import Role
 from decentral.state import Agents
 
 
+class SGDWithMomentum(Algorithm):
+    """A method that always steps with SGD. It has the fields `momentum` and `weight_decay`."""
+
+    def check(self, facts: Facts) -> list[str]:
+        check_gradients(self.label, facts.estimator)
+        return []
+
+    @property
+    def optimizer_rule(self: Any) -> OptimizerRule:
+        return OptimizerRule(is_adamw=False, weight_decay=self.weight_decay, has_momentum=self.momentum > 0)
+
+
 class AdamWOrSGD(Algorithm):
     """The checks of these parameters. A subclass declares them as fields, in the order of its own signature."""
 
