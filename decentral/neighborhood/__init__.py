@@ -1,4 +1,4 @@
-"""This package moves messages between neighboring agents. Start reading at `base.Neighborhood`."""
+"""This package moves messages between neighboring agents. Start reading at `neighborhood.Neighborhood`."""
 
 from decentral.launcher import launched
 from decentral.neighborhood.exchange import StartedExchange
