@@ -97,10 +97,17 @@ class NonFiniteError(DivergedError):
         super().__init__(sentence or f"NaN or infinite entries in rows {self.rows}")
 
 
+def listed(items: Sequence[object], most: int = 8, between: str = ", ") -> str:
+    """Name the first items, and count the others."""
+    shown = between.join(map(str, items[:most]))
+    if len(items) > most:
+        shown += f" and {len(items) - most:,} more"
+    return shown
+
+
 def listing(names: Sequence[str], most: int = 5) -> str:
-    """Quote the first names, and count the others."""
-    shown = ", ".join(f'"{name}"' for name in names[:most])
-    return f"{shown} and {len(names) - most} more" if len(names) > most else shown
+    """Like `listed`, with quotation marks."""
+    return listed([f'"{name}"' for name in names], most)
 
 
 def damaged(what: str) -> TransportError:

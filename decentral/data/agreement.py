@@ -16,9 +16,8 @@ import numpy as np
 
 from decentral.data import lazy, sparse
 from decentral.data.columns import MOST_VALUES, TRUTH, gist
-from decentral.data.nodes import listed
 from decentral.data.table import folded
-from decentral.errors import DataError, nearest
+from decentral.errors import DataError, listed, nearest
 from decentral.state import Array
 
 Summary = dict[str, Any]

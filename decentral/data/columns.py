@@ -13,10 +13,10 @@ import numpy as np
 
 from decentral.data import doubts, lazy, limits, scratch
 from decentral.data.dataset import Raw
-from decentral.data.nodes import Nodes, listed
+from decentral.data.nodes import Nodes
 from decentral.data.spool import Lists, Shelf
 from decentral.data.table import Table, as_float, is_number
-from decentral.errors import DataError
+from decentral.errors import DataError, listed
 from decentral.state import Array
 
 MOST_VALUES = 1000
@@ -336,9 +336,7 @@ def _refusal(table: Table, roles: Roles, faults: list[tuple[int, str]], texts: s
         return f"[{', '.join(map(table.name, sorted(columns)))}]"
 
     found = [fault for _, fault in sorted(faults)]
-    if len(found) > 12:
-        found[12:] = [f"and {len(found) - 12} more"]
-    sentences = [f"{table.path}, {'; '.join(found)}"]
+    sentences = [f"{table.path}, {listed(found, 12, '; ')}"]
     if texts:
         sentences.append(f"To one-hot encode the values, set data.categorical = {names(roles.categorical | texts)}")
     if bad := {c for c, _ in faults} - {roles.label}:

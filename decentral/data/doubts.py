@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data.nodes import listed
+from decentral.errors import listed
 from decentral.state import Array
 
 IDENTIFIER = re.compile(

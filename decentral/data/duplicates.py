@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from decentral.data.nodes import listed
+from decentral.errors import listed
 
 MOST_GROUPS = 5
 

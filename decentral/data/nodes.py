@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from decentral.data.dataset import Raw
-from decentral.errors import DataError, nearest
+from decentral.errors import DataError, listed, nearest
 from decentral.state import Array
 
 BY_NAME = "by node name"
@@ -58,11 +58,6 @@ def plain(value: Any) -> str:
     """Normalize the case, spacing and Unicode form of a name. 07 and 7.0 become 7."""
     text = " ".join(unicodedata.normalize("NFKC", str(value)).casefold().split())
     return str(int(whole[1])) if (whole := re.fullmatch(r"([-+]?\d{1,30})([.,]0*)?", text)) else text
-
-
-def listed(names: Sequence[Any], most: int = 8) -> str:
-    shown = ", ".join(map(str, names[:most]))
-    return f"{shown}, and {len(names) - most} more" if len(names) > most else shown
 
 
 class Match:

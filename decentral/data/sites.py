@@ -18,11 +18,11 @@ from decentral.data import agreement, doubts, lazy, limits, pixels, scratch, spa
 from decentral.data.agreement import Summary, spelled
 from decentral.data.columns import TRUTH
 from decentral.data.dataset import SCALES, Dataset, Raw, _encode, _held_out, _scaled, divided, stored, with_ones
-from decentral.data.nodes import Nodes, listed, plain
+from decentral.data.nodes import Nodes, plain
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, spellings
 from decentral.data.site_summaries import Gather, InBatches, Summarize, without_repeats
 from decentral.data.table import folded
-from decentral.errors import DataError, unknown, unknown_key
+from decentral.errors import DataError, listed, unknown, unknown_key
 from decentral.logs import byte_text
 from decentral.state import Array
 

@@ -11,9 +11,9 @@ from msgspec.structs import asdict, replace
 
 from decentral import data, logs, problems
 from decentral.data import lazy, scratch, sparse
-from decentral.data.nodes import BY_NAME, Nodes, listed
+from decentral.data.nodes import BY_NAME, Nodes
 from decentral.data.sites import Shares
-from decentral.errors import ConfigError, DataError
+from decentral.errors import ConfigError, DataError, listed
 from decentral.experiment.graphs import mixing, topologies
 from decentral.experiment.schema import Experiment
 from decentral.graph import Graph

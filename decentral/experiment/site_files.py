@@ -9,9 +9,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from decentral.data.nodes import listed
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, unclaimed
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, listed
 from decentral.registry import from_here
 from decentral.state import Array
 

@@ -18,8 +18,8 @@ import numpy as np
 
 from decentral import host, logs
 from decentral.data import lazy, scratch
-from decentral.data.nodes import listed
 from decentral.data.site_paths import FILE_KEYS
+from decentral.errors import listed
 from decentral.experiment import Experiment, memory
 from decentral.experiment.assembly import Data
 from decentral.graph import Graph

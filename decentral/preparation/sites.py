@@ -11,9 +11,8 @@ from msgspec.structs import replace
 
 from decentral import logs, problems
 from decentral.data import duplicates, sites
-from decentral.data.nodes import listed
 from decentral.data.site_paths import names_of, unclaimed
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, listed
 from decentral.experiment import Experiment, memory
 from decentral.experiment.assembly import Data, build_graph, needs_dense, notes_on_keys
 from decentral.experiment.graphs import topologies

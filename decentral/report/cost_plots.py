@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from decentral.errors import listed
 from decentral.experiment import marks
 from decentral.report.escaping import for_matplotlib, wrapped
 from decentral.report.extras import need
@@ -302,9 +303,7 @@ def not_shown(names: Iterable[str], width: float) -> str:
     distinct = list(dict.fromkeys(names))
     if not distinct:
         return ""
-    text = f"not shown: {'; '.join(distinct[:LEFT_OUT])}"
-    if distinct[LEFT_OUT:]:
-        text += f"; and {len(distinct) - LEFT_OUT} more"
+    text = f"not shown: {listed(distinct, LEFT_OUT, '; ')}"
     return "\n" + for_matplotlib(wrapped(text, round(17 * width), break_on_hyphens=False))
 
 

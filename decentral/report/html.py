@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from decentral import errors
 from decentral.experiment import marks, shell
 from decentral.logs import number
 from decentral.report import notes, page_data
@@ -177,8 +178,7 @@ def _data(runs: Sequence[Run]) -> str:
 
 def _executor(run: Run) -> str:
     hosts = _distinct(run.run_record.hosts)  # one per rank
-    more = f" and {len(hosts) - 3} more" if len(hosts) > 3 else ""
-    place = f" on {', '.join(hosts[:3])}{more}" if hosts else ""
+    place = f" on {errors.listed(hosts, 3)}" if hosts else ""
     if run.run_record.executor != "mpi":
         return "in one process" + place
     return f"by {_count(run.run_record.ranks, 'MPI rank')}{place}"
@@ -308,9 +308,7 @@ def _distinct(values: Any) -> list[str]:
 
 
 def _distinct_text(values: Any) -> str:
-    different = _distinct(values)
-    more = len(different) - 6
-    return "; ".join(different[:6]) + (f" and {more} more" if more > 0 else "")
+    return errors.listed(_distinct(values), 6, "; ")
 
 
 def _count(count: int | str, noun: str) -> str:

@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 from decentral import estimators, formats
 from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import UNRELAXED
-from decentral.errors import ConfigError, nearest, unknown
+from decentral.errors import ConfigError, listed, nearest, unknown
 from decentral.experiment import marks, shell
 from decentral.experiment.samples import freedoms_of
 from decentral.metrics import own_metrics
@@ -403,11 +403,11 @@ def read_runs(*places: str | os.PathLike[str]) -> list[Run]:
         else:
             candidates = [Path(match) for match in glob.glob(str(place), recursive=True)]
         found = [Run.read(folder) for candidate in candidates for folder in find_runs(candidate)]
-        listed = all((run.folder.parent / LISTED).is_file() and run.folder not in candidates for run in found)
+        is_listed = all((run.folder.parent / LISTED).is_file() and run.folder not in candidates for run in found)
         beside = path.is_file() and not (path.parent / "run.json").is_file()  # a figure that matches results/demo/*
         if not found and not beside and not (path / "report.html").is_file():
             raise ConfigError(_no_run_folder(path))
-        if not listed:
+        if not is_listed:
             found.sort(key=lambda run: (run.run_record.start or "~", run.folder))
         for run in found:
             runs.setdefault(run.folder.resolve(), run)
@@ -483,5 +483,5 @@ def _no_run_folder(path: Path) -> str:
     names = [str(folder.relative_to(place)) for folder in find_runs(place)][:200]
     if not names:
         return f'{asked}, and there is no run below "{place}"; create one with: decentral run config.toml'
-    shown = ", ".join(names[:8]) + (f" and {len(names) - 8} more" if len(names) > 8 else "")
+    shown = listed(names)
     return f"{asked}; runs below {place}: {shown}{nearest(path.name, names)}. See: {shell.command('compare', place)}"

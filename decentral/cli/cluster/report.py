@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Sequence
 from typing import TypeVar
 
+from decentral.errors import listed
+
 K = TypeVar("K", bound=Hashable)
 NAMED = 4
 """Hosts, ranks or variants that a line names at most."""
@@ -45,8 +47,7 @@ def counted(count: int, noun: str) -> str:
 
 def some(items: Iterable[object], between: str = ", ") -> str:
     """The first of the distinct items, and how many more there are."""
-    texts = list(dict.fromkeys(map(str, items)))
-    return between.join(texts[:NAMED]) + (f" and {len(texts) - NAMED:,} more" if len(texts) > NAMED else "")
+    return listed(list(dict.fromkeys(map(str, items))), NAMED, between)
 
 
 def span(values: Sequence[int], noun: str) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 from torch import Tensor
 from torch.autograd.graph import get_gradient_edge
 
-from decentral.errors import RunWarning
+from decentral.errors import RunWarning, listed
 
 FIRST_CHECKS = 2
 CHECK_EVERY = 31
@@ -57,9 +57,7 @@ class GradientChecks:
         for message, names in list(self._found.items()):
             if names:
                 del self._found[message]
-                distinct = sorted(set(names))
-                more = f" and {len(distinct) - 5} more" if len(distinct) > 5 else ""
-                warnings.warn(message.format(names=", ".join(distinct[:5]) + more), RunWarning, stacklevel=2)
+                warnings.warn(message.format(names=listed(sorted(set(names)), 5)), RunWarning, stacklevel=2)
 
     def _is_due(self, message: str, *subject: int) -> bool:
         self._occasions[message, subject] += 1
