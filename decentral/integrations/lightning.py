@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any
 
 from decentral import logs
 from decentral.errors import ConfigError, install_command, unknown
-from decentral.integrations._peers import check_options
 
 if not all(map(find_spec, ["torch", "greenlet"])) or not any(map(find_spec, ["lightning", "pytorch_lightning"])):
     raise ConfigError(
@@ -32,7 +31,7 @@ import torch
 
 from decentral.integrations import _lightning_files as files
 from decentral.integrations._lightning_cluster import LauncherEnvironment
-from decentral.integrations._peers import TERMINATED, mean_models, warn_of_own_clipping
+from decentral.integrations._peers import TERMINATED, check_options, mean_models, warn_of_own_clipping
 from decentral.torch.loop.job import the_job
 from decentral.torch.loop.options import Options
 from decentral.torch.loop.peers import Peers, join
