@@ -101,7 +101,7 @@ def listed(items: Sequence[object], most: int = 8, between: str = ", ") -> str:
     """Name the first items, and count the others."""
     shown = between.join(map(str, items[:most]))
     if len(items) > most:
-        shown += f" and {len(items) - most:,} more"
+        shown += f"{between}and {len(items) - most:,} more"
     return shown
 
 
