@@ -389,6 +389,19 @@ def test_an_optimizer_that_is_not_called_is_noticed(capfd: pytest.CaptureFixture
         assert capfd.readouterr().err.count("call optimizer.step() before peers.step()") == (not called)
 
 
+@pytest.mark.parametrize("container", [list, tuple])
+def test_several_optimizers_in_one_argument_get_advice_that_works(container, tmp_path):
+    model = torch.nn.Linear(3, 2)
+    optimizers = container([torch.optim.AdamW([model.weight]), torch.optim.SGD([model.bias], lr=0.1)])
+    with pytest.raises(ConfigError, match=f"join got a {container.__name__}: pass one optimizer"):
+        decentral.torch.join(model, optimizers)
+    with decentral.torch.join(model, optimizers[0]) as peers:
+        with pytest.raises(ConfigError, match=f"peers.save got a {container.__name__}: unpack it"):
+            peers.save(tmp_path, optimizers)
+        peers.save(tmp_path, *optimizers, done=3)
+        assert peers.resume(tmp_path, *optimizers) == 3
+
+
 @pytest.mark.core
 def test_wrong_calls_say_so() -> None:
     model, other = model_of(), model_of()

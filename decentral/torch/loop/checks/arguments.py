@@ -25,6 +25,10 @@ def refuse_untrainable(model: Any, optimizer: Any) -> None:
     """Raise ConfigError if the model has nothing to train, cannot be exchanged, or does not match the optimizer."""
     if not hasattr(model, "named_parameters"):
         raise ConfigError(f"join needs a torch.nn.Module, and got {type(model).__name__}: call join(model, optimizer)")
+    if type(optimizer) in (list, tuple):
+        raise ConfigError(
+            f"join got a {type(optimizer).__name__}: pass one optimizer. join finds any others at their first step"
+        )
     if optimizer is not None and not hasattr(optimizer, "param_groups"):
         raise ConfigError(
             f"join needs an optimizer as its second argument, and got {optimizer!r:.50}. Pass other arguments by keyword, "

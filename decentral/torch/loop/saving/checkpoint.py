@@ -315,6 +315,8 @@ def _checked_save(training: Training, others: tuple[Any, ...], done: Any) -> int
     Raising a DecentralError here prevents an unusable checkpoint from replacing the previous one.
     """
     for other in others:
+        if type(other) in (list, tuple):
+            raise ConfigError(f"peers.save got a {type(other).__name__}: unpack it, as in save(folder, *optimizers)")
         if not hasattr(other, "state_dict"):
             raise ConfigError(
                 f"peers.save got {other!r:.40}, which has no state_dict(). Pass a number by keyword, as in done=epoch + 1"
