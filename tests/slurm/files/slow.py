@@ -8,6 +8,7 @@ from pathlib import Path
 
 from decentral.compressors.base import Compressor
 from decentral.runner.output import Output
+from decentral.storage.folder import write_text
 
 HOLD = Path("hold")
 save = Output.save
@@ -27,7 +28,9 @@ class Slow(Compressor):
 
     def encode(self, v, key):
         if HOLD.exists() and callable(signal.getsignal(signal.SIGTERM)):  # the set-up is over
-            Path(f"ready-{os.getpid()}").write_text(os.uname().nodename)
+            note = Path(f"ready-{os.getpid()}")
+            if not note.exists():
+                write_text(note, os.uname().nodename)  # atomic, because a test may read it at any time
             time.sleep(0.5)
         return v.astype("<f4", order="C").view("u1")
 
