@@ -5,7 +5,6 @@ Run ``python docs/python_api.py`` after changing one of them. A strict build of 
 
 from __future__ import annotations
 
-import re
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
@@ -112,9 +111,16 @@ def public_members(thing: Any) -> dict[str, Any]:
     return {name: member for name, member in public.items() if not member.is_alias and member.docstring}
 
 
+def heading(name: str, thing: Any) -> str:
+    """Return the title of an entry. Anchors ignore case, so a class needs a mark to differ from a function."""
+    if thing.is_class:
+        return f"class {name}"
+    return name
+
+
 def entry(name: str, thing: Any, level: int, chosen: list[str] | None = None) -> Iterator[str]:
     """Yield the paragraphs on a function, class or module, and on its members."""
-    yield f"{'#' * level} `{name}`"
+    yield f"{'#' * level} `{heading(name, thing)}`"
     if thing.is_function or (thing.is_class and thing.parameters):
         yield signature(thing.name, thing)
     yield from description(thing)
@@ -147,7 +153,7 @@ def pages() -> dict[str, str]:
             if thing.is_alias:
                 thing = thing.final_target
             page += entry(f"decentral.{name}", thing, 2, table.get("members", {}).get(name))
-            anchor = re.sub(r"\W", "", f"decentral.{name}").lower()
+            anchor = heading(f"decentral.{name}", thing).lower().replace(".", "").replace(" ", "-")
             summary = one_line(thing.docstring.value.partition("\n\n")[0]).partition(". ")[0].removesuffix(".")
             links.append(f"- [`{name}`](api/{stem}.md#{anchor}): {summary}.")
         index += [f"## {table['title']}", "\n".join(links)]

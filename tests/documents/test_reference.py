@@ -70,3 +70,9 @@ def test_algorithm_declares_what_the_code_asks_of_a_method():
     fields = {field.name for name in algorithms.NAMES for field in dataclasses.fields(algorithms.load(name))}
     declared = {*dir(Algorithm), *fields.intersection(re.findall(r"``(\w+)``", Algorithm.__doc__))}
     assert len(asked) > 10 and not asked - declared
+
+
+def test_each_name_has_a_link_of_its_own():
+    index = (ROOT / "docs" / "python-api.md").read_text(encoding="utf-8")
+    targets = set(re.findall(r"\]\((api/.*?)\)", index))
+    assert len(targets) == len(NAMES)
