@@ -33,6 +33,7 @@ class Case:
     scheduled : whether the learning rate falls. 793cd3e cannot resume a schedule on another number of ranks
     saved_after : the steps before the state is saved
     width : the hidden units. From 86 on, a tensor has more than one block
+    max_norm : the limit for `peers.clip_grad_norm_`, which every step must exceed. None does not clip
     """
 
     ranks: tuple[int, ...]
@@ -41,6 +42,7 @@ class Case:
     scheduled: bool = True
     saved_after: int = SAVED_AFTER
     width: int = 4
+    max_norm: float | None = None
 
 
 CASES_793CD3E = {
@@ -144,6 +146,22 @@ CASES_6D70DDB2 = {
     "gradients-parts": Case((2,), "none", RECIPE | {"parts": 2, "step_size": 0.01, "cosine": 10}, width=90),
     "state-dict": Case((2,), keys=RECIPE),
 }
+TWO_PARTS = {"parts": 2}
+"""The state after 7 steps is in the middle of a cycle. Two parts need a width of 33, and three of 65."""
+CASES_78B93930 = {
+    "pairs": Case((2,), keys={"algorithm": "pairs"}),
+    "admm": Case((2,), keys={"algorithm": "lt-admm-cc"}),  # "lt-admm-cc-inner" with gains by entry
+    "parts": Case((1, 2, 3), keys={"parts": 3}, width=65),
+    "parts-clipped": Case((2, 3), keys=TWO_PARTS | {"graph": "path"}, max_norm=0.1, width=33),  # relayed sketches
+    "parts-sgd": Case((2,), "sgd", TWO_PARTS, width=33),
+    "parts-rmsprop": Case((2,), "rmsprop", TWO_PARTS, width=33),  # It has a measured gain.
+    "two-optimizers": Case((2,), "two", TWO_PARTS, width=33),
+    "shared": Case((2,), "shared", TWO_PARTS, width=33),
+    "state-dict": Case((2,), keys=TWO_PARTS, max_norm=0.1, width=33),
+    "primal-dual-delay": Case((3,), keys={"algorithm": "primal-dual", "delay": True, "graph": "path"}),
+    "gradients-parts": Case((2,), "none", RECIPE | TWO_PARTS | {"step_size": 0.01, "cosine": 10}, width=33),
+    "gradients-form-A": Case((2,), "none", ADMM | {"form": "A", "reference_step": 0.6}),
+}
 CASES = {
     "793cd3e": CASES_793CD3E,
     "054a11c": CASES_054A11C,
@@ -153,6 +171,7 @@ CASES = {
     "c1652cce": CASES_C1652CCE,
     "1a41a84a": CASES_1A41A84A,
     "6d70ddb2": CASES_6D70DDB2,
+    "78b93930": CASES_78B93930,
 }
 RESIZED = {
     "793cd3e": {1: [("adamw", 2)], 2: [("adamw", 3), ("sgd", 1)], 3: [("adamw", 2), ("lead", 2)]},
@@ -163,6 +182,7 @@ RESIZED = {
     "c1652cce": {1: [], 2: [], 3: []},
     "1a41a84a": {1: [], 2: [], 3: []},
     "6d70ddb2": {1: [], 2: [], 3: [("recipe-every", 2)]},
+    "78b93930": {1: [("parts", 2)], 2: [("parts-clipped", 3)], 3: [("parts", 2), ("parts-rmsprop", 2)]},
 }
 """For each release and number of ranks, the states of another number that it continues."""
 
@@ -207,6 +227,7 @@ class Script:
         case = CASES[release][name]
         self.name = name
         self.saved_after = case.saved_after
+        self.max_norm = case.max_norm
         self.model = make_model(name, seed, case.width)
         self.optimizers = make_optimizers(case.optimizer, self.model)
         self.others = list(self.optimizers)
@@ -228,6 +249,9 @@ class Script:
             self.model.zero_grad()
             loss = (self.model(inputs) - targets).square().mean()
             loss.backward()
+            if self.max_norm is not None:
+                norm = self.peers.clip_grad_norm_(self.model.parameters(), self.max_norm)
+                assert norm > self.max_norm
             for other in self.others:
                 other.step()
             if not self.optimizers or (self.name == "called" and step % 2 == 0):

@@ -41,6 +41,7 @@ LISTS = {
         "c1652cce",
         "1a41a84a",
         "6d70ddb2",
+        "78b93930",
     )
 }
 FRAMEWORKS = {"accelerate": "accelerate", "lightning": "pytorch_lightning", "transformers": "transformers"}

@@ -13,7 +13,9 @@ pytest.importorskip("torch", reason="PyTorch is not installed")
 HERE = Path(__file__).parent
 
 
-@pytest.fixture(params=["793cd3e", "054a11c", "8c025a1", "0359691", "f23449f2", "c1652cce", "1a41a84a", "6d70ddb2"])
+@pytest.fixture(
+    params=["793cd3e", "054a11c", "8c025a1", "0359691", "f23449f2", "c1652cce", "1a41a84a", "6d70ddb2", "78b93930"]
+)
 def release(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     shutil.copytree(HERE / request.param / "states", tmp_path / "states")
     monkeypatch.chdir(tmp_path)

@@ -25,7 +25,8 @@ safetensors = pytest.importorskip("safetensors.numpy", reason="safetensors is no
 pytest.importorskip("torch", reason="PyTorch is not installed")
 
 EXAMPLES = {
-    release: Path(__file__).parent / release / "runs" for release in ("f23449f2", "c1652cce", "1a41a84a", "6d70ddb2")
+    release: Path(__file__).parent / release / "runs"
+    for release in ("f23449f2", "c1652cce", "1a41a84a", "6d70ddb2", "78b93930")
 }
 EXPECTED = {release: json.loads((folder / "expected.json").read_text()) for release, folder in EXAMPLES.items()}
 NETWORKS = {
@@ -33,6 +34,7 @@ NETWORKS = {
     "c1652cce": ["epochs", "best", "sites", "network-admm"],
     "1a41a84a": ["recipe", "all-reduce", "diloco"],
     "6d70ddb2": ["recipe", "best", "diloco-parts", "all-reduce-delay"],
+    "78b93930": ["recipe", "diloco-parts"],
 }
 METHODS = [
     "admm-A", "admm-B", "admm-C", "admm-D", "admm-E", "lt-admm", "inner-delay", "primal-dual", "primal-dual-delay",
@@ -42,11 +44,13 @@ METHODS_OF_0_8 = [
     "inner-auto-delay", "inner-default", "inner-star", "inner-sgd", "primal-dual", "pairs", "all-reduce-eden", "diloco-eden",
 ]  # fmt: skip
 METHODS_OF_0_9 = ["inner-falling", "primal-dual-falling", "pairs-falling", "diloco-delay", "admm-A"]
+METHODS_OF_0_10 = [*METHODS_OF_0_9, "recipe-clock", "diloco-parts-clock", "batch-list", "batch-proportional"]
 NAMES = {
     "f23449f2": [*NETWORKS["f23449f2"], "uniform"],
     "c1652cce": [*NETWORKS["c1652cce"], "changed", *METHODS],
     "1a41a84a": [*NETWORKS["1a41a84a"], *METHODS_OF_0_8],
     "6d70ddb2": [*NETWORKS["6d70ddb2"], *METHODS_OF_0_9],
+    "78b93930": [*NETWORKS["78b93930"], *METHODS_OF_0_10],
 }
 WRONG_STATISTICS = ("f23449f2", "sites")
 """See `pooled_by_samples`."""
