@@ -28,6 +28,11 @@ def evaluates_common(method: Any) -> bool:
     return getattr(method, "keeps_local_models", False) is True and getattr(method, "evaluate", "") == "common"
 
 
+def exchanges_mean(method: Any) -> bool:
+    """Whether the method is LT-ADMM-CC with AdamW and exchange = "mean"."""
+    return getattr(method, "exchange", "") == "mean" and evaluates_common(method)
+
+
 def check_schedule(method: Any) -> None:
     """Raise ConfigError unless the method can follow a schedule."""
     if not hasattr(method, "step_size") or declared(method, "step_units") is None:

@@ -5,15 +5,15 @@
     b ← μ b + Δ ;  x ← x − γ (Δ + μ b)                                                    (3)
 
 With `parts` = K or `delay`, it follows Streaming DiLoCo. Round k applies (2), (3) and the reset y_i = x only to part k mod K of the
-parameters, so each part is averaged every K H steps. With `delay`, the mean travels beside the next step, and the part is then reset
-to x plus that step. With either key the agents' models are the y_i, which differ. A run evaluates and exports x, which every
+parameters, so each part is averaged every K H steps. With `delay` = D, the mean travels beside the next D steps, and the part is then reset
+to x plus those steps. With either key the agents' models are the y_i, which differ. A run evaluates and exports x, which every
 agent has.
 
 Symbols    x (n, d) common model, the same row for all agents;  y (n, d) local models;  m, s (n, d) moments of the inner optimizer;
            b (n, d) outer momentum;  N agents
 Parameters those of the inner optimizer, see `own_optimizer`.  local_steps ≥ 1: H.  outer_step > 0: γ.  outer_momentum in [0, 1): μ.
            compressor: C, unbiased; the paper has none.  compress_down: false leaves out the outer C of (2).
-           parts ≥ 1: K, at most one for every 256 parameters.  delay: overlap the mean with a gradient. `join` refuses it.
+           parts ≥ 1: K, at most one for every 256 parameters.  delay ≤ K H: D; true is 1. `join` refuses it.
            evaluate: "common" for x, or "mean" for the mean of the y_i, which costs messages.
 Per round  H gradients, one vector of d/K entries to the mean and one back. See `all_reduce` for how these bytes are counted.
 Converges  to a point that is biased where data differ, with AdamW also for small η.
@@ -23,8 +23,8 @@ Reduces    inner SGD without momentum, γ = 1, μ = 0: FedAvg. (3) is PyTorch's 
 Differs    we saw neither the whole paper nor code of its authors; the recursion is that of public re-implementations.
            The default H is 30, for short runs. The inner step size changes between rounds only. All agents have equal weights.
            Of Streaming DiLoCo we saw a summary and the implementation in torchft. There a part is a set of layers, and a mean may
-           arrive τ steps late and be blended with the local model. Here a part is a range of parameters, τ is 0 or 1, and the
-           overlapped step is kept in full.
+           arrive τ steps late and be blended with the local model. Here a part is a range of parameters, and the
+           overlapped steps are kept in full.
 
 References
     Douillard, Feng, Rusu, Chhaparia, Donchev, Kuncoro, Ranzato, Szlam, Shen. DiLoCo: distributed low-communication training of
@@ -41,10 +41,11 @@ import numpy as np
 
 from decentral.algorithms.base import PLAIN, Codec
 from decentral.algorithms.checks import check_local_steps, check_positive, warn_unbiased
+from decentral.algorithms.delay import due_exchange, exchanges_in_flight, normalize_delay
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.floors import LOCAL_FLOOR
 from decentral.algorithms.own_optimizer import OwnOptimizer, check_delayed_mean, check_outer_momentum, down_compressor
-from decentral.algorithms.parts import check_compressed_parts, check_parts, columns_of_part
+from decentral.algorithms.parts import check_compressed_parts, check_parts, columns_of_part, part_sizes
 from decentral.estimators import Memory, Oracle
 from decentral.estimators.optimizers import segments_of
 from decentral.neighborhood import Neighborhood
@@ -67,6 +68,13 @@ class StreamingState(State):
     common: Agents
 
 
+@dataclass
+class LongDelayState(StreamingState):
+    """`sent` has an equal share of its columns for each part in flight, with y as it was when that part was sent."""
+
+    sent: Agents
+
+
 @dataclass(frozen=True)
 class DiLoCo(OwnOptimizer):
     local_steps: int = 30
@@ -75,7 +83,7 @@ class DiLoCo(OwnOptimizer):
     compressor: Codec = PLAIN
     compress_down: bool = True
     parts: int = 1
-    delay: bool = False
+    delay: bool | int = False
     evaluate: Literal["common", "mean"] = "common"
     name: ClassVar[str] = "diloco"
     label: ClassVar[str] = "DiLoCo"
@@ -91,6 +99,7 @@ class DiLoCo(OwnOptimizer):
         check_positive(self, "outer_step")
         check_outer_momentum(self)
         check_parts(self.parts)
+        normalize_delay(self)
 
     @property
     def departure(self) -> str:  # type: ignore[override]
@@ -104,12 +113,12 @@ class DiLoCo(OwnOptimizer):
 
     @property
     def overlaps(self) -> bool:  # type: ignore[override]
-        return self.delay
+        return bool(self.delay)
 
     @property
     def keeps_local_models(self) -> bool:  # type: ignore[override]
         """Whether the agents' models differ from the common one between rounds."""
-        return self.parts > 1 or self.delay
+        return self.parts > 1 or bool(self.delay)
 
     @property
     def state(self) -> type | None:  # type: ignore[override]
@@ -127,6 +136,10 @@ class DiLoCo(OwnOptimizer):
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
         check_delayed_mean(self, hood)
         check_compressed_parts(self, x.shape[1])
+        if self.delay > 1:
+            width = exchanges_in_flight(self) * max(part_sizes(x.shape[1], self.parts))
+            sent = np.zeros_like(x, shape=(len(x), width))
+            return LongDelayState(x, *self.moments(x), np.zeros_like(x), oracle.init(x), x.copy(), sent)
         if self.state is StreamingState:
             return StreamingState(x, *self.moments(x), np.zeros_like(x), oracle.init(x), common=x.copy())
         return State(x, *self.moments(x), np.zeros_like(x), oracle.init(x))
@@ -144,12 +157,14 @@ class DiLoCo(OwnOptimizer):
     def _streaming_round(self, s: StreamingState, k: int, hood: Neighborhood, oracle: Oracle) -> StreamingState:
         oracle.begin(s.memory, s.x, k)
         for t in range(self.local_steps):  # (1)
-            if self.delay and k > 0 and t == 0:
-                self._step_beside_mean(s, k, hood, oracle)
+            if (due := due_exchange(self, k, t)) is not None:
+                self._step_beside_mean(s, k, t, due, hood, oracle)
             else:
                 self._local_step(s, k, t, oracle)
         part = columns_of_part(s.x.shape[1], self.parts, k)
         q = hood.to_neighbors(self.compressor, s.common[:, part] - s.x[:, part], k)
+        if isinstance(s, LongDelayState):
+            self._as_sent(s, k)[...] = s.x[:, part]
 
         def outer_step(delta: Agents) -> None:
             s.b[:, part] = self.outer_momentum * s.b[:, part] + delta  # (3)
@@ -167,11 +182,22 @@ class DiLoCo(OwnOptimizer):
         g = oracle(s.memory, s.x, k, t)
         self.step(s, s.x, g, k, k * self.local_steps + t + 1, segments_of(oracle.problem, s.x, self))
 
-    def _step_beside_mean(self, s: StreamingState, k: int, hood: Neighborhood, oracle: Oracle) -> None:
-        """Make the first step of round k, and reset the part of round k − 1 to the common model plus that step."""
-        part = columns_of_part(s.x.shape[1], self.parts, k - 1)
-        before = s.x[:, part].copy()
-        self._local_step(s, k, 0, oracle)
-        hood.settle()
+    def _as_sent(self, s: StreamingState, k: int) -> Agents:
+        """Return the part of y that round k has sent. With a delay of one step, y has not moved since."""
+        part = columns_of_part(s.x.shape[1], self.parts, k)
+        if not isinstance(s, LongDelayState):
+            return s.x[:, part].copy()
+        shares = exchanges_in_flight(self)
+        first = k % shares * (s.sent.shape[1] // shares)
+        return s.sent[:, first : first + part.stop - part.start]
+
+    def _step_beside_mean(
+        self, s: StreamingState, k: int, t: int, due: int, hood: Neighborhood, oracle: Oracle
+    ) -> None:
+        """Make step t of round k, and reset the part of round `due` to the common model plus the steps since."""
+        part = columns_of_part(s.x.shape[1], self.parts, due)
+        before = self._as_sent(s, due)
+        self._local_step(s, k, t, oracle)
+        hood.settle(up_to=due)
         s.x[:, part] -= before
         s.x[:, part] += s.common[:, part]

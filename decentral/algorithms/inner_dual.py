@@ -14,6 +14,7 @@ import numpy as np
 
 from decentral.algorithms.base import AUTO, Number, auto
 from decentral.algorithms.checks import check_local_steps, check_positive
+from decentral.algorithms.delay import due_exchange
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.own_optimizer import AdamWOrSGD
 from decentral.estimators import Memory, Oracle
@@ -78,6 +79,22 @@ class InnerDual(AdamWOrSGD):
         return auto(self.step_size, 0.03 / facts.L if facts.L else self.usual_step)
 
 
+@dataclass
+class LocalGains:
+    """What a local step tells the exchange.
+
+    Attributes:
+        by_block: The first term of (5) in `lt_admm_cc_adamw`, (n, blocks).
+        v: The second moment, (n, d). `unbias` times v is v̂. Only the exponents need it, and `roots`.
+        roots: The mean of √v̂ in each block.
+    """
+
+    by_block: Agents
+    v: Agents | None
+    roots: Agents | None
+    unbias: float = 1.0
+
+
 @dataclass(frozen=True)
 class LocalStep:
     """The fused optimizer of a configured run.
@@ -99,7 +116,7 @@ class LocalStep:
     def run(self, s: OptimizerState, k: int, hood: Neighborhood, oracle: Oracle, pull: Callable[[int], None]) -> Agents:
         """Make the local steps of round k, and return the gain of each block.
 
-        With `delay`, the first gradient is followed by `pull(k - 1)`, which applies the previous round's exchange.
+        With `delay`, `pull(j)` applies the exchange of round j after the gradient with which it is due.
         """
         method = self.method
         eta = scheduled(method, k)
@@ -110,8 +127,8 @@ class LocalStep:
             g = oracle(s.memory, s.x, k, t)
             if method.optimizer == "adamw":
                 segments = segments_of(oracle.problem, s.x, method)
-            if method.delay and k and not t:
-                pull(k - 1)
+            if (due := due_exchange(method, k, t)) is not None:
+                pull(due)
             if t == method.local_steps - 1 and s.raw is not None:
                 roots = self._room_for_roots(s.raw)
             self._step(s, g, roots, eta, k * method.local_steps + t + 1, hood, segments)

@@ -34,18 +34,35 @@ v = 0 has the exponent 0.
 q_j/(1 + ω) to the replicas. With uniform weights, η in (3) is divided by the agent's mass, and w_ij in (8) is multiplied by it.
 With SGD, g includes decay·x, m̂ = m, √v̂ + ε and P are 1 − β₁, and G_ij = min(G_i, G_j), without a relay.
 
+With exchange = "mean", the graph is complete, and all agents share one replica c, the common model. There is no p and no relay.
+Each agent computes (11) and (12) for one range of the part, and only that agent keeps this range of r. (7) to (9) become:
+
+    q_i = C(x_i − c)                                                 -> mean : q_i, G_i, e_i             (10)
+    G = (mean of the G_i) · 2^⌈mean of the e_i⌉ ;  q̄ = mean of the q_i                                   (11)
+    q = C(q̄ + r/G) ;  r ← r + G (q̄ − q)                              -> all : q, G                       (12)
+    λ_i ← λ_i + G (q_i − q)                                                                              (13)
+    u ← μ u + q ;  x_i ← x_i − q_i + q + μ u ;  c ← c + q + μ u                                          (14)
+
+What C drops stays in x_i and in r. r equals the mean of the λ_i, so feeding it back keeps their sum near 0, also while G changes.
+Each entry of r/G is limited to the root mean square of the q_i. With `eden`, C includes the factor 1/(1 + ω).
+A run evaluates c. Its final model is c + C(mean of the C(x_i − c)), without that factor, because c lacks the last steps.
+
 Symbols    x (n, d) iterate;  m, v (n, d) moments;  dual (n, d) λ;  b (n, d) p;  raw (n, blocks) running mean of g²;
            roots (n, blocks) mean of √v̂;  xh (n + g, d) replicas x̂, which start at the agents' starting points;
-           gains (n + g, blocks) G;  exponents (n + g, d/8) e, in four bits each;  divisor (n, 1) T;  N agents
+           gains (n + g, blocks) G;  exponents (n + g, d/8) e, in four bits each;  divisor (n, 1) T;  N agents;
+           common (n, d) c;  momentum (n, d) u;  residual (n, d/N) r
 Parameters step_size > 0: η.  local_steps ≥ 1: τ.  parts ≥ 1: K, at most the number of blocks.
            optimizer: "adamw", or "sgd" with momentum beta1, which may be 0.  beta1, beta2, epsilon, weight_decay: β₁, β₂, ε, decay.
            warm_up, cosine: rounds of linear warm-up of η, and of its cosine decay to a tenth; 0 for none.
-           delay: apply (8) and (9) after the next gradient has been computed, so that the exchange runs beside it.
-           dual_step > 0: κ.  penalty > 0: ρ; "auto" is 1, or with SGD or block gains up to 4/3.
+           exchange: "neighbors" or "mean".  outer_momentum in [0, 1): μ, for "mean", which has no ρ and γ.
+           delay ≤ K τ: apply (8) and (9), or (13) and (14), after D more gradients, so that the exchange runs beside them. true is 1.
+           dual_step > 0: κ; "auto" is 0.25, divided by ⌈D/τ⌉ with a delay.
+           penalty > 0: ρ; "auto" is 1, or with SGD or block gains up to 4/3.
            mixing_step ≥ 0: γ; "auto" stays within the stability bound. 0 mixes only on the edges whose gain is 0, with γ = 1.
            gains: "entry", or "block", which has G_ij = min(G_i, G_j) and no relay.
            compressor: C, `eden` or a quantizer that does not clip, with about 4 bits or more.
 Per round  τ gradients; one part to all neighbors. An entry takes 4.375 bits by default and 2.375 with `eden:2`, with scales, G and e.
+           With "mean", an agent sends 2 (N − 1)/N parts in all.
            Starting points that differ are first exchanged uncompressed.
 Converges  unknown: there is no proof. Stability needs (2γ + 3κρ) ℓ < 4 for the largest eigenvalue ℓ of I − W.
            It is tested against all-reduce on nine kinds of model (tests/tasks/test_follows_all_reduce.py).
@@ -71,8 +88,11 @@ import numpy as np
 from decentral.algorithms import replicas
 from decentral.algorithms.base import AUTO, PLAIN, Codec, Number, auto, is_auto
 from decentral.algorithms.checks import check_positive
+from decentral.algorithms.common_model import CommonModel, CommonState
+from decentral.algorithms.delay import exchanges_in_flight, normalize_delay
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.inner_dual import InnerDual, LocalStep, first_divisor, give_runs, zeros_by_block
+from decentral.algorithms.inner_dual import InnerDual, LocalGains, LocalStep, first_divisor, give_runs, zeros_by_block
+from decentral.algorithms.own_optimizer import check_outer_momentum
 from decentral.algorithms.parts import check_compressed_parts, check_parts, columns_of_part
 from decentral.algorithms.replicas import FOUR_BITS, suits
 from decentral.compressors import Quantize
@@ -80,16 +100,18 @@ from decentral.compressors.eden import DampedEden, Eden
 from decentral.compressors.identity import Integers
 from decentral.compressors.row_by_row import RowByRow
 from decentral.errors import ConfigError
-from decentral.estimators import Oracle
+from decentral.estimators import Memory, Oracle
 from decentral.kernels import entry_gains, namespace
 from decentral.kernels import inner_dual as passes
 from decentral.kernels.columns import blocks_of
-from decentral.kernels.entry_gains import WHOLE_BLOCK, WORDS
+from decentral.kernels.entry_gains import WORDS
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Known, added_later
 
 STABILITY_LIMIT = 4.0
 """The bound on (2γ + 3κρ) ℓ."""
+DUAL_STEP = 0.25
+"""The default of κ while one exchange is in flight."""
 
 
 @dataclass
@@ -101,9 +123,21 @@ class State(replicas.State):
     divisor: Agents | None = added_later()
 
 
+@dataclass
+class StateWithMean(CommonState):
+    x: Agents
+    m: Agents
+    dual: Agents
+    divisor: Agents | None
+    memory: Memory | None
+    v: Agents | None = None
+    raw: Agents | None = None
+    roots: Agents | None = None
+
+
 @dataclass(frozen=True)
 class WithReplicas(InnerDual):
-    """A `LocalStep` composed with a `Gossip`. Under `join`, the script's optimizer replaces the step."""
+    """A `LocalStep` composed with a `Gossip` or a `CommonModel`. Under `join`, the script's optimizer replaces the step."""
 
     compressor: Codec = FOUR_BITS
     cite: ClassVar[tuple[str, ...]] = ("adamw", "lt-admm-cc")
@@ -112,42 +146,51 @@ class WithReplicas(InnerDual):
 
     @property
     def overlaps(self) -> bool:  # type: ignore[override]
-        return self.delay
+        return bool(self.delay)
 
-    def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
-        gossip = self.gossip()
-        remembered = GossipState(s.xh, s.b, s.gains, s.exponents)
-        penalty = s.b if gossip.has_penalty else None
+    def round(self, s: State | StateWithMean, k: int, hood: Neighborhood, oracle: Oracle) -> State | StateWithMean:
+        gossip: Any = self.gossip()
+        penalty = None
+        if not isinstance(s, StateWithMean) and gossip.has_penalty:
+            penalty = s.b
         step = LocalStep(self, gossip.gain_factor, gossip.parts, penalty, s.roots)
 
         def pull(exchange: int) -> None:
-            hood.settle()
-            gossip.pull(remembered, s.x, s.dual, exchange, hood)
+            hood.settle(up_to=exchange)
+            gossip.pull(s, s.x, s.dual, exchange, hood)
 
-        G = step.run(s, k, hood, oracle, pull)  # (1) to (4); with `delay`, it pulls the previous exchange
+        G = step.run(s, k, hood, oracle, pull)  # (1) to (4); with `delay`, it pulls an earlier exchange
         unbias = 1 / (1 - self.beta2 ** ((k + 1) * self.local_steps))
-        receive = gossip.send(remembered, s.x, LocalGains(G, s.v, s.roots, unbias), k, hood)
+        receive = gossip.send(s, s.x, LocalGains(G, s.v, s.roots, unbias), k, hood)
         hood.later(receive)
         if not self.delay:
             pull(k)
         return s
 
-    def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
+    def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State | StateWithMean:
         check_compressed_parts(self, x.shape[1])
-        xh = hood.starting_points(x)
         give_runs(self, x, hood)
-        m, dual, b = np.zeros_like(x), np.zeros_like(x), np.zeros_like(x)
-        gains = hood.zeros_known(zeros_by_block(x))
-        s = State(x, m, None, None, dual, b, xh, gains, oracle.init(x), divisor=first_divisor(x))
+        gossip = self.gossip()
+        m, dual = np.zeros_like(x), np.zeros_like(x)
+        s: State | StateWithMean
+        if isinstance(gossip, CommonModel):
+            layout = gossip.layout(x.shape[1], hood)
+            arrays = {name: namespace(x).zeros((len(x), width), dtype) for name, (width, dtype) in layout.items()}
+            s = StateWithMean(x, m, dual, first_divisor(x), oracle.init(x), common=x.copy(), **arrays)
+        else:
+            xh = hood.starting_points(x)
+            gains = hood.zeros_known(zeros_by_block(x))
+            s = State(x, m, None, None, dual, np.zeros_like(x), xh, gains, oracle.init(x), divisor=first_divisor(x))
+            if gossip.has_exponents:
+                s.exponents = namespace(x).zeros((len(gains), gains.shape[1] * WORDS), np.uint32)
         if self.optimizer == "adamw":
             s.v = np.zeros_like(x)
             s.raw = zeros_by_block(x)
-        if self.gossip().has_exponents:
+        if gossip.has_exponents:
             s.roots = zeros_by_block(x)
-            s.exponents = namespace(x).zeros((len(gains), gains.shape[1] * WORDS), np.uint32)
         return s
 
-    def gossip(self) -> Gossip:
+    def gossip(self) -> Gossip | CommonModel:
         raise NotImplementedError
 
     @staticmethod
@@ -183,22 +226,6 @@ class GossipState:
     exponents: Known | None
 
 
-@dataclass
-class LocalGains:
-    """What a local step tells the gossip.
-
-    Attributes:
-        by_block: The first term of (5), (n, blocks).
-        v: The second moment, (n, d). `unbias` times v is v̂. Only the exponents need it, and `roots`.
-        roots: The mean of √v̂ in each block.
-    """
-
-    by_block: Agents
-    v: Agents | None
-    roots: Agents | None
-    unbias: float = 1.0
-
-
 @dataclass(frozen=True)
 class Gossip:
     """Equations (5) to (9), for any local step. Without `has_penalty` they are (5) to (7) of `primal_dual`.
@@ -210,6 +237,7 @@ class Gossip:
         has_penalty: Whether b is p, which the local step adds to λ. Otherwise it is the momentum of the gossip.
         has_exponents: Whether each entry has its own gain, and gains are relayed.
         parts: K.
+        in_flight: The number of exchanges that may travel at the same time.
     """
 
     codec: Codec
@@ -218,12 +246,13 @@ class Gossip:
     has_penalty: bool
     has_exponents: bool = False
     parts: int = 1
+    in_flight: int = 1
 
     def send(self, s: GossipState, x: Agents, own: LocalGains, k: int, hood: Neighborhood) -> Callable[[], None]:
         """Start exchange k. The returned function waits for it, and updates the replicas, gains and exponents."""
         columns = columns_of_part(x.shape[1], self.parts, k)
         blocks = blocks_of(columns)
-        word = _word_of(k // self.parts)
+        word = entry_gains.word_of(k // self.parts)
         G = own.by_block[:, blocks].copy()
         exponents = []
         if s.exponents is not None:
@@ -232,7 +261,7 @@ class Gossip:
             exponents.append(hood.to_neighbors(Integers(), e, k, 2))
         codec = self.codec
         if self.parts > 1:
-            codec = cast(Codec, RowByRow(codec))
+            codec = cast(Codec, RowByRow(codec, k % self.in_flight))
         q = hood.to_neighbors(codec, x[:, columns], k, minus=s.xh[:, columns])  # (7)
         gains = [hood.to_neighbors(PLAIN, G.astype(np.float32), k, 1), *exponents]
         started = hood.start(q, *gains)
@@ -243,7 +272,7 @@ class Gossip:
             received = hood.finish(started, onto=references)  # (7)
             s.gains[:, blocks] = received[1]
             if s.exponents is not None:
-                _store_words(s.exponents, blocks, word, received[2])
+                entry_gains.store_words(s.exponents, blocks, word, received[2])
 
         return receive
 
@@ -265,11 +294,14 @@ class _LabelWithOptimizer:
 
 @dataclass(frozen=True)
 class LTADMMCCInner(WithReplicas):
-    dual_step: float = 0.25
+    dual_step: Number = AUTO
+    delay: bool | int = False  # type: ignore[assignment]
     mixing_step: Number = AUTO
     penalty: Number = AUTO
     parts: int = 1
     gains: Literal["entry", "block"] = "entry"
+    exchange: Literal["neighbors", "mean"] = "neighbors"
+    outer_momentum: float = 0.0
     name: ClassVar[str] = "lt-admm-cc-inner"
     label: ClassVar[str] = cast(str, _LabelWithOptimizer())
     origin: ClassVar[str] = "ours"
@@ -279,6 +311,8 @@ class LTADMMCCInner(WithReplicas):
         super().__post_init__()
         check_positive(self, "penalty")
         check_parts(self.parts)
+        normalize_delay(self)
+        object.__setattr__(self, "dual_step", auto(self.dual_step, DUAL_STEP / exchanges_in_flight(self)))
         # Runs of releases up to 0.4.0 have the recursion of mixing_step = 0.
         if not 0 <= auto(self.mixing_step, 0.0) < inf:
             raise ConfigError(
@@ -286,8 +320,32 @@ class LTADMMCCInner(WithReplicas):
             )
         if self.gains not in ("entry", "block"):
             raise ConfigError(f'algorithm.gains = "{self.gains}": give "entry" or "block"')
+        if self.exchange == "mean":
+            self._declare_common_model()
+        elif self.exchange != "neighbors":
+            raise ConfigError(f'algorithm.exchange = "{self.exchange}": give "neighbors" or "mean"')
+        elif self.outer_momentum and type(self) is LTADMMCCInner:  # A user's subclass may have its own.
+            raise ConfigError(
+                f'algorithm.outer_momentum = {self.outer_momentum} needs a common model: give exchange = "mean", or leave it out'
+            )
 
-    def gossip(self) -> Gossip:
+    def _declare_common_model(self) -> None:
+        check_outer_momentum(self)
+        for key in "mixing_step", "penalty":
+            if auto(getattr(self, key), 1.0) != 1:
+                raise ConfigError(
+                    f'algorithm.{key} = {getattr(self, key)} is always 1 with exchange = "mean": leave it out'
+                )
+            object.__setattr__(self, key, 1.0)
+        declarations = {"common": True, "keeps_local_models": True, "evaluate": "common", "state": CommonState}
+        for name, value in declarations.items():
+            object.__setattr__(self, name, value)
+
+    def gossip(self) -> Gossip | CommonModel:
+        if self.exchange == "mean":
+            return CommonModel(
+                self.compressor, self.dual_step, self._has_entry_gains(), self.parts, self.outer_momentum
+            )
         return Gossip(
             self.codec(),
             self.gain_factor(),
@@ -295,6 +353,7 @@ class LTADMMCCInner(WithReplicas):
             has_penalty=True,
             has_exponents=self._has_entry_gains(),
             parts=self.parts,
+            in_flight=exchanges_in_flight(self),
         )
 
     def _has_entry_gains(self) -> bool:
@@ -326,7 +385,7 @@ class LTADMMCCInner(WithReplicas):
         return warnings
 
     def _warn_unstable(self, facts: Facts) -> list[str]:
-        if facts.agents == 1 or facts.beta_w <= 0:
+        if facts.agents == 1 or facts.beta_w <= 0 or self.exchange == "mean":
             return []
         largest = _largest_mixing_step(STABILITY_LIMIT, facts.beta_w, self.gain_factor()) + 1e-9  # for rounding
         if auto(self.mixing_step, 0.0) <= largest:
@@ -342,7 +401,7 @@ class LTADMMCCInner(WithReplicas):
     def tuned(self, facts: Facts) -> LTADMMCCInner:
         check_compressed_parts(self, facts.d)
         penalty = 1.0
-        has_defaults = is_auto(self, "mixing_step") and self.dual_step == LTADMMCCInner.dual_step
+        has_defaults = is_auto(self, "mixing_step") and self.dual_step == DUAL_STEP
         if has_defaults and self._can_mix_strongly():
             penalty = 4 / 3
         penalty = auto(self.penalty, penalty)
@@ -383,18 +442,3 @@ class LTADMMCCInner(WithReplicas):
 def _largest_mixing_step(limit: float, eigenvalue: float, gain: float) -> float:
     """Return the γ at which (2γ + 3κρ) ℓ reaches the limit, for the eigenvalue ℓ and the gain κρ."""
     return (limit / eigenvalue - 3 * gain) / 2
-
-
-def _word_of(exchange: int) -> int:
-    """Return which word of exponents each block sends in exchange 0, 1, 2, … of its part."""
-    if exchange == 0:
-        return WHOLE_BLOCK
-    return (exchange - 1) % WORDS
-
-
-def _store_words(exponents: Known, blocks: slice, word: int, received: Known) -> None:
-    by_block = exponents.reshape(len(exponents), -1, WORDS)
-    if word == WHOLE_BLOCK:
-        by_block[:, blocks] = received[:, :, None]
-    else:
-        by_block[:, blocks, word] = received

@@ -15,11 +15,16 @@ WITH_PARTS = ("diloco", "lt-admm-cc-inner")
 """The methods whose field ``parts`` divides the model. In any other, such as Scafflix, it has its own meaning."""
 
 
+def has_parts_key(method: Any) -> bool:
+    """Whether a method is one of `WITH_PARTS`, or derives from one."""
+    built_in = [kind for kind in type(method).__mro__ if kind.__module__.startswith("decentral.")]
+    return any(getattr(kind, "name", "") in WITH_PARTS for kind in built_in)
+
+
 def parts_of(method: Any) -> int:
-    """Return the number of parts in which a method sends the model. Only `WITH_PARTS` and their subclasses have several."""
-    for kind in type(method).__mro__:
-        if kind.__module__.startswith("decentral.") and getattr(kind, "name", "") in WITH_PARTS:
-            return getattr(method, "parts", 1)
+    """Return the number of parts in which a method sends the model."""
+    if has_parts_key(method):
+        return getattr(method, "parts", 1)
     return 1
 
 

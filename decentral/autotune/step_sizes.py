@@ -20,6 +20,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import parts_of
@@ -68,6 +69,8 @@ def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
         return "the step-size search assumes a constant step size"
     if parts_of(method) > 1:
         return "the step-size search does not support parts"
+    if exchanges_mean(method):
+        return 'the step-size search does not support exchange = "mean"'
     if math.isnan(facts.L) or not made.problem.convex:
         return "the losses are not known to be smooth and convex"
     if (method.floor and not _levels(target).keys() & _metrics(method, facts)) or facts.estimator in ("sgd", *LOCAL):

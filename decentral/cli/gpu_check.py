@@ -29,6 +29,8 @@ WIDTHS = (2, 4, 8)
 """The bits of the quantizer's codes that are checked. Each width is compiled separately, and a run checks its own."""
 SIZE, SECONDS = 10_000_000, 0.2
 """The entries of a timed row, and the duration of each measurement."""
+GRAPHS = {"neighbors": "path:3", "mean": "complete:3"}
+"""The graph on which the rounds of each exchange are compared."""
 ROUNDS_TOLERANCE = 1e-3
 """Gradients on a GPU differ by rounding, which may move an entry of a message to the next level."""
 
@@ -59,7 +61,7 @@ def _report(device: Device) -> bool:
     if error := gpu_kernels.unusable():
         say(f"\nThe GPU is unusable after this failure ({error}), so the remaining checks and the timings are skipped.")
     else:
-        failures += _compare_rounds(device)
+        failures += sum(_compare_rounds(device, exchange) for exchange in GRAPHS)
         failures += _print_times(device, torch_top_k)
     say(f"\nresult        {f'FAILED: {failures} of the checks above' if failures else 'passed'}")
     return not failures
@@ -121,12 +123,14 @@ def _compare() -> int:
     return count
 
 
-def _compare_rounds(device: Device) -> int:
+def _compare_rounds(device: Device, exchange: str) -> int:
     """Print whether rounds with parts agree with the CPU, and return the number of failures, which is 0 or 1."""
-    what = "\nLT-ADMM-CC with AdamW, parts and delay:"
+    what = f'\nLT-ADMM-CC with AdamW, exchange = "{exchange}", parts and delay:'
     try:
-        on_cpu = _models_after_rounds("cpu")
-        error = np.linalg.norm(_models_after_rounds(f"cuda:{device.number}") - on_cpu) / np.linalg.norm(on_cpu)
+        on_cpu = _models_after_rounds("cpu", exchange)
+        error = np.linalg.norm(_models_after_rounds(f"cuda:{device.number}", exchange) - on_cpu) / np.linalg.norm(
+            on_cpu
+        )
     except Exception as failure:  # CuPy's classes
         say(f"{what} FAILED: {gpu_kernels.first_error(failure)}")
         return 1
@@ -139,12 +143,19 @@ def _compare_rounds(device: Device) -> int:
     return 0
 
 
-def _models_after_rounds(device: str) -> Array:
+def _models_after_rounds(device: str, exchange: str) -> Array:
     """Return the models after two cycles over three parts, of which the last is no multiple of a block."""
-    method = {"name": "lt-admm-cc-inner", "step_size": 0.01, "parts": 3, "delay": True}
+    method = {"name": "lt-admm-cc-inner", "step_size": 0.01, "parts": 3, "delay": 2, "exchange": exchange}
     method["compressor"] = f"eden:{WIDTHS[0]}"
     data = {"name": "synthetic", "features": 700, "samples": 8}
-    table = {"rounds": 6, "graph": "path:3", "data": data, "algorithm": method, "dtype": "float32", "device": device}
+    table = {
+        "rounds": 6,
+        "graph": GRAPHS[exchange],
+        "data": data,
+        "algorithm": method,
+        "dtype": "float32",
+        "device": device,
+    }
     setup = prepare.setup(parse(table), ranks=Ranks(), formulas=True, optimum=False)
     *_, (_, state) = rounds(setup)
     return setup.hood.take(state.x)

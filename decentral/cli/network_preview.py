@@ -17,6 +17,7 @@ import numpy as np
 
 from decentral import compressors, logs
 from decentral.algorithms.base import compressor_of, local_steps_of
+from decentral.algorithms.delay import exchanges_in_flight
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import check_compressed_parts, mean_part_bytes, parts_of
 from decentral.data.sites import is_per_agent
@@ -151,7 +152,7 @@ def on_short_rows(method: Any, estimator: Any, problem: Any) -> Setup:
         method = replace(method, clients=2)
     dtype = problem.start.dtype
     check_compressed_parts(method, problem.d)
-    parts = min(parts_of(method), SHORT_PARTS)
+    parts = min(parts_of(method), max(SHORT_PARTS, exchanges_in_flight(method)))
     d = problem.d if method.name in ("powergossip", "fedp3") else min(problem.d, parts * SHORT)
     try:
         compressor_of(method).nbytes(d // parts, dtype)

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.base import compressor_of
 from decentral.algorithms.own_optimizer import down_compressor
 from decentral.algorithms.parts import parts_of
@@ -127,6 +128,8 @@ class RankCosts:
 
     def _gathers(self) -> bool:
         """Whether every rank receives all messages. Otherwise each sums a range of their columns."""
+        if exchanges_mean(self.method):
+            return False
         compressor = compressor_of(self.method)
         if compressor.name != "identity" and hasattr(self.method, "compress_down"):
             part = self.footprint.d // parts_of(self.method)

@@ -16,9 +16,14 @@ from decentral.state import Array
 
 @dataclass(frozen=True)
 class RowByRow:
-    """A compressor whose kernels get one row at a time. They would otherwise work on a copy, with the same result."""
+    """A compressor whose kernels get one row at a time. They would otherwise work on a copy, with the same result.
+
+    Attributes:
+        message: A number that distinguishes the messages that are in flight at the same time.
+    """
 
     compressor: Compressor
+    message: int = 0
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.compressor, name)

@@ -19,6 +19,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import algorithms, compressors, data, logs, problems
+from decentral.algorithms.abilities import exchanges_mean
 from decentral.data import decoding
 from decentral.errors import MAX_DIGITS, ConfigError, DataError, integer_of, nearest, unknown_key
 from decentral.estimators.base import has_replacement
@@ -186,6 +187,8 @@ def parse(
         missing["every"] = 0
     built["record"] = replace(built["record"], **missing)
     experiment = _with_defaults(Experiment(**{key: getattr(outer, key) for key in TopKeys.__struct_fields__}, **built))
+    if "topology" not in content["graph"] and exchanges_mean(experiment.method()[0]):
+        experiment = replace(experiment, graph=replace(experiment.graph, topology="complete"))
     with logs.listening(logs.to_callback(say)):
         for message in messages:
             log.info(message)

@@ -33,6 +33,8 @@ Its dual variable could not act, and would integrate the agent's lag.
 """
 WHOLE_BLOCK = -1
 """In place of the number of a word, this asks for the mean code of the block, eight times."""
+FACTORS_OF_BYTE = 2.0 ** (np.array([(byte & LARGEST_CODE, byte >> 4) for byte in range(256)]) - NEUTRAL)
+"""The factors on the gain for the two codes in a byte."""
 
 
 def prepare(
@@ -126,3 +128,45 @@ def unpack(exponents: Array, columns: slice) -> Array:
 def edge_factors(own: Array, other: Array, dtype: Any) -> Array:
     """Return 2 to the power of the mean of two agents' exponents, rounded up, given their codes."""
     return (1 << ((own + other + 1) >> 1)).astype(dtype) * 2.0**-NEUTRAL
+
+
+def word_of(exchange: int) -> int:
+    """Return which word of exponents each block sends in exchange 0, 1, 2, … of its part."""
+    if exchange == 0:
+        return WHOLE_BLOCK
+    return (exchange - 1) % WORDS
+
+
+def store_words(exponents: Array, blocks: slice, word: int, received: Array) -> None:
+    by_block = exponents.reshape(len(exponents), -1, WORDS)
+    if word == WHOLE_BLOCK:
+        by_block[:, blocks] = received[:, :, None]
+    else:
+        by_block[:, blocks, word] = received
+
+
+def words_of(v: Array, roots: Array, blocks: slice, word: int, unbias: float) -> Array:
+    """Return the words of `prepare` for agents that relay no gains."""
+    xp = kernels.namespace(v)
+    no_arcs = xp.zeros((len(v) + 1,), np.int64), xp.zeros((0,), np.int64), xp.zeros((0,), v.dtype)
+    return prepare(roots, *no_arcs, v, roots, roots[:, blocks].copy(), blocks.start, word, unbias)
+
+
+def mean_words(words: Array) -> Array:
+    """Return the words of the mean codes over the first axis, rounded up."""
+    shifts = 4 * np.arange(PER_WORD, dtype=np.uint32)
+    totals = ((words[..., None] >> shifts) & LARGEST_CODE).sum(axis=0)
+    means = (totals + len(words) - 1) // len(words)
+    return (means << shifts).sum(axis=-1).astype(np.uint32)
+
+
+def by_entry(gains: Array, exponents: Array | None) -> Array:
+    """Return the gain of each entry, given those of the blocks (rows, blocks) and the words of their exponents."""
+    if exponents is None:
+        return np.broadcast_to(gains[:, :, None], (*gains.shape, BLOCK)).copy().reshape(len(gains), -1)
+    factors = FACTORS_OF_BYTE.astype(gains.dtype)
+    if device := kernels.device_of(gains):
+        factors = device.give(factors)
+    entries = np.take(factors, exponents.copy().view(np.uint8), axis=0).reshape(*gains.shape, BLOCK)
+    entries *= gains[:, :, None]
+    return entries.reshape(len(gains), -1)

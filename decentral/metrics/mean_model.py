@@ -21,7 +21,7 @@ import numpy as np
 
 from decentral.algorithms.abilities import evaluates_common, has_one_model
 from decentral.algorithms.base import compressor_of
-from decentral.neighborhood.coded_mean import CodedMean, rounded_mean
+from decentral.neighborhood.coded_mean import CodedMean, encodable, rounded_mean
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -133,7 +133,7 @@ class Averaging:
             return None
         agents = self.hood.graph.n_agents
         for number in range(1, 2 * x.itemsize):  # More passes would send more than an exact mean.
-            self._refine(estimate, x, k, number)
+            self.refine(estimate, x, k, _compressor(), number)
             before, spread = spread, self._spread(x, estimate)
             # The agents' errors average out, and that of the reply is in proportion to the correction.
             error = TYPICAL_OMEGA[BITS] * (before / agents + max(before - spread, 0.0))
@@ -142,14 +142,13 @@ class Averaging:
         out[...] = estimate
         return max(spread - error, 0.0)
 
-    def _refine(self, estimate: Array, x: Agents, k: int, number: int) -> None:
+    def refine(self, estimate: Array, x: Agents, k: int, compressor: Any, number: int = 1) -> None:
         """Make one pass, in place."""
         hood = self.hood
-        compressor = _compressor()
         agents = hood.graph.n_agents
         purpose = Purpose.TEST + 16 * number
         for index, piece in enumerate(_pieces(x.shape[1])):
-            differences = x[:, piece] - estimate[:, piece]
+            differences = encodable(x[:, piece] - estimate[:, piece])
             payloads = compressor.encode(differences, Key(hood.seed, purpose, k, hood.agents, index))
             key = Key(hood.seed, purpose, k, np.array([agents]), index)
             mean = CodedMean(compressor, compressor, differences.shape[1], x.dtype, key, agents)

@@ -115,6 +115,7 @@ class Metrics:
         mapping_step: The step of the gradient mapping.
         thinning: When to evaluate the worst agent, or None for every row.
         last_round: The round of the last row. Its mean is exact.
+        last_cycle: If the common model of that row is to get the agents' last steps, the compressor that sends them.
         compares_final: Whether that row also sets `final_losses`, if it needs x̄.
         travel: How the mean of the other rows travels.
         start: The value of `Averaging.start`.
@@ -138,6 +139,7 @@ class Metrics:
     mapping_step: float = 1.0
     thinning: Thinning | None = None
     last_round: int | None = None
+    last_cycle: Any = None
     compares_final: bool = False
     travel: Travel = Travel.SUM
     start: Agents | None = None
@@ -208,8 +210,11 @@ class Metrics:
         common = None
         if self.travel is Travel.COMMON:
             common = hood.take(state.common[:1])
-            if self._copies is not None:
+            sends_last_cycle = k == self.last_round and self.last_cycle is not None
+            if self._copies is not None or sends_last_cycle:
                 common = common.copy()
+            if sends_last_cycle:
+                self._averaging.refine(common, x, k, self.last_cycle)
         self.latest = Snapshot(k, hood.vectors, seconds, sums, common)
         self._pending.append(self.latest)
         self.statistics.take(state)

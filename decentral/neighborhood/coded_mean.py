@@ -60,6 +60,14 @@ def rounded_mean(rows: Array) -> Array:
         return total[None].astype(rows.dtype, copy=False)
 
 
+def encodable(values: Array) -> Array:
+    """Return values that no compressor refuses, which one rank could not do alone. All then see that the models blow up."""
+    limit = LARGEST_SCALE / 2**16
+    if -limit <= values.min() and values.max() <= limit:
+        return values
+    return np.nan_to_num(values).clip(-limit, limit)
+
+
 def cut_width(up: Any, back: Any, d: int) -> int:
     """Return the number of columns after which both compressors can cut a row of d entries, or d if they cannot."""
     for compressor in (up, back):
@@ -124,8 +132,7 @@ class CodedMean:
         mean = np.zeros((1, self.d), self.mean_dtype)  # An entry's random numbers depend on its place in the row.
         with np.errstate(over="ignore", invalid="ignore"):
             mean[:, columns] = sum_decoded(self.up, size, self.dtype, [parts], self.factors) / self.divisor
-        # One rank alone cannot refuse a sum that has overflowed. All ranks then see that the models blow up.
-        mean[:, columns] = np.nan_to_num(mean[:, columns]).clip(-LARGEST_SCALE / 2**16, LARGEST_SCALE / 2**16)
+        mean[:, columns] = encodable(mean[:, columns])
         return self._cut(self.back, self.back.encode(mean, self.key), columns)
 
     def reply_bytes(self, columns: slice) -> int:

@@ -139,6 +139,9 @@ class Encoding(LocalOperations):
         try:
             return self.device.fetch(*arrays)
         except NonFiniteError as error:
+            if self.device.refused_of not in (self.n, self.m):  # Each agent has encoded several ranges.
+                rows = sorted({row * self.n // self.device.refused_of for row in error.rows})
+                raise self._diverged("agents", NonFiniteError(rows), self.device.round) from None
             # An array of n rows belongs to agents, and one of m rows to arcs. If n = m, arc a leaves agent a.
             kind = "agents" if self.device.refused_of == self.n else "arcs"
             raise self._diverged(kind, error, self.device.round) from None

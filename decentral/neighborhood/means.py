@@ -119,6 +119,47 @@ class Means(Traffic):
             return means[0]
         return tuple(means)
 
+    def start_by_ranges(
+        self, fields: list[Array], reduce: Callable[..., list[Array]], k: int
+    ) -> Callable[[], list[Array]]:
+        """Start a reduction in which agent a receives range a of all messages, and sends its result to all agents.
+
+        This call is COLLECTIVE over all ranks, and counts the traffic as `mean` does. All arrays are on the CPU.
+
+        Args:
+            fields: The contents of the local agents' messages. Each has the shape (n, ranges, width), with at most N ranges.
+            reduce: It gets each field with the shape (N, own ranges, width), and returns each as (own ranges, width).
+                It may run in another thread.
+            k: The round.
+
+        Returns:
+            A function that waits for the reduced fields, each with the shape (ranges, width).
+        """
+        record = np.dtype([(str(number), field.dtype, field.shape[2:]) for number, field in enumerate(fields)])
+
+        def pack(arrays: list[Array]) -> Array:
+            return np.concatenate([array.view(np.uint8) for array in arrays], axis=-1)
+
+        def unpack(packed: Array) -> list[Array]:
+            records = packed.view(record)[..., 0]
+            return [records[name].copy() for name in record.names or ()]
+
+        messages = pack(fields)
+        self._round = k
+        for down in False, True:
+            self._count(HEADER + messages[0].nbytes, 8 * messages[0].nbytes, down)
+        self.vectors += 1
+        self.begun += 1
+        wait = self._queue_ranges(messages, lambda packed: pack(reduce(*unpack(packed))))
+        self._hand_over()
+        return lambda: unpack(wait())
+
+    def _queue_ranges(self, messages: Array, reduce: Callable[[Array], Array]) -> Pending:
+        """Begin `start_by_ranges` for one field of bytes."""
+        with np.errstate(over="ignore", invalid="ignore"):
+            replies = reduce(messages)
+        return lambda: replies
+
     def gather(self, message: Message) -> Array:
         """Return the decoded rows of all participating agents, in agent order. This call is COLLECTIVE over all ranks.
 

@@ -6,6 +6,7 @@ background thread starts cannot promise.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -44,6 +45,8 @@ class AllToAll:
     """A transfer between all pairs of ranks. Creating one queues its messages, and is COLLECTIVE."""
 
     under_way = True  # It leaves `in_flight` when it is complete.
+    rows_tag: int = Tag.MEAN_ROWS
+    sums_tag: int = Tag.MEAN_SUMS
 
     def __init__(self, hood: MPINeighborhood, senders: Senders):
         self.hood = hood
@@ -78,8 +81,8 @@ class AllToAll:
         incoming = np.split(rows, np.cumsum(counts)[:-1])
         incoming[self.hood.rank][...] = own
         for rank in self._others:
-            self._receive(rank, incoming[rank], Tag.MEAN_ROWS)
-            self._send(rank, outgoing[rank], Tag.MEAN_ROWS)
+            self._receive(rank, incoming[rank], self.rows_tag)
+            self._send(rank, outgoing[rank], self.rows_tag)
             self._count(outgoing[rank].nbytes)
         return rows
 
@@ -88,7 +91,7 @@ class AllToAll:
         rows = self._exchange_rows(outgoing)
         first_stage = list(self._parcels)
         for rank in self._others:
-            self._receive(rank, results[rank], Tag.MEAN_SUMS)
+            self._receive(rank, results[rank], self.sums_tag)
         own = results[self.hood.rank]
         self._count(own.nbytes * len(self._others))
 
@@ -96,18 +99,18 @@ class AllToAll:
             with np.errstate(over="ignore", invalid="ignore"):  # The method notices a sum that is not finite.
                 own[...] = reduce(rows[self._senders.order])
             for rank in self._others:
-                self._send(rank, own, Tag.MEAN_SUMS)
+                self._send(rank, own, self.sums_tag)
             self._is_queued = True
 
         self._is_queued = False
         self.hood.courier.after(first_stage, second_stage)
 
-    def _receive(self, rank: int, buffer: Array, tag: Tag) -> None:
+    def _receive(self, rank: int, buffer: Array, tag: int) -> None:
         fragmented = self.hood.is_fragmented(rank)
         peers = STAGES * len(self._others)
         self._parcels.append(self.hood.courier.receive(rank, as_bytes(buffer), fragmented, peers, tag))
 
-    def _send(self, rank: int, values: Array, tag: Tag) -> None:
+    def _send(self, rank: int, values: Array, tag: int) -> None:
         fragmented = self.hood.is_fragmented(rank)
         peers = STAGES * len(self._others)
         self._parcels.append(self.hood.courier.send(rank, as_bytes(values), fragmented, peers, tag))
@@ -186,3 +189,29 @@ class ColumnMean(AllToAll):
             if reply.size:
                 pieces.append(self._mean.decoded(give(reply), columns))
         return np.concatenate(pieces, axis=1)
+
+
+class RangesOfAgents(AllToAll):
+    """The transfer of `Neighborhood.start_by_ranges`. `messages` has the shape (n, ranges, bytes)."""
+
+    def __init__(self, hood: MPINeighborhood, senders: Senders, messages: Array, reduce: Callable[[Array], Array]):
+        super().__init__(hood, senders)
+        self.rows_tag = Tag.FIRST_OF_RANGES + 2 * (hood.serial % 500)
+        self.sums_tag = self.rows_tag + 1
+        agents, ranges, size = messages.shape
+        self._ranges = [np.flatnonzero(hood.placement[:ranges] == rank) for rank in range(hood.ranks)]
+        self._replies = [np.empty((len(own), size), np.uint8) for own in self._ranges]
+
+        def reply(rows: Array) -> Array:
+            if not rows.size:
+                return np.empty((0, size), np.uint8)
+            return reduce(rows.reshape(len(rows), -1, size))
+
+        outgoing = [messages[:, own].reshape(agents, -1) for own in self._ranges]
+        self._reduce_and_share(outgoing, self._replies, reply)
+
+    def result(self) -> Array:
+        begun = time.monotonic()
+        self.wait()
+        self.hood.waited += time.monotonic() - begun
+        return np.concatenate(self._replies)[np.argsort(np.concatenate(self._ranges))]

@@ -59,6 +59,8 @@ class MPINeighborhood(Neighborhood):
     transport = "persistent sends and receives"
     buffers_there = False
     """Whether the MPI buffers are in device memory."""
+    serial = 0
+    """A number that is the same on all ranks of a neighborhood, and larger than that of their earlier ones."""
 
     def __init__(
         self,
@@ -91,7 +93,9 @@ class MPINeighborhood(Neighborhood):
         self.comm = comm if SURVIVES else comm.Dup()
         self._device_buffers = device_buffers
         self.courier = fragments.Courier(self.comm.comm)
-        hosts, wishes = zip(*comm.allgather((MPI.Get_processor_name(), wants_fragments())), strict=True)
+        own = MPI.Get_processor_name(), wants_fragments(), MPINeighborhood.serial
+        hosts, wishes, serials = zip(*comm.allgather(own), strict=True)
+        MPINeighborhood.serial = self.serial = max(serials) + 1
         self.remote = {rank for rank, host in enumerate(hosts) if host != hosts[self.rank]}
         self._all_want_fragments = all(wishes)
 
@@ -201,6 +205,9 @@ class MPINeighborhood(Neighborhood):
         mean = CodedMean(message.compressor, back, message.d, message.dtype, key, whole, factors)
         payloads = self.take(self.awake_rows(message.payload))
         return partial(mpi_means.ColumnMean(self, self._senders(self.who), payloads, mean).result, self.give)
+
+    def _queue_ranges(self, messages: Array, reduce: Callable[[Array], Array]) -> Pending:
+        return mpi_means.RangesOfAgents(self, self._senders(self.who), messages, reduce).result
 
     def _payload_batches(self, message: Message) -> Iterator[Array]:
         """All-gather as many rows at a time as decode to `DECODED` bytes, or one. This call is COLLECTIVE."""

@@ -151,7 +151,7 @@ class Ranks:
             result = make()
         except DecentralError as error:
             failure = f"{type(error).__name__}\n{error}"
-        if self.sum(np.array([float(bool(failure))]))[0]:
+        if collectives.on_any_rank(self.comm, bool(failure)):
             failures = self.all_gather(failure.encode(errors="replace")[:2047].decode(errors="replace"))
             failing = [rank for rank, reported in enumerate(failures) if reported]
             kind, _, message = failures[failing[0]].partition("\n")

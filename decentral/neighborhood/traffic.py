@@ -16,8 +16,6 @@ HEADER = 16
 class Traffic(Encoding):
     """Counts bytes, bits and vectors. `Neighborhood` describes the counters."""
 
-    _round = -1  # This is the round of the last exchange or mean.
-
     def count_from(
         self,
         wire_bytes: int = 0,

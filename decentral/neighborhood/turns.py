@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from copy import copy
@@ -33,6 +34,7 @@ class Turns(Layout):
     """It counts the traffic of each arc, if lost messages are sent again or the modelled time needs it."""
     defers = False
     """Whether `later` defers its work. `decentral.rounds` sets it during a round of a method that `overlaps`."""
+    _round = -1  # This is the round of the last exchange or mean.
     will_send = False
     """Whether deferred work sends messages, so that the traffic counters lack a part of the last round."""
 
@@ -45,7 +47,7 @@ class Turns(Layout):
         self._layouts: dict[Any, Layout] = {}
         self._failing: dict[Any, Layout] = {}  # These layouts include the failures of their round.
         self._turned: Any = None  # This is the key of the current layout.
-        self._deferred: list[tuple[Layout, Callable[[], object]]] = []
+        self._deferred: list[tuple[int, Layout, Callable[[], object]]] = []
         self.turn(0)
         self.taking_part = 0
         self.take_part(None)
@@ -171,16 +173,21 @@ class Turns(Layout):
         if not (self.defers or self._deferred):
             work()
             return
-        self._deferred.append((self.layout, work))
+        self._deferred.append((self._round, self.layout, work))
         self.will_send |= sends
 
-    def settle(self) -> None:
-        """Do the work that was passed to `later`, in order. The state of the method is then complete."""
+    def settle(self, up_to: float = math.inf) -> None:
+        """Do the work that was passed to `later`, in order. The state of the method is then complete.
+
+        Args:
+            up_to: A round. The exchanges of later rounds stay in flight.
+        """
         if not self._deferred:
             return
         current = self.layout
-        deferred, self._deferred = self._deferred, []
-        self.will_send = False
+        deferred = [(layout, work) for k, layout, work in self._deferred if k <= up_to]
+        del self._deferred[: len(deferred)]
+        self.will_send &= bool(self._deferred)
         for layout, work in deferred:
             self._use(layout)
             work()

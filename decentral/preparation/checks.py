@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule
+from decentral.algorithms.abilities import check_masses, check_proximal, check_schedule, exchanges_mean
 from decentral.algorithms.base import Algorithm, compressor_of
 from decentral.algorithms.checks import declared, tolerates_failures
 from decentral.errors import ConfigError
@@ -32,6 +32,12 @@ HUB = 2.5
 
 def check_graph(e: Experiment, method: Algorithm, graph: Graph) -> None:
     """The method must allow for edges that change, and for stragglers that skip rounds."""
+    is_complete = graph.changes is None and graph.n_arcs == graph.n_agents * (graph.n_agents - 1)
+    if exchanges_mean(method) and not is_complete:
+        raise ConfigError(
+            f'exchange = "mean" averages over all agents, and the graph is {graph.name}: give the graph '
+            f'"complete:{graph.n_agents}", or exchange = "neighbors"'
+        )
     if graph.changes is not None and not tolerates_failures(method):
         why = _why_static(method)
         instead = '"d-psgd"' if method.floor else '"atc-tracking", which reaches the optimum as well'
@@ -253,7 +259,7 @@ def check_variable_length(e: Experiment, method: Algorithm, d: int) -> None:
     compressor = compressor_of(method)
     if not getattr(compressor, "varying", False):
         return
-    if not method.common:
+    if not method.common or exchanges_mean(method):
         raise ConfigError(
             f"{compressor.name} sends rows of varying length, which only federated methods support; {method.label} needs "
             "messages of a fixed length: use top-k"

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 
-from decentral.algorithms.abilities import has_one_model
+from decentral.algorithms.abilities import exchanges_mean, has_one_model
+from decentral.algorithms.base import PLAIN, compressor_of
 from decentral.algorithms.cohorts import cohort_rounds_of
 from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
@@ -36,6 +37,9 @@ def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
     start = None
     if setup.first == 0:
         start = setup.start
+    last_cycle = None
+    if exchanges_mean(setup.method):
+        last_cycle = compressor_of(setup.method) if setup.graph.n_arcs else PLAIN
     return Metrics(
         setup.problem,
         setup.hood,
@@ -50,6 +54,7 @@ def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
         mapping_step=mapping_step,
         thinning=thinning,
         last_round=last_round,
+        last_cycle=last_cycle,
         compares_final=not e.kind.seeks_exact_optimum and not has_one_model(setup.method),  # The agents may end apart.
         travel=Travel.of(setup.method, e.kind.has_own_test_metrics, setup.problem.d),
         start=start,

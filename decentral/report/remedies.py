@@ -48,13 +48,15 @@ def unless_tuned(runs: Iterable[Run], key: str, value: object) -> Remedies:
 def without_parts(runs: Sequence[Run]) -> Remedies:
     """Return the settings with which these runs send whole models.
 
-    A run with one local step loses its delay too. Otherwise all its steps would be stale, which is less stable.
+    A run whose delay spans all its local steps loses the delay too. Otherwise all its steps would be stale, which is less stable.
     """
     whole = unless_tuned(runs, "algorithm.parts", 1)
     if not whole:
         return ()
     delayed = [run for run in runs if run.settings.get("algorithm.delay")]
-    always_stale = [run for run in delayed if run.settings.get("algorithm.local_steps") == 1]
+    always_stale = [
+        run for run in delayed if run.settings.get("algorithm.local_steps", 0) <= run.settings["algorithm.delay"]
+    ]
     return whole + for_methods(always_stale, "algorithm.delay", False)
 
 

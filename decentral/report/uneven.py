@@ -238,7 +238,8 @@ def _delay_and_parts(methods: Methods, started: Sequence[Run]) -> Iterator[tuple
 
 
 def _has_delay(run: Run) -> bool:
-    return run.settings.get("algorithm.delay") is True
+    delay = run.settings.get("algorithm.delay")
+    return delay is True or (run.settings.get("algorithm.name") in WITH_PARTS and bool(delay))
 
 
 def _overlaps(run: Run) -> bool:

@@ -238,7 +238,8 @@ class Attempt:
         return x
 
     def _take_row(self, x: Array) -> None:
-        self.metrics.take(self.k, x, self.setup.oracle.evaluations, self.seconds, self.state)
+        with self._counting("metrics"):
+            self.metrics.take(self.k, x, self.setup.oracle.evaluations, self.seconds, self.state)
         if self.clock:
             self._times[self.k] = self.clock.now
 
@@ -414,6 +415,7 @@ class Attempt:
         if self.clock:
             facts["times"] = self.clock.timeline.done.tolist()
             facts["send_times"] = self.clock.timeline.sent.tolist()
+            facts["earlier_times"] = self.clock.timeline.earlier.tolist()
         with self._counting("storage"):
             self.output.save(self.k, self.state, keep, training=self.training.unwritten(), **facts)
 
@@ -426,7 +428,9 @@ class Attempt:
             return ending
         self._save(keep=1)  # a run with more rounds can continue from it
         self.x = self.state.x
-        if self.metrics.travel is Travel.COMMON:
+        if self.metrics.last_cycle is not None:
+            self.x = self.metrics.final_models(-1)
+        elif self.metrics.travel is Travel.COMMON:
             self.x = self.state.common
         self.output.statistics = self.metrics.statistics.snapshot(-1)
         if self.output.recorder and self.metrics.final_losses:

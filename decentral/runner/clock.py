@@ -42,6 +42,7 @@ class Clock:
         """Continue from the times and counts of a checkpoint. A single time applies to all agents."""
         self.timeline.done[:] = start.times
         self.timeline.sent[:] = start.send_times or start.times
+        self.timeline.earlier[:] = start.earlier_times or start.times
         self._evaluations = start.evaluations[self.setup.hood.agents]
         self._vectors = start.vectors
 

@@ -118,6 +118,7 @@ class Checkpoint(Struct, eq=False):
         reader: The value of data.reader with which the data file was read, or "".
         times: The modelled time of each agent, if the run has a `Clock`.
         send_times: When each agent sent its last message on that clock. If there are none, they equal `times`.
+        earlier_times: The `times` of the other rounds whose messages are in flight.
         overhead_bytes: The value of `Overhead.sent`, summed over the ranks.
         changes: The entry "changes" for the run.json of the run that continues from it. It is not stored.
         step_size: If that run has another [schedule], the step size of the last round. It is not stored.
@@ -163,6 +164,7 @@ class Checkpoint(Struct, eq=False):
     step_size: float = 0.0
     training: dict[str, Any] = field(default_factory=dict)
     hosts: list[str] = field(default_factory=list)
+    earlier_times: list[list[float]] = field(default_factory=list)
 
     def save(self, path: Path, best: Mapping[str, Array] | None = None) -> None:
         """Write the file of rank 0, with the arrays `best` of best.npz. The `parts` of the other ranks must already exist."""
@@ -274,7 +276,7 @@ class Checkpoint(Struct, eq=False):
 FACTS = (
     "round", "seconds", "wire_bytes", "ideal_bits", "transport_bytes", "saturated", "vectors", "down_bytes", "parameters", "kinds",
     "scale", "rows", "origin", "version", "data", "lost", "first", "expected", "errors", "restart", "parts", "begun_by", "attempts",
-    "first_reader", "reader", "times", "send_times", "overhead_bytes", "training", "hosts",
+    "first_reader", "reader", "times", "send_times", "overhead_bytes", "training", "hosts", "earlier_times",
 )  # fmt: skip
 OF_AGENTS = ("evaluations", "sizes", "degrees", "ranks")
 

@@ -78,7 +78,9 @@ def best_model(folder: Path) -> Models:
 
 
 def _checkpoint_rows(checkpoint: Checkpoint, wanted: str) -> Iterator[Array]:
-    if wanted == "x" and "common" in checkpoint.kinds and checkpoint.parameters.get("evaluate") == "common":
+    keys = checkpoint.parameters
+    evaluates_common = keys.get("evaluate") == "common" or keys.get("exchange") == "mean"
+    if wanted == "x" and "common" in checkpoint.kinds and evaluates_common:
         wanted = "common"
     for name in checkpoint.kinds:
         if name == wanted or (wanted == "statistics" and name.endswith(".statistics")):

@@ -1,14 +1,16 @@
-"""The seconds of a planned step beside all-reduce's, and the parts that would hide its messages."""
+"""The seconds of a planned step beside all-reduce's, and the parts and the delay that would hide its messages."""
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 
 from decentral import algorithms
-from decentral.algorithms.parts import WITH_PARTS, check_compressed_parts, mean_part_bytes, parts_of
+from decentral.algorithms.delay import LONGEST_DELAY, staleness
+from decentral.algorithms.parts import WITH_PARTS, check_compressed_parts, mean_part_bytes
 from decentral.errors import ConfigError
 from decentral.logs import number
 from decentral.neighborhood.traffic import HEADER
@@ -69,28 +71,39 @@ class StepAdvice:
         method = self.plan.turns.method
         if method.name not in WITH_PARTS:
             return f"{method.name} cannot send the model in parts; {' and '.join(WITH_PARTS)} can"
-        options = self._with_more_parts()
-        least = self._step(options[-1])
-        best = next(plan for plan in options if (1 - NEGLIGIBLE) * self._step(plan) <= least)
-        parts = parts_of(best.turns.method)
-        if parts == parts_of(method) and method.delay:
+        counts = self._counts_of_parts()
+        longest = max(LONGEST_DELAY, method.delay)
+        settings = [
+            (parts, delay)
+            for parts in counts
+            for delay in range(max(method.delay, 1), min(longest, parts * method.local_steps) + 1)
+        ]
+        least = self._step(self._with(*settings[-1]))
+        settings.sort(key=lambda setting: staleness(*setting))
+        parts, delay = next(one for one in settings if (1 - NEGLIGIBLE) * self._step(self._with(*one)) <= least)
+        if (parts, delay) == (method.parts, method.delay):
             return "more parts would not shorten a step"
-        text = f"algorithm.parts = {parts} with algorithm.delay = true: {self._in_words(best)}"
-        if parts > parts_of(method):
+        best = self._with(parts, delay)
+        text = f"algorithm.parts = {parts} with algorithm.delay = {json.dumps(best.turns.method.delay)}: {self._in_words(best)}"
+        if parts > method.parts:
             text += ". More parts mix the models more slowly"
         return text
 
-    def _with_more_parts(self) -> list[Plan]:
-        """Return the plans with a delay, from the present number of parts to the most that the model allows."""
+    def _counts_of_parts(self) -> list[int]:
+        """Return numbers of parts from the present one to the most that the model allows."""
         method = self.plan.turns.method
-        messages = self.plan.traffic.nbytes / (HEADER + mean_part_bytes(method, self.d, self.dtype))
-        plans = []
-        for parts in sorted({max(parts, parts_of(method)) for parts in PARTS}):
+        counts = []
+        for parts in sorted({max(parts, method.parts) for parts in PARTS}):
             try:
-                divided = replace(method, parts=parts, delay=True)
-                check_compressed_parts(divided, self.d)
+                check_compressed_parts(replace(method, parts=parts), self.d)
             except ConfigError:
                 break
-            plan = self.plan.with_bytes(messages * (HEADER + mean_part_bytes(divided, self.d, self.dtype)))
-            plans.append(replace(plan, turns=replace(plan.turns, method=divided)))
-        return plans
+            counts.append(parts)
+        return counts
+
+    def _with(self, parts: int, delay: int) -> Plan:
+        method = self.plan.turns.method
+        messages = self.plan.traffic.nbytes / (HEADER + mean_part_bytes(method, self.d, self.dtype))
+        divided = replace(method, parts=parts, delay=delay)
+        plan = self.plan.with_bytes(messages * (HEADER + mean_part_bytes(divided, self.d, self.dtype)))
+        return replace(plan, turns=replace(plan.turns, method=divided))

@@ -28,11 +28,13 @@ class Routing:
     Attributes:
         latency: Its seconds without any bytes.
         up, down: The seconds for which each link is busy per byte of an agent's message, and per byte of the result.
+        gathers: Whether it has an all-gather, after which several agents compute the same mean.
     """
 
     latency: float
     up: Array
     down: Array
+    gathers: bool = False
 
     def seconds(self, up_bytes: float, down_bytes: float) -> float:
         busy = self.up * up_bytes + self.down * down_bytes
@@ -40,7 +42,7 @@ class Routing:
 
     def around(self, inner: Routing) -> Routing:
         """Return this routing with another between its way up and its way down."""
-        return Routing(self.latency + inner.latency, self.up + inner.up, self.down + inner.down)
+        return Routing(self.latency + inner.latency, self.up + inner.up, self.down + inner.down, inner.gathers)
 
 
 def routings(links: Links) -> list[Routing]:
@@ -55,7 +57,7 @@ def routings(links: Links) -> list[Routing]:
 
 def _between_pairs(latency: float, busy: Array, members: int) -> list[Routing]:
     """Return the all-gather and the slices. `busy` is for one byte from each member to each other."""
-    all_gather = Routing(latency, busy, np.zeros_like(busy))
+    all_gather = Routing(latency, busy, np.zeros_like(busy), gathers=True)
     slices = Routing(2 * latency, busy / members, busy / members)
     return [all_gather, slices]
 

@@ -62,6 +62,7 @@ class Replay:
         later = times[-window:] + duration * np.arange(1, repeats + 1)[:, None]
         self.timeline.sent += repeats * duration
         self.timeline.done += repeats * duration
+        self.timeline.earlier += repeats * duration
         return np.concatenate([times, later.ravel()])
 
     def _cost(self, k: int, traffic: Traffic) -> RoundCost:

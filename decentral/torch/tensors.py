@@ -185,9 +185,9 @@ def chunks(t: torch.Tensor, write: bool = False, count: int = 1) -> Iterator[tor
 
 def _differing(tensors: Iterable[torch.Tensor], ranks: Ranks) -> list[torch.Tensor]:
     """Return the tensors whose values are not the same on all ranks. This call is COLLECTIVE."""
-    if ranks.size == 1:
-        return []
     tensors = list(tensors)
+    if ranks.size == 1 or not tensors:
+        return []
     every = ranks.all_gather([fingerprint([t]) for t in tensors])
     return [t for t, *fingerprints in zip(tensors, *every, strict=True) if len(set(fingerprints)) > 1]
 
@@ -231,8 +231,11 @@ def average(tensors: Iterable[torch.Tensor], ranks: Ranks, counts: bool = True, 
         counts: Whether this rank contributes to the means.
         write: Whether this rank stores the results.
     """
+    differing = _differing(tensors, ranks)
+    if not differing:
+        return
     counted = [rank for rank, its_counts in enumerate(ranks.all_gather(counts)) if its_counts]
-    for t in _differing(tensors, ranks):
+    for t in differing:
         for part in chunks(t, write):
             if part.is_floating_point():
                 result = total(part if counts else torch.zeros_like(part), ranks, working_type([part])) / len(counted)

@@ -57,6 +57,12 @@ class Channel:
                 self._expect_from(rank, nbytes)
         self.advance()
 
+    def swap(self, message: Array) -> None:
+        """Start sending bytes to every neighbor, and receiving as many from each."""
+        for rank in self._expected:
+            self._expect_from(rank, message.nbytes)
+        self.send(message)
+
     def _expect_from(self, rank: int, nbytes: int) -> None:
         buffer = np.empty(nbytes, np.uint8)
         parcel = self._courier.receive(rank, buffer, False, len(self._expected), self.tag)

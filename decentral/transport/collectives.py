@@ -22,6 +22,9 @@ SMALL_MEAN = 1 << 16
 """Up to this many bytes of all agents together, a mean is computed from one all-gather, not by columns in two calls."""
 LONG_SHARE = 1 << 14
 """A sum between hosts goes by columns if each rank then adds up a range of at least this many bytes."""
+FEW_RANKS = 16
+SHORT_VALUE = 248
+"""Among `FEW_RANKS`, a value of at most this many bytes goes straight to each rank with its length, in one latency."""
 
 
 def broadcast(comm: Any, array: Array, root: int = 0) -> None:
@@ -65,9 +68,27 @@ def all_gather(comm: Any, rows: Array, counts: Array) -> Array:
 def all_gather_values(comm: Any, value: Any) -> list[Any]:
     """Return the values of all ranks in rank order. Unlike mpi4py's `allgather`, it does not use pickle."""
     message = serialization.encode(value)
-    sizes = counts_of(comm, len(message))
+    if comm.size <= FEW_RANKS:
+        heads = np.zeros((comm.size, 8 + SHORT_VALUE), np.uint8)
+        heads.view(np.int64)[:, 0] = len(message)
+        heads[:, 8 : 8 + len(message)] = message[:SHORT_VALUE]
+        comm.Alltoall(heads.copy(), heads)
+        sizes = heads.view(np.int64)[:, 0]
+        if sizes.max() <= SHORT_VALUE:
+            return [serialization.decode(head[8 : 8 + size]) for head, size in zip(heads, sizes, strict=True)]
+    else:
+        sizes = counts_of(comm, len(message))
     messages = np.split(all_gather(comm, message, sizes), np.cumsum(sizes)[:-1])
     return [serialization.decode(one) for one in messages]
+
+
+def on_any_rank(comm: Any, flag: bool) -> bool:
+    """Return whether any rank passes True. This is also a barrier, which takes one latency among `FEW_RANKS`."""
+    if comm.size > FEW_RANKS or not hasattr(comm, "Alltoall"):
+        return bool(all_reduce(comm, np.array([float(flag)]))[0])
+    flags = np.full(comm.size, flag, np.uint8)
+    comm.Alltoall(flags.copy(), flags)
+    return bool(flags.any())
 
 
 def gather(comm: Any, rows: Array, counts: Array) -> Array | None:

@@ -42,7 +42,7 @@ def count(comm: Any, call: str, buffer: Any) -> None:
     match call:
         case "Allreduce" | "Iallreduce":
             copies = 2 * others / comm.size
-        case "Bcast":
+        case "Bcast" | "Alltoall":
             copies = others / comm.size
         case "Allgather" | "Allgatherv":
             copies = others

@@ -33,6 +33,7 @@ class Progress:
         self._served: set[Moving] = set()
         self._wake = threading.Event()
         self._over = False
+        self._pause = POLL
         self._thread = threading.Thread(target=self._run, daemon=True, name="decentral-progress")
 
     def start(self) -> None:
@@ -42,6 +43,10 @@ class Progress:
     @property
     def is_running(self) -> bool:
         return self._thread.is_alive()
+
+    def suit_latency(self, seconds: float) -> None:
+        """Poll less often between distant hosts. That hardly delays a message, and each poll interrupts the computation."""
+        self._pause = min(max(POLL, seconds / 6), 5 * POLL)
 
     def serve(self, moving: Moving) -> None:
         """Call `moving.advance` in the background, until it returns False."""
@@ -54,7 +59,7 @@ class Progress:
             self._wake.clear()
             for _ in range(len(self._served)):
                 self._advance(self._served.pop())
-            time.sleep(POLL)
+            time.sleep(self._pause)
 
     def _advance(self, moving: Moving) -> None:
         thread_gpu.select()

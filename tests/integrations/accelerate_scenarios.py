@@ -175,10 +175,12 @@ def first_job():
     loop.accelerator.load_state("same")
     record("overwritten", end=weights(loop.model))
 
-    Loop(Accelerator, "parts", join={"parts": 2}).run(range(4), save="parts/{}").record("parts")
-    loop = Loop(Accelerator, "parts_resumed", join={"parts": 2})
-    loop.accelerator.load_state("parts/1")
-    loop.run([2, 3]).record("parts_resumed")
+    for exchange in "neighbors", "mean":
+        keys = {"parts": 2, "exchange": exchange}
+        Loop(Accelerator, exchange, join=keys).run(range(4), save=exchange + "/{}").record(exchange)
+        loop = Loop(Accelerator, f"{exchange}_resumed", join=keys)
+        loop.accelerator.load_state(f"{exchange}/1")
+        loop.run([2, 3]).record(f"{exchange}_resumed")
 
     overflow()
     several_models()

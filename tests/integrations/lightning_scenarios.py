@@ -223,10 +223,12 @@ def variants():
     record("manual", fit(ModelCheckpoint("manual", "{epoch}", save_top_k=-1), model=TwoOptimizers))
     record("manual_resumed", fit(model=TwoOptimizers, ckpt_path="manual/epoch=0.ckpt"))
     record("delay", fit(strategy=DecentralStrategy(delay=True)))
-    checkpoint = ModelCheckpoint("parts", "{epoch}", save_top_k=-1)
-    record("parts", fit(checkpoint, strategy=DecentralStrategy(parts=1), gradient_clip_val=1.0))
-    resumed = fit(ckpt_path="parts/epoch=0.ckpt", strategy=DecentralStrategy(parts=1), gradient_clip_val=1.0)
-    record("parts_resumed", resumed)
+    for exchange in "neighbors", "mean":
+        first, second = (DecentralStrategy(parts=1, exchange=exchange) for _ in range(2))
+        record(
+            exchange, fit(ModelCheckpoint(exchange, "{epoch}", save_top_k=-1), strategy=first, gradient_clip_val=1.0)
+        )
+        record(f"{exchange}_resumed", fit(ckpt_path=f"{exchange}/epoch=0.ckpt", strategy=second, gradient_clip_val=1.0))
     record("overlap", fit(strategy=DecentralStrategy(graph="ring", overlap=True)))
     saving = LambdaCallback(on_validation_epoch_end=lambda trainer, _: trainer.save_checkpoint("inside/model.ckpt"))
     record("saved_inside", fit(saving))

@@ -165,7 +165,8 @@ def test_clipping_and_a_subclass_see_the_mean(jobs):
         torch.testing.assert_close(result["exported"], mean_at(jobs["misuse"], 0))
 
 
-def test_parts_follow_ddp_and_resume_with_the_same_bits(jobs):
-    for ddp, whole, resumed in zip(jobs["ddp"], jobs["parts"], jobs["parts_resumed"], strict=True):
+@pytest.mark.parametrize("exchange", ["neighbors", "mean"])
+def test_parts_follow_ddp_and_resume_with_the_same_bits(jobs, exchange):
+    for ddp, whole, resumed in zip(jobs["ddp"], jobs[exchange], jobs[f"{exchange}_resumed"], strict=True):
         assert whole["losses"][-1] == pytest.approx(ddp["losses"][-1], rel=0.15)
         assert torch.equal(whole["own"][3], resumed["own"][3])

@@ -265,7 +265,8 @@ def test_missing_framework(monkeypatch):
         runpy.run_path(path)
 
 
-def test_parts_train_and_resume_with_the_same_bits(jobs):
-    assert_same_training(jobs.seen("parts"), jobs.seen("parts_resumed"))
-    for one in jobs.seen("parts"):
+@pytest.mark.parametrize("exchange", ["neighbors", "mean"])
+def test_parts_train_and_resume_with_the_same_bits(jobs, exchange):
+    assert_same_training(jobs.seen(exchange), jobs.seen(f"{exchange}_resumed"))
+    for one in jobs.seen(exchange):
         assert one["losses"][-1] < one["losses"][0] / 2

@@ -229,7 +229,8 @@ def test_sigterm_on_one_rank_leaves_a_complete_checkpoint(jobs):
     assert (jobs.folder / "terminated/checkpoint-3/trainer_state.json").is_file()
 
 
-def test_parts_keep_the_ranks_together_and_resume_in_the_middle_of_a_cycle(jobs):
-    assert disagreement(jobs["parts"]) < 0.4 * disagreement(jobs["adam_control"])
-    for whole, resumed in zip(jobs["parts"], jobs["parts_resumed"], strict=True):
+@pytest.mark.parametrize("exchange", ["neighbors", "mean"])
+def test_parts_keep_the_ranks_together_and_resume_in_the_middle_of_a_cycle(jobs, exchange):
+    assert disagreement(jobs[exchange]) < 0.4 * disagreement(jobs["adam_control"])
+    for whole, resumed in zip(jobs[exchange], jobs[f"{exchange}_resumed"], strict=True):
         assert torch.equal(whole["own"][16], resumed["own"][16])

@@ -177,9 +177,10 @@ def first_job():
     unequal_data("ddp", transformers.Trainer)
     unequal_data("ours", Trainer)
     unequal_data("control", Trainer, join=NO_EXCHANGE)
-    in_parts = {"join": {"parts": 3}, "data_collator": collate_by_rank}
-    train("parts", make_trainer(Trainer, "parts", in_parts, save_steps=8))
-    train("parts_resumed", make_trainer(Trainer, "parts_resumed", in_parts, save_steps=8), resume="parts/checkpoint-8")
+    for exchange in "neighbors", "mean":
+        keys = {"join": {"parts": 3, "exchange": exchange}, "data_collator": collate_by_rank}
+        for name, resume in (exchange, None), (f"{exchange}_resumed", f"{exchange}/checkpoint-8"):
+            train(name, make_trainer(Trainer, name, keys, save_steps=8), resume=resume)
     stop_early(Trainer)
     own_saving(Trainer)
     overflow(Trainer, "overflow", optim="adamw_torch")

@@ -106,27 +106,25 @@ def test_delayed_all_reduce_steps_with_the_previous_mean(optimizer, tmp_path):
 
 @optimizers
 @pytest.mark.parametrize("local_steps", [1, 2])
-@pytest.mark.parametrize("delay", [False, True])
-@pytest.mark.parametrize("parts", RANGES)
+@pytest.mark.parametrize(("parts", "delay"), [(1, False), (1, True), (3, False), (3, True), (3, 2), (3, 3)])
 def test_diloco_has_an_outer_optimizer_for_each_part(parts, delay, local_steps, optimizer, tmp_path):
     workers = new_workers(optimizer)
     common = [workers[0].weights()[columns] for columns in RANGES[parts]]
     outer = [torch.optim.SGD([values], 0.7, 0.9, nesterov=True) for values in common]
-    in_flight = None
+    due = {}
     for k in range(ROUNDS):
         for worker in workers:
             for t in range(local_steps):
-                before = worker.weights()
                 worker.step(worker.gradient(), k)
-                if in_flight and t == 0:
-                    columns, values = in_flight
-                    worker.adopt(columns, values + (worker.weights() - before)[columns])
+                if k * local_steps + t in due:
+                    columns, values, sent = due[k * local_steps + t]
+                    worker.adopt(columns, values + (worker.weights() - sent[worker])[columns])
         columns = RANGES[parts][k % parts]
         values = common[k % parts]
         values.grad = sum(values - worker.weights()[columns] for worker in workers) / len(workers)
         outer[k % parts].step()
         if delay:
-            in_flight = (columns, values)
+            due[(k + 1) * local_steps + delay - 1] = columns, values, {one: one.weights() for one in workers}
         else:
             for worker in workers:
                 worker.adopt(columns, values)

@@ -53,6 +53,7 @@ JOBS = {
         CONVEX | {"algorithm": {"name": "cedas", "warm_start": True, "estimator": BATCHES}},
         WIDE | {"algorithm": {"name": "diloco", **IN_PARTS}},
         WIDE | {"algorithm": {"name": "lt-admm-cc-inner", **IN_PARTS}},
+        WIDE | {"algorithm": {"name": "lt-admm-cc-inner", **IN_PARTS, "exchange": "mean", "delay": 3}},
         # These have a search, for their length and for their target. The last evaluates its rows in batches.
         CONVEX | {"algorithm": {"name": "d-psgd"}, "target": {"grad_norm_sq": 1e-9}},
         CONVEX | {"algorithm": {"name": "nids"}, "record": {"checkpoint": 3}},
@@ -135,6 +136,8 @@ EDITS = {
         {"algorithm.delay": True},
         {"algorithm.parts": 1},
         {"algorithm.gains": "block"},
+        {"algorithm.delay": 2},
+        {"algorithm.exchange": "mean", "algorithm.outer_momentum": 0.5},
     ],
     "problem": [{"problem.l1": 0.01}],
     "data": [{"data.weighting": "samples"}],

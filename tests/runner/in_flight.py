@@ -23,6 +23,9 @@ STREAMING = {
     "diloco": {"name": "diloco", "delay": True, "local_steps": 2},
     "diloco in parts": {"name": "diloco", "delay": True, "local_steps": 1, "parts": 3, "compressor": "eden:4"},
     "inner in parts": {"name": "lt-admm-cc-inner", "delay": True, "parts": 3, "compressor": "eden:4"},
+    "late diloco": {"name": "diloco", "delay": 2, "local_steps": 1, "parts": 3, "compressor": "eden:4"},
+    "late inner": {"name": "lt-admm-cc-inner", "delay": 3, "parts": 3, "compressor": "eden:4"},
+    "common model": {"name": "lt-admm-cc-inner", "exchange": "mean", "delay": 2, "parts": 3, "outer_momentum": 0.5},
 }
 """The methods that overlap a mean, or send parts. The checkpoints of the events fall inside a cycle of three parts."""
 DEFERRING = {
@@ -37,8 +40,8 @@ DEFERRING = {
 
 
 def row_spacing(method):
-    """A row of DiLoCo waits for the common model, so no event may fall on one."""
-    if method["name"] == "diloco":
+    """A row waits for a common model, so no event may fall on one."""
+    if method["name"] == "diloco" or "exchange" in method:
         return 7
     return 1
 
@@ -59,6 +62,8 @@ def configured(folder, method, **keys):
     if "parts" in method:
         table["problem"] = {"name": "least-squares", "l2": 0.1}
         table["data"] = {"name": "synthetic", "features": 600, "samples": 4}
+    if "exchange" in method:  # Only five agents have a range.
+        table |= {"graph": "complete:8", "x0": 0.5, "data": table["data"] | {"features": 3700}}
     return experiment.parse(table | keys)
 
 

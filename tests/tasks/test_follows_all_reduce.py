@@ -22,11 +22,14 @@ def allowed_loss(model, **setting):
 
 
 @pytest.mark.parametrize("model", MODELS)
-def test_on_a_ring(model):
+def test_on_a_ring_and_with_a_common_model(model):
     allowed = allowed_loss(model)
     assert mean_loss(model, RECIPE) <= allowed
     if model in ("own words", "large feature"):
         assert mean_loss(model, RECIPE | {"gains": "block"}) > allowed
+    if model == "own words":
+        allowed = 1.5 * (allowed - 0.02) / 1.2
+    assert mean_loss(model, RECIPE | {"exchange": "mean"}, graph="complete:8") <= allowed
 
 
 @pytest.mark.parametrize(("graph", "sites"), [("star:8", 8), ("complete:8", 8), ("torus:3x4", 12)])

@@ -53,7 +53,8 @@ class Recipe:
     clip_norm: float
     schedule: int
     weighting: str
-    delay: bool
+    delay: int
+    exchange: str
     parts: int
     batches: str
 
@@ -102,7 +103,8 @@ def recipes(sizes, methods):
         clip_norm=st.sampled_from([0.0, 0.0, 0.3]),
         schedule=st.integers(0, len(SCHEDULES) - 1),
         weighting=st.sampled_from(["equal", "samples"]),
-        delay=st.booleans(),
+        delay=st.integers(0, 2),
+        exchange=st.sampled_from(["neighbors", "mean"]),
         parts=st.integers(1, 2),
         batches=st.sampled_from(["equal", "list", "proportional"]),
     ).filter(Recipe.is_comparable)
@@ -178,9 +180,12 @@ def our_run(recipe, model, sites):
     method |= {"beta2": 0.99, "weight_decay": recipe.weight_decay, "estimator": recipe.estimator}
     if recipe.method != "all-reduce":
         method["local_steps"] = recipe.local_steps
-    method["delay"] = recipe.delay
+    method["delay"] = bool(recipe.delay)
     if recipe.method in WITH_PARTS:
         method["parts"] = recipe.parts
+        method["delay"] = min(recipe.delay, recipe.parts * recipe.local_steps)
+    if recipe.method == "lt-admm-cc-inner":
+        method["exchange"] = recipe.exchange
     if recipe.method == "diloco":
         method |= {"outer_step": 1, "outer_momentum": 0, "evaluate": "mean"}
     table = {

@@ -19,6 +19,7 @@ from decentral.torch import Task
 
 OURS = {"name": "lt-admm-cc-inner", "step_size": 0.001, "compressor": "eden:2", "parts": 3, "delay": True}
 DILOCO = OURS | {"name": "diloco", "local_steps": 2, "outer_momentum": 0.5}
+MEAN = OURS | {"exchange": "mean", "delay": 2}
 RECORD = {"every": 10, "checkpoint": 10, "metrics": ["test_loss", "consensus"], "best": "test_loss"}
 
 
@@ -122,6 +123,34 @@ def test_diloco_evaluates_and_exports_its_common_model(keys, tmp_path):
     (outcome.folder / "final.npz").unlink()
     model = outcome.load_into(make().model)
     np.testing.assert_array_equal(parameters_to_vector(model.parameters()).detach(), common[-1])
+
+
+def test_our_common_model_is_evaluated_and_gets_the_last_steps_at_the_end(tmp_path):
+    e = configured(tmp_path, MEAN, graph="complete:3", rounds=12)
+    outcome = decentral.run(e)
+    states = {k: (s.common[0].copy(), s.x.mean(axis=0)) for k, s in decentral.rounds(decentral.setup(e))}
+    evaluated = [states[0][0], states[10][0], outcome.x[0]]
+    np.testing.assert_allclose(outcome.trace["test_loss"], list(map(loss_at, evaluated)), rtol=1e-6)
+    common, mean = states[12]
+    assert np.linalg.norm(outcome.x[0] - mean) < 0.6 * np.linalg.norm(common - mean)
+    (outcome.folder / "final.npz").unlink()
+    np.testing.assert_array_equal(parameters_to_vector(outcome.load_into(make().model).parameters()).detach(), common)
+
+
+@pytest.mark.mpi
+def test_our_common_model_costs_no_bytes_and_an_extension_on_one_rank_has_the_same_bits(tmp_path):
+    ranks = Ranks.start()
+    out = ranks.all_gather(str(tmp_path))[0]
+    keys = {"graph": f"complete:{ranks.size + 2}", "record": RECORD | {"every": 1}}
+    first = decentral.run(configured(out, MEAN, rounds=10, **keys))
+    if ranks.rank == 0:
+        cycle = 2 * (ranks.size + 2) * MODEL_BYTES / 15
+        assert first.record["overhead_bytes"]["metrics"] < cycle
+        for rounds in 10, 14:
+            expected = decentral.run(configured(tmp_path / "alone", MEAN, rounds=rounds, **keys), ranks=Ranks())
+            found = decentral.run(configured(out, MEAN, rounds=rounds, **keys), resume=True, ranks=Ranks())
+            np.testing.assert_array_equal(found.x, expected.x)
+            np.testing.assert_allclose(found.trace["test_loss"], expected.trace["test_loss"], rtol=1e-6)
 
 
 def test_a_stored_run_of_diloco_keeps_evaluating_the_mean(tmp_path):

@@ -82,6 +82,32 @@ def test_the_three_clocks_agree(seed, no_search, tmp_path):
     assert_agreement(configured(tmp_path, method, **keys), tmp_path)
 
 
+LATE = [{"name": "diloco"}, {"name": "lt-admm-cc-inner"}, {"name": "lt-admm-cc-inner", "exchange": "mean"}]
+
+
+@pytest.mark.parametrize("method", LATE, ids=str)
+def test_a_longer_delay_hides_the_latency_and_not_the_bytes(method, no_search, tmp_path):
+    """A gradient takes 0.12 s, and the latency of an exchange is 0.3 s."""
+    latency = 0.15 if "exchange" in method else 0.3
+
+    def late(delay, bandwidth=1e9, folder=tmp_path, **keys):
+        time = {"t_g": 0.01, "latency": latency, "agent_bandwidth": bandwidth}
+        table = method | {"parts": 4, "local_steps": 1, "delay": delay}
+        return configured(folder, table, graph="complete:8", time=time, **keys)
+
+    def step(experiment, **how):
+        return decentral.run(experiment, try_remedies=False, **how).row["modelled_seconds"] / 150
+
+    assert [step(late(delay)) for delay in (1, 2, 3)] == pytest.approx([0.3, 0.15, 0.12], rel=0.02)
+    assert "algorithm.parts = 4 with algorithm.delay = 3" in preview(late(1))
+    assert step(late(4, 100)) == pytest.approx(step(late(1, 100)) - 0.3, rel=0.02)
+    step(late(2, folder=tmp_path / "resumed", rounds=71))
+    assert step(late(2, folder=tmp_path / "resumed"), resume=True) == step(late(2), resume=True)
+    time = {"t_g": 1e-4, "bandwidth": 1e5, "latency": 0.005}
+    table = method | {"parts": 4, "local_steps": 1, "delay": 2}
+    assert_agreement(configured(tmp_path, table, graph="complete:8", time=time), tmp_path)
+
+
 @pytest.mark.core
 def test_sleeping_agents_are_drawn_again_or_refused(no_search, tmp_path):
     keys = {"network": {"sleep": 0.5, "loss": 0.1}, "time": {"t_g": 0.02, "bandwidth": 1e5, "latency": 0.005}}

@@ -153,18 +153,22 @@ def more_agents():
 
 
 def other_methods():
-    for keys in {"delay": True}, {"parts": 1}, {"algorithm": "primal-dual", "overlap": True}, {"algorithm": "lead"}:
+    overlap = {"algorithm": "primal-dual", "overlap": True}
+    for keys in {"delay": True}, {"parts": 1}, {"exchange": "mean"}, overlap, {"algorithm": "lead"}:
         model, optimizer, peers = begin(sharded(), **keys)
         start = whole(model)
         train(model, optimizer, range(10))
         models = of_all_ranks(whole(model))
         assert (models[0] - models[2]).norm() < 0.7 * (models[0] - start).norm(), keys
+        mean = (models[0] + models[2]) / 2
+        lag = (whole(peers.average()) - mean).norm() / (start - mean).norm()
+        assert lag < 0.3 and (lag > 1e-3) == ("exchange" in keys), keys
         peers.load_state_dict(peers.state_dict())
         peers.close()
 
 
 def unequal_steps():
-    for keys in {}, {"algorithm": "primal-dual"}:
+    for keys in {}, {"algorithm": "primal-dual"}, {"exchange": "mean"}:
         model, optimizer, peers = begin(sharded(), **keys)
         train(model, optimizer, range(3 if peers.agent else 6))
         own = whole(model)

@@ -45,10 +45,12 @@ class Setup:
     second_steps_first: bool = False
     one_backward: bool = True
     every: int = 1
-    delay: bool = False
+    delay: bool | int = False
     overlap: bool = False
     double: bool = True
     parts: int = 0
+    exchange: str = ""
+    outer_momentum: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -163,7 +165,11 @@ def _draw_setup(rng: random.Random) -> Setup:
         double=rng.random() < 0.7,
     )
     if algorithm == "lt-admm-cc":  # Only this method has parts, and corrects any optimizer.
-        return replace(setup, parts=rng.choice([0, 1, 2]), optimizer=rng.choice(["Adam", "SGD", "RMSprop"]))
+        setup = replace(setup, parts=rng.choice([0, 1, 2]), optimizer=rng.choice(["Adam", "SGD", "RMSprop"]))
+        if setup.delay:
+            setup = replace(setup, delay=rng.randint(1, max(setup.parts, 1) * setup.every))
+        if rng.random() < 0.5:
+            return replace(setup, exchange="mean", graph="complete", outer_momentum=rng.choice([0, 0.3]))
     return setup
 
 

@@ -125,7 +125,10 @@ class Run:
         self.optimizers = [kind(group, lr=LEARNING_RATE, **momentum) for group in groups]
         keys: dict[str, Any] = {"algorithm": setup.algorithm, "graph": setup.graph}
         if setup.delay:
-            keys["delay"] = True
+            keys["delay"] = setup.delay
+        if setup.exchange:
+            keys |= {"exchange": setup.exchange, "outer_momentum": setup.outer_momentum}
+            keys["compressor"] = "identity"  # The sum of the dual variables is then 0, and not the residual.
         if setup.parts:
             keys["parts"] = setup.parts
         self.peers = decentral.torch.join(
@@ -309,7 +312,7 @@ def violations(records: list[Record], setup: scripts.Setup) -> list[str]:
             error = sum(own[key] for own in every if key in own).abs().max().item()
             if not error <= tolerance * largest:
                 found.append(f"{where}: the duals of {key} sum to {error:.2g}, and the largest is {largest:.2g}")
-    for where in records[0].mixes:
+    for where in () if setup.outer_momentum else records[0].mixes:
         changes = torch.stack([record.mixes[where][1] - record.mixes[where][0] for record in records])
         error = changes.mean(dim=0).abs().max().item()
         if not error <= tolerance * max(changes.abs().max().item(), 1e-3):

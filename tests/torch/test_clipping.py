@@ -9,6 +9,7 @@ from decentral.neighborhood.ranks import Ranks
 from tests.torch.models import RANK, RANKS, joined, nn, row, seeded, torch
 
 pytestmark = pytest.mark.mpi
+MEAN = {"algorithm": "lt-admm-cc", "parts": 2, "exchange": "mean", "graph": "complete"}
 WAITING = [{}, {"on_loss": "continue"}, {"algorithm": "primal-dual"}]
 
 
@@ -43,8 +44,8 @@ def test_the_norm_is_that_of_the_mean_gradient(pattern, dtype):
 
 @pytest.mark.parametrize(
     "keys",
-    [{}, {"patience": 1e6}, {"algorithm": "lt-admm-cc", "parts": 2, "delay": True}],
-    ids=["waiting", "patience", "parts"],
+    [{}, {"patience": 1e6}, {"algorithm": "lt-admm-cc", "parts": 2, "delay": True}, MEAN | {"delay": 2}],
+    ids=["waiting", "patience", "parts", "mean"],
 )
 @pytest.mark.time_limit(300)
 def test_a_rare_label_keeps_its_rate(keys):
@@ -99,7 +100,7 @@ def test_with_patience_a_rank_that_is_elsewhere_is_not_awaited():
         Ranks.start().all_gather(None)
 
 
-@pytest.mark.parametrize("keys", [*WAITING, {"algorithm": "lt-admm-cc", "parts": 2}], ids=str)
+@pytest.mark.parametrize("keys", [*WAITING, {"algorithm": "lt-admm-cc", "parts": 2}, MEAN], ids=str)
 @pytest.mark.parametrize("clips", [False, True])
 def test_a_rank_that_overflows_alone_still_exchanges(keys, clips):
     """The loop has a blocking call of its own. A fused optimizer, whose step is never left out, is the reference."""

@@ -12,16 +12,27 @@ from tests.torch.models import RANK, RANKS, batch, blocks, duals, joined, nn, ro
 
 pytestmark = pytest.mark.usefixtures("small_buckets")
 ADAMW = partial(torch.optim.AdamW, betas=(0.9, 0.95))
+MEAN = {"exchange": "mean", "graph": "complete"}
+exchanges = pytest.mark.parametrize("keys", [{}, MEAN], ids=["neighbors", "mean"])
 
 
 @pytest.mark.core
 @pytest.mark.mpi
-@pytest.mark.parametrize(("parts", "steps"), [(4, 24), pytest.param(1, 40, marks=pytest.mark.slow)])
-def test_a_plain_loop_has_the_iterates_of_a_configured_run(parts, steps):
+@pytest.mark.parametrize(
+    ("keys", "steps"),
+    [
+        ({"parts": 4}, 24),
+        pytest.param({"parts": 1}, 40, marks=pytest.mark.slow),
+        pytest.param({"parts": 4, "delay": 3}, 24, marks=pytest.mark.slow),
+        ({"parts": 4, "delay": 2, "outer_momentum": 0.5} | MEAN, 24),
+    ],
+)
+def test_a_plain_loop_has_the_iterates_of_a_configured_run(keys, steps):
     """The step size falls to 0, so that its limit acts. The tolerance allows for gains in single precision."""
-    keys = {"parts": parts, "delay": True, "compressor": "identity"}
+    keys = {"delay": True, "compressor": "identity"} | keys
+    graph = keys.pop("graph", "path")
     experiment = decentral.configure(
-        graph=f"path:{RANKS}",
+        graph=f"{graph}:{RANKS}",
         algorithm={"name": "lt-admm-cc-inner", "step_size": 0.01, "estimator": {"name": "sgd", "batch": 4}, **keys},
         schedule={"warm_up": 3, "cosine": steps, "final": 0},
         data={"name": "iris", "split": "sorted"},
@@ -38,7 +49,7 @@ def test_a_plain_loop_has_the_iterates_of_a_configured_run(parts, steps):
 
     model = blocks().double()
     nn.utils.vector_to_parameters(torch.from_numpy(problem.start.copy()), model.parameters())
-    optimizer, peers = joined(model, ADAMW, **keys)
+    optimizer, peers = joined(model, ADAMW, graph=graph, **keys)
     schedule = torch.optim.lr_scheduler.LambdaLR(optimizer, setup.schedule.at)
     iterates = []
     with peers:
@@ -189,8 +200,9 @@ def error_on_unequal_losses(make, dtype=torch.float32, rates=None, **keys):
 
 @pytest.mark.mpi
 @pytest.mark.parametrize("name", OTHERS)
-def test_any_optimizer_reaches_the_optimum_of_all_data(name):
-    assert error_on_unequal_losses(OTHERS[name]) < 0.03
+@exchanges
+def test_any_optimizer_reaches_the_optimum_of_all_data(name, keys):
+    assert error_on_unequal_losses(OTHERS[name], **keys) < 0.03
 
 
 @pytest.mark.mpi
@@ -201,19 +213,21 @@ def test_block_gains_only_average_other_optimizers():
 @pytest.mark.mpi
 @pytest.mark.parametrize("make", [partial(ADAMW, lr=0.03, weight_decay=0), OTHERS["RMSprop"]], ids=["AdamW", "RMSprop"])
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
-def test_a_step_size_that_falls_to_zero_and_rises_again_does_no_harm(make, dtype):
+@exchanges
+def test_a_step_size_that_falls_to_zero_and_rises_again_does_no_harm(make, dtype, keys):
     """In bfloat16 the small steps round to zero."""
     rates = [*np.linspace(1, 0, 100), *[1e-9] * 60, *[0] * 10, *np.linspace(1, 0.2, 80)]
-    assert error_on_unequal_losses(make, dtype, rates) < 0.05
+    assert error_on_unequal_losses(make, dtype, rates, **keys) < 0.05
 
 
 # --- pauses and saved states ---
 
 
 @pytest.mark.mpi
-def test_the_dual_variables_of_a_waiting_rank_stay_as_they_are():
+@exchanges
+def test_the_dual_variables_of_a_waiting_rank_stay_as_they_are(keys):
     model = seeded()
-    optimizer, peers = joined(model, parts=2)
+    optimizer, peers = joined(model, parts=2, **keys)
     with peers:
         seen = []
         for steps in 4, 20:
@@ -225,12 +239,12 @@ def test_the_dual_variables_of_a_waiting_rank_stay_as_they_are():
         torch.testing.assert_close(seen[1], seen[0], rtol=0, atol=1e-6)
 
 
-def train_two_optimizers(folder, end, parts=3, saves=True):
+def train_two_optimizers(folder, end, parts=3, saves=True, **keys):
     """Resume, train with accumulation and clipping up to a step, and save."""
     model = seeded()
     matrices = torch.optim.RMSprop([p for p in model.parameters() if p.ndim == 2], lr=0.01)
     rest = ADAMW([p for p in model.parameters() if p.ndim != 2], lr=0.01)
-    with decentral.torch.join(model, matrices, parts=parts) as peers:
+    with decentral.torch.join(model, matrices, parts=parts, **keys) as peers:
         for step in range(peers.resume(folder, matrices, rest), end):
             model.zero_grad()
             for half in batch(step).chunk(2):
@@ -240,15 +254,16 @@ def train_two_optimizers(folder, end, parts=3, saves=True):
             rest.step()
         if saves:
             peers.save(folder, matrices, rest, done=end)
-        return row(model), duals(peers), peers.state_dict()["engine"]["parameters"]
+        return row(model), duals(peers), peers.state_dict()["engine"].get("parameters")
 
 
 @pytest.mark.core
 @pytest.mark.mpi
-def test_a_state_from_the_middle_of_a_cycle_resumes_with_the_same_bits(shared):
-    whole, every_dual, _ = train_two_optimizers(shared / "whole", 9)
-    train_two_optimizers(shared / "halves", 4)
-    halves, *_ = train_two_optimizers(shared / "halves", 9)
+@pytest.mark.parametrize("keys", [{}, {"delay": 3}, MEAN | {"delay": 3, "outer_momentum": 0.5}], ids=str)
+def test_a_state_from_the_middle_of_a_cycle_resumes_with_the_same_bits(shared, keys):
+    whole, every_dual, _ = train_two_optimizers(shared / "whole", 9, **keys)
+    train_two_optimizers(shared / "halves", 4, **keys)
+    halves, *_ = train_two_optimizers(shared / "halves", 9, **keys)
     assert torch.equal(whole, halves)
     assert len(every_dual) == 4 and all(dual.any() for dual in every_dual.values())
 
@@ -293,14 +308,15 @@ def test_clipping_takes_each_other_rank_once_with_the_age_of_its_distance():
 
 
 @pytest.mark.mpi
-def test_a_ring_holds_at_most_five_and_a_half_copies(monkeypatch):
+@pytest.mark.parametrize(("keys", "copies"), [({"graph": "ring"}, 5.5), (MEAN, 3)])
+def test_the_copies_of_the_model_are_few(monkeypatch, keys, copies):
     monkeypatch.undo()
     model = nn.Linear(512, 512, bias=False)
-    optimizer, peers = joined(model, parts=8, graph="ring")
+    optimizer, peers = joined(model, parts=8, **keys)
     with peers:
         train(model, optimizer, 2, loss=lambda _: model.weight.sum())
         engine = peers._training.engine
-        assert engine.nbytes() <= 5.5 * model.weight.nbytes
+        assert engine.nbytes() <= copies * model.weight.nbytes
         assert max(bucket.width for part in engine.parts for bucket in part) <= model.weight.numel() / 8
 
 

@@ -1,4 +1,4 @@
-"""The advice on `parts`, from the clocks of ranks on a path that are simulated."""
+"""The advice on `parts`, `delay` and `exchange`, from the clocks of ranks on a path that are simulated."""
 
 import re
 
@@ -15,8 +15,8 @@ RANKS, ENTRIES, RATE = 5, 4_000_000, 2.5e6
 GRADIENT, STEP = 0.1, 0.05
 
 
-def advice(method, sent, busy=lambda rank, step: GRADIENT + STEP, rate=RATE, latency=0.0):
-    """Return what rank 0 is told. All ranks wait for the slowest, and for the link. Only the gradient hides a message."""
+def advice(method, sent, busy=lambda rank, step: GRADIENT + STEP, rate=RATE, latency=0.0, keeps_graph=True):
+    """Return what rank 0 is told. All ranks wait for the slowest, and for the link."""
     method = algorithms.build(method)
     watches = [Stopwatch(RANKS - 1) for _ in range(RANKS)]
     now, waited = 0.0, np.zeros(RANKS)
@@ -30,28 +30,32 @@ def advice(method, sent, busy=lambda rank, step: GRADIENT + STEP, rate=RATE, lat
             for watch, own in zip(watches, waited, strict=True)
         ]
         if exchange is not None:
-            return parts_advice(exchange, latency, method, ENTRIES, RANKS)
+            return parts_advice(exchange, latency, method, ENTRIES, RANKS, keeps_graph)
         times = np.array([busy(rank, step) for rank in range(RANKS)])
-        link = sent / rate + 2 * latency
-        seconds = times.max() + (max(0, link - GRADIENT) if method.delay else link)
+        link = sent / rate + (2 if method.common or method.name == "pairs" else 1) * latency
+        seconds = times.max() + link
+        if method.delay:
+            seconds = max(times.max(), sent / rate, (times.max() - GRADIENT + link) / method.delay)
         now += seconds
         waited += seconds - times
 
 
-def parts_in(text):
-    return int(re.search(r"parts=(\d+)", text)[1])
+def recipe(parts, delay=1, exchange="neighbors"):
+    method = {"name": "lt-admm-cc-inner", "delay": int(delay), "parts": int(parts), "exchange": exchange}
+    return method, {"neighbors": 0.6, "mean": 0.48}[exchange] * ENTRIES / int(parts)
 
 
-def recipe(parts):
-    return {"name": "lt-admm-cc-inner", "delay": True, "parts": parts}, 0.6 * ENTRIES / parts
-
-
-@pytest.mark.parametrize("given", [({"name": "pairs"}, ENTRIES / 2), recipe(1), recipe(4)], ids=str)
-def test_the_advice_hides_the_bytes_with_few_parts_and_is_not_repeated(given):
-    parts = parts_in(advice(*given))
-    method, sent = recipe(parts)
-    assert 0.7 * GRADIENT < sent / RATE < GRADIENT
-    assert advice(method, sent) == ""
+@pytest.mark.parametrize("given", [({"name": "pairs"}, ENTRIES / 2), recipe(1), recipe(3, 3)], ids=str)
+@pytest.mark.parametrize("latency", [0, 0.2])
+@pytest.mark.parametrize("keeps_graph", [False, True])
+def test_the_advice_hides_the_messages_with_little_to_spare_and_is_not_repeated(given, latency, keeps_graph):
+    said = advice(*given, latency=latency, keeps_graph=keeps_graph)
+    method, sent = recipe(*re.search(r'parts=(\d+), delay=(\d+), exchange="(\w+)"', said).groups())
+    assert (method["exchange"] == "neighbors") == keeps_graph
+    on_the_way = sent / RATE + (1 if keeps_graph else 2) * latency
+    assert 0 < method["delay"] * (GRADIENT + STEP) - STEP - on_the_way < GRADIENT + STEP
+    assert 0.7 * GRADIENT < sent / RATE < GRADIENT + STEP
+    assert advice(method, sent, latency=latency, keeps_graph=keeps_graph) == ""
 
 
 @pytest.mark.parametrize(
@@ -66,5 +70,5 @@ def test_a_slow_rank_draws_no_advice(busy):
     assert advice({"name": "pairs"}, ENTRIES / 2, busy, rate=1e9) == ""
 
 
-def test_latency_draws_no_advice():
-    assert advice({"name": "pairs"}, ENTRIES / 2, rate=1e9, latency=0.2) == ""
+def test_latency_alone_needs_a_delay():
+    assert "parts=2, delay=2" in advice({"name": "pairs"}, ENTRIES / 2, rate=1e9, latency=0.2)

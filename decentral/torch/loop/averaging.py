@@ -14,12 +14,17 @@ from torch.utils._pytree import tree_flatten, tree_unflatten
 from decentral import logs
 from decentral.neighborhood.ranks import Ranks
 from decentral.torch import sharding, tensors
+from decentral.torch.loop.engines.common_model import CommonModelEngine
 from decentral.torch.loop.job import Job
 from decentral.torch.loop.parameters import ModelParameters
 from decentral.torch.loop.saving import frozen
 from decentral.torch.loop.saving.load_detection import remove_hooks
+from decentral.torch.loop.training import Training
 
 log = logs.Logger(__name__, stderr=True)
+
+LARGEST_WEIGHT = 1e30
+"""A model with a larger weight has diverged, and a compressor may refuse it."""
 
 
 class _Detaching(TorchFunctionMode):
@@ -72,18 +77,39 @@ def _disconnect(copy: torch.nn.Module, copies: dict[int, Any]) -> None:
                 vars(module)[name] = deepcopy(inner, copies)
 
 
-def mean_model(parameters: ModelParameters, job: Job, counts: bool) -> torch.nn.Module:
-    """Return a copy of the model in evaluation mode, whose values are the mean over all ranks. This call is COLLECTIVE.
-
-    Args:
-        counts: Whether this rank's model contributes to the mean.
-    """
-    model = parameters.model
-    shared = _common_frozen(parameters, job)
+def mean_model(training: Training) -> torch.nn.Module:
+    """Return a copy of the model in evaluation mode, whose values are the mean over all ranks. This call is COLLECTIVE."""
+    model, job = training.model, training.job
+    shared = _common_frozen(training.parameters, job)
     copy = copy_of(model, shared, without_ddp=job.is_lane).eval()
-    pairs = zip(model.parameters(), copy.parameters(), strict=True)
-    State(copy, skipped={id(new) for old, new in pairs if id(old) in shared}).average(job, counts)
+    copies = dict(zip(map(id, model.parameters()), copy.parameters(), strict=True))
+    _use_common_model(training, copies)
+    State(copy, skipped={id(copies[key]) for key in shared & copies.keys()}).average(job, training.team.is_member)
     return copy
+
+
+def _use_common_model(training: Training, targets: dict[int, torch.Tensor], is_final: bool = False) -> None:
+    """Write the method's common model, if it has one, to `targets`, which then need no messages. This call is COLLECTIVE.
+
+    `targets` has a tensor for the id of each parameter. Those that the script has changed, as by a load, are left alone.
+    """
+    if training.options.engine(training.team.experiment) is not CommonModelEngine:
+        return
+    engine = training.engine
+    applied = None
+    if isinstance(engine, CommonModelEngine) and engine.round and training.team.is_complete:
+        applied = engine.applied()
+    if is_final and not all(
+        tensors.real(p).abs().lt(LARGEST_WEIGHT).all() for p in training.parameters.exchanged.values()
+    ):
+        applied = None
+    every = training.ranks.all_gather((applied, training.shadow.changed()))
+    if applied is None or any(other != applied for other, _ in every):
+        return
+    assert isinstance(engine, CommonModelEngine)
+    changed = {id(p) for name, p in training.parameters.named.items() if any(name in names for _, names in every)}
+    unchanged = {key: t for key, t in targets.items() if key not in changed}
+    engine.write_common(lambda one: unchanged.get(id(one.tensor)), is_final)
 
 
 class MeanInPlace:
@@ -94,14 +120,15 @@ class MeanInPlace:
         reverted: The names of the parameters whose changes `swap` has undone.
     """
 
-    def __init__(self, parameters: ModelParameters, job: Job, counts: bool):
+    def __init__(self, training: Training, is_final: bool = False):
         self.keeps_parameters = False
         self.reverted: list[str] = []
-        self._model = parameters.model
-        self._skipped = _common_frozen(parameters, job)
+        self._model = training.model
+        self._skipped = _common_frozen(training.parameters, training.job)
         state = State(self._model, self._skipped)
         self._aside = {name: [part.clone() for part in tensors.chunks(t)] for name, t in state.tensors.items()}
-        state.average(job, counts)
+        _use_common_model(training, {id(p): p for p in self._model.parameters()}, is_final)
+        state.average(training.job, training.team.is_member)
         self._hashes = {name: _hash(t) for name, t in state.tensors.items()}
 
     def swap(self) -> None:

@@ -24,6 +24,7 @@ from decentral.torch.loop.agents import Layout
 from decentral.torch.loop.elastic import ending
 from decentral.torch.loop.elastic.calls import Calls
 from decentral.torch.loop.elastic.roster import Clock, Roster, Wait
+from decentral.transport import collectives
 from decentral.transport.progress import POLL
 from decentral.transport.rendezvous import Rendezvous
 from decentral.transport.watchdog import watch
@@ -149,6 +150,7 @@ class Job:
         current_call: The name of the collective call in progress, or an empty string.
         loops: The number of loops over `Peers.range` that have started.
         waited: The seconds in the collective calls that a script may make in every step: clipping and `Peers.mean`.
+        round_trips: About how many round trips these calls have needed.
     """
 
     def __init__(self, ranks: Ranks, world: Ranks | None = None, layout: Layout | None = None) -> None:
@@ -159,6 +161,7 @@ class Job:
         self.members: dict[int, Member] = {}
         self.joined = self.loops = 0
         self.waited = 0.0
+        self.round_trips = 0
         self.calls: Calls | None = None
         self.current_call = ""
         self._outer_call = ""
@@ -283,6 +286,7 @@ class Job:
             self.current_call = ""
             if call == "mean":
                 self.waited += time.monotonic() - begun
+                self.round_trips += 3
 
     def sum_sketches(self, own: Array) -> Array:
         """Return the sum of the ranks' messages for `clipping`.
@@ -295,6 +299,7 @@ class Job:
         begun = time.monotonic()
         total = self._call_on_all(CLIP, ANY, lambda: self.world.sum(own))
         self.waited += time.monotonic() - begun
+        self.round_trips += 2
         return total
 
     def _serve_clipping(self, call: str, every: Array) -> bool:
@@ -468,7 +473,7 @@ class Job:
         every = rendezvous.close()
         # Without a barrier, a message of a rank that left early would look like a request for a step.
         if CALLS.index(CLIP) not in every[:, 0]:  # The sum of the sketches is one.
-            self.ranks.comm.Barrier()
+            collectives.on_any_rank(self.ranks.comm, False)
         self._depart(every)
         return every
 

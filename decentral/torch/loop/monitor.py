@@ -1,8 +1,8 @@
 """This module sends a short status message to each neighbor with every exchange, for all methods.
 
-The message tells a waiting rank that its neighbor is still training, and carries a sample of the weights to measure
-drift. It also forwards requests for a *review*, a collective check of which ranks are active and which tensors are
-exchanged. A review is scheduled late enough for the request to reach every rank.
+The message tells a waiting rank that its neighbor is still training. Once in each cycle of the parts, it carries a sample
+of the weights to measure drift. It also forwards requests for a *review*, a collective check of which ranks are active and
+which tensors are exchanged. A review is scheduled late enough for the request to reach every rank.
 """
 
 from __future__ import annotations
@@ -29,21 +29,16 @@ if TYPE_CHECKING:
 
 log = logs.Logger(__name__, stderr=True)
 
-STATUS = np.dtype(
-    [
-        ("step", np.int64),
-        ("review", np.int64),
-        ("sample", np.float32, sample.RUNS * sample.RUN),
-        ("busy", np.float32, WINDOW),
-    ]
-)
+STATUS = np.dtype([("step", np.int64), ("review", np.int64), ("busy", np.float32, WINDOW)])
 NEVER = 2**62
 DRIFTED = 0.3
 """A warning is logged if the relative distance between the weights of two neighbors exceeds this value."""
 LASTING = 10
-"""The distance must stay above `DRIFTED` for this many exchanges, or jump from a tenth, as after a load on one rank."""
+"""The distance must stay above `DRIFTED` for this many samples, or jump from a tenth, as after a load on one rank."""
+CYCLES_APART = 3
+"""With parts, neighbors always differ by their own steps of about a cycle. This many times as much is still normal."""
 SETTLED = 20
-"""No warning about drifting weights is logged during this many exchanges at the start."""
+"""No warning about drifting weights is logged during this many samples at the start."""
 
 
 @dataclass
@@ -67,7 +62,7 @@ class Monitor:
         stopwatch: It tells waiting for bytes from waiting for slower ranks, whose times the messages carry.
     """
 
-    def __init__(self, team: Team, parameters: dict[str, Exchanged]):
+    def __init__(self, team: Team, parameters: dict[str, Exchanged], parts: int):
         self.channel: Channel | None = team.open_channel(0) if team.ranks.size > 1 else None
         self.agenda = Agenda()
         self.disagreement = 0.0
@@ -75,15 +70,17 @@ class Monitor:
         self._name = team.own_name
         self._comparisons = 0
         self._recent = deque[float](maxlen=LASTING)
-        self._diameter = team.hood.graph.diameter_bounds[1]
-        self.stopwatch = Stopwatch(self._diameter)
+        self._parts = parts
+        self._reach = team.lag * team.channel_graph.diameter_bounds[1]  # the exchanges until all ranks have heard
+        self.stopwatch = Stopwatch(self._reach, team.lag)
         self._runs = sample.runs_of(parameters)
-        self._own: Any = np.zeros(1, STATUS)
+        self._unanswered = deque[tuple[int, Array]]()  # the step and the sample of each message
+        self._last_sample: Array | None = None
         self._warned = False
 
     def request_review(self) -> None:
         if self.agenda.review == NEVER:
-            self.agenda.review = self.agenda.exchanges + (1 + self._diameter if self.channel else 0)
+            self.agenda.review = self.agenda.exchanges + (1 + self._reach if self.channel else 0)
 
     @property
     def review_is_due(self) -> bool:
@@ -101,31 +98,34 @@ class Monitor:
         """
         if self.channel is None:
             return
-        self.agenda.exchanges += 1
-        self._own = np.zeros(1, STATUS)
-        self._own["step"], self._own["review"] = step, self.agenda.review
-        self._own["busy"] = self.stopwatch.busy
-        if lags:
-            self._own["sample"] = np.nan
-        else:
+        values = np.zeros(0, np.float32)
+        if self.agenda.exchanges % self._parts == 0:
             values = self.sample()
-            self._own["sample"][0, : len(values)] = values
-        self.channel.expect(STATUS.itemsize)
-        self.channel.send(self._own.view(np.uint8))
+        if lags:
+            values = np.full_like(values, np.nan)
+        self.agenda.exchanges += 1
+        status = np.array([(step, self.agenda.review, self.stopwatch.busy)], STATUS)
+        message = np.concatenate([status.view(np.uint8), values.view(np.uint8)])
+        self._unanswered.append((step, values))
+        self.channel.swap(message)
 
-    def read(self, meanwhile: Callable[[], None] = lambda: None) -> None:
-        """Wait for the neighbors' status messages of the last exchange.
+    def read(self, meanwhile: Callable[[], None] = lambda: None, keep: int = 0) -> None:
+        """Wait for the neighbors' status messages, except for those of the last `keep` exchanges.
 
         `meanwhile` is called during the wait. ConfigError is raised if a message belongs to a different step than this rank's.
         """
-        if self.channel is None or not self.channel.expected:
-            return
-        step = int(self._own["step"][0])
+        while len(self._unanswered) > keep:
+            self._read_oldest(meanwhile)
+
+    def _read_oldest(self, meanwhile: Callable[[], None]) -> None:
+        assert self.channel is not None
+        step, own = self._unanswered.popleft()
         messages = self.channel.receive(f"in step {step}", meanwhile)
-        self.channel.drain(f"in step {step}")
+        if not self._unanswered:
+            self.channel.drain(f"in step {step}")
         samples = {}
         for rank, message in zip(self.channel.neighbors, messages, strict=True):
-            status = message.view(STATUS)[0]
+            status = message[: STATUS.itemsize].view(STATUS)[0]
             if status["step"] != step:
                 raise ConfigError(
                     f"rank {self._name} exchanges in step {step}, and rank {self._names[rank]} in step {status['step']}: "
@@ -133,8 +133,9 @@ class Monitor:
                 )
             self.agenda.review = min(self.agenda.review, int(status["review"]))
             self.stopwatch.hear(status["busy"])
-            samples[self._names[rank]] = status["sample"]
-        self.compare(step, self._own["sample"][0], samples)
+            samples[self._names[rank]] = message[STATUS.itemsize :].view(np.float32)
+        if len(own):
+            self.compare(step, own, samples)
 
     def compare(self, step: int, own: Array, samples: dict[int, Array]) -> None:
         """Update `disagreement` from samples of this rank's and other ranks' weights, and warn once if they are far apart."""
@@ -148,7 +149,11 @@ class Monitor:
         far = max(distances, key=distances.__getitem__)
         has_jumped = distances[far] > max(DRIFTED, 10 * max(self._recent, default=0))
         self._recent.append(distances[far])
-        has_drifted = has_jumped or min(self._recent) > DRIFTED
+        normal = DRIFTED
+        if self._parts > 1 and self._last_sample is not None:
+            normal = max(DRIFTED, CYCLES_APART * _distance(own, self._last_sample))
+        self._last_sample = own
+        has_drifted = has_jumped or min(self._recent) > normal
         if self._comparisons > SETTLED and has_drifted and here < far and not self._warned:
             self._warned = True
             log.warning(

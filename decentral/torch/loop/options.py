@@ -19,6 +19,7 @@ from decentral.experiment.notebook import configure
 from decentral.experiment.parsing import read
 from decentral.problems import nonsmooth
 from decentral.torch.loop.engines import INSIDE_OPTIMIZER, Engine, FlatEngine
+from decentral.torch.loop.engines.common_model import CommonModelEngine
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.dual import Rule
 
@@ -29,12 +30,14 @@ STEP = 0.1
 PATIENCE = 600.0
 """This is the default of `transport.timeout` in seconds. It is long, because a rank may be busy with an evaluation."""
 THEIR_KEYS = {"name", "compressor", "dual_step", "mixing_momentum", "mixing_step", "penalty", "delay", "parts", "gains"}
+THEIR_KEYS |= {"exchange", "outer_momentum"}
 """A method that works inside the optimizer accepts only these keys. The user's optimizer determines the others."""
 LEAD_KEYS = {"step_size", "mixing_step", "reference_step", "warm_start", "estimator"}
 """If one of these keys is given and no method is named, `join` uses LEAD."""
 INNER = "lt-admm-cc-inner"
 RECIPE = {"delay": True, "compressor": "eden:2"}
-"""If `parts` is given and no method is named, `join` uses LT-ADMM-CC with AdamW with these defaults."""
+RECIPE_KEYS = {"parts", "exchange"}
+"""If one of these is given and no method is named, `join` uses LT-ADMM-CC with AdamW with the defaults of `RECIPE`."""
 
 
 class Defaults(Enum):
@@ -99,8 +102,9 @@ class Options:
         """Return the configuration for this number of agents, or raise a DecentralError if the arguments are invalid."""
         displacement = self.defaults is Defaults.V0_1
         if not self.hooked and self._asks_for_recipe():
+            key = max(RECIPE_KEYS & self._given())
             raise ConfigError(
-                "parts needs an optimizer with PyTorch's step hooks: call join(model, optimizer, parts=...)"
+                f"{key} needs an optimizer with PyTorch's step hooks: call join(model, optimizer, {key}=...)"
             )
         if self.hooked and (self._asks_for_recipe() or not displacement):
             e = self._preferred()
@@ -108,7 +112,7 @@ class Options:
             e = self._parsed("lead")
         if e.algorithm.get("compressor", {}).get("name") == "auto":
             raise ConfigError('join does not support compressor "auto": name a compressor, e.g. compressor="quantize"')
-        if e.algorithm["name"] == "pairs" and not self._names_graph(e):
+        if e.algorithm["name"] == "pairs" and not self.names_graph(e):
             e = replace(e, graph=replace(e.graph, topology="one-peer"))
         if e.network.burst or not e.network.is_reliable:
             raise ConfigError(
@@ -133,7 +137,7 @@ class Options:
             )
         return replace(e, graph=graph, algorithm=self._method(e, displacement))
 
-    def _names_graph(self, e: Experiment) -> bool:
+    def names_graph(self, e: Experiment) -> bool:
         """Return whether the user has named a topology, or changed any key of [graph] other than `agents`."""
         arguments = self._arguments()
         table = arguments.get("graph", {})
@@ -165,7 +169,7 @@ class Options:
 
     def hides_parts(self, e: Experiment) -> bool:
         """Return whether the user has asked for parts that travel beside the gradients."""
-        return self.inside(e) and "parts" in self._given() and bool(e.algorithm["delay"])
+        return self.inside(e) and bool(RECIPE_KEYS & self._given()) and bool(e.algorithm["delay"])
 
     def inside(self, e: Experiment) -> bool:
         """Return whether the method works inside the optimizer, by adding a dual variable in its step hooks."""
@@ -173,6 +177,8 @@ class Options:
 
     def engine(self, e: Experiment) -> type[Engine]:
         """Return the engine that runs the method of this configuration."""
+        if self.inside(e) and e.algorithm.get("exchange") == "mean":
+            return CommonModelEngine
         return INSIDE_OPTIMIZER[e.algorithm["name"]] if self.inside(e) else FlatEngine
 
     def expectation(self, optimizer: Any, e: Experiment, rule: Rule | None) -> str:
@@ -203,11 +209,11 @@ class Options:
         return self.keys
 
     def _refuse_misspelled_parts(self) -> None:
-        """`configure` cannot suggest `parts`, because the default methods lack that key."""
+        """`configure` cannot suggest the `RECIPE_KEYS`, because the default methods lack them."""
         if self._named_method() is not None:
             return
-        for key in self.keys.keys() - {"parts"}:
-            if guess := nearest(key, ["parts"], cutoff=0.8):
+        for key in self.keys.keys() - RECIPE_KEYS:
+            if guess := nearest(key, sorted(RECIPE_KEYS), cutoff=0.8):
                 raise ConfigError(f'unknown key "{key}"{guess}')
 
     def _parsed(self, default: str, method: dict[str, Any] | None = None) -> Experiment:
@@ -246,13 +252,13 @@ class Options:
         return method
 
     def _asks_for_recipe(self) -> bool:
-        return "parts" in self._given() and self._named_method() is None
+        return bool(RECIPE_KEYS & self._given()) and self._named_method() is None
 
     def _recipe(self) -> Experiment:
         added = {key: value for key, value in RECIPE.items() if key not in self._given()}
         e = self._parsed(INNER, {"name": INNER, **added})
         words = "".join(f", {key}={value!r}" for key, value in added.items())
-        log.info(f"parts selects LT-ADMM-CC in your optimizer: algorithm={INNER!r}{words}")
+        log.info(f"{max(RECIPE_KEYS & self._given())} selects LT-ADMM-CC in your optimizer: algorithm={INNER!r}{words}")
         return e
 
     def _lt_admm_cc(self) -> Experiment:
@@ -313,7 +319,7 @@ class Options:
             with suppress(ConfigError):
                 e = self._parsed("pairs")
                 family = e.graph.topology.partition(":")[0]
-                if not self._names_graph(e) or family in topologies.CHANGING or topologies.base_of(family):
+                if not self.names_graph(e) or family in topologies.CHANGING or topologies.base_of(family):
                     return e
         return None
 

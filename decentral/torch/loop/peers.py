@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import replace
+from functools import partial
 from numbers import Integral, Real
 from pathlib import Path
 from types import TracebackType
@@ -50,7 +51,8 @@ def join(
     training. The ranks that share a model through `fully_shard`, or through DDP on a subgroup, are one agent.
 
     The default method is "pairs". With `parts=K` it is LT-ADMM-CC, which sends one of K parts of the model beside each
-    gradient. With a static graph or a compressor it is "primal-dual", and without an optimizer "lead".
+    gradient. `exchange="mean"` gives it a common model, and `delay=D` gives each part D gradients to arrive.
+    With a static graph or a compressor it is "primal-dual", and without an optimizer "lead".
 
     Args:
         model: The model of this rank. All ranks must have the same architecture.
@@ -60,7 +62,7 @@ def join(
         config: The path of a configuration file to use instead of `keys`. Its data and problem are ignored.
         overlap: Whether `optimizer.step()` may return while the messages of "primal-dual" are in flight. Each parameter
             then waits for its exchange when it is next used.
-        keys: Settings as for `decentral.configure`, such as parts, algorithm, graph, compressor, timeout, delay and seed.
+        keys: Settings as for `decentral.configure`, such as parts, exchange, algorithm, graph, compressor, timeout, delay and seed.
             `patience=1.5` waits at most 1.5 step times for a partner. `on_loss="continue"` continues when a rank hangs
             or dies.
 
@@ -366,6 +368,8 @@ class Peers:
         BatchNorm statistics become those of all ranks' samples together. A rank that stopped training long before the
         others is left out. Training is not affected.
 
+        With `exchange="mean"`, the parameters are those of the common model. They need no messages, and lack the last few steps.
+
         Returns:
             A new model in evaluation mode. Its frozen weights share memory with the original until either is written.
                 If the original is sharded, the copy is sharded in the same way.
@@ -424,9 +428,8 @@ class Peers:
             self._mean = mean
             self._training.is_averaged = True
 
-    def _averaging(self, average: Callable[[ModelParameters, Job, bool], T]) -> T:
-        training = self._training
-        return self._collective("average", lambda: average(training.parameters, training.job, training.team.is_member))
+    def _averaging(self, average: Callable[[Training], T]) -> T:
+        return self._collective("average", lambda: average(self._training))
 
     def state_dict(self) -> dict[str, Any]:
         """Return a copy of the state that this rank needs to continue bit for bit. This call is COLLECTIVE.
@@ -492,10 +495,11 @@ class Peers:
 
         Args:
             average: Whether to replace the model's values with their mean over the ranks, as computed by `average`.
+                A common model first gets the last steps, for the bytes of one cycle of the parts.
         """
         if average:
             self._training.refuse_while_averaged("peers.close")
-            self._averaging(MeanInPlace)
+            self._averaging(partial(MeanInPlace, is_final=True))
         if not self._training.closed:
             self._settled("close", lambda: None)
             self._training.close()

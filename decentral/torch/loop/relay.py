@@ -2,6 +2,7 @@
 
 A rank sends each neighbor in the tree its own term, plus the latest sums from its other neighbors. So every rank's term
 arrives exactly once, and is as many exchanges old as the rank is far away. The results do not depend on timing.
+With a delay of several exchanges, a message travels for that long, and only then is the next one sent.
 
 Vogels et al. RelaySum for decentralized deep learning on heterogeneous data. NeurIPS 2021.
 """
@@ -28,10 +29,13 @@ class Relay:
 
     def __init__(self, team: Team):
         agent = int(team.hood.agents[0])
-        self._channels = [team.open_channel(2, [other]) for other in _tree_neighbors(team.hood.graph, agent)]
+        self._channels = [team.open_channel(2, [other]) for other in _tree_neighbors(team.channel_graph, agent)]
         self._own: Terms = {}
         self._heard: list[Terms] = [{} for _ in self._channels]
         self._awaited = ""  # If messages are on their way, this says from which step.
+        self._arrived = list(self._heard)
+        self._lag = team.lag
+        self._pause = 0  # the exchanges until the messages are due
 
     def offer(self, number: int, term: Array) -> None:
         """Set this rank's term of a sum for the next exchange."""
@@ -39,36 +43,51 @@ class Relay:
 
     def of_others(self, number: int) -> list[Array]:
         """Return vectors that add up to the other ranks' latest terms."""
-        self.receive()
+        if not self._pause:
+            self.receive()
         return [terms[number] for terms in self._heard if number in terms]
 
     def send(self, where: str) -> None:
+        if self._pause:
+            self._pause -= 1
+            return
         self.receive()
+        self._pause = self._lag - 1
         for channel, from_there in zip(self._channels, self._heard, strict=True):
             sums = dict(self._own)
             for terms in self._heard:
                 for number, term in terms.items() if terms is not from_there else ():
                     sums[number] = sums.get(number, 0) + term
-            channel.drain(where)
             channel.send_sized(msgspec.msgpack.encode({number: total.tobytes() for number, total in sums.items()}))
         self._own = {}
         self._awaited = where
 
     def receive(self) -> None:
-        if not self._awaited:
-            return
-        for k, channel in enumerate(self._channels):
+        """Wait for the messages on their way. They count only once they are due."""
+        for k, channel in enumerate(self._channels if self._awaited else ()):
             (message,) = channel.receive_sized(self._awaited)
             sums = msgspec.msgpack.decode(message.data, type=dict[int, bytes])
-            self._heard[k] = {number: np.frombuffer(total, np.float32) for number, total in sums.items()}
+            self._arrived[k] = {number: np.frombuffer(total, np.float32) for number, total in sums.items()}
         self._awaited = ""
+        if not self._pause:
+            self._heard = list(self._arrived)
 
-    def state_dict(self) -> list[dict[int, Any]]:
-        every = [self._own, *self._heard]
-        return [{number: torch.from_numpy(term.copy()) for number, term in terms.items()} for terms in every]
+    def state_dict(self) -> dict[str, Any]:
+        """Return the entries of a training state."""
+        return {"relay": _as_tensors([self._own, *self._heard]), "relayed": (self._pause, _as_tensors(self._arrived))}
 
-    def load_state_dict(self, state: list[dict[int, Any]]) -> None:
-        self._own, *self._heard = [{number: term.numpy().copy() for number, term in terms.items()} for terms in state]
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        self._own, *self._heard = _as_arrays(state["relay"])
+        self._pause, arrived = state.get("relayed", (0, state["relay"][1:]))
+        self._arrived = _as_arrays(arrived)
+
+
+def _as_tensors(every: list[Terms]) -> list[dict[int, torch.Tensor]]:
+    return [{number: torch.from_numpy(term.copy()) for number, term in terms.items()} for terms in every]
+
+
+def _as_arrays(every: list[dict[int, torch.Tensor]]) -> list[Terms]:
+    return [{number: term.cpu().numpy().copy() for number, term in terms.items()} for terms in every]
 
 
 def _tree_neighbors(graph: Graph, agent: int) -> list[int]:

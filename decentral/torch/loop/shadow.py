@@ -6,7 +6,7 @@ change there. They may also be unfit to send, because the script may have swappe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -32,6 +32,7 @@ class Shadow:
         self._marks = [run.read() for run in self._runs]
         self._copies: dict[str, torch.Tensor] = {}
         self._fingerprint: int | None = None  # It hashes the trained weights that were copied, or is None.
+        self.note_versions()
 
     @property
     def _parameters(self) -> dict[str, torch.Tensor]:
@@ -44,10 +45,31 @@ class Shadow:
         """
         if only is None:
             self._marks = sample.read(self._runs)
+            self.note_versions()
             return
+        self._versions[id(only)] = only._version
         for k, run in enumerate(self._runs):
             if run.parameter.tensor is only:
                 self._marks[k] = run.read()
+
+    def note_versions(self, written: Iterable[str] = ()) -> None:
+        """Record PyTorch's counts of writes to the parameters. Those named in `written` count as changed already."""
+        parameters = [one.tensor for one in self._exchanged.values() if not one.tensor.is_inference()]
+        self._versions = {id(p): p._version for p in parameters}
+        self._versions |= {id(self._exchanged[name].tensor): -1 for name in written if name in self._exchanged}
+
+    def changed(self) -> set[str]:
+        """Return the names of the parameters that the script may have changed since the last step.
+
+        A write through `.data` shows only in the sample, and then all count as changed.
+        """
+        if not self.holds_trained_weights():
+            return set(self._exchanged)
+        return self.written()
+
+    def written(self) -> set[str]:
+        known = [one for one in self._exchanged.values() if id(one.tensor) in self._versions]
+        return {one.name for one in known if one.tensor._version != self._versions[id(one.tensor)]}
 
     def holds_trained_weights(self) -> bool:
         """Return whether the parameters still have the values of the last training step, judged by a sample of their entries."""

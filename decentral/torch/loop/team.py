@@ -13,10 +13,13 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import logs
+from decentral.algorithms.abilities import exchanges_mean
+from decentral.algorithms.delay import exchanges_in_flight
+from decentral.algorithms.parts import most_parts
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import build_graph, build_mixing
 from decentral.experiment.graphs import topologies
-from decentral.graph import MixingMatrix, mixing
+from decentral.graph import Graph, MixingMatrix, mixing
 from decentral.graph.pairing import Pairing
 from decentral.launcher import survivable
 from decentral.neighborhood import Neighborhood
@@ -81,12 +84,18 @@ class Team:
         names: The active ranks, as the launcher numbered them.
         ranks: The group of the active ranks, for collective calls. On an inactive rank, it holds only that rank.
         hood: This rank's connection to its neighbors in the graph, as built by the last call of `connect`.
+        channel_graph: The graph of the short messages beside the exchanges. With a common model it is a binary tree.
+        lag: The number of exchanges for which such a message may travel.
+        model_size: The entries of all parameters, including the frozen ones.
         direct: The bytes sent and the seconds waited by the method `pairs`, which talks to one partner at a time and not through `hood`.
         rotates: Whether `pairs` skips an entry now and then as it cycles through its list of partners. Two optimizers that update
             one parameter in turn need this: with a list of two, each optimizer would always meet the same partner.
     """
 
     hood: Neighborhood
+    channel_graph: Graph
+    lag = 1
+    model_size = 0
 
     def __init__(self, job: Job, number: int, experiment: Experiment, has_optimizer: bool):
         self.experiment = experiment
@@ -131,16 +140,29 @@ class Team:
     def connect(self, parameters: dict[str, Exchanged], device: str = "cpu") -> Connection:
         """Build the graph and the method for the active ranks, all of which must call it."""
         dtype: Any = str(tensors.working_type(one.tensor for one in parameters.values())).removeprefix("torch.")
-        experiment = replace(self._for_members(), dtype=dtype, device=device)
+        d = sum(one.size for one in parameters.values())
+        experiment = replace(self._for_members(), dtype=dtype, device=device, algorithm=self._method_for(d))
         first = not self._rank_of_agent
         with logs.listening(logs.to_stderr, mute=not first or self.ranks.rank > 0):
-            connection = connect(experiment, self.ranks, sum(one.size for one in parameters.values()))
+            connection = connect(experiment, self.ranks, d)
         self.hood = connection.hood
+        self.lag = exchanges_in_flight(connection.method)
+        self.channel_graph = self.hood.graph
+        if exchanges_mean(connection.method) and self.ranks.size > 1:
+            self.channel_graph = topologies.build("tree", self.ranks.size)
         if first:
             self._rank_of_agent = [self.names[rank] for rank in self.hood.placement]
             self._graph_changes = self.hood.graph.changes is not None
         self._connected = True
         return connection
+
+    def _method_for(self, d: int) -> dict[str, Any]:
+        """Return the table [algorithm], with fewer parts for as long as the trainable parameters are too few for them."""
+        table = self.experiment.algorithm
+        most = most_parts(d)
+        if table["name"] == "lt-admm-cc-inner" and most < table.get("parts", 1) <= most_parts(self.model_size):
+            return table | {"parts": most, "delay": min(table["delay"], most)}
+        return table
 
     def _for_members(self) -> Experiment:
         # Slow and lost ranks are handled here, and not by the method.
@@ -182,13 +204,14 @@ class Team:
         return [agent, *self.hood.graph.neighbors(agent).tolist()]
 
     def open_channel(self, number: int, agents: list[int] | None = None) -> Channel:
-        """Open a stream of messages to some neighbors, by default to all.
+        """Open a stream of messages to some agents, by default to the neighbors in `channel_graph`.
 
         `number` selects the stream's MPI tags. The `Monitor` uses 0, an engine may use 1, and the `Relay` uses 2.
         """
         from decentral.transport.channel import Channel  # it starts MPI
 
-        neighbors = self.hood.placement[agents or self.place()[1:]].tolist()
+        agents = agents or self.channel_graph.neighbors(int(self.hood.agents[0])).tolist()
+        neighbors = self.hood.placement[agents].tolist()
         self._channels.append(Channel(self.ranks.comm, neighbors, self._first_tag + number))
         return self._channels[-1]
 

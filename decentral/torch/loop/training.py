@@ -14,6 +14,7 @@ from typing import Any
 import torch
 
 from decentral import logs
+from decentral.algorithms.parts import parts_of
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.neighborhood.ranks import Ranks
@@ -23,7 +24,7 @@ from decentral.torch.loop import agents
 from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks.identical_data import FirstBatch
 from decentral.torch.loop.checks.sharded_optimizers import FirstSteps
-from decentral.torch.loop.checks.waiting import Advisor
+from decentral.torch.loop.checks.waiting import Advisor, latency_of
 from decentral.torch.loop.engines import Engine
 from decentral.torch.loop.job import Job
 from decentral.torch.loop.monitor import NEVER, Monitor
@@ -39,6 +40,7 @@ from decentral.torch.loop.relay import Relay
 from decentral.torch.loop.saving.load_detection import Change, LoadDetector
 from decentral.torch.loop.shadow import Shadow
 from decentral.torch.loop.team import Team
+from decentral.transport.progress import progress
 
 log = logs.Logger(__name__, stderr=True)
 
@@ -141,6 +143,7 @@ class Training:
         self.survives = experiment.transport.on_loss == "continue"
         self.relays_sketches = options.hides_parts(experiment) and not job.is_lane
         self.team = self._make_team(experiment)
+        self.team.model_size = sum(tensors.real(p).numel() for p in parameters.named.values())
         self.correction = Correction()
         self.copies = WeightCopies(self.parameters)
         self.iterations = Iterations()
@@ -161,7 +164,10 @@ class Training:
             raise
         self._introduce()
         if self.synchronous and getattr(self.team.hood, "remote", None):  # Within a host, parts cannot help.
-            self._advisor = Advisor(job, self.team)
+            latency = latency_of(job.ranks)
+            progress.suit_latency(latency)
+            keeps_graph = experiment.graph.topology != "one-peer" and options.names_graph(experiment)
+            self._advisor = Advisor(job, self.team, latency, keeps_graph)
         job.members[number] = self
 
     def _make_team(self, experiment: Experiment) -> Team:
@@ -221,7 +227,7 @@ class Training:
         self.disconnect()
         exchanged = self.exchanged()
         self.engine = self.options.engine(self.team.experiment)(self.team, exchanged, self.correction, saved)
-        self.monitor = Monitor(self.team, exchanged)
+        self.monitor = Monitor(self.team, exchanged, parts_of(self.engine.method))
         self.shadow = Shadow(exchanged)
         if self.relays_sketches:
             self.relay = Relay(self.team)
@@ -282,7 +288,7 @@ class Training:
         for _ in range(ended):
             self._uncalled += 1
             if self._uncalled > self.gap:
-                self._advance()
+                self._advance(is_marked=ended == 1)
 
     def _has_findings(self) -> bool:
         """Return whether this rank has found a property of the optimizers that changes the exchange on all ranks.
@@ -367,18 +373,20 @@ class Training:
         """Return the step that `Peers.range` yields next. It is `step`, because synchronous training never skips steps."""
         return step
 
-    def _advance(self, idle: bool = False, waiting: bool = False) -> None:
+    def _advance(self, idle: bool = False, waiting: bool = False, is_marked: bool = False) -> None:
         """Count a step, and exchange with the neighbors if the count is a multiple of `every`.
 
         Args:
             idle: Whether this rank has computed no gradient for the step.
             waiting: Whether this rank is inside a collective call, which handles the death of ranks itself.
+            is_marked: Whether `shadow` has a sample of the present weights, which a delayed exchange does not change.
         """
         engine = self.engine
         if engine is None:
             return
         self.steps += 1
         if self.steps % self.every:
+            engine.count_step()
             return
         self._overlap.finish()
         with nullcontext() if waiting else self.job.guarded():
@@ -386,14 +394,14 @@ class Training:
                 self._exchange(engine, idle)
             if self._advisor is not None and not idle:
                 self._advisor.begin_gradient()
-            if not idle:
+            if not idle and not (is_marked and engine.delay):
                 with unguarded():
                     self.shadow.mark()
             if self.monitor.review_is_due:
                 self._review(stays=not waiting)
 
     def _exchange(self, engine: Engine, idle: bool) -> None:
-        self.monitor.read()
+        self.monitor.read(keep=self.team.lag - 1)
         self._advise_on_waiting(engine)
         self.monitor.send(self.steps, lags=idle or self.attendance.active < min(self.attendance.last_gap, SHORT_GAP))
         if len(self.job.members) > 1:
@@ -598,6 +606,7 @@ class Training:
     def settle(self) -> None:
         self._finish_outside_step()
         if self.engine is not None:
+            self.engine.receive()
             self.monitor.read()
             if self.relay is not None:
                 self.relay.receive()

@@ -19,6 +19,7 @@ from tests.kernels.gpu.torch_cuda import DEVICE, Stream
 
 pytestmark = pytest.mark.mpi
 SGD = partial(torch.optim.SGD, momentum=0.9)
+MEAN = {"parts": 3, "delay": 2, "exchange": "mean", "graph": "complete", "compressor": "eden:4"}
 METHODS = {
     "pairs": {"algorithm": "pairs"},
     "pairs with delay": {"algorithm": "pairs", "delay": True},
@@ -27,6 +28,7 @@ METHODS = {
     "primal-dual with overlap": {"algorithm": "primal-dual", "overlap": True},
     "admm": {"algorithm": "lt-admm-cc", "compressor": "quantize:7"},
     "parts": {"parts": 3, "compressor": "eden:4"},
+    "common model": MEAN | {"outer_momentum": 0.5},
     "published admm": {"algorithm": "lt-admm-cc", "compressor": "eden:2", "published": True},
     "top-k": {"algorithm": "choco-sgd", "compressor": {"name": "top-k", "fraction": 0.05}},
 }
@@ -38,6 +40,7 @@ SCRIPTS = {
     "primal-dual": {"algorithm": "primal-dual", "delay": True, "dtype": torch.float64},
     "primal-dual with SGD": {"algorithm": "primal-dual", "delay": True, "optimizer": SGD},
     "parts": {"parts": 2, "compressor": "eden:4", "dtype": torch.float64},
+    "common model": MEAN | {"dtype": torch.float64},
     "parts with RMSprop": {
         "parts": 2,
         "compressor": "eden:4",
@@ -113,6 +116,8 @@ def run_script(device, folder, dtype=torch.float32, **keys):
             with peers.averaged():
                 seen += [row(model), model[1].running_var.clone()]
             peers.save(folder, optimizer, done=end)
+            peers.close(average=True)
+            seen.append(row(model))
     assert {t.device for t in seen} == {torch.device(device)}
     return torch.cat(seen).cpu().numpy()
 
@@ -182,10 +187,11 @@ def test_a_model_on_two_gpus_is_refused(on_gpu, method):
             joined(model, algorithm=method)
 
 
-def test_a_nan_on_one_gpu_is_named_there_and_the_neighbors_get_their_message(on_gpu):
+@pytest.mark.parametrize("keys", [{}, {"exchange": "mean", "graph": "complete"}], ids=str)
+def test_a_nan_on_one_gpu_is_named_there_and_the_neighbors_get_their_message(on_gpu, keys):
     with on_gpu():
         model = seeded().to(DEVICE)
-        optimizer, peers = joined(model, parts=1, compressor="eden:4")
+        optimizer, peers = joined(model, parts=1, compressor="eden:4", **keys)
         with peers, pytest.raises(DivergedError, match="0.weight") if RANK == 0 else nullcontext():
             train(model, optimizer, 2, loss=lambda step: loss_of(model)(step) * (1 if RANK else torch.nan))
         assert RANK == 0 or row(model).isfinite().all()

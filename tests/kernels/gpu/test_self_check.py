@@ -228,7 +228,8 @@ def test_the_report_covers_every_kernel(cupy, report, kernel_names):
         "supports CUDA 13.0",
         "runtime 12.9, NVRTC 12.9",
         "13.6.0",
-        "parts and delay: the models agree",
+        '"neighbors", parts and delay: the models agree',
+        '"mean", parts and delay: the models agree',
         "PyTorch is not installed",
     ):
         assert words in text

@@ -161,7 +161,7 @@ class ElasticTraining(Training):
             self.engine.finish()
         self.follow_view()
 
-    def _advance(self, idle: bool = False, waiting: bool = False) -> None:
+    def _advance(self, idle: bool = False, waiting: bool = False, is_marked: bool = False) -> None:
         self.steps += 1
         self.matchmaker.note_step()
         self._since_exchange += 1

@@ -23,7 +23,7 @@ class Engine(Protocol):
 
     Attributes:
         method: The method, with a value in place of every "auto".
-        delay: Whether an exchange is completed only after the next gradient has been computed.
+        delay: Whether an exchange is completed only after a further gradient has been computed.
     """
 
     method: Any
@@ -50,8 +50,16 @@ class Engine(Protocol):
             DivergedError: If a parameter holds NaN or infinity.
         """
 
+    def count_step(self) -> None:
+        """Count a step that has no exchange."""
+        return
+
+    def receive(self) -> None:
+        """Wait for the messages that `finish` leaves to later steps. They are kept, and belong to the `state_dict`."""
+        return
+
     def pending(self) -> list[torch.Tensor]:
-        """Return the parameters that the exchange in progress has yet to update, in the order of their updates."""
+        """Return the parameters that must be updated before the next step, in the order of their updates."""
 
     def finish(self, until: torch.Tensor | None = None) -> None:
         """Wait for the neighbors' messages and update the parameters.

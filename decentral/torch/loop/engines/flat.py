@@ -22,6 +22,7 @@ from decentral.loop import Setup
 from decentral.networks.tensors import layers_of
 from decentral.state import Array
 from decentral.torch import gpus, tensors
+from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.coroutine import Rounds
 from decentral.torch.loop.optimizer.correction import Correction
 from decentral.torch.loop.parameters import Exchanged
@@ -51,7 +52,7 @@ class ParameterShapes:
         return unknown, unknown, unknown
 
 
-class FlatEngine:
+class FlatEngine(Engine):
     """An `Engine` that runs a method of `decentral.run` on a flat vector of all parameters, and blocks in each exchange.
 
     Attributes:

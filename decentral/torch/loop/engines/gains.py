@@ -83,7 +83,8 @@ def read(message: Array, correction: Correction, dtype: torch.dtype = torch.floa
             found[one.name, label] = values[at : at + one.blocks]
             at += one.blocks
             if label in correction.duals[one.name]:
-                correction.duals[one.name][label].compare(missed)
+                dual = correction.duals[one.name][label]
+                dual.compare(missed, dual.reported)
     return found
 
 

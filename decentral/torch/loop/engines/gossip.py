@@ -18,12 +18,13 @@ from typing import Any
 import numpy as np
 import torch
 
-from decentral.algorithms.lt_admm_cc_adamw import Gossip, LocalGains
+from decentral.algorithms.inner_dual import LocalGains
 from decentral.errors import DivergedError, NonFiniteError
 from decentral.kernels import primal_dual as passes
 from decentral.kernels.entry_gains import WITHDRAWN
 from decentral.logs import byte_text
 from decentral.torch import gpus, tensors
+from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer, Piece, divide
 from decentral.torch.loop.optimizer.correction import Correction
 from decentral.torch.loop.optimizer.dual import SILENT, STOCK_RULES, Dual, Rule
@@ -46,13 +47,30 @@ class InFlight:
             self.receives.pop(0)()
 
 
-class GossipEngine:
+@dataclass
+class Exchange:
+    """An exchange that has started, and is not completely applied.
+
+    Attributes:
+        buckets: Those that are not applied yet.
+        counts: This rank's `Dual.reported` of each dual variable, and then the neighbors', once they have arrived.
+        age: The number of the gradient that follows, counted from the start of the exchange.
+    """
+
+    buckets: deque[InFlight]
+    counts: list[list[int]]
+    age: int = 1
+
+
+class GossipEngine(Engine):
     """The `Engine` of the methods that send compressed changes of the parameters to all neighbors.
 
     Attributes:
         round: The number of exchanges that have started.
         parts: The buckets of each part.
     """
+
+    bucket_type = Bucket
 
     def __init__(
         self, team: Team, parameters: dict[str, Exchanged], correction: Correction, saved: dict[str, Any] | None = None
@@ -63,10 +81,10 @@ class GossipEngine:
         self.correction = correction
         self._connect()
         self.delay = bool(self.method.delay)
-        self.gossip: Gossip = self.method.gossip()
+        self.gossip = self.method.gossip()
         self.round = 0
         self.parts: list[list[Bucket]] = []
-        self._in_flight: deque[InFlight] = deque()
+        self._in_flight: deque[Exchange] = deque()
         self._failure = ""
         self._step = 0
         correction.track(self._distinct, team.ranks.size, _rules_of(self.method))
@@ -95,11 +113,13 @@ class GossipEngine:
         self.hood.stay_in_background()
 
     def _allocate(self) -> None:
-        self.parts = divide(self._distinct, self.gossip.parts, getattr(torch, self.hood.dtype.name), self._home)
+        self.parts = divide(
+            self._distinct, self.gossip.parts, getattr(torch, self.hood.dtype.name), self._home, self.bucket_type
+        )
         messages = count()
         for bucket in self._buckets():
             for _ in range(self.correction.exchanged_depth):
-                bucket.add_layer(self.gossip, len(self.hood.known), next(messages))
+                bucket.add_layer(self.gossip, self.hood, next(messages))
 
     def _buckets(self) -> list[Bucket]:
         return [bucket for part in self.parts for bucket in part]
@@ -125,13 +145,21 @@ class GossipEngine:
         """Return the bytes of the dual variables, the gossip's state, and the messages of an exchange."""
         state = sum(t.nbytes for bucket in self._buckets() for layer in bucket.layers for t in layer.tensors.values())
         message = max(map(self.message_bytes, self.parts), default=0)
-        return self.correction.nbytes() + state + (2 + self.hood.m) * message
+        return self.correction.nbytes() + state + self._messages_held() * message
+
+    def _messages_held(self) -> int:
+        if self._team.lag > 1:  # Each part keeps its buffers.
+            return (2 + self.hood.m) * len(self.parts)
+        return 2 + self.hood.m
+
+    def _traffic_in_words(self, message: int) -> str:
+        return f"on {self.hood.graph.name} sends {byte_text(message)} to each neighbor"
 
     def describe(self) -> str:
         model = sum(tensors.local(one.tensor).nbytes for one in self._parameters.values())
         sent = max(map(self.message_bytes, self.parts), default=0)
         return (
-            f"{self.method.label} on {self.hood.graph.name} sends {byte_text(sent)} to each neighbor in an exchange. "
+            f"{self.method.label} {self._traffic_in_words(sent)} in an exchange. "
             f"Extra memory on rank 0 (degree {self.hood.m}): {byte_text(self.nbytes())}, "
             f"or {self.nbytes() / max(model, 1):.1f} times the size of the model"
         )
@@ -148,23 +176,31 @@ class GossipEngine:
         if not self.parts:
             return
         self.finish()
+        if len(self._in_flight) == len(self.parts):  # The script has lowered `every`.
+            self._apply_oldest()
+        self.count_step()
         for one in self._parameters.values():
             one.check_size()
         for _, dual in self.correction.all():
             dual.end_round(self.gossip.gain_factor, self.gossip.parts)
         self._step = step
-        self._send_counts()
+        started = Exchange(deque(), [self._send_counts()])
+        self._in_flight.append(started)
         cycle, part = divmod(self.round, len(self.parts))
         self.hood.first = step - cycle  # The message after a timeout then names the step.
         vectors = self.hood.vectors
         with gpus.using(self._gpu):
             for bucket in self.parts[part]:
                 receives = [self._send(bucket, number, cycle) for number in range(len(bucket.layers))]
-                self._in_flight.append(InFlight(bucket, receives))
+                started.buckets.append(InFlight(bucket, receives))
         self.hood.vectors = vectors + 1
         self.round += 1
         if self._failure and not idle:
             raise DivergedError(self._failure)
+
+    def count_step(self) -> None:
+        for exchange in self._in_flight:
+            exchange.age += 1
 
     def _send(self, bucket: Bucket, number: int, cycle: int) -> Callable[[], None]:
         layer = bucket.layers[number]
@@ -177,13 +213,13 @@ class GossipEngine:
                 self._note_failure(bucket)
         by_block = tensors.as_array(bucket.zeros(1, bucket.blocks))
         no_gains = LocalGains(by_block, tensors.as_array(bucket.zeros(1, bucket.width)), by_block)
-        return layer.gossip.send(state, state.xh[:1], no_gains, cycle, self.hood)
+        return layer.gossip.send(state, tensors.as_array(bucket.replicas[:1]), no_gains, cycle, self.hood)
 
     @contextmanager
     def _gains(self, bucket: Bucket, layer: int) -> Iterator[LocalGains]:
         """Yield what the optimizers report for a layer. One without a second moment leaves the exponents at 0."""
         gains = bucket.zeros(1, bucket.blocks)
-        if self.gossip.has_exponents:
+        if self.gossip.has_exponents or self.method.common:
             gains.fill_(WITHDRAWN)
         seconds = {}
         for piece in bucket.pieces:
@@ -210,49 +246,66 @@ class GossipEngine:
     def _all_duals(self) -> list[Dual | None]:
         return [self._dual(one, layer) for one in self._distinct for layer in range(self.correction.exchanged_depth)]
 
-    def _send_counts(self) -> None:
-        counts = np.array([SILENT if dual is None else dual.reported for dual in self._all_duals()], np.int32)
-        self._counts.drain(f"in step {self._step}")
-        self._counts.expect(counts.nbytes)
-        self._counts.send(counts.view(np.uint8))
+    def _send_counts(self) -> list[int]:
+        counts = [SILENT if dual is None else dual.reported for dual in self._all_duals()]
+        self._counts.swap(np.array(counts, np.int32).view(np.uint8))
+        return counts
 
-    def _receive_counts(self) -> None:
-        if not self.parts or not self._counts.expected:
+    def _receive_counts(self, exchange: Exchange) -> None:
+        if len(exchange.counts) == 1:
+            messages = self._counts.receive(f"in step {self._step}")
+            exchange.counts += [message.view(np.int32).tolist() for message in messages]
+
+    def _compare_counts(self, exchange: Exchange) -> None:
+        if not exchange.counts:
             return
-        for message in self._counts.receive(f"in step {self._step}"):
-            for dual, reported in zip(self._all_duals(), message.view(np.int32).tolist(), strict=True):
+        self._receive_counts(exchange)
+        for dual, own, *others in zip(self._all_duals(), *exchange.counts, strict=True):
+            for reported in others:
                 if dual is not None:
-                    dual.compare(reported)
+                    dual.compare(reported, own)
+        exchange.counts = []
 
     # --- receiving ---
 
+    def _due(self) -> list[Exchange]:
+        return [exchange for exchange in self._in_flight if exchange.age >= self.method.delay]
+
     def pending(self) -> list[torch.Tensor]:
-        waiting = [piece.parameter.tensor for one in self._in_flight for piece in one.bucket.pieces]
+        buckets = [one.bucket for exchange in self._due() for one in exchange.buckets]
+        waiting = [piece.parameter.tensor for bucket in buckets for piece in bucket.pieces]
         return list(dict.fromkeys(reversed(waiting)))[::-1]  # A parameter is complete with its last bucket.
 
     def finish(self, until: torch.Tensor | None = None) -> None:
-        self._receive_counts()
-        while self._in_flight and (until is None or any(until is p for p in self.pending())):
+        for _ in self._due():
+            self._apply_oldest(until)
+
+    def _apply_oldest(self, until: torch.Tensor | None = None) -> None:
+        self._compare_counts(self._in_flight[0])
+        buckets = self._in_flight[0].buckets
+        while buckets:
+            if until is not None and not any(until is p for p in self.pending()):
+                return
             with gpus.using(self._gpu):
-                self._in_flight[0].receive()
-                bucket = self._in_flight.popleft().bucket
+                buckets[0].receive()
+                bucket = buckets.popleft().bucket
                 if not self._failure:
                     self._pull(bucket)
-            if not self._in_flight and len(self.parts) > 1:
-                self.hood.forget()  # Each part would keep its own buffers.
+        self._in_flight.popleft()
+        if not self._in_flight and len(self.parts) > 1:
+            self.hood.forget()  # Each part would keep its own buffers.
+
+    def receive(self) -> None:
+        with gpus.using(self._gpu):
+            for exchange in self._in_flight:
+                self._receive_counts(exchange)
+                for one in exchange.buckets:
+                    one.receive()
 
     def _pull(self, bucket: Bucket) -> None:
         """Apply the received messages of a bucket to its parameters and dual variables."""
         for number, layer in enumerate(bucket.layers):
-            if self.gossip.has_penalty:  # `Dual.value` is λ + p, and the pull replaces p.
-                change = -layer.tensors["b"]
-            else:
-                change = bucket.zeros(1, bucket.width)
-            with bucket.weights(write=number == 0) as x:
-                moved = x if number == 0 else x.clone()
-                layer.gossip.pull(bucket.state(layer), tensors.as_array(moved), tensors.as_array(change), 0, self.hood)
-            if self.gossip.has_penalty:
-                change.add_(layer.tensors["b"])
+            change = bucket.pull(layer, self.hood)
             for piece in bucket.pieces:
                 if (dual := self._dual(piece.parameter, number)) is not None:
                     dual.shift(piece.span, change[0, piece.columns])
@@ -260,16 +313,14 @@ class GossipEngine:
     # --- state ---
 
     def outside_step(self, shadow: Shadow) -> AbstractContextManager[None]:
-        with gpus.using(self._gpu):
-            for one in self._in_flight:  # This brings the own replica up to date.
-                one.receive()
         return shadow.in_place(self._last_sent)
 
     def poll(self, shadow: Shadow) -> None:
-        """Do nothing, because in this method no neighbor waits for a reply."""
+        self.hood._hand_over()  # Without a background thread, the second stage of a mean waits for this.
 
     def _last_sent(self, name: str) -> torch.Tensor:
         """Return a parameter as the neighbors know it. With K parts, its entries are up to K exchanges old."""
+        self.receive()  # This brings the own replica up to date.
         one = self._parameters[name]
         result = tensors.local(one.tensor).data.clone()
         for bucket in self._buckets():
@@ -293,19 +344,25 @@ class GossipEngine:
                 shares[piece.parameter.name].setdefault(f"{name}/{number}", []).append(piece.share(name, t))
         return dict(shares)
 
-    def state_dict(self) -> dict[str, Any]:
+    def _arrays(self) -> dict[str, Any]:
         parameters = {
             name: {"order": self._parameters[name].order, "arrays": arrays} for name, arrays in self._shares().items()
         }
-        agents = self.hood.known.tolist()
-        return {
-            "round": self.round,
-            "depth": self.correction.exchanged_depth,
-            "agents": agents,
-            "parameters": parameters,
-        }
+        return {"agents": self.hood.known.tolist(), "parameters": parameters}
+
+    def state_dict(self) -> dict[str, Any]:
+        unapplied = [(exchange.counts, exchange.age) for exchange in self._in_flight]
+        return self._arrays() | {"round": self.round, "depth": self.correction.exchanged_depth, "unapplied": unapplied}
 
     def _load(self, state: dict[str, Any]) -> None:
+        self._load_arrays(state)
+        self.round = state["round"]
+        unapplied = state.get("unapplied", [])
+        for number, (counts, age) in enumerate(unapplied, self.round - len(unapplied)):
+            buckets = self.parts[number % len(self.parts)]
+            self._in_flight.append(Exchange(deque(map(InFlight, buckets)), counts, age))
+
+    def _load_arrays(self, state: dict[str, Any]) -> None:
         """Load a state whose pieces may differ, as with other `parts`. An array that it lacks keeps its initial value."""
         agents = state.get("agents") or self._team.place()
         rows = [agents.index(agent) for agent in self.hood.known.tolist()]
@@ -315,7 +372,6 @@ class GossipEngine:
                 raise ValueError("another memory format")
             for key in arrays.keys() & saved["arrays"].keys():
                 _copy_columns(saved["arrays"][key], arrays[key], rows)
-        self.round = state["round"]
 
     def close(self) -> None:
         self.parts = []

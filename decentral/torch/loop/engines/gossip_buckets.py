@@ -20,6 +20,7 @@ from decentral.algorithms.parts import columns_of_part
 from decentral.kernels.columns import blocks_of
 from decentral.kernels.entry_gains import NEUTRAL, WORDS
 from decentral.kernels.primal_dual import BLOCK
+from decentral.neighborhood import Neighborhood
 from decentral.torch import tensors
 from decentral.torch.loop.engines.by_tensor import ByTensor
 from decentral.torch.loop.parameters import PIECE_ON_GPU, Exchanged, Span
@@ -65,10 +66,11 @@ class Layer:
     first sends and moves the model. The others use its replicas.
 
     Attributes:
-        tensors: The fields of a `GossipState` that belong to this layer, by name.
+        gossip: A `Gossip` or a `CommonModel`.
+        tensors: The fields of its state that belong to this layer, by name.
     """
 
-    gossip: Gossip
+    gossip: Any
     tensors: dict[str, torch.Tensor]
 
 
@@ -126,8 +128,9 @@ class Bucket:
     def weights(self, write: bool = False) -> AbstractContextManager[torch.Tensor]:
         return self.row(lambda one: one.tensor, write)
 
-    def add_layer(self, gossip: Gossip, rows: int, message: int) -> None:
-        """Allocate a layer for `rows` known agents, whose models must be equal."""
+    def add_layer(self, gossip: Gossip, hood: Neighborhood, message: int) -> None:
+        """Allocate a layer. The models of all agents must be equal."""
+        rows = len(hood.known)
         state = {"gains": self.zeros(rows, self.blocks)}
         ranges = {}
         if not self.layers:
@@ -141,7 +144,7 @@ class Bucket:
         codec = cast(Codec, ByTensor(cast(Any, gossip.codec), message, ranges))
         self.layers.append(Layer(replace(gossip, codec=codec, parts=1), state))
 
-    def state(self, layer: Layer) -> GossipState:
+    def state(self, layer: Layer) -> Any:
         """Return the arrays of a layer for the kernels. A b that the method never reads is temporary."""
         own = layer.tensors
         b = own["b"] if "b" in own else self.zeros(1, self.width)
@@ -151,8 +154,24 @@ class Bucket:
         replicas = tensors.as_array(self.replicas)
         return GossipState(replicas, tensors.as_array(b), tensors.as_array(own["gains"]), exponents)
 
+    def pull(self, layer: Layer, hood: Neighborhood) -> torch.Tensor:
+        """Apply the received messages of a layer to the parameters, and return the change of its dual variables."""
+        is_first = layer is self.layers[0]
+        if layer.gossip.has_penalty:  # `Dual.value` is λ + p, and the pull replaces p.
+            change = -layer.tensors["b"]
+        else:
+            change = self.zeros(1, self.width)
+        with self.weights(write=is_first) as x:
+            moved = x if is_first else x.clone()
+            layer.gossip.pull(self.state(layer), tensors.as_array(moved), tensors.as_array(change), 0, hood)
+        if layer.gossip.has_penalty:
+            change.add_(layer.tensors["b"])
+        return change
 
-def divide(parameters: list[Exchanged], parts: int, dtype: torch.dtype, home: torch.device) -> list[list[Bucket]]:
+
+def divide(
+    parameters: list[Exchanged], parts: int, dtype: torch.dtype, home: torch.device, kind: type[Bucket]
+) -> list[list[Bucket]]:
     """Return the buckets of each part, without layers."""
     size = PIECE_ON_GPU if home.type == "cuda" else BUCKET
     buckets: list[list[Bucket]] = [[] for _ in range(parts)]
@@ -160,7 +179,7 @@ def divide(parameters: list[Exchanged], parts: int, dtype: torch.dtype, home: to
     for number, (part, one, span) in enumerate(_ranges(parameters, parts)):
         key = part, one if one.size >= LARGE * size else None
         if key not in filling or filling[key].width >= size:
-            filling[key] = Bucket(dtype, home)
+            filling[key] = kind(dtype, home)
             buckets[part].append(filling[key])
         filling[key].add(one, span, number)
     return buckets

@@ -30,6 +30,7 @@ from decentral.logs import byte_text
 from decentral.state import Array
 from decentral.torch import gpus, tensors
 from decentral.torch.loop.engines import buckets, gains
+from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.buckets import Bucket, Differences
 from decentral.torch.loop.link import Link, Steps
 from decentral.torch.loop.optimizer.correction import Correction
@@ -57,7 +58,7 @@ class Agreement:
     gains: gains.Gains
 
 
-class PairsEngine:
+class PairsEngine(Engine):
     """The `Engine` of the method "pairs", which exchanges quantized parameters with one partner at a time.
 
     Attributes:

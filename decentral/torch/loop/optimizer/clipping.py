@@ -97,8 +97,10 @@ def _fold(chunk: Tensor, start: int) -> Tensor:
     if chunk.device.type != "cpu" or kernels.training is None:
         return _fold_several(chunk, start)
     sums = np.zeros(LENGTH, np.float32)
-    kernels.training.fold(chunk.float().numpy(), _signs(chunk.device).numpy()[: len(chunk)], sums)
-    return torch.from_numpy(np.roll(sums, start)) * _further_signs(start, chunk.device)
+    signs = _signs(chunk.device).numpy()
+    kernels.training.fold(chunk.float().numpy(), signs[: len(chunk)], sums)
+    cut = -start % LENGTH
+    return torch.from_numpy(np.concatenate((sums[cut:], sums[:cut])) * signs[_further_signs(start)])
 
 
 def _fold_several(part: Tensor, start: int) -> Tensor:
@@ -109,14 +111,14 @@ def _fold_several(part: Tensor, start: int) -> Tensor:
     rows = pad(chunks, (0, -size % LENGTH)).view(len(starts), -1, LENGTH)
     twice = rows.sum(dim=1, dtype=torch.float32).repeat(1, 2)
     rolled = [row.narrow(0, -first % LENGTH, LENGTH) for row, first in zip(twice, starts, strict=True)]
-    signs = [_further_signs(first, part.device) for first in starts]
+    signs = [_signs(part.device)[_further_signs(first)] for first in starts]
     return (torch.stack(rolled) * torch.stack(signs)).sum(dim=0)
 
 
-def _further_signs(start: int, device: torch.device) -> Tensor:
-    """Return the signs for a chunk's sketch. They make the chunks independent, whose entries have used the same signs."""
+def _further_signs(start: int) -> slice:
+    """Select the signs for a chunk's sketch. They make the chunks independent, whose entries have used the same signs."""
     first = crc32(str(start).encode()) % tensors.CHUNK
-    return _signs(device)[first : first + LENGTH]
+    return slice(first, first + LENGTH)
 
 
 def _message(sketch: Array) -> Array:

@@ -127,9 +127,9 @@ class Dual:
         for span in self.parameter.spans:
             self.gain_of(span)
 
-    def compare(self, reported: int) -> None:
+    def compare(self, reported: int, own: int) -> None:
         """Compare a neighbor's count of missing gradients with this rank's, and set `Progress.uneven` if they differ."""
-        differs = reported != self.reported and SILENT not in (reported, self.reported)
+        differs = reported != own and SILENT not in (reported, own)
         self.progress.uneven |= reported == UNEVEN or differs
 
     def center(self, ranks: Ranks, counts: bool, share: float) -> None:

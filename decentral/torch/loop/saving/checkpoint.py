@@ -14,9 +14,11 @@
     gap, attendance, order  step counters and the order of the optimizers; see `Training` and `Iterations`
     iteration               the step at which `Peers.range` continues, or None
     weight_change           whether the weights were changed before the first step; see `LoadDetector`
+    written                 the parameters that the script has written to since the last step
     engine                  the communication state of the method, or None on an inactive rank and after ranks have died
     place, agenda, shadow   present only if there is an engine; see `Team`, `Monitor` and `Shadow`
-    relay                   the other ranks' sketches for clipping, if they are relayed; see `Relay`
+    in_flight               the keys on which its unapplied messages depend, or None
+    relay, relayed          the other ranks' sketches for clipping, if they are relayed; see `Relay`
 
 A file of `Peers.save` holds this state under "peers", and adds "random", "others", their "labels" (see `OptimizerHooks`),
 "frozen" (see `frozen`) and the entries of `model_state`. If several ranks share a model, "ranks" counts the models, every tensor
@@ -42,7 +44,7 @@ from decentral.torch.loop.job import Job
 from decentral.torch.loop.monitor import Agenda
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.iterations import Order
-from decentral.torch.loop.options import Defaults, method_name
+from decentral.torch.loop.options import INNER, Defaults, method_name
 from decentral.torch.loop.saving import frozen, migration, model_state, storage
 from decentral.torch.loop.saving.load_detection import Change
 from decentral.torch.loop.saving.storage import KIND
@@ -90,7 +92,9 @@ def state_of(training: Training) -> dict[str, Any]:
         "order": asdict(training.iterations.order),
         "weight_change": training.weight_change().value,
         "iteration": training.iteration and training.iteration.resumes_at,
+        "written": sorted(training.shadow.written()),
         "engine": None,
+        "in_flight": _keys_of_messages(training),
     }
     if training.engine is not None and training.team.is_member:
         state["engine"] = training.engine.state_dict()
@@ -98,8 +102,16 @@ def state_of(training: Training) -> dict[str, Any]:
         state["agenda"] = asdict(training.monitor.agenda)
         state["shadow"] = training.shadow.state_dict()
         if training.relay is not None:
-            state["relay"] = training.relay.state_dict()
+            state |= training.relay.state_dict()
     return state
+
+
+def _keys_of_messages(training: Training) -> list[Any] | None:
+    """Return the keys that must not change, if the state holds messages that are received but not applied."""
+    table = training.team.experiment.algorithm
+    if training.method_name == INNER and (table.get("exchange") == "mean" or table["delay"] > 1):
+        return [table.get(key) for key in ("exchange", "parts", "delay", "compressor", "gains")]
+    return None
 
 
 def checked(state: Any, training: Training) -> dict[str, Any]:
@@ -127,6 +139,8 @@ def load(training: Training, state: Any) -> None:
     _load_parameters(training, state)
     if state.get("ranks", ranks.size) != ranks.size:
         obstacle = f"by {state['ranks']} ranks, but this job has {ranks.size}"
+    elif state.get("in_flight") != _keys_of_messages(training):
+        obstacle = "with other values of exchange, parts, delay, compressor or gains"
     else:
         obstacle = _continue(training, state)
     if obstacle:
@@ -143,6 +157,7 @@ def load(training: Training, state: Any) -> None:
 def _watch_weights(training: Training, state: dict[str, Any]) -> None:
     earlier = Change(state.get("weight_change", Change.NONE.value))
     training.watch_weights(fresh=not training.steps, earlier=earlier)
+    training.shadow.note_versions(state.get("written", ()))
 
 
 def _check_method(training: Training, state: dict[str, Any]) -> None:
@@ -255,7 +270,7 @@ def _load_method(training: Training, state: dict[str, Any]) -> bool:
         training.monitor.agenda = Agenda(**state["agenda"])
         training.shadow.load_state_dict(state["shadow"])
     if "relay" in state and training.relay is not None:
-        training.relay.load_state_dict(state["relay"])
+        training.relay.load_state_dict(state)
     return fits
 
 

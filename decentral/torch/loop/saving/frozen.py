@@ -38,7 +38,8 @@ def common(parameters: ModelParameters, job: Job) -> dict[str, int]:
     }
     every = job.ranks.all_gather(own)
     agreed = {name for name in own if all(other.get(name) == own[name] for other in every)}
-    agreed = set.intersection(*job.world.all_gather(agreed))
+    if job.is_lane:
+        agreed = set.intersection(*job.world.all_gather(agreed))
     return {name: fingerprint for name, fingerprint in own.items() if name in agreed}
 
 

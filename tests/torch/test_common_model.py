@@ -1,0 +1,129 @@
+"""What `join` gains from exchange="mean", and from a delay of several steps."""
+
+from unittest import mock
+
+import pytest
+
+import decentral
+from decentral.neighborhood.ranks import Ranks
+from decentral.torch import tensors
+from tests.torch.models import RANK, batch, duals, joined, nn, row, seeded, torch, train
+
+pytestmark = pytest.mark.mpi
+MEAN = {"parts": 8, "exchange": "mean", "graph": "complete"}
+
+
+def mean_of_ranks(model):
+    ranks = Ranks.start()
+    return torch.from_numpy(ranks.sum(row(model).numpy()) / ranks.size)
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("delay", [0, 3])
+def test_evaluating_sends_no_parameters_and_does_not_change_the_training(delay, shared):
+    ends = []
+    for evaluates in False, True:
+        model = seeded()
+        start = row(model)
+        optimizer, peers = joined(model, delay=delay, **MEAN)
+        train(model, optimizer, 13)
+        if evaluates:
+            with mock.patch.object(tensors, "total", side_effect=AssertionError):
+                sent = peers.metrics()["bytes_sent"]
+                common = row(peers.average())
+                peers.save(shared, optimizer)
+                peers.resume(shared, optimizer)
+                with peers.averaged():
+                    assert torch.equal(row(model), common)
+                assert peers.metrics()["bytes_sent"] == sent
+            assert (common - mean_of_ranks(model)).norm() < 0.8 * (start - mean_of_ranks(model)).norm()
+        train(model, optimizer, 20, 13)
+        ends.append(row(model))
+        peers.close()
+    assert torch.equal(*ends)
+
+
+def test_the_end_sends_the_last_steps_for_the_bytes_of_a_cycle():
+    model = seeded()
+    start = row(model)
+    optimizer, peers = joined(model, delay=2, **MEAN)
+    train(model, optimizer, 2, loss=lambda step: (model(batch(step, rank=0)) - 5 - RANK).square().mean())
+    mean = mean_of_ranks(model)
+    assert torch.equal(row(peers.average()), start)
+    with mock.patch.object(tensors, "total", side_effect=AssertionError):
+        peers.close(average=True)
+    assert (row(model) - mean).norm() < 0.55 * (start - mean).norm()
+
+
+@pytest.mark.parametrize("steps", [0, 5])
+def test_weights_that_the_script_has_changed_are_averaged(steps):
+    model = seeded()
+    optimizer, peers = joined(model, **MEAN)
+    with peers:
+        train(model, optimizer, steps)
+        model[2].load_state_dict({"bias": torch.full((3,), 7.0)}, strict=False)
+        assert peers.average()[2].bias.tolist() == [7, 7, 7]
+        model[0].weight.data.fill_(RANK)
+        torch.testing.assert_close(row(peers.average()), mean_of_ranks(model), rtol=0, atol=1e-6)
+
+
+@pytest.mark.parametrize("keys", [{"parts": 4}, {"delay": 2}, {"exchange": "neighbors"}], ids=str)
+def test_a_state_continues_from_the_mean_model_with_other_keys(keys, shared):
+    model = seeded()
+    optimizer, peers = joined(model, **MEAN)
+    with peers:
+        train(model, optimizer, 11)
+        peers.save(shared, optimizer, done=11)
+    expected = mean_of_ranks(model)
+    model = seeded(seed=1)
+    optimizer, peers = joined(model, **MEAN | keys)
+    with peers:
+        assert peers.resume(shared, optimizer) == 11
+        torch.testing.assert_close(row(model), expected, rtol=0, atol=1e-6)
+        assert not any(dual.any() for dual in duals(peers).values())
+
+
+def test_a_small_head_has_fewer_parts_until_the_rest_is_thawed():
+    model = seeded()
+    model[0].requires_grad_(False)
+    optimizer, peers = joined(model, delay=5, **MEAN)
+    with peers:
+        train(model, optimizer, 3)
+        assert len(peers._training.engine.parts) == 4
+        model[0].requires_grad_(True)
+        train(model, optimizer, 10 * peers.ranks)
+        assert len(peers._training.engine.parts) == 8
+
+
+@pytest.mark.parametrize("exchange", ["neighbors", "mean"])
+def test_a_rank_may_be_ahead_of_the_others_by_the_delay(exchange):
+    """No status message, count or sketch is awaited earlier than its exchange. Otherwise the barrier would hang."""
+    model = seeded()
+    optimizer, peers = joined(model, **MEAN | {"delay": 3, "exchange": exchange, "timeout": 20})
+    with peers:
+        for step in range(9):
+            if step == 3 + 3 * (RANK == 0):
+                Ranks.start().comm.Barrier()
+            optimizer.zero_grad()
+            model(batch(step)).sum().backward()
+            peers.clip_grad_norm_(model.parameters(), 1.0)
+            optimizer.step()
+        assert peers.steps == 9
+
+
+def test_noisy_steps_are_no_drift_and_a_load_on_one_rank_is(capfd):
+    model = seeded(lambda: nn.Linear(40, 40))
+    optimizer = torch.optim.AdamW(model.parameters(), 0.02)
+    with decentral.torch.join(model, optimizer, parts=6, exchange="mean") as peers:
+
+        def loss(step):
+            return (model(batch(step, (2, 40)) - RANK) - batch(step + 999, (2, 40)) + RANK).square().mean()
+
+        train(model, optimizer, 140, loss=loss)
+        assert peers.metrics()["disagreement"] > 0.3
+        assert "drifted" not in capfd.readouterr().err
+        optimizer.param_groups[0]["lr"] = 0
+        train(model, optimizer, 100, loss=loss)
+        model.weight.data += RANK
+        train(model, optimizer, 8, loss=loss)
+    assert RANK or "drifted" in capfd.readouterr().err
