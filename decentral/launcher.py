@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 import time
@@ -233,3 +234,32 @@ def refuse(message: str, reports: bool) -> NoReturn:
 
     sys.excepthook = end
     raise LaunchError(message, reports)
+
+
+SITES = "DECENTRAL_SITES"
+
+
+class ListedSites(NamedTuple):
+    """What `decentral launch --min-hosts` tells the ranks, in the variable `SITES`.
+
+    Attributes:
+        hosts: The entry in the list of hosts for each site, which is a rank of the job with all hosts.
+        first: The first site of each host of this start, by the host's own name.
+        pause: A file on the launcher's host, which asks the job to end after its next save. The job then removes it.
+    """
+
+    hosts: list[str]
+    first: dict[str, int]
+    pause: str
+
+    @classmethod
+    def read(cls) -> ListedSites | None:
+        if SITES not in os.environ:
+            return None
+        return cls(*json.loads(os.environ[SITES]))
+
+    def assignment(self) -> str:
+        return f"{SITES}={json.dumps(self)}"
+
+    def own_site(self) -> int:
+        return self.first[os.uname().nodename] + local_rank()

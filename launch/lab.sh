@@ -22,7 +22,7 @@
 # LAB=name makes another lab beside the first: name1, name2, …
 set -euo pipefail
 die() { echo "lab.sh: $*" >&2; exit 2; }
-usage="usage: launch/lab.sh up HOSTS [--rate 200mbit] [--latency 20ms] [--disks FOLDER] | run [--restarts TIMES] -n RANKS command... | on HOST command... | kill HOST | cut HOST SECONDS | off HOST | boot HOST | down [HOST]"
+usage="usage: launch/lab.sh up HOSTS [--rate 200mbit] [--latency 20ms] [--disks FOLDER] | run [--restarts TIMES [--min-hosts HOSTS]] -n RANKS command... | on HOST command... | kill HOST | cut HOST SECONDS | off HOST | boot HOST | down [HOST]"
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 lab=${LAB:-lab}
 disks_link=/run/decentral-$lab-disks # to the folder of --disks
@@ -168,7 +168,7 @@ case ${1:-} in
     ;;
   run)
     restarts=()
-    [[ ${2:-} == --restarts ]] && restarts=("${@:2:2}") && set -- run "${@:4}"
+    while [[ ${2:-} == --restarts || ${2:-} == --min-hosts ]]; do restarts+=("${@:2:2}") && set -- run "${@:4}"; done
     [[ ${2:-} == -n && ${3:-} =~ ^[1-9][0-9]*$ && $# -gt 3 ]] || die "$usage"
     count=$(hosts | wc -l)
     ((count)) || die "there are no hosts: launch/lab.sh up 3"

@@ -17,7 +17,8 @@ from typing import NamedTuple
 
 from decentral.cli.launch import mpirun
 from decentral.cli.launch.program import own_command
-from decentral.cli.launch.supervisor import StopSignals, exit_status, relay
+from decentral.cli.launch.stopping import StopSignals
+from decentral.cli.launch.supervisor import exit_status, relay
 from decentral.cli.status import VARIABLE, Event, Status
 from decentral.errors import ConfigError, DataError, install_command, unknown
 from decentral.launcher import launched

@@ -142,8 +142,21 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add("--force", action="store_true", help="overwrite the file if it exists")
         case "launch":  # for --help; `launch.request` reads the arguments
             add("-n", dest="ranks", help="number of MPI ranks (default in a Slurm job: its tasks)")
-            add("--restarts", metavar="TIMES", help="resume a lost `run` or `study` up to this many times")
-            add("--wait", metavar="SECONDS", help="how long a restart waits for a lost host (default: 600)")
+            add(
+                "--restarts",
+                metavar="TIMES",
+                help="restart a script, `run` or `study` that has lost a host or a rank, up to this many times",
+            )
+            add(
+                "--min-hosts",
+                metavar="HOSTS",
+                help="let a script go on while this many hosts answer, and take the others back later",
+            )
+            add(
+                "--wait",
+                metavar="SECONDS",
+                help="how long a restart waits for a lost host (default: 600, or no limit with --min-hosts)",
+            )
             add("--dry-run", action="store_true", help="print the mpirun or srun command and exit, as DRY_RUN=1 does")
             text = "options of mpirun such as `--hostfile FILE`, then `config.toml`, `train.py`, a command such as `tune config.toml`, "
             add("program", nargs="+", metavar="COMMAND", help=text + "or any program, with its arguments")

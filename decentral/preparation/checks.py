@@ -173,6 +173,17 @@ def check_batches(e: Experiment, estimator: Any) -> None:
         )
 
 
+def bias_of_small_batches(method: Algorithm, estimator: Any, problem: Any) -> str:
+    """Return a warning if a site with a smaller batch would count less, and otherwise ""."""
+    if getattr(getattr(problem, "keys", None), "clip_norm", 0):
+        cause = "problem.clip_norm"
+    elif estimator.name == "adamw" or (method.optimizer_rule.is_adamw and not method.adamw_keeps_weights):
+        cause = f"each site's own AdamW in {method.label}"
+    else:
+        return ""
+    return f"{cause} shortens noisy gradients most, so a site with a smaller batch counts less, which moves the optimum"
+
+
 def with_first_step(e: Experiment, method: Any) -> Any:
     """Return the method with the first step size, if `schedule.a` sets it. It must be able to follow the schedule."""
     if not e.schedule.is_constant:

@@ -220,6 +220,9 @@ def load_problem(
         sizes = hood.sum(sizes)
         everybody = graph.n_agents + len(e.gone)
         estimator = site_batches.for_agents(estimator, graph.ids, everybody, sizes.tolist(), least_batch(problem))
+        has_unequal_batches = site_batches.has_site_batches(estimator) and np.ptp(estimator.batch) > 0
+        if has_unequal_batches and (bias := checks.bias_of_small_batches(method, estimator, problem)):
+            log.warning(bias)
         oracle = _oracle(e, problem, estimator, hood, ranks)
         setup = Setup(method, hood, oracle, problem=problem, data=local.data, placement=hood.placement, f_star=f_star)
         if not e.schedule.is_constant:

@@ -13,7 +13,7 @@ from decentral import logs, problems
 from decentral.data import duplicates, sites
 from decentral.data.site_paths import names_of, unclaimed
 from decentral.errors import ConfigError, listed
-from decentral.experiment import Experiment, memory
+from decentral.experiment import Experiment, memory, starts
 from decentral.experiment.assembly import Data, build_graph, needs_dense, notes_on_keys
 from decentral.experiment.graphs import topologies
 from decentral.experiment.schema import adopt_essence, copy_digest
@@ -42,7 +42,7 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
     `e` gets the same digest, so that its `folder` opens no file.
     """
     if not sites.is_per_agent(e.data):
-        if "path" in e.data and ranks.size > 1:
+        if ("path" in e.data or starts.is_file(e.x0)) and ranks.size > 1:
             with suppress(ConfigError):  # Whatever needs the file reports it.
                 adopt_essence(e, ranks.share(lambda: {"essence": e.essence})["essence"])
         return e

@@ -291,7 +291,7 @@ class Driver:
         """
         e, ranks = self.experiment, self.ranks
         if not self.request.force:
-            follow_newest(copies.disks, self.request.resume)
+            follow_newest(e, copies.disks, self.request)
         choice = Choice(e, copies.disks, self.request, has_result=bool(outdated))
         start = loaded = loaded_for = None
         try:

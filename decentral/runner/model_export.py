@@ -65,6 +65,8 @@ def export(
     """
     if pretrained is not None and (path is not None or trained_only):
         raise ConfigError("--pretrained names a folder, and the model chooses its files: omit --out and --trained-only")
+    if require_own_copy := getattr(run, "_require_own_copy", None):  # that of an `Outcome`
+        require_own_copy()
     folder = Path(run)
     record = _record_of(folder)
     models, row = _chosen(folder, record, best, agent)

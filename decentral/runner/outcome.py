@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
@@ -10,9 +11,10 @@ from typing import Any, NamedTuple, TypeVar
 
 import numpy as np
 
+from decentral.errors import ConfigError
 from decentral.state import Array
 from decentral.storage.final import ReadOnFirstUse
-from decentral.storage.records import Row, read_trace
+from decentral.storage.records import Row, read_run_record, read_trace
 from decentral.storage.run_record import AttemptEntry, RunRecord
 from decentral.storage.upgrade import upgrade
 
@@ -147,8 +149,20 @@ class Outcome:
         """
         from decentral.runner.model_export import load_into  # needs PyTorch
 
+        self._require_own_copy()
         load_into(module, self.own_folder or self.folder, best, agent)
         return module
+
+    def _require_own_copy(self) -> None:
+        """Raise ConfigError if this is a stored result of rank 0, and this host's folder holds another run."""
+        if not self.again:
+            return
+        here, stored = read_run_record(self.folder), self.run_record
+        if here and (here.status, here.inputs) != (stored.status, stored.inputs):
+            raise ConfigError(
+                f"{self.folder} on {os.uname().nodename} holds another run than the stored result of the first host: "
+                "copy that host's folder here, or run again with force=True"
+            )
 
     @cached_property
     def run_record(self) -> RunRecord:

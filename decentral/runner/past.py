@@ -129,7 +129,8 @@ def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start
     if start.has_just_changed and e.record.best:
         _evaluate_best_again(past, start, metrics, ranks)
     past.best = Best(**ranks.share(lambda: vars(_followed(past))))
-    ranks.share(lambda: _keep_own_row(past, start, setup))
+    if metrics.last_cycle is None:  # Otherwise the stored row may be that of a final model.
+        ranks.share(lambda: _keep_own_row(past, start, setup))
     return past
 
 

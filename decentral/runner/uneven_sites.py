@@ -7,6 +7,7 @@ import numpy as np
 from decentral.estimators import site_batches
 from decentral.estimators.training import least_batch
 from decentral.loop import Setup
+from decentral.preparation.checks import bias_of_small_batches
 from decentral.state import Array
 
 UNEVEN = 2.0
@@ -41,6 +42,8 @@ def advice(setup: Setup, own_seconds: list[float], everybody: int) -> str:
     setting = f"algorithm.estimator.batch = {by_id.tolist()}"
     if site_batches.is_proportional(estimator):
         setting += " in place of estimator.proportional"
+    if bias := bias_of_small_batches(setup.method, estimator, setup.problem):
+        setting += f". However, {bias}"
     ids = hood.graph.ids
     return (
         f"a gradient takes {slowest:.2g} s on agent {ids[seconds.argmax()]} and {fastest:.2g} s on agent "

@@ -13,7 +13,7 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ConfigError, FormatError
 from decentral.state import Array
-from decentral.storage.checkpoint import Checkpoint, checkpoints
+from decentral.storage.checkpoint import Checkpoint, checkpoints, intact
 from decentral.storage.records import BEST, final_rows, read_best
 from decentral.storage.run_record import RunRecord
 
@@ -36,7 +36,7 @@ class Models:
 
 
 def latest_models(folder: Path, record: RunRecord) -> Models:
-    """Return the final models, or else those of the last intact checkpoint. Raises ConfigError."""
+    """Return the final models, or else those of the last intact checkpoint that are on this disk. Raises ConfigError."""
     if (folder / "final.npz").exists():
         rows = partial(final_rows, folder / "final.npz")
         if record.final == "mean":
@@ -45,19 +45,29 @@ def latest_models(folder: Path, record: RunRecord) -> Models:
     elsewhere = ""
     for path in checkpoints(folder):
         try:
-            elsewhere = Checkpoint.load(path, check=False).lacking(Path.exists)
+            checkpoint = Checkpoint.load(path, check=False)
+            elsewhere = checkpoint.lacking(Path.exists)
+            files = dict(enumerate([path, *map(path.with_name, checkpoint.parts)]))
+            here = list(range(len(checkpoint.sizes)))
             if elsewhere:
-                break
-            checkpoint = Checkpoint.load(path)
+                files = {number: file for number, file in files.items() if file.exists()}
+                here = [row for row in here if checkpoint.ranks[row] in files]
+            if not intact(list(files.values()), list(checkpoint.kinds)):
+                raise ConfigError(f"{path} is damaged")
         except FormatError:
             raise
         except ConfigError as error:
             log.warning(str(error))
             continue
-        log.warning(f"{folder} has no final model ({record.status}): these are the weights of round {checkpoint.round}")
-        lost_later = set(record.lost_agents) - set(checkpoint.lost_agents)
-        agents = sorted({*record.remaining_agents, *lost_later})
-        return Models(agents, partial(_checkpoint_rows, checkpoint), checkpoint.sizes.tolist())
+        if not here:
+            continue
+        agents = agents_of(checkpoint, record)
+        notice = f"{folder} has no final model ({record.status}): these are the weights of round {checkpoint.round}"
+        if elsewhere:
+            agents = [agents[row] for row in here]
+            notice += f", from the agents {agents} of {len(checkpoint.sizes)}. This disk lacks {elsewhere}"
+        log.warning(notice)
+        return Models(agents, partial(_checkpoint_rows, checkpoint, here), checkpoint.sizes[here].tolist())
     if elsewhere:
         raise ConfigError(
             f"{folder} has no final model ({record.status}), and parts of its checkpoint are on other disks: finish the "
@@ -66,6 +76,12 @@ def latest_models(folder: Path, record: RunRecord) -> Models:
     raise ConfigError(
         f"{folder} has no final model and no checkpoint ({record.status}): give the folder of another run"
     )
+
+
+def agents_of(checkpoint: Checkpoint, record: RunRecord) -> list[int]:
+    """Return the id of the agent in each row of a checkpoint."""
+    lost_later = set(record.lost_agents) - set(checkpoint.lost_agents)
+    return sorted({*record.remaining_agents, *lost_later})
 
 
 def best_model(folder: Path) -> Models:
@@ -77,7 +93,7 @@ def best_model(folder: Path) -> Models:
     return Models([], partial(final_rows, folder / BEST))
 
 
-def _checkpoint_rows(checkpoint: Checkpoint, wanted: str) -> Iterator[Array]:
+def _checkpoint_rows(checkpoint: Checkpoint, rows: list[int], wanted: str) -> Iterator[Array]:
     keys = checkpoint.parameters
     evaluates_common = keys.get("evaluate") == "common" or keys.get("exchange") == "mean"
     if wanted == "x" and "common" in checkpoint.kinds and evaluates_common:
@@ -85,7 +101,7 @@ def _checkpoint_rows(checkpoint: Checkpoint, wanted: str) -> Iterator[Array]:
     for name in checkpoint.kinds:
         if name == wanted or (wanted == "statistics" and name.endswith(".statistics")):
             try:
-                for row in range(len(checkpoint.sizes)):
+                for row in rows:
                     yield checkpoint.read(name, np.array([row]), None)[0]
             except (OSError, zipfile.BadZipFile):
                 raise ConfigError(f"the run has replaced {checkpoint.path} meanwhile: export again") from None

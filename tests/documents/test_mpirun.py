@@ -178,9 +178,9 @@ def test_what_mpirun_leaves_behind_keeps_nobody_waiting(tmp_path: Path) -> None:
 
 def test_only_what_can_go_on_is_started_again() -> None:
     found = subprocess.run(
-        ["bash", SCRIPT, "--restarts", "3", "-n", "2", "python", "own.py"], capture_output=True, text=True
+        ["bash", SCRIPT, "--restarts", "3", "-n", "2", "decentral", "tune", "a"], capture_output=True, text=True
     )
-    assert found.returncode == 2 and "--restarts is for decentral run and decentral study" in found.stderr
+    assert found.returncode == 2 and "--restarts is for scripts, decentral run and decentral study" in found.stderr
 
 
 def test_a_run_that_lost_all_ranks_has_failed(tmp_path: Path) -> None:

@@ -1,6 +1,10 @@
 """Hosts that share no folder: checkpoints in parts, and the model at every site."""
 
 import random
+import re
+import shlex
+import shutil
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -14,7 +18,7 @@ from decentral.errors import ConfigError
 from decentral.storage.checkpoint import checkpoints, round_of
 from decentral.storage.records import read_final, read_rows, read_run_record
 from tests.support.hosts import NAME, lab, start
-from tests.support.mpirun import mpirun, pytestmark  # noqa: F401
+from tests.support.mpirun import MPIRUN, environment, mpirun, pytestmark  # noqa: F401
 
 COMMAND = (sys.executable, "-m", "decentral", "run", "job.toml", "--resume")
 CONVEX = """
@@ -140,3 +144,65 @@ def test_every_site_exports_the_same_weights_and_buffers(disks):
     with pytest.raises(ConfigError, match=f"export on {NAME}1"):
         decentral.export(folders[1], agent=1)
     decentral.export(folders[0], agent=1)
+
+
+OWN_DATA = JOB.replace(
+    "x = agent +", 'assert agent // 2 == int(open("site").read())\n    x = agent + float(open("shift").read()) +'
+)
+LOADS = "import decentral, job; decentral.run('job.toml').load_into(job.task().model)"
+
+
+def site_folders(names, job=OWN_DATA, config=TASK):
+    for number, name in enumerate(names):
+        Path(name).mkdir()
+        for file, text in {"job.py": job, "job.toml": config, "site": str(number), "shift": "0"}.items():
+            Path(name, file).write_text(text)
+
+
+def on_sites(names, *arguments):
+    """Run Python in each of these folders, as one job."""
+    programs = [[":", "-n", "1", "--wdir", str(Path(name).absolute()), sys.executable, *arguments] for name in names]
+    command = [MPIRUN, *sum(programs, [])[1:]]
+    return subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=200)
+
+
+def test_the_survivors_follow_the_commands_of_the_refusal(tmp_path, monkeypatch):
+    pytest.importorskip("torch")
+    from safetensors.numpy import load_file
+
+    monkeypatch.chdir(tmp_path)
+    site_folders("abc", config=TASK.replace("ring:3", "ring:6"))
+    on_sites("abc", "-c", FIRST_DIES, *COMMAND[3:])
+    refused = on_sites("cb", *COMMAND[1:])
+    assert refused.returncode == 2 and "--accept-changes" not in refused.stderr
+    export, launch = map(shlex.split, re.findall(r"(?m)^  decentral (.*)", refused.stderr))
+
+    assert "from the agents [4, 5] of 6" in on_sites("c", "-m", "decentral", *export).stderr
+    (part,) = Path("c").glob("results/*/checkpoint/round-2.????????")
+    with np.load(part) as saved:
+        np.testing.assert_allclose(load_file(Path("c", export[-1]))["1.bias"], saved["state.x"].mean(0)[-3:], 1e-6)
+    assert launch[:4] == ["launch", "-n", "2", "--host"]
+    continued = on_sites("cb", "-m", "decentral", "run", *launch[5:])
+    assert continued.returncode == 0, continued.stderr
+    (final,) = Path("b").glob("results/*/final.npz")
+    record = read_run_record(final.parent)
+    assert (record.remaining_agents, record.rounds_run) == ([2, 3, 4, 5], 4)
+
+
+def test_a_result_from_other_data_on_another_host_is_neither_loaded_nor_continued(tmp_path, monkeypatch):
+    pytest.importorskip("torch")
+    monkeypatch.chdir(tmp_path)
+    site_folders("ab", OWN_DATA.replace("assert agent", "agent"))
+    Path("b/shift").write_text("5")
+    on_sites("b", *COMMAND[1:])
+    Path("b/shift").write_text("0")
+    shutil.copytree("b", "stale")
+    on_sites("a", "-c", FIRST_DIES, *COMMAND[3:])
+    (folder,) = Path("a/results").glob("job-*")
+    before = [row["test_loss"] for row in read_rows(folder / "trace.csv", 2)]
+
+    resumed = on_sites("ab", *COMMAND[1:])
+    assert resumed.returncode == 0, resumed.stderr
+    assert [row["test_loss"] for row in read_rows(folder / "trace.csv", 2)] == before
+    assert list(Path("b").glob("results/*/unused/*/final.npz"))
+    assert "holds another run" in on_sites(["a", "stale"], "-c", LOADS).stderr

@@ -22,10 +22,15 @@ def variables() -> dict[str, str]:
     return {**kept, "LAB": NAME, "DECENTRAL_VENV": str(Path(sys.executable).parents[1])}
 
 
-def start(*arguments: str, **others: str) -> subprocess.Popen[str]:
+def start(*arguments: str, new_session: bool = False, **others: str) -> subprocess.Popen[str]:
     command = ["bash", str(SCRIPT), *arguments]
     return subprocess.Popen(
-        command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=variables() | others
+        command,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        env=variables() | others,
+        start_new_session=new_session,
     )
 
 

@@ -172,3 +172,18 @@ def test_a_slow_site_is_told_the_batches_that_even_it_out():
 def test_wrong_batches_are_refused(estimator, keys, message):
     with pytest.raises(ConfigError, match=message):
         decentral.run(configured(estimator, **keys))
+
+
+@pytest.mark.parametrize(
+    ("method", "clip_norm", "batch", "warns"),
+    [
+        ("lt-admm-cc-inner", 1, BATCHES, True),
+        ("diloco", 0, BATCHES, True),
+        ("lt-admm-cc-inner", 0, BATCHES, False),
+        ("diloco", 1, [4, 4, 4], False),
+    ],
+)
+def test_a_run_warns_if_a_smaller_batch_counts_less(method, clip_norm, batch, warns, recwarn):
+    problem = {"task": f"{__file__}:make", "clip_norm": clip_norm}
+    decentral.run(configured({"batch": batch}, method, problem=problem, rounds=1), try_remedies=False)
+    assert any("moves the optimum" in str(warning.message) for warning in recwarn) == warns

@@ -167,7 +167,7 @@ def _draw_setup(rng: random.Random) -> Setup:
     if algorithm == "lt-admm-cc":  # Only this method has parts, and corrects any optimizer.
         setup = replace(setup, parts=rng.choice([0, 1, 2]), optimizer=rng.choice(["Adam", "SGD", "RMSprop"]))
         if setup.delay:
-            setup = replace(setup, delay=rng.randint(1, max(setup.parts, 1) * setup.every))
+            setup = replace(setup, delay=rng.randint(1, max(setup.parts, 1)))
         if rng.random() < 0.5:
             return replace(setup, exchange="mean", graph="complete", outer_momentum=rng.choice([0, 0.3]))
     return setup

@@ -231,6 +231,9 @@ class Run:
         with self._same_weights():
             peers = self.peers.state_dict()
         self.record.duals[self.where] = deepcopy(duals(self.peers)) if self.peers._training.team.is_member else {}
+        unapplied = self.peers._training.team.ranks.all_gather(len((peers["engine"] or {}).get("unapplied", ())))
+        if len(set(unapplied)) > 1:  # With `every`, a waiting rank applies a late exchange only at its next one.
+            self.record.duals[self.where] = {}
         return {
             "peers": peers,
             "model": deepcopy(self.model.state_dict()),

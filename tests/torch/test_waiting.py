@@ -53,8 +53,8 @@ def test_the_advice_hides_the_messages_with_little_to_spare_and_is_not_repeated(
     method, sent = recipe(*re.search(r'parts=(\d+), delay=(\d+), exchange="(\w+)"', said).groups())
     assert (method["exchange"] == "neighbors") == keeps_graph
     on_the_way = sent / RATE + (1 if keeps_graph else 2) * latency
-    assert 0 < method["delay"] * (GRADIENT + STEP) - STEP - on_the_way < GRADIENT + STEP
-    assert 0.7 * GRADIENT < sent / RATE < GRADIENT + STEP
+    assert 0 < method["delay"] * GRADIENT - on_the_way < GRADIENT
+    assert 0.7 * GRADIENT < sent / RATE < GRADIENT
     assert advice(method, sent, latency=latency, keeps_graph=keeps_graph) == ""
 
 

@@ -154,6 +154,7 @@ def _open_mpi(found: Installation, request: Request, variables: dict[str, str]) 
         survives,
         hides_losses=spans_hosts and not slurm.in_job(),  # Slurm ends a job that loses a node.
         tries_all_interfaces=spans_hosts and not has_interfaces,
+        kills_at_signals=True,
     )
 
 

@@ -45,6 +45,18 @@ class HostList:
     def is_file(self) -> bool:
         return _names_file(self.option)
 
+    def host_of_each_rank(self, ranks: int) -> list[str]:
+        """Return the hosts of a job that fills all slots. On a plain list, each host gets an equal share of `ranks`."""
+        slots = dict.fromkeys(self.names, 0)
+        for entry in self.entries:
+            if given := re.search(r"(?::|\s(?:slots|count|cpu)\s*=)\s*(\d+)", entry):
+                slots[_name(entry)] += int(given[1])
+            elif self.is_plain:
+                slots[_name(entry)] = max(ranks // len(slots), 1)
+            else:
+                slots[_name(entry)] += 1
+        return [name for name, count in slots.items() for _ in range(count)]
+
     def only(self, names: Collection[str], file: Path) -> tuple[str, str]:
         """Return the option and its value for some of the hosts. A hostfile is written to `file`."""
         entries = [entry for entry in self.entries if _name(entry) in names]

@@ -81,7 +81,7 @@ def survey_hosts(mpirun: Mpirun, request: Request) -> Survey:
 
 
 def ask_each(
-    mpirun: Mpirun, request: Request, names: list[str], marker: str = ""
+    mpirun: Mpirun, request: Request, names: list[str], marker: str = "", script: str = QUESTION
 ) -> tuple[dict[str, Answer], dict[str, str]]:
     """Start one rank on each of these hosts. Returns the answers, and the error output for the hosts that gave none."""
     listed = HostList.of(request)
@@ -91,7 +91,7 @@ def ask_each(
             probes = {}
             for number, name in enumerate(names[first : first + PROBES_AT_ONCE]):
                 host = listed.only([name], Path(scratch, str(number)))
-                probes[name] = _Probe(mpirun, [*_reaching_options(request), "-n", "1", *host], marker)
+                probes[name] = _Probe(mpirun, [*_reaching_options(request), "-n", "1", *host], marker, script)
             for name, probe in probes.items():
                 found, errors = probe.result()
                 if found:
@@ -125,10 +125,10 @@ def _reaching_options(request: Request) -> list[str]:
 class _Probe:
     """A running job whose ranks answer `QUESTION`."""
 
-    def __init__(self, mpirun: Mpirun, options: list[str], marker: str = "") -> None:
+    def __init__(self, mpirun: Mpirun, options: list[str], marker: str = "", script: str = QUESTION) -> None:
         self._deadline = time.monotonic() + PROBE_SECONDS
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115 (`result` closes it)
-        words = [*options, "sh", "-c", QUESTION, marker or "/dev/null/none"]
+        words = [*options, "sh", "-c", script, marker or "/dev/null/none"]
         self._process = mpirun.start(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=self._errors)
 
     def result(self) -> tuple[list[Answer], str]:

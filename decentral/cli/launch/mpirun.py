@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import math
 import os
 import shutil
@@ -22,6 +23,7 @@ ONE_THREAD = dict.fromkeys(
     ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "VECLIB_MAXIMUM_THREADS"), "1"
 )
 """The last is for Apple's Accelerate, whose threads also crash a forked worker."""
+PR_SET_PDEATHSIG = 1
 RESTARTS = "DECENTRAL_RESTARTS"
 HOSTFILES = ("PRTE_MCA_prte_default_hostfile", "OMPI_MCA_orte_default_hostfile")
 SCHEDULERS = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", "PE_HOSTFILE", "OAR_JOB_ID", "COBALT_JOBID")
@@ -54,6 +56,10 @@ class Mpirun(NamedTuple):
     """Whether it may exit with status 0 after it has lost a host, or hang."""
     tries_all_interfaces: bool = False
     """Whether it is Open MPI on several hosts, and the user has not chosen its network interfaces."""
+    kills_at_signals: bool = False
+    """Whether it answers SIGTERM and SIGINT by killing the ranks, and lets them inherit no blocked signal."""
+    ends_with_launcher: bool = False
+    """Whether Linux kills it when this process is killed."""
 
     @property
     def name(self) -> str:
@@ -83,6 +89,8 @@ class Mpirun(NamedTuple):
     def _prepare_child(self) -> None:
         _remove_stale_session()
         signal.pthread_sigmask(signal.SIG_BLOCK, self.blocked)
+        if self.ends_with_launcher and sys.platform == "linux":
+            ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def rank_variables(path: str) -> dict[str, str]:

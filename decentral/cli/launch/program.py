@@ -33,7 +33,7 @@ def own_command() -> tuple[str, ...]:
 def complete(request: Request, path: str) -> tuple[str, ...]:
     """Expand `config.toml`, `run config.toml`, `train.py` and `python ...` to commands of this Python. `path` is the ranks' PATH."""
     first, *rest = request.command
-    if request.ranks < 1:
+    if request.ranks < 1 and not request.min_hosts:
         raise ConfigError(f"-n {request.ranks}: give at least 1 rank")
     suffix = Path(first).suffix.lower()
     given = {word.lstrip("-").split("=")[0] for word in request.options}

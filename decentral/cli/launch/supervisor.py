@@ -7,8 +7,8 @@ of `cli.status` do.
 from __future__ import annotations
 
 import os
+import re
 import select
-import signal
 import subprocess
 import sys
 import tempfile
@@ -17,12 +17,13 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any, BinaryIO, NamedTuple
+from typing import IO, BinaryIO, NamedTuple
 
-from decentral.cli.launch.mpirun import RESTARTS, Mpirun, Stop, say
+from decentral.cli.launch.mpirun import RESTARTS, Mpirun, say
 from decentral.cli.launch.placement import Restarts
 from decentral.cli.launch.program import subcommand
 from decentral.cli.launch.request import Request
+from decentral.cli.launch.stopping import StopSignals
 from decentral.cli.status import VARIABLE, Event, Reader, Status, report
 
 DRAIN_SECONDS = 1.0
@@ -32,6 +33,8 @@ ABORT_SECONDS = 15.0
 ABORTED = b"MPI_ABORT was invoked"
 HOST_LOST = b"lost communication with a remote daemon"
 """Open MPI reports these two events only in its error output."""
+SILENT = re.compile(rb"stopped[.?] The limit is")
+"""The watchdog's message about a rank without a heartbeat has these words."""
 
 
 class Job(NamedTuple):
@@ -41,47 +44,8 @@ class Job(NamedTuple):
     begun: bool
     ended: bool
     lost_host: bool
-
-
-class StopSignals:
-    """A context in which SIGINT and SIGTERM are passed on to a child process, and remembered.
-
-    Args:
-        stop: Where SIGTERM must go, if the child starts ranks.
-    """
-
-    def __init__(self, stop: Stop | None = None) -> None:
-        self._stop = stop
-        self.child: subprocess.Popen[bytes] | None = None
-        self.received = 0
-
-    def __enter__(self) -> StopSignals:
-        self._handlers = {number: signal.signal(number, self._pass_on) for number in (signal.SIGINT, signal.SIGTERM)}
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for number, handler in self._handlers.items():
-            signal.signal(number, handler)
-
-    def watch(self, child: subprocess.Popen[bytes]) -> None:
-        """Pass signals on to this child, including one that came while it started."""
-        self.child = child
-        if self.received:
-            child.send_signal(self._translated(self.received, is_first=True))
-
-    def _pass_on(self, number: int, _: Any) -> None:
-        is_first = not self.received
-        self.received = number
-        if self.child is not None:
-            self.child.send_signal(self._translated(number, is_first))
-
-    def _translated(self, number: int, is_first: bool) -> int:
-        """Return the signal for the child. Hydra has SIGINT blocked: one Ctrl-C stops its ranks, and a second kills them."""
-        if number != signal.SIGINT or self._stop is not Stop.LAUNCHER:
-            return number
-        if is_first:
-            return signal.SIGTERM
-        return signal.SIGKILL
+    is_silent: bool = False
+    """Whether the ranks have given up one that sent no heartbeat."""
 
 
 def exit_status(child: subprocess.Popen[bytes]) -> int:
@@ -117,7 +81,7 @@ def supervise(mpirun: Mpirun, request: Request, stop: StopSignals, shares_folder
         while not stop.received:
             if current is None:
                 return 1
-            job = _run(mpirun, current, stop)
+            job = run_once(mpirun, current, stop)
             if stop.received:
                 break
             is_refused = job.status == 2
@@ -149,11 +113,10 @@ def _last_status(mpirun: Mpirun, request: Request, job: Job) -> int:
     return 0
 
 
-def _run(mpirun: Mpirun, request: Request, stop: StopSignals) -> Job:
+def run_once(mpirun: Mpirun, request: Request, stop: StopSignals) -> Job:
     """Start mpirun once, and copy its output."""
     abort_ends_job = mpirun.hides_losses and (not mpirun.survives or subcommand(request.command) == "run")
-    with mpirun.start(request.words(), stdout=subprocess.PIPE, stderr=subprocess.PIPE) as child:
-        stop.watch(child)
+    with stop.start(mpirun, request.words(), stdout=subprocess.PIPE, stderr=subprocess.PIPE) as child:
         errors = _ErrorRelay(child, abort_ends_job)
         errors.start()
         reported = relay(child, sys.stdout.buffer)
@@ -164,7 +127,7 @@ def _run(mpirun: Mpirun, request: Request, stop: StopSignals) -> Job:
     job_status = exit_status(child)
     if job_status == 0 and Event.ENDED in reported:
         job_status = reported[Event.ENDED].exit_status
-    return Job(job_status, Event.BEGUN in reported, Event.ENDED in reported, errors.lost_host)
+    return Job(job_status, Event.BEGUN in reported, Event.ENDED in reported, errors.lost_host, errors.is_silent)
 
 
 class _ErrorRelay(threading.Thread):
@@ -175,6 +138,7 @@ class _ErrorRelay(threading.Thread):
         self._child = child
         self._abort_ends_job = abort_ends_job
         self.lost_host = False
+        self.is_silent = False
 
     def run(self) -> None:
         recent = b""
@@ -183,6 +147,7 @@ class _ErrorRelay(threading.Thread):
             _write(sys.stderr.buffer, chunk)
             recent = recent[-len(HOST_LOST) :] + chunk
             self.lost_host |= HOST_LOST in recent
+            self.is_silent |= bool(SILENT.search(recent))
             if self._abort_ends_job and (self.lost_host or ABORTED in recent):
                 deadline = min(deadline, time.monotonic() + ABORT_SECONDS)
             if time.monotonic() > deadline:

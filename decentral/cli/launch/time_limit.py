@@ -10,15 +10,12 @@ import os
 import signal
 import subprocess
 import time
-from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 from decentral.cli.launch import slurm
 from decentral.cli.launch.mpirun import Stop, say
-from decentral.cli.launch.supervisor import StopSignals
+from decentral.cli.launch.stopping import StopSignals, descendants, signal_local_ranks
 from decentral.errors import ConfigError
-from decentral.launcher import RANK
 
 MARGIN = "DECENTRAL_TIME_MARGIN"
 OVERTIME = 90
@@ -116,36 +113,10 @@ class JobSignals(StopSignals):
         if self._stop is Stop.LAUNCHER:
             self.child.terminate()
             return True
-        family = _descendants(self.child.pid)
+        family = descendants(self.child.pid)
         steps = []
         if self._stop is Stop.STEPS:
             steps = [step for srun, step in slurm.steps().items() if srun in family]
-        local = list(filter(_is_rank, family[1:]))
         for step in steps:
             slurm.terminate(step)
-        for process in local:
-            with suppress(OSError):
-                os.kill(process, signal.SIGTERM)
-        return bool(steps or local)
-
-
-def _descendants(root: int) -> list[int]:
-    """A process, followed by all processes below it."""
-    children: dict[int, list[int]] = {}
-    for file in Path("/proc").glob("[0-9]*/stat"):
-        with suppress(OSError, IndexError):
-            parent = int(file.read_bytes().rpartition(b")")[2].split()[1])
-            children.setdefault(parent, []).append(int(file.parent.name))
-    family = [root]
-    for process in family:
-        family += children.get(process, [])
-    return family
-
-
-def _is_rank(process: int) -> bool:
-    """Whether mpirun has given a process a rank. Slurm's own variable is also set in the batch script."""
-    try:
-        variables = b"\0" + Path(f"/proc/{process}/environ").read_bytes()
-    except OSError:
-        return False
-    return any(f"\0{name}=".encode() in variables for name in RANK if name not in os.environ and "SLURM" not in name)
+        return signal_local_ranks(self.child, signal.SIGTERM) or bool(steps)

@@ -30,7 +30,7 @@ from decentral.torch.loop.optimizer import clipping
 from decentral.torch.loop.optimizer.optimizers import has_hooks, unwrapped
 from decentral.torch.loop.options import Options, checked_interval
 from decentral.torch.loop.parameters import ModelParameters
-from decentral.torch.loop.saving import checkpoint
+from decentral.torch.loop.saving import checkpoint, resuming
 from decentral.torch.loop.training import Iteration, Training
 
 T = TypeVar("T")
@@ -194,6 +194,15 @@ class Peers:
     def ranks(self) -> int:
         """Return the number of ranks."""
         return self._training.job.numbering()[1]
+
+    @property
+    def site(self) -> int:
+        """Return a number of this rank that stays when other hosts leave or return. Choose its data and seeds by it.
+
+        Under `decentral launch --min-hosts`, it is this rank's position in the whole list of hosts. Otherwise it is
+        the launcher's rank, until `resume` finds the number that this disk has saved.
+        """
+        return self._training.sites.own
 
     @property
     def agent(self) -> int:
@@ -466,27 +475,47 @@ class Peers:
 
         Raises:
             DecentralError: If an argument is invalid, a parameter holds NaN, or the folder cannot be written.
+            SystemExit: After the save, if `decentral launch --min-hosts` restarts the script to take a host back.
         """
-        self._settled("save", lambda: checkpoint.save(self._training, Path(folder), others, done, frozen))
+        training = self._training
+        should_pause = self._settled("save", lambda: checkpoint.save(training, Path(folder), others, done, frozen))
+        if Path(folder).resolve() == training.resumed_from:
+            training.saved_at = training.steps
+            if should_pause:
+                self._pause()
 
-    def resume(self, folder: str | Path, *others: Any) -> int:
+    def _pause(self) -> None:
+        """End the script for a restart with more hosts, once all its models are saved where it resumes them."""
+        members: Any = self._training.job.members.values()
+        if any(member.resumed_from and member.saved_at != member.steps for member in members):
+            return
+        for member in members:
+            member.sites.is_pausing = True
+            Path(member.sites.listed.pause).unlink(missing_ok=True)
+        note_exit(0)
+        raise SystemExit(0)
+
+    def resume(self, folder: str | Path, *others: Any, allow_missing: bool = False) -> int:
         """Continue from the last checkpoint that `save` wrote to a folder, if there is one. This call is COLLECTIVE.
 
-        If the number of ranks has changed, all ranks continue from the mean model and the mean of the optimizer's
-        moments.
+        If the sites or the number of ranks have changed, all ranks continue from the mean model and the mean of the
+        optimizer's moments. The hosts need no shared folder.
 
         Args:
             folder: The checkpoint folder.
             others: The objects that were passed to `save`, in the same order.
+            allow_missing: Whether to continue if no host has the files of some sites. `--min-hosts` implies it.
 
         Returns:
             The integer that was passed to `save` as `done`, such as the number of finished epochs, or 0 if there is no
             checkpoint.
 
         Raises:
-            ConfigError: If the folder has checkpoint files, but no complete checkpoint.
+            ConfigError: If the newest checkpoint lacks files, and that is not allowed.
         """
-        return self._loading("resume", lambda: checkpoint.resume(self._training, Path(folder), others))
+        if allow_missing not in (True, False):
+            raise ConfigError(f"allow_missing = {allow_missing!r:.40}: give True or False")
+        return self._loading("resume", lambda: resuming.resume(self._training, Path(folder), others, allow_missing))
 
     def close(self, average: bool = False) -> None:
         """Wait for the other ranks, remove the hooks and free the method's memory. This call is COLLECTIVE.

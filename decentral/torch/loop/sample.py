@@ -27,13 +27,14 @@ class Run:
 
 
 def read(runs: list[Run]) -> list[torch.Tensor]:
-    """Return `Run.read` of each run. Every step calls this, so each parameter is flattened only once."""
+    """Return `Run.read` of each run. Every step calls this, so each parameter is flattened and copied only once."""
     values = []
     for parameter, own in groupby(runs, lambda run: run.parameter):
         t = tensors.real(parameter.tensor)
         if parameter.order is None and t.is_contiguous():
             flat = t.view(-1)
-            values += [flat[run.begin : run.end].clone() for run in own]
+            views = [flat[run.begin : run.end] for run in own]
+            values += torch.cat(views).split_with_sizes([view.numel() for view in views])
         else:
             values += [run.read() for run in own]
     return values

@@ -156,6 +156,11 @@ class Team:
         self._connected = True
         return connection
 
+    def move(self, placement: list[int]) -> None:
+        """Give each node of the graph another rank. All ranks must be active, and call it after `disconnect`."""
+        self.experiment = replace(self.experiment, transport=replace(self.experiment.transport, placement=placement))
+        self._rank_of_agent = [self.names[rank] for rank in placement]
+
     def _method_for(self, d: int) -> dict[str, Any]:
         """Return the table [algorithm], with fewer parts for as long as the trainable parameters are too few for them."""
         table = self.experiment.algorithm

@@ -38,7 +38,9 @@ from decentral.torch.loop.overlap import Overlap, unguarded
 from decentral.torch.loop.parameters import Exchanged, ModelParameters, distinct
 from decentral.torch.loop.relay import Relay
 from decentral.torch.loop.saving.load_detection import Change, LoadDetector
+from decentral.torch.loop.saving.storage import WITH_ALL
 from decentral.torch.loop.shadow import Shadow
+from decentral.torch.loop.sites import Sites
 from decentral.torch.loop.team import Team
 from decentral.transport.progress import progress
 
@@ -109,6 +111,7 @@ class Training:
             left to that call, unless more iterations than this pass without it.
         is_averaged: Whether the script is inside `Peers.averaged`.
         folders: The folders to which the training has saved checkpoints.
+        resumed_from, saved_at: The folder of the last `Peers.resume`, and the step of the last save to it.
         iteration: The current iteration of `Peers.range`, or None if the script has not used it.
     """
 
@@ -140,6 +143,9 @@ class Training:
         self.attendance = Attendance()
         self.started = self.closed = self.is_averaged = False
         self.folders: set[Path] = set()
+        self.resumed_from: Path | None = None
+        self.saved_at = -1
+        self.sites = Sites.of_launcher()
         self.survives = experiment.transport.on_loss == "continue"
         self.relays_sketches = options.hides_parts(experiment) and not job.is_lane
         self.team = self._make_team(experiment)
@@ -621,7 +627,18 @@ class Training:
         self.team.keep_survivors()
         self.started = False
 
+    def _report_absences(self) -> None:
+        missed = self.sites.missed_steps(self.steps)
+        if not missed or self.sites.is_pausing:
+            return
+        if self.sites.absent():
+            missed += ". The model forgets the data of an absent site"
+        if self.sites.last_with_all and self.saved_at >= 0:
+            missed += f'. The state of step {self.sites.last_with_all[0]}, before the last absence, is in "{self.resumed_from}/{WITH_ALL}"'
+        self.warning(missed)
+
     def close(self) -> None:
+        self._report_absences()
         self.closed = True
         del self.job.members[self.number]
         self._unhook()

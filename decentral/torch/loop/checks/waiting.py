@@ -59,7 +59,7 @@ class Exchange:
 
     Attributes:
         busy: The time in which the slowest rank did not wait.
-        gradient: The time from the exchange to the next step of an optimizer. A delay of 1 hides only this.
+        gradient: The time from the exchange to the next step of an optimizer. Only this is sure to hide a message.
     """
 
     seconds: float
@@ -146,8 +146,7 @@ def _parts_and_delay(exchange: Exchange, transfer: float, latency: float, most: 
     settings = []
     longest = min(LONGEST_DELAY, most)
     for delay in range(1, longest + 1):
-        beside = exchange.gradient + (delay - 1 + NEGLIGIBLE) * exchange.busy
-        room = min(beside - latency, exchange.busy)
+        room = min(delay * exchange.gradient - latency, exchange.gradient) + NEGLIGIBLE * exchange.busy
         if room <= 0 and delay == longest:
             room = latency / delay  # The latency then sets the time of a step.
         if room > 0:
@@ -169,6 +168,8 @@ def parts_advice(exchange: Exchange, latency: float, method: Any, entries: int, 
         whole_model = exchange.sent * parts_of(method) / _messages(has_mean, agents)
     seconds_per_byte = _transfer_seconds(exchange, waiting, latency, method) / exchange.sent
     transfer = seconds_per_byte * whole_model * _messages(by_mean, agents)
+    if has_parts:  # A link that idles lets short messages pass faster than its rate, so fewer parts are not advised.
+        transfer = max(transfer, method.parts * exchange.gradient / MARGIN)
     parts, delay = _parts_and_delay(exchange, transfer, (1 + by_mean) * latency, most_parts(entries))
     if has_parts and by_mean == has_mean and parts <= method.parts and delay <= method.delay:
         return ""

@@ -43,19 +43,21 @@ class CommonBucket(Bucket):
                 state["common"] = self.zeros(1, self.width).copy_(x)
         for name, (width, dtype) in gossip.layout(self.width, hood).items():
             state[name] = self.zeros(1, width, getattr(torch, np.dtype(dtype).name))
-        self.layers.append(Layer(gossip, state))
+        layer = Layer(gossip, state)
+        self.layers.append(layer)
+        arrays = state | {"common": self.replicas}
+        layer.arrays = CommonState(**{name: tensors.as_array(t) for name, t in arrays.items()})
 
-    def state(self, layer: Layer) -> CommonState:
-        arrays = layer.tensors | {"common": self.replicas}
-        return CommonState(**{name: tensors.as_array(t) for name, t in arrays.items()})
+    def state(self, layer: Layer) -> Any:
+        return layer.arrays
 
     def pull(self, layer: Layer, hood: Neighborhood) -> torch.Tensor:
         change = self.zeros(1, self.width)
         if layer is not self.layers[0]:
-            layer.gossip.pull(self.state(layer), None, tensors.as_array(change), 0, hood)
+            layer.gossip.pull(layer.arrays, None, tensors.as_array(change), 0, hood)
             return change
         with self.weights(write=True) as x:
-            layer.gossip.pull(self.state(layer), tensors.as_array(x), tensors.as_array(change), 0, hood)
+            layer.gossip.pull(layer.arrays, tensors.as_array(x), tensors.as_array(change), 0, hood)
         if len(self.pieces) > 1:
             self.replicas.index_fill_(1, self._padding, 0)  # The compression error there would be sent again.
         return change
@@ -70,12 +72,6 @@ class CommonModelEngine(GossipEngine):
     def _traffic_in_words(self, message: int) -> str:
         agents = self.hood.graph.n_agents
         return f"with a common model sends {byte_text(2 * (agents - 1) / agents * message)} from each rank"
-
-    def pending(self) -> list[torch.Tensor]:
-        """Leave a delayed result to the next step. Applying it earlier would need a copy of the model."""
-        if self.delay:
-            return []
-        return super().pending()
 
     def applied(self) -> int:
         """Return the number of exchanges that the common model includes."""

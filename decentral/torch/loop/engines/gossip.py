@@ -176,8 +176,6 @@ class GossipEngine(Engine):
         if not self.parts:
             return
         self.finish()
-        if len(self._in_flight) == len(self.parts):  # The script has lowered `every`.
-            self._apply_oldest()
         self.count_step()
         for one in self._parameters.values():
             one.check_size()
@@ -272,6 +270,8 @@ class GossipEngine(Engine):
         return [exchange for exchange in self._in_flight if exchange.age >= self.method.delay]
 
     def pending(self) -> list[torch.Tensor]:
+        if self.method.delay > 1 or (self.delay and self.method.common):
+            return []  # A save then keeps the messages for their step. Applying them would need a copy of the model.
         buckets = [one.bucket for exchange in self._due() for one in exchange.buckets]
         waiting = [piece.parameter.tensor for bucket in buckets for piece in bucket.pieces]
         return list(dict.fromkeys(reversed(waiting)))[::-1]  # A parameter is complete with its last bucket.
@@ -280,7 +280,7 @@ class GossipEngine(Engine):
         for _ in self._due():
             self._apply_oldest(until)
 
-    def _apply_oldest(self, until: torch.Tensor | None = None) -> None:
+    def _apply_oldest(self, until: torch.Tensor | None) -> None:
         self._compare_counts(self._in_flight[0])
         buckets = self._in_flight[0].buckets
         while buckets:

@@ -68,10 +68,12 @@ class Layer:
     Attributes:
         gossip: A `Gossip` or a `CommonModel`.
         tensors: The fields of its state that belong to this layer, by name.
+        arrays: The state for the kernels, if it is kept between exchanges.
     """
 
     gossip: Any
     tensors: dict[str, torch.Tensor]
+    arrays: Any = None
 
 
 @dataclass

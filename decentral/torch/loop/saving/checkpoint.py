@@ -1,4 +1,4 @@
-"""This module saves the state of a training and resumes from it, also on a different number of ranks.
+"""This module saves the state of a training and loads it. `resuming` finds the files of a folder that the ranks load.
 
 `Peers.state_dict` returns the state of one rank, with these keys:
 
@@ -21,14 +21,15 @@
     relay, relayed          the other ranks' sketches for clipping, if they are relayed; see `Relay`
 
 A file of `Peers.save` holds this state under "peers", and adds "random", "others", their "labels" (see `OptimizerHooks`),
-"frozen" (see `frozen`) and the entries of `model_state`. If several ranks share a model, "ranks" counts the models, every tensor
+"frozen" (see `frozen`), the entries of `model_state`, this rank's "site", the "sites_of_files", the history of the "sites"
+(see `Sites`), and a random "token" of the save. If several ranks share a model, "ranks" counts the models, every tensor
 is this rank's shard, and the file has the "layout" (see `agents`) and the "shards" of the others (see `sharding`).
 """
 
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterator
+import os
 from copy import deepcopy
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -39,8 +40,6 @@ import torch
 from decentral import formats, logs
 from decentral.errors import ConfigError, DivergedError
 from decentral.torch import sharding, tensors
-from decentral.torch.loop.agents import Layout
-from decentral.torch.loop.job import Job
 from decentral.torch.loop.monitor import Agenda
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.iterations import Order
@@ -128,20 +127,21 @@ def checked(state: Any, training: Training) -> dict[str, Any]:
     raise ConfigError(FOREIGN)
 
 
-def load(training: Training, state: Any) -> None:
+def load(training: Training, state: Any, obstacle: str = "") -> None:
     """Restore a training from a saved state. This call is COLLECTIVE.
 
     If the number of ranks or the graph has changed, the method restarts from the mean of the loaded models.
+    So it does if there is an `obstacle`, which is a phrase as in `_continue`.
     """
     ranks = training.ranks
     state = ranks.together(lambda: checked(state, training))
-    _check_method(training, state)
+    check_method(training, state)
     _load_parameters(training, state)
     if state.get("ranks", ranks.size) != ranks.size:
         obstacle = f"by {state['ranks']} ranks, but this job has {ranks.size}"
     elif state.get("in_flight") != _keys_of_messages(training):
         obstacle = "with other values of exchange, parts, delay, compressor or gains"
-    else:
+    elif not obstacle:
         obstacle = _continue(training, state)
     if obstacle:
         report = training.warning if obstacle == UNFIT else training.info
@@ -151,16 +151,16 @@ def load(training: Training, state: Any) -> None:
         counts = state.get("ranks") != ranks.size or state["engine"] is not None
         someone_counts = any(ranks.all_gather(counts))
         training.regroup(ranks, stays=True, counts=counts or not someone_counts)
-    _watch_weights(training, state)
+    watch_weights(training, state)
 
 
-def _watch_weights(training: Training, state: dict[str, Any]) -> None:
+def watch_weights(training: Training, state: dict[str, Any]) -> None:
     earlier = Change(state.get("weight_change", Change.NONE.value))
     training.watch_weights(fresh=not training.steps, earlier=earlier)
     training.shadow.note_versions(state.get("written", ()))
 
 
-def _check_method(training: Training, state: dict[str, Any]) -> None:
+def check_method(training: Training, state: dict[str, Any]) -> None:
     """Check that all ranks load the same step, and that the state was saved with this training's method.
 
     This call is COLLECTIVE. It raises OtherDefaults if the defaults of another release select the saved method, and
@@ -277,7 +277,7 @@ def _load_method(training: Training, state: dict[str, Any]) -> bool:
 # --- folders ---
 
 
-def _gpu(training: Training) -> torch.device:
+def gpu_of(training: Training) -> torch.device:
     """Return the GPU whose random number generator the model uses.
 
     After `model.to("cuda:1")`, the model's GPU may differ from the current one.
@@ -286,10 +286,10 @@ def _gpu(training: Training) -> torch.device:
     return next((p.device for p in parameters if p.is_cuda), torch.device("cuda"))
 
 
-def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, with_frozen: bool) -> None:
+def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, with_frozen: bool) -> bool:
     """Write one checkpoint file for each rank, and then delete older checkpoints in the folder. This call is COLLECTIVE.
 
-    The arguments are those of `Peers.save`, where `with_frozen` is named `frozen`.
+    The arguments are those of `Peers.save`, where `with_frozen` is named `frozen`. Return whether the launcher asks for a pause.
     """
     ranks = training.job.world
     members: Any = training.job.members.values()
@@ -298,7 +298,12 @@ def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, w
             f'another model saves to "{folder}" too, and they would overwrite each other: give each a folder of its own'
         )
     training.folders.add(folder.resolve())
-    given = ranks.all_gather(ranks.together(lambda: _checked_save(training, others, done)))
+    done = ranks.together(lambda: _checked_save(training, others, done))
+    sites = training.sites
+    sees_request = sites.listed is not None and os.path.exists(sites.listed.pause)
+    own = done, sites.own, os.uname().nodename, os.urandom(8).hex(), sees_request
+    given, numbers, hosts, tokens, requests = zip(*ranks.all_gather(own), strict=True)
+    sites.hosts |= dict(zip(numbers, hosts, strict=True))
     if min(given) != max(given):
         training.warning(
             f"peers.save was called with done = {min(given)} on rank {given.index(min(given))} and {max(given)} on rank "
@@ -311,6 +316,7 @@ def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, w
     def content() -> dict[str, Any]:
         found = formats.stamp(KIND) | model_state.capture(training.parameters, frozen_entry["fingerprints"])
         found["frozen"] = frozen_entry
+        found |= {"site": sites.own, "sites_of_files": list(numbers), "sites": sites.state_dict(), "token": tokens[0]}
         found["peers"] = state_of(training)
         found["others"], found["shards"] = sharding.split_off_shards([other.state_dict() for other in others])
         if training.job.is_lane:
@@ -318,10 +324,11 @@ def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, w
         found["labels"] = [training.hooks.label_of(optimizers.unwrapped(other)) for other in others]
         found["random"] = torch.get_rng_state()
         if torch.cuda.is_initialized():
-            found["random_cuda"] = torch.cuda.get_rng_state(_gpu(training))
+            found["random_cuda"] = torch.cuda.get_rng_state(gpu_of(training))
         return found
 
-    files.replace(files.unused(training.steps, max(given)), content, frozen_entry["file"])
+    files.replace(files.unused(training.steps, max(given)), content, frozen_entry["file"], sites.last_with_all)
+    return any(requests)
 
 
 def _checked_save(training: Training, others: tuple[Any, ...], done: Any) -> int:
@@ -343,143 +350,3 @@ def _checked_save(training: Training, others: tuple[Any, ...], done: Any) -> int
         return operator.index(done)
     except TypeError:
         raise ConfigError(f"done = {done!r:.40}: give an integer, such as the number of finished epochs") from None
-
-
-def resume(training: Training, folder: Path, others: tuple[Any, ...]) -> int:
-    """Load the newest complete checkpoint in a folder, and return its `done` value, or 0 if there is none.
-
-    This call is COLLECTIVE.
-    """
-    job = training.job
-    saved = storage.Folder(folder, job.world).newest()
-    if saved is None:
-        return 0
-
-    first_rank = job.world.rank if saved.ranks == job.world.size else 0
-    first = job.world.together(lambda: storage.read(saved.path(folder, first_rank)))
-    unused = {first_rank: first}  # A loaded file is modified in place, so it is used only once.
-    layout = Layout(**first["layout"]) if "layout" in first else Layout.one_rank_each(saved.ranks)
-    lane = _saved_lane(layout, job)
-
-    def read(agent: int) -> dict[str, Any]:
-        rank = layout.agents[agent][lane]
-        file = unused.pop(rank) if rank in unused else storage.read(saved.path(folder, rank))
-        return _checked_file(file, training, len(others))
-
-    same_agents = len(layout.agents) == job.ranks.size
-    content = job.world.together(lambda: read(job.ranks.rank if same_agents else 0))
-    if not same_agents:
-        members = content["peers"].get("team", list(range(len(layout.agents))))
-        content = job.world.together(lambda: read(members[0]) if members[0] else content)
-        _average(content, read, members, others, training)
-    _add_frozen(content, folder, training)
-    _check_method(training, content["peers"])
-    for other, label in zip(others, content.get("labels", ()), strict=False):
-        training.hooks.restore(optimizers.unwrapped(other), label)
-    load(training, content["peers"])
-    model_state.restore(training.parameters, content)
-    states = deepcopy(content["others"])  # An optimizer would keep the memory-mapped file open.
-    for other, state in zip(
-        others, sharding.with_shards(states, content.get("shards", {}), training.model), strict=True
-    ):
-        if isinstance(other, torch.optim.Optimizer):  # `unwrapped` would also find the optimizer of a scheduler.
-            _free_state(optimizers.unwrapped(other))
-        other.load_state_dict(state)
-    if same_agents and layout.lanes == job.layout.lanes:  # Otherwise ranks would draw the same numbers.
-        torch.set_rng_state(content["random"])
-        if "random_cuda" in content and torch.cuda.is_available():
-            torch.cuda.set_rng_state(content["random_cuda"], _gpu(training))
-    _watch_weights(training, content["peers"])
-    return saved.done
-
-
-def _free_state(optimizer: Any) -> None:
-    """Drop the state that `load_state_dict` is about to replace. PyTorch would hold both on the device at once."""
-    if getattr(type(optimizer), "load_state_dict", None) is torch.optim.Optimizer.load_state_dict:
-        optimizer.state.clear()
-
-
-def _saved_lane(saved: Layout, job: Job) -> int:
-    """Return which of the ranks that shared a saved model wrote this rank's shard, as an index into that group of ranks.
-
-    It raises ConfigError if the number of shards has changed.
-    """
-    if saved.shards != job.layout.shards:
-        raise ConfigError(
-            f"the saved model has {saved.shards} shards, and this one has {job.layout.shards}. Resume with {saved.shards} ranks "
-            "in each agent. To change that number, export peers.average() with torch.distributed.checkpoint"
-        )
-    return job.layout.place(job.world.rank)[1] % saved.lanes
-
-
-def _add_frozen(content: dict[str, Any], folder: Path, training: Training) -> None:
-    """Add to a loaded checkpoint the saved frozen weights that differ from the model's. This call is COLLECTIVE.
-
-    If the checkpoint holds only the hashes of those weights, a warning is logged instead.
-    """
-    entry = content.get("frozen", {"fingerprints": {}, "file": None})
-    names = frozen.differing(training.parameters, entry)
-
-    def read() -> None:
-        if names and entry["file"]:
-            content["rest"] |= frozen.read(folder, entry, names)
-            _check_shapes(content["rest"], training)
-
-    training.job.world.together(read)
-    if unsaved := [own[0] for own in training.job.world.all_gather([] if entry["file"] else names) if own]:
-        training.warning(
-            f'the frozen parameter "{unsaved[0]}" has other values than when this state was saved with frozen=False. '
-            "Load the same base model before join"
-        )
-
-
-def _check_shapes(saved: dict[str, torch.Tensor], training: Training) -> None:
-    named = training.parameters.named
-    if any(name in named and tensors.local(named[name]).shape != t.shape for name, t in saved.items()):
-        raise ConfigError(FOREIGN)
-
-
-def _checked_file(content: dict[str, Any], training: Training, others: int) -> dict[str, Any]:
-    """Return a loaded checkpoint file in the current format, or raise ConfigError if it does not match this training.
-
-    `others` is the number of objects, such as optimizers, that were passed to `Peers.resume`.
-    """
-    if len(content.get("others", ())) != others:
-        raise ConfigError(
-            f"peers.save was given {len(content.get('others', ()))} objects after the folder, and peers.resume {others}: "
-            "pass the same objects in the same order"
-        )
-    content["peers"] = checked(content.get("peers"), training)
-    if isinstance(content["rest"], list):
-        content["rest"] = migration.named_rest(content["rest"], content["peers"], training.parameters)
-    _check_shapes(content["rest"], training)
-    return content
-
-
-def _average(
-    content: dict[str, Any], read: Callable[[int], dict[str, Any]], members: list[int], others: Any, training: Training
-) -> None:
-    """Replace the model and optimizer moments in `content` with their means over the files of the agents in `members`.
-
-    This call is COLLECTIVE. The moments include the dual variables, which sum to zero and so cancel in the mean. Each
-    rank loads a share of the files with `read(agent)`. `others` are the objects that were passed to `Peers.resume`.
-    """
-
-    def averaged(file: dict[str, Any]) -> Iterator[tuple[Any, Any]]:
-        yield from file["peers"]["parameters"].items()
-        yield from ((name, t) for name, t in file["rest"].items() if name not in training.parameters.named)
-        for k, other in enumerate(others):
-            if hasattr(other, "param_groups") and optimizers.has_hooks(optimizers.unwrapped(other)):
-                for index, state in file["others"][k]["state"].items():
-                    yield from (((k, index, key), t) for key, t in state.items() if key != "step")
-
-    ranks = training.ranks
-    share = ranks.together(lambda: [dict(averaged(read(rank))) for rank in members[ranks.rank :: ranks.size]])
-    for key, t in averaged(content):
-        if not (isinstance(t, torch.Tensor) and t.layout == torch.strided and tensors.real(t).is_floating_point()):
-            continue
-        own = [file[key] for file in share if isinstance(file.get(key), torch.Tensor) and file[key].shape == t.shape]
-        total = torch.zeros_like(tensors.real(t), dtype=torch.float64)
-        for part in own:
-            total += tensors.real(part)
-        tensors.real(t).copy_(tensors.total(total, ranks) / tensors.total(torch.tensor(len(own)), ranks))

@@ -1,0 +1,178 @@
+"""Pass SIGTERM and Ctrl-C on to the ranks, so that they have time to save. Open MPI's mpirun would kill them at once."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from decentral.cli.launch.host_list import HostList
+from decentral.cli.launch.hosts import ask_each
+from decentral.cli.launch.mpirun import Mpirun, Stop, say
+from decentral.cli.launch.program import subcommand
+from decentral.cli.launch.request import Request
+from decentral.launcher import RANK
+
+JOB = "OMPI_DECENTRAL_JOB"
+"""This variable marks the ranks of a job on all hosts."""
+TERMINATE = """
+for file in $(grep -lsa {mark} /proc/[0-9]*/environ); do
+  process=${{file%/environ}}
+  [ "$(uname -n)" != "$0" -a $process/ns/net -ef /proc/self/ns/net ] || continue
+  grep -qa OMPI_COMM_WORLD_RANK= $file && kill ${{process#/proc/}} && echo "decentral-host;;;;;"
+done
+sleep 1"""
+"""A shell script that sends SIGTERM to the marked ranks of a host, unless its argument names that host. It answers if there are any."""
+SAME_SIGNAL_SECONDS = 0.3
+"""One Ctrl-C may arrive twice within this time: from the terminal, and from the program that started the launcher."""
+KILL_SECONDS = 5
+
+
+class StopSignals:
+    """A context in which SIGINT and SIGTERM are passed on to a child process, and remembered.
+
+    Args:
+        stop: Where SIGTERM must go, if the child starts ranks.
+    """
+
+    def __init__(self, stop: Stop | None = None) -> None:
+        self._stop = stop
+        self.child: subprocess.Popen[bytes] | None = None
+        self.received = 0
+
+    def __enter__(self) -> StopSignals:
+        self._handlers = {number: signal.signal(number, self._pass_on) for number in (signal.SIGINT, signal.SIGTERM)}
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for number, handler in self._handlers.items():
+            signal.signal(number, handler)
+
+    def start(self, mpirun: Mpirun, words: list[str], **streams: Any) -> subprocess.Popen[bytes]:
+        """Start a job, and `watch` it."""
+        child = mpirun.start(words, **streams)
+        self.watch(child)
+        return child
+
+    def watch(self, child: subprocess.Popen[bytes]) -> None:
+        """Pass signals on to this child, including one that came while it started."""
+        self.child = child
+        if self.received:
+            child.send_signal(self._translated(self.received, is_first=True))
+
+    def _pass_on(self, number: int, _: Any) -> None:
+        is_first = not self.received
+        self.received = number
+        if self.child is not None:
+            self.child.send_signal(self._translated(number, is_first))
+
+    def _translated(self, number: int, is_first: bool) -> int:
+        """Return the signal for the child. Hydra has SIGINT blocked: one Ctrl-C stops its ranks, and a second kills them."""
+        if number != signal.SIGINT or self._stop is not Stop.LAUNCHER:
+            return number
+        if is_first:
+            return signal.SIGTERM
+        return signal.SIGKILL
+
+
+class RankSignals(StopSignals):
+    """Outside Slurm, the first signal gives the ranks SIGTERM. A Ctrl-C after that ends them at once."""
+
+    def __init__(self, mpirun: Mpirun, request: Request) -> None:
+        super().__init__(mpirun.stop)
+        self._mpirun = mpirun
+        self._request = request
+        self._token = os.urandom(8).hex()
+        self._first_at = 0.0
+
+    def __enter__(self) -> RankSignals:
+        super().__enter__()
+        for number in signal.SIGUSR1, signal.SIGUSR2:  # mpirun passes these on.
+            self._handlers[number] = signal.signal(number, self._forward)
+        return self
+
+    def _forward(self, number: int, _: Any) -> None:
+        if self.child is not None:
+            self.child.send_signal(number)
+
+    def start(self, mpirun: Mpirun, words: list[str], **streams: Any) -> subprocess.Popen[bytes]:
+        if mpirun.kills_at_signals:  # A terminal signals mpirun too.
+            mpirun = mpirun._replace(
+                blocked=(signal.SIGINT, signal.SIGTERM), variables=mpirun.variables | {JOB: self._token}
+            )
+        self.child = mpirun._replace(ends_with_launcher=True).start(words, **streams)
+        if self.received:
+            end_job(self.child)
+        return self.child
+
+    def _pass_on(self, number: int, frame: Any) -> None:
+        is_first = not self.received
+        if is_first:
+            self._first_at = time.monotonic()
+        elif number != signal.SIGINT or time.monotonic() < self._first_at + SAME_SIGNAL_SECONDS:
+            return
+        if not self._mpirun.kills_at_signals or self.child is None or self.child.returncode is not None:
+            super()._pass_on(number, frame)
+            return
+        self.received = number
+        if is_first:
+            threading.Thread(target=self._terminate_ranks, args=[self.child], daemon=True).start()
+        else:
+            end_job(self.child)
+
+    def _terminate_ranks(self, child: subprocess.Popen[bytes]) -> None:
+        has_ranks = signal_local_ranks(child, signal.SIGTERM)
+        if has_ranks and self.received == signal.SIGINT:
+            say("waiting for the ranks to stop. Press Ctrl-C again to end them at once")
+        if not (has_ranks and subcommand(self._request.command) == "run"):  # The ranks of a run tell each other.
+            names = HostList.of(self._request).names
+            script = TERMINATE.format(mark=f"{JOB}={self._token}")
+            answers, _ = ask_each(self._mpirun, self._request, names, os.uname().nodename, script)
+            has_ranks |= bool(answers)
+        if not has_ranks:  # They have not started yet.
+            end_job(child)
+
+
+def end_job(mpirun: subprocess.Popen[bytes]) -> None:
+    """End the ranks at once. mpirun gets a moment to remove their files, but may wait for a silent host."""
+    signal_local_ranks(mpirun, signal.SIGKILL)
+    mpirun.send_signal(signal.SIGHUP)
+    timer = threading.Timer(KILL_SECONDS, mpirun.kill)
+    timer.daemon = True
+    timer.start()
+
+
+def signal_local_ranks(mpirun: subprocess.Popen[bytes], number: int) -> bool:
+    """Send a signal to the ranks on this host, and return whether there are any."""
+    ranks = list(filter(_is_rank, descendants(mpirun.pid)[1:]))
+    for process in ranks:
+        with suppress(OSError):
+            os.kill(process, number)
+    return bool(ranks)
+
+
+def descendants(root: int) -> list[int]:
+    """A process, followed by all processes below it."""
+    children: dict[int, list[int]] = {}
+    for file in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError, IndexError):
+            parent = int(file.read_bytes().rpartition(b")")[2].split()[1])
+            children.setdefault(parent, []).append(int(file.parent.name))
+    family = [root]
+    for process in family:
+        family += children.get(process, [])
+    return family
+
+
+def _is_rank(process: int) -> bool:
+    """Whether mpirun has given a process a rank. Slurm's own variable is also set in the batch script."""
+    try:
+        variables = b"\0" + Path(f"/proc/{process}/environ").read_bytes()
+    except OSError:
+        return False
+    return any(f"\0{name}=".encode() in variables for name in RANK if name not in os.environ and "SLURM" not in name)
