@@ -121,10 +121,10 @@ def other_layouts():
 def missing_parts():
     stop()
     before = files()
-    with pytest.raises(ConfigError, match=r"round-4.npz needs round-4.\w+ of host host3 \(missing"):
+    with pytest.raises(ConfigError, match=r"round 4 on host0, which needs round-4.\w+ of host host3 \(missing"):
         run("abbd", resume=True)
     with pytest.raises(
-        ConfigError, match=r"newer than the folder of the first host, host0. It needs round-4.\w+ of host host0"
+        ConfigError, match=r"newer than the folder of the first host, host0, which needs round-4.\w+ of host host0"
     ):
         run("dbbc", resume=True)
     with pytest.raises(ConfigError, match="of host host3"):
