@@ -123,9 +123,7 @@ def missing_parts():
     before = files()
     with pytest.raises(ConfigError, match=r"round 4 on host0, which needs round-4.\w+ of host host3 \(missing"):
         run("abbd", resume=True)
-    with pytest.raises(
-        ConfigError, match=r"newer than the folder of the first host, host0, which needs round-4.\w+ of host host0"
-    ):
+    with pytest.raises(ConfigError, match=r"round 4 on host1, which needs round-4.\w+ of host host0"):
         run("dbbc", resume=True)
     with pytest.raises(ConfigError, match="of host host3"):
         run("abbb", KEYS | {"rounds": 9}, resume=True)

@@ -196,9 +196,7 @@ show(rank=peers.rank, ranks=peers.ranks, mean=mean, own=model.weight.item())
     assert len(list(Path("state").glob("*of2.pt"))) == 2
 
 
-def test_the_memory_of_pairs_and_of_primal_dual():
-    """The growth of the peak resident memory when `join` is added to a training, and its estimate. The star has degrees 1 and 3."""
-    script = """
+PEAK_MEMORY = """
 import ctypes, resource
 ctypes.CDLL(None).mallopt(-3, 1 << 16)  # M_MMAP_THRESHOLD: what is freed goes back to the system
 begin()
@@ -206,13 +204,29 @@ step()
 model = torch.nn.Sequential(*[torch.nn.Linear(1024, 1024) for _ in range(12)])
 optimizer = torch.optim.AdamW(model.parameters(), fused=True)
 copy = 4 * sum(p.numel() for p in model.parameters())
-def peak():
-    for _ in range(3):
+def peak(steps=3):
+    for _ in range(steps):
         optimizer.zero_grad()
         model(torch.randn(1, 1024)).square().sum().backward()
         optimizer.step()
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 alone = peak()
+"""
+
+
+def test_the_memory_of_a_common_model():
+    script = """
+with decentral.torch.join(model, optimizer, parts=8, exchange="mean") as peers:
+    show(copies=(peak(10) - alone) / copy)
+"""
+    status, shown, _ = run(4, PEAK_MEMORY + script)
+    assert status == 0 and len(shown) == 4
+    assert all(2 < one["copies"] <= 3.5 for one in shown), shown
+
+
+def test_the_memory_of_pairs_and_of_primal_dual():
+    """The growth of the peak resident memory when `join` is added to a training, and its estimate. The star has degrees 1 and 3."""
+    script = """
 for keys in {}, {"delay": True}, {"graph": "star"}:  # by ascending memory
     with decentral.torch.join(model, optimizer, **keys) as peers:
         limit = round(3.6 + 1.2 * peers.hood.m, 1) if "graph" in keys else 1.6
@@ -220,7 +234,7 @@ for keys in {}, {"delay": True}, {"graph": "star"}:  # by ascending memory
             limit = round(1.05 + 0.26 + 20e6 / copy, 1)
         show(limit=limit, copies=(peak() - alone) / copy, estimate=peers._training.engine.nbytes() / copy)
 """
-    status, shown, _ = run(4, script)
+    status, shown, _ = run(4, PEAK_MEMORY + script)
     assert status == 0 and sorted(one["limit"] for one in shown) == [1.6] * 4 + [1.7] * 4 + [4.8, 4.8, 4.8, 7.2]
     for one in shown:
         assert one["estimate"] - 0.5 < one["copies"] <= one["limit"] and one["estimate"] <= one["limit"], shown
