@@ -46,6 +46,7 @@ CONVEX = COMMON | {"data": {"name": "job.py:data", "test": 0.2}, "record": {"che
 TASK = COMMON | {"problem": {"task": "job.py:task"}, "record": {"checkpoint": 3, "best": "test_loss", "every": 1}}
 ADMM = {"name": "lt-admm-cc", "step_size": 1.5, "local_steps": 2, "compressor": "quantize:4", "estimator": BATCHES}
 WIDE = CONVEX | {"data": {"name": "job.py:wide_data", "test": 0.2}}
+COMPLETE = {"graph": {"topology": "complete", "agents": 3}}
 IN_PARTS = {"parts": 2, "delay": True, "step_size": 0.03, "local_steps": 2, "estimator": BATCHES}
 JOBS = {
     "convex": [
@@ -53,7 +54,7 @@ JOBS = {
         CONVEX | {"algorithm": {"name": "cedas", "warm_start": True, "estimator": BATCHES}},
         WIDE | {"algorithm": {"name": "diloco", **IN_PARTS}},
         WIDE | {"algorithm": {"name": "lt-admm-cc-inner", **IN_PARTS}},
-        WIDE | {"algorithm": {"name": "lt-admm-cc-inner", **IN_PARTS, "exchange": "mean", "delay": 3}},
+        WIDE | COMPLETE | {"algorithm": {"name": "lt-admm-cc-inner", **IN_PARTS, "exchange": "mean", "delay": 3}},
         # These have a search, for their length and for their target. The last evaluates its rows in batches.
         CONVEX | {"algorithm": {"name": "d-psgd"}, "target": {"grad_norm_sq": 1e-9}},
         CONVEX | {"algorithm": {"name": "nids"}, "record": {"checkpoint": 3}},
@@ -137,7 +138,7 @@ EDITS = {
         {"algorithm.parts": 1},
         {"algorithm.gains": "block"},
         {"algorithm.delay": 2},
-        {"algorithm.exchange": "mean", "algorithm.outer_momentum": 0.5},
+        {"algorithm.exchange": "mean", "algorithm.outer_momentum": 0.5, "graph.topology": "complete"},
     ],
     "problem": [{"problem.l1": 0.01}],
     "data": [{"data.weighting": "samples"}],
