@@ -8,6 +8,7 @@ from itertools import pairwise
 import numpy as np
 
 from decentral import estimators
+from decentral.algorithms.abilities import exchanges_mean
 from decentral.errors import ConfigError
 from decentral.estimators.site_batches import each_agent
 from decentral.experiment.graphs import topologies
@@ -120,7 +121,7 @@ def _graph(run: Run) -> Graph:
 def _averages(run: Run) -> bool:
     """Whether the method's messages are means over all agents."""
     if run.built_in_method is not None:
-        return run.uses_server
+        return run.uses_server or exchanges_mean(run.built_in_method)
     return bool(run.run_record.down_bytes or run.run_record.cost.cohort_rounds)
 
 

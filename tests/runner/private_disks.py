@@ -123,12 +123,12 @@ def missing_parts():
     before = files()
     with pytest.raises(ConfigError, match=r"round 4 on host0, which needs round-4.\w+ of host host3 \(missing"):
         run("abbd", resume=True)
-    with pytest.raises(ConfigError, match=r"round 4 on host1, which needs round-4.\w+ of host host0"):
+    with pytest.raises(ConfigError, match=r"round 4 on host[12], which needs round-4.\w+ of host host0"):
         run("dbbc", resume=True)
     with pytest.raises(ConfigError, match="of host host3"):
         run("abbb", KEYS | {"rounds": 9}, resume=True)
-    with pytest.raises(ConfigError, match=r"copy round-4.\w+ of host host0, round-4.\w+ of host host3 into"):
-        latest_models("b" / FOLDER, read_run_record("b" / FOLDER))
+    on_b = latest_models("b" / FOLDER, read_run_record("b" / FOLDER))
+    assert on_b.agents == [2, 3, 4] and len(list(on_b.rows("x"))) == 3, on_b
     assert files() == before
 
     once(lambda: shutil.copytree("c" / FOLDER / "checkpoint", "b" / FOLDER / "checkpoint", dirs_exist_ok=True))
