@@ -112,6 +112,12 @@ def launched_here() -> int:
     return (launcher and _number(launcher.local_size)) or 0
 
 
+def is_on_one_host() -> bool:
+    """Whether the launcher says that this machine has all ranks. All ranks get the same answer."""
+    launcher = find()
+    return launcher is not None and launched_here() == _number(launcher.size)
+
+
 def torch_variables(hosts: list[str], rank: int) -> dict[str, str]:
     """Return the variables of torchrun that follow from `hosts`, the host name of each rank."""
     distinct_hosts = list(dict.fromkeys(hosts))

@@ -73,7 +73,7 @@ class Algorithm(Protocol):
     - ``local_steps``, ``probability``, ``fixed_steps``, ``distill_steps`` and ``warm_start`` decide the gradients of a round.
     - ``compressor`` is built from the configuration, and ``compress_down`` applies it to a server's reply too.
     - ``clients`` and ``cohort_rounds`` sample the agents.
-    - ``gossip``, ``delay``, ``evaluate``, ``weighted`` and ``weights`` mean what they do in the built-in methods.
+    - ``gossip``, ``delay``, ``evaluate``, ``exchange``, ``weighted`` and ``weights`` mean what they do in the built-in methods.
     - ``parts`` divides the model, but only in subclasses of DiLoCo and of LT-ADMM-CC with AdamW.
 
     A dataclass that does not derive from `Algorithm` is also accepted if it implements `tuned`, `check`, `init` and

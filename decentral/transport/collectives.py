@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from decentral.launcher import is_on_one_host
 from decentral.state import Array
 from decentral.transport import serialization
 from decentral.transport.tags import Tag
@@ -24,7 +25,8 @@ LONG_SHARE = 1 << 14
 """A sum between hosts goes by columns if each rank then adds up a range of at least this many bytes."""
 FEW_RANKS = 16
 SHORT_VALUE = 248
-"""Among `FEW_RANKS`, a value of at most this many bytes goes straight to each rank with its length, in one latency."""
+"""If `_is_direct`, a value of at most this many bytes travels together with its length."""
+IS_ON_ONE_HOST = is_on_one_host()
 
 
 def broadcast(comm: Any, array: Array, root: int = 0) -> None:
@@ -65,10 +67,15 @@ def all_gather(comm: Any, rows: Array, counts: Array) -> Array:
     return whole
 
 
+def _is_direct(comm: Any) -> bool:
+    """Whether short values go straight to each rank. That takes one latency, but its bytes grow with the ranks."""
+    return comm.size <= FEW_RANKS and not IS_ON_ONE_HOST and hasattr(comm, "Alltoall")
+
+
 def all_gather_values(comm: Any, value: Any) -> list[Any]:
     """Return the values of all ranks in rank order. Unlike mpi4py's `allgather`, it does not use pickle."""
     message = serialization.encode(value)
-    if comm.size <= FEW_RANKS:
+    if _is_direct(comm):
         heads = np.zeros((comm.size, 8 + SHORT_VALUE), np.uint8)
         heads.view(np.int64)[:, 0] = len(message)
         heads[:, 8 : 8 + len(message)] = message[:SHORT_VALUE]
@@ -83,8 +90,8 @@ def all_gather_values(comm: Any, value: Any) -> list[Any]:
 
 
 def on_any_rank(comm: Any, flag: bool) -> bool:
-    """Return whether any rank passes True. This is also a barrier, which takes one latency among `FEW_RANKS`."""
-    if comm.size > FEW_RANKS or not hasattr(comm, "Alltoall"):
+    """Return whether any rank passes True. This is also a barrier."""
+    if not _is_direct(comm):
         return bool(all_reduce(comm, np.array([float(flag)]))[0])
     flags = np.full(comm.size, flag, np.uint8)
     comm.Alltoall(flags.copy(), flags)

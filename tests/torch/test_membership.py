@@ -180,8 +180,8 @@ class Simulation:
     def _average(self, trainings, epoch):
         training = trainings[epoch % len(trainings)]
 
-        def mean(parameters, job, counts):
-            ranks = job.ranks
+        def mean(training, counts):
+            ranks = training.job.ranks
             gathered = ranks.all_gather((epoch, counts, training.renewals))
             counted = []
             stale = []
@@ -383,7 +383,7 @@ def never(*arguments):
 
 
 def average_of_all(peers, average):
-    return peers._collective("average", lambda: average(None, peers._training.job, True))
+    return peers._collective("average", lambda: average(peers._training, True))
 
 
 def receive_and_forget(link, part):

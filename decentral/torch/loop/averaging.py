@@ -77,14 +77,14 @@ def _disconnect(copy: torch.nn.Module, copies: dict[int, Any]) -> None:
                 vars(module)[name] = deepcopy(inner, copies)
 
 
-def mean_model(training: Training) -> torch.nn.Module:
+def mean_model(training: Training, counts: bool) -> torch.nn.Module:
     """Return a copy of the model in evaluation mode, whose values are the mean over all ranks. This call is COLLECTIVE."""
     model, job = training.model, training.job
     shared = _common_frozen(training.parameters, job)
     copy = copy_of(model, shared, without_ddp=job.is_lane).eval()
     copies = dict(zip(map(id, model.parameters()), copy.parameters(), strict=True))
     _use_common_model(training, copies)
-    State(copy, skipped={id(copies[key]) for key in shared & copies.keys()}).average(job, training.team.is_member)
+    State(copy, skipped={id(copies[key]) for key in shared & copies.keys()}).average(job, counts)
     return copy
 
 
@@ -120,7 +120,7 @@ class MeanInPlace:
         reverted: The names of the parameters whose changes `swap` has undone.
     """
 
-    def __init__(self, training: Training, is_final: bool = False):
+    def __init__(self, training: Training, counts: bool, is_final: bool = False):
         self.keeps_parameters = False
         self.reverted: list[str] = []
         self._model = training.model
@@ -128,7 +128,7 @@ class MeanInPlace:
         state = State(self._model, self._skipped)
         self._aside = {name: [part.clone() for part in tensors.chunks(t)] for name, t in state.tensors.items()}
         _use_common_model(training, {id(p): p for p in self._model.parameters()}, is_final)
-        state.average(training.job, training.team.is_member)
+        state.average(training.job, counts)
         self._hashes = {name: _hash(t) for name, t in state.tensors.items()}
 
     def swap(self) -> None:

@@ -437,8 +437,9 @@ class Peers:
             self._mean = mean
             self._training.is_averaged = True
 
-    def _averaging(self, average: Callable[[Training], T]) -> T:
-        return self._collective("average", lambda: average(self._training))
+    def _averaging(self, average: Callable[[Training, bool], T]) -> T:
+        training = self._training
+        return self._collective("average", lambda: average(training, training.team.is_member))
 
     def state_dict(self) -> dict[str, Any]:
         """Return a copy of the state that this rank needs to continue bit for bit. This call is COLLECTIVE.
