@@ -12,6 +12,7 @@ from decentral.torch.loop.elastic.roster import LOST, RESTING
 from decentral.torch.loop.elastic.training import ElasticTraining
 from decentral.torch.loop.engines.pairs import OPENING, PairsEngine
 from decentral.torch.loop.optimizer.correction import Correction
+from decentral.torch.loop.sites import Sites
 from decentral.torch.loop.team import Partners
 from decentral.torch.loop.training import Attendance
 
@@ -128,6 +129,7 @@ class SimulatedTraining(ElasticTraining):
     """
 
     def __init__(self, job, schedule):
+        self.sites = Sites(job.ranks.rank)
         self.schedule = schedule
         self.sources = frozenset([job.ranks.rank])
         self.renewals = 0
