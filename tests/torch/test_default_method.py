@@ -162,6 +162,10 @@ def test_one_rank_is_the_plain_optimizer(name):
 # --- overlap ---
 
 
+def applied_buckets(engine):
+    return 9 - sum(len(exchange.buckets) for exchange in engine._in_flight)
+
+
 @pytest.mark.mpi
 def test_a_layer_waits_for_its_own_buckets_and_the_bits_are_those_without_overlap():
     ends, finished = [], []
@@ -170,10 +174,10 @@ def test_a_layer_waits_for_its_own_buckets_and_the_bits_are_those_without_overla
         torch.compiler.reset()
         optimizer, peers = joined(model, overlap=overlap)
         engine = peers._training.engine
-        model[0].register_forward_hook(lambda *_, engine=engine: finished.append(9 - len(engine._in_flight)))
+        model[0].register_forward_hook(lambda *_, engine=engine: finished.append(applied_buckets(engine)))
         with peers:
             train(model, optimizer, 4)
-            finished.append(9 - len(engine._in_flight))
+            finished.append(applied_buckets(engine))
         ends.append(row(model))
     assert finished == [9, 5, 5, 5, 0] + [9] * 5  # 5 of the 9 buckets are of the first layer
     assert torch.equal(*ends)
