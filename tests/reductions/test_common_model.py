@@ -16,6 +16,11 @@ PARTS = {1: [slice(0, D)], 2: [slice(0, 768), slice(768, D)], 3: [slice(0, 512),
 MEAN = {"name": "lt-admm-cc-inner", "exchange": "mean", "step_size": RATE}
 
 
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # `configure` stores the data below results/.
+
+
 def lossy(v):
     return 0.04 * np.tanh(v / 0.05)
 
