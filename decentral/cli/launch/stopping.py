@@ -89,12 +89,18 @@ class RankSignals(StopSignals):
         self._request = request
         self._token = os.urandom(8).hex()
         self._first_at = 0.0
+        self._termination: threading.Thread | None = None
 
     def __enter__(self) -> RankSignals:
         super().__enter__()
         for number in signal.SIGUSR1, signal.SIGUSR2:  # mpirun passes these on.
             self._handlers[number] = signal.signal(number, self._forward)
         return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._termination is not None:  # The processes that signal other hosts must not outlive the launcher.
+            self._termination.join()
+        super().__exit__()
 
     def _forward(self, number: int, _: Any) -> None:
         if self.child is not None:
@@ -121,8 +127,10 @@ class RankSignals(StopSignals):
             return
         self.received = number
         if is_first:
-            threading.Thread(target=self._terminate_ranks, args=[self.child], daemon=True).start()
+            self._termination = threading.Thread(target=self._terminate_ranks, args=[self.child], daemon=True)
+            self._termination.start()
         else:
+            self._termination = None  # It may wait for a silent host.
             end_job(self.child)
 
     def _terminate_ranks(self, child: subprocess.Popen[bytes]) -> None:
