@@ -15,7 +15,7 @@ from decentral.errors import ConfigError
 from decentral.integrations._peers import check_options
 from decentral.torch import Peers
 from decentral.torch.loop.job import the_job
-from decentral.torch.loop.options import Options
+from decentral.torch.loop.options import Options, names_timeout
 from decentral.torch.process_group import export_variables
 
 OTHER_ENGINES = (DistributedType.DEEPSPEED, DistributedType.FSDP, DistributedType.MEGATRON_LM, DistributedType.XLA)
@@ -40,9 +40,19 @@ def checked_join(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
         raise ConfigError(f"join = {arguments!r:.40}: give the arguments of join as a dict, as in join=dict(every=4)")
     keys = dict(arguments or {})
     every, config, overlap = keys.pop("every", None), keys.pop("config", ""), keys.pop("overlap", False)
-    options = Options(has_optimizer=True, hooked=True, every=every, config=config, keys=keys, overlap=overlap)
+    agent = keys.pop("agent", None)
+    options = Options(
+        has_optimizer=True, hooked=True, every=every, config=config, keys=keys, overlap=overlap, agent=agent
+    )
     check_options(options, the_job().ranks.size, "Trainer or Accelerate")
     return dict(arguments or {})
+
+
+def with_timeout(arguments: dict[str, Any], seconds: float) -> dict[str, Any]:
+    """Give the arguments of `join` the timeout of the framework's process group, unless they or their file decide it."""
+    if arguments.get("config") or names_timeout(arguments):
+        return arguments
+    return arguments | {"timeout": seconds}
 
 
 def refuse_engines(given: Mapping[str, Any]) -> None:

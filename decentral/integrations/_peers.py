@@ -11,6 +11,7 @@ from typing import Any
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.torch import Peers
+from decentral.torch.loop.agents import layout_of_hosts
 from decentral.torch.loop.job import ANY, the_job
 from decentral.torch.loop.options import Options
 
@@ -20,6 +21,8 @@ TERMINATED = 128 + signal.SIGTERM
 
 def check_options(options: Options, ranks: int, framework: str) -> None:
     """Raise a DecentralError for arguments that `join` would refuse, or that let a rank fall behind."""
+    if options.agent == "host" and (layout := layout_of_hosts(the_job().ranks)):
+        ranks = len(layout.agents)
     with logs.listening(mute=True):
         transport = options.experiment(ranks).transport
     if transport.patience or transport.on_loss == "continue":
@@ -64,7 +67,8 @@ def wait_for_all(call: str) -> None:
     """Wait until all ranks have reached `call`, and name it if they do not. Unlike a barrier, this serves their exchanges."""
     job = the_job()
     with job.named(call):
-        job.collective("save", ANY, lambda: None)
+        for one in job.with_lanes():
+            one.collective("save", ANY, lambda: None)
 
 
 def warn_of_own_clipping(peers: Peers, kind: str) -> None:

@@ -65,6 +65,10 @@ class Accelerator(accelerate.Accelerator):
         lockstep.refuse_engines({name: kwargs.get(name) for name in ENGINE_ARGUMENTS})
         super().__init__(*args, **kwargs)
         lockstep.check_processes(self)
+        if self.init_handler is not None:
+            self._join_arguments = lockstep.with_timeout(
+                self._join_arguments, self.init_handler.timeout.total_seconds()
+            )
         self.all_peers: list[decentral.torch.Peers] = []
         self._unjoined: list[torch.nn.Module] = []  # prepared for training, and without an optimizer so far
         self._is_preparing = False

@@ -77,7 +77,7 @@ class DecentralStrategy(DDPStrategy):
         process_group_backend: The backend of `torch.distributed`, as for `DDPStrategy`.
         package: "lightning.pytorch" or "pytorch_lightning". It is needed only if a script imports both, and uses the
             second.
-        every: The number of optimizer steps between two exchanges. This argument, `config`, `overlap` and all further
+        every: The number of optimizer steps between two exchanges. This argument, `config`, `overlap`, `agent` and all further
             keyword arguments are passed to `decentral.torch.join`, except those of `DDPStrategy`.
 
     Raises:
@@ -92,6 +92,7 @@ class DecentralStrategy(DDPStrategy):
         every: int | None = None,
         config: str = "",
         overlap: bool = False,
+        agent: str | None = None,
         **_: Any,
     ) -> DecentralStrategy:
         kind: Any = cls
@@ -107,6 +108,7 @@ class DecentralStrategy(DDPStrategy):
         every: int | None = None,
         config: str = "",
         overlap: bool = False,
+        agent: str | None = None,
         **keys: Any,
     ):
         lightning = _lightning(package)
@@ -115,8 +117,8 @@ class DecentralStrategy(DDPStrategy):
         environment = _derived(LauncherEnvironment, environments.ClusterEnvironment)()
         super().__init__(cluster_environment=environment, process_group_backend=process_group_backend, **of_ddp)
         super().set_world_ranks()  # from here on only rank 0 prints
-        check_options(Options(True, True, every, config, keys, overlap), self.world_size, "Lightning")
-        self._arguments = {"every": every, "config": config, "overlap": overlap, **keys}
+        check_options(Options(True, True, every, config, keys, overlap, agent=agent), self.world_size, "Lightning")
+        self._arguments = {"every": every, "config": config, "overlap": overlap, "agent": agent, **keys}
         self._callback = _derived(_Hooks, lightning.Callback)()
         self._plain_io = lightning.plugins.TorchCheckpointIO
         self._trainer: Any = None

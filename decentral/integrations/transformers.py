@@ -68,6 +68,8 @@ class PeersMixin(_Base):
         self._join_arguments = lockstep.checked_join(join)
         self._staging: Path | None = None
         super().__init__(*args, **kwargs)
+        if self.args.ddp_timeout != transformers.TrainingArguments.ddp_timeout:
+            self._join_arguments = lockstep.with_timeout(self._join_arguments, self.args.ddp_timeout)
         self._notify_of_save = self.callback_handler.on_save
         self.callback_handler.on_save = self._on_save
         stock = self.pop_callback(JITCheckpointCallback)

@@ -125,8 +125,9 @@ def exchange_of(v: Any, *others: Any) -> Any:
 
 
 def _if_aligned(compiled: Any, *arrays: Any) -> Any:
-    if any(isinstance(a, np.ndarray) and not a.flags.aligned for a in arrays):
-        return None  # The C code requires each array to be aligned to its item size.
+    for a in arrays:
+        if isinstance(a, np.ndarray) and not a.flags.aligned:
+            return None  # The C code requires each array to be aligned to its item size.
     return device_of(arrays[0]) or compiled
 
 

@@ -243,7 +243,7 @@ class Device:
     words, halves = _Forwarded(), _Forwarded()
     total, disagreement = _Forwarded(), _Forwarded()
     pack_places, scatter, sample_places = _Forwarded(), _Forwarded(), _Forwarded()
-    correct, gain = _Forwarded(), _Forwarded()
+    correct, correct_all, gain = _Forwarded(), _Forwarded(), _Forwarded()
     inner_step, inner_gains, inner_pull, blend_runs = _Forwarded(), _Forwarded(), _Forwarded(), _Forwarded()
     pairs_propose, pairs_encode, pairs_verify = _Forwarded(), _Forwarded(), _Forwarded()
     pairs_integers, pairs_widen, pairs_apply = _Forwarded(), _Forwarded(), _Forwarded()

@@ -33,7 +33,7 @@ from decentral import logs
 from decentral.kernels.cuda_source import program, symbol
 from decentral.kernels.cuda_source import source as source
 from decentral.kernels.entry_gains import LOWEST_LIMIT, RELAY, WHOLE_BLOCK, WORDS
-from decentral.kernels.primal_dual import BLOCK
+from decentral.kernels.primal_dual import BLOCK, Numbers, by_tensor
 
 LANES, TILE, WARPS, THREADS = 32, 1024, 8, 256
 LARGEST, TWO_NORM, HALF_LARGEST, MEAN, GIVEN = range(5)
@@ -661,19 +661,33 @@ def correct(
     n, blocks = _check_vectors(g=g, x=x, dual=dual, moment=moment)
     _check("raw", raw, g.dtype.char, blocks)
     _require(moment is None or beta1, "moment must be None if beta1 is 0")
-    shift = 0.0 if moment is None else (1 - beta1) / beta1
-    numbers = map(g.dtype.type, (beta1, 1 - beta1, beta2, 1 - beta2, shift, unbias, shrink, sign, decay))
-    _launch(
-        f"primal_dual_correct<{REALS[g.dtype.char]}>",
-        _ceil(blocks, WARPS),
-        g,
-        x,
-        dual,
-        moment,
-        raw,
-        np.int64(n),
-        *numbers,
-    )
+    constants = _constants_of_correct(Numbers(beta1, beta2, unbias, shrink, sign, decay), g.dtype)
+    name = f"primal_dual_correct<{REALS[g.dtype.char]}>"
+    _launch(name, _ceil(blocks, WARPS), g, x, dual, moment, raw, np.int64(n), *constants)
+
+
+def correct_all(numbers: Numbers, *arrays: Array) -> None:
+    """See `primal_dual.correct_all`. The kernel finds the arrays in a table with a struct `Corrected` for each tensor."""
+    dtype = arrays[0].dtype
+    rows = []
+    end = 0
+    for g, x, dual, moment, raw in by_tensor(arrays):
+        n, blocks = _check_vectors(g=g, x=x, dual=dual, moment=moment)
+        _check("raw", raw, dtype.char, blocks)
+        _require(g.dtype == dtype, "all tensors must have one type")
+        end += blocks
+        rows.append([0 if a is None else a.data.ptr for a in (g, x, dual, moment, raw)] + [n, end])
+    table = cupy().asarray(np.array(rows, np.uint64))
+    name = f"primal_dual_correct_all<{REALS[dtype.char]}>"
+    _launch(name, _ceil(end, WARPS), table, np.int64(len(rows)), *_constants_of_correct(numbers, dtype))
+
+
+def _constants_of_correct(numbers: Numbers, dtype: Any) -> list[Any]:
+    beta1, beta2, *rest = numbers
+    shift = 0.0
+    if beta1:
+        shift = (1 - beta1) / beta1
+    return list(map(dtype.type, (beta1, 1 - beta1, beta2, 1 - beta2, shift, *rest)))
 
 
 def gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:

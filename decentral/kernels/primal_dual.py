@@ -9,7 +9,7 @@ On x86-64 the C kernels treat subnormal numbers as zero.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -43,6 +43,38 @@ def correct(
     """
     fused = kernels.training_of(g, x, dual, moment, raw)
     (fused.correct if fused else plain_correct)(g, x, dual, moment, raw, beta1, beta2, unbias, shrink, sign, decay)
+
+
+class Numbers(NamedTuple):
+    """The last arguments of `correct`."""
+
+    beta1: float
+    beta2: float
+    unbias: float
+    shrink: float
+    sign: float
+    decay: float
+
+
+def correct_all(numbers: Numbers, *arrays: Array) -> None:
+    """Apply `correct` to many aligned tensors, on a GPU in one launch. `arrays` has the five arrays of each in turn."""
+    if device := kernels.device_of(arrays[0]):
+        device.correct_all(numbers, *arrays)
+    elif kernels.training is None:
+        plain_correct_all(numbers, *arrays)
+    else:
+        for of_tensor in by_tensor(arrays):
+            kernels.training.correct(*of_tensor, *numbers)
+
+
+def by_tensor(arrays: tuple[Array, ...]) -> list[tuple[Array, ...]]:
+    """Divide the arrays of `correct_all`."""
+    return [arrays[first : first + 5] for first in range(0, len(arrays), 5)]
+
+
+def plain_correct_all(numbers: Numbers, *arrays: Array) -> None:
+    for g, x, dual, moment, raw in by_tensor(arrays):
+        plain_correct(g, x, dual, moment, raw, *numbers)
 
 
 def plain_correct(g: Array, x: Array, dual: Array, moment: Array | None, raw: Array, *numbers: float) -> None:

@@ -169,6 +169,38 @@ def sum_of_ranks(hood: MPINeighborhood | WithoutAgents, values: Array) -> Array:
     return ColumnSum(hood, senders, values.reshape(1, -1)).result().reshape(values.shape)
 
 
+class SumOfSome(AllToAll):
+    """A `ColumnSum` of one vector from each of the ranks `adders`, in which the other ranks take no part."""
+
+    def __init__(self, hood: WithoutAgents, adders: list[int], values: Array):
+        super().__init__(hood, Senders(np.bincount(adders, minlength=hood.ranks), slice(None), is_overhead=True))
+        self._others = [rank for rank in self._others if rank in adders]
+        self.total = np.empty_like(values)
+        ranges = [slice(0)] * hood.ranks
+        for rank, columns in zip(adders, column_ranges(len(values), 1, len(adders)), strict=True):
+            ranges[rank] = columns
+        outgoing = [values[None, columns] for columns in ranges]
+        self._reduce_and_share(outgoing, [self.total[None, columns] for columns in ranges], in_order)
+
+
+def sum_by_hosts(comm: Any, hosts: list[list[int]], values: Array) -> Array:
+    """Return the sum of one vector from each rank. Only the first of a host's ranks uses the network. This call is COLLECTIVE."""
+    first, *others = next(ranks for ranks in hosts if comm.rank in ranks)
+    received = np.empty_like(values)
+    if comm.rank != first:
+        comm.Send(values, first, Tag.LARGE_COLLECTIVE)
+        comm.Recv(received, first, Tag.LARGE_COLLECTIVE)
+        return received
+    for rank in others:
+        comm.Recv(received, rank, Tag.LARGE_COLLECTIVE)
+        values = values + received
+    transfer = SumOfSome(WithoutAgents(comm), [ranks[0] for ranks in hosts], values)
+    transfer.wait()
+    for rank in others:
+        comm.Send(transfer.total, rank, Tag.LARGE_COLLECTIVE)
+    return transfer.total
+
+
 class ColumnMean(AllToAll):
     """Like `ColumnSum`, for a mean that is compressed in both directions. `payloads` has this rank's messages."""
 

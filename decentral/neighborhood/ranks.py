@@ -306,6 +306,13 @@ class Ranks:
             self._hosts_comm = self.comm
         return list(self._hosts)
 
+    def by_host(self) -> dict[str, list[int]]:
+        """Return the ranks of each host. This call is COLLECTIVE."""
+        found: dict[str, list[int]] = {}
+        for rank, name in enumerate(self.hosts()):
+            found.setdefault(name, []).append(rank)
+        return found
+
     def turns(self) -> str:
         """Return a note if this host has more ranks than cores, and otherwise an empty string. This call is COLLECTIVE."""
         beside, cores = host.crowding(_seats_here(self.comm)[0])

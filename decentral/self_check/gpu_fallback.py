@@ -22,12 +22,12 @@ from decentral.compressors.sign import NormSign, ScaledSign
 from decentral.compressors.sparse import plain_scatter, plain_write_largest
 from decentral.errors import NonFiniteError, TransportError, damaged
 from decentral.kernels import entry_gains, inner_dual, pairs
-from decentral.kernels.primal_dual import plain_correct, plain_gain
+from decentral.kernels.primal_dual import plain_correct, plain_correct_all, plain_gain
 from decentral.random import Key, sample_batches
 
 Array = Any  # of NumPy or CuPy
 
-scatter, correct, gain = plain_scatter, plain_correct, plain_gain
+scatter, correct, correct_all, gain = plain_scatter, plain_correct, plain_correct_all, plain_gain
 inner_step, inner_pull, blend_runs = inner_dual.plain_step, inner_dual.plain_pull, inner_dual.plain_blend
 inner_gains = entry_gains.plain_prepare
 pairs_propose, pairs_encode, pairs_verify = pairs.plain_propose, pairs.plain_encode, pairs.plain_verify

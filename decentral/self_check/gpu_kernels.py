@@ -26,7 +26,7 @@ from decentral.self_check import gpu_fallback, gpu_samples
 from decentral.self_check.gpu_samples import Case
 
 log = logs.Logger(__name__, stderr=True)
-TO_ROUNDING = ("correct", "gain")
+TO_ROUNDING = ("correct", "correct_all", "gain")
 """These functions sum in another order on the CPU, so they agree only up to rounding. All others must agree bitwise."""
 SEND = "`decentral check --gpu` tests all kernels"
 

@@ -22,7 +22,7 @@ from decentral.compressors.sign import NormSign
 from decentral.kernels import pairs
 from decentral.kernels.entry_gains import WHOLE_BLOCK, WITHDRAWN, WORDS
 from decentral.kernels.gpu import SAMPLES, TILE
-from decentral.kernels.primal_dual import BLOCK
+from decentral.kernels.primal_dual import BLOCK, Numbers
 from decentral.random import Key, Purpose
 from decentral.state import Array
 
@@ -68,6 +68,7 @@ _PARAMETERS: dict[str, Callable[..., tuple[Any, ...]]] = {
     "top_k": lambda v, minus, payload, start, k, low, *_: (_real(v), low < 0, v.shape[1] > SAMPLES),
     "pack_places": lambda places, d, low, out: (low < 0,),
     "unpack_places": lambda stream, d, low, *_: (low < 0,),
+    "correct_all": lambda numbers, g, *_: (_real(g),),
     "sample_places": lambda *_: (),
     "scatter": lambda places, values, out, step: (_real(out), step is not None),
     **dict.fromkeys(("total", "disagreement", "correct", "gain"), lambda first, *_: (_real(first),)),
@@ -89,7 +90,7 @@ def all_cases(widths: tuple[int, ...]) -> Iterator[Case]:
     yield from (("words",), ("halves",), ("sample_places",), ("pairs_verify",), ("pairs_widen",))
     yield from product(("pack_places", "unpack_places"), (False, True))
     for real in "fd":
-        yield from product(("total", "disagreement", "correct", "gain", "sign_decode"), real)
+        yield from product(("total", "disagreement", "correct", "correct_all", "gain", "sign_decode"), real)
         yield from product(("inner_step", "inner_gains", "inner_pull", "blend_runs"), real)
         yield from product(("pairs_propose", "pairs_encode", "pairs_integers", "pairs_apply"), real)
         yield from product(("scatter", "sign_encode"), real, (False, True))
@@ -261,6 +262,12 @@ class _Samples:
     def correct(self, real: str) -> Calls:
         yield *self._piece(real, 3), None, self._per_block(real), 0.0, 0.99, 1.0, 0.5, -1.0, 0.0
         yield *self._piece(real, 4), self._per_block(real), 0.9, 0.99, 0.19, 0.5, 1.0, 0.01
+
+    def correct_all(self, real: str) -> Calls:
+        without_moment = *self._piece(real, 3), None, self._per_block(real)
+        short = *(a[:5] for a in self._piece(real, 4)), self._per_block(real)[:1]
+        last = *self._piece(real, 4), self._per_block(real)
+        yield Numbers(0.9, 0.99, 0.19, 0.5, 1.0, 0.01), *without_moment, *short, *last
 
     def gain(self, real: str) -> Calls:
         for a in 0.1, 10.0:  # each side of the minimum

@@ -23,6 +23,7 @@ FINGERPRINT_WORDS = 1 << 17
 
 Order = tuple[int, ...] | None
 """This permutation of a tensor's dimensions defines how its entries are numbered. None means row-major order."""
+_pointer = getattr(torch.Tensor, "const_data_ptr", torch.Tensor.data_ptr)
 
 
 @cache
@@ -59,7 +60,7 @@ def select_device(t: torch.Tensor) -> None:
 
 def as_array(t: torch.Tensor) -> Array:
     """Return a NumPy array, or a CuPy array through DLPack, that shares the tensor's memory."""
-    if not on_device(t):
+    if not (t.is_cuda and _has_cupy()):
         return t.numpy()  # type: ignore[no-any-return]
     from decentral.kernels import gpu
 
@@ -79,8 +80,7 @@ def local(t: torch.Tensor) -> torch.Tensor:
 
 def address(t: torch.Tensor) -> int:
     """Return the memory address of the local shard. Unlike `data_ptr`, this does not make a lazy clone copy its data."""
-    t = local(t)
-    return int(getattr(t, "const_data_ptr", t.data_ptr)())
+    return int(_pointer(local(t)))
 
 
 def real(t: torch.Tensor) -> torch.Tensor:
@@ -102,18 +102,25 @@ def distinct(parameters: dict[str, torch.Tensor]) -> dict[str, torch.Tensor]:
 
 def overlapping(tensors: Iterable[torch.Tensor | None]) -> set[int]:
     """Return the ids of the dense tensors that share memory with another one, or that are expanded."""
-    dense = [t for t in tensors if t is not None and t.layout == torch.strided and local(t).numel()]
     found: set[int] = set()
-    farthest, end = None, 0
-    for whole in sorted(dense, key=address):
+    extents = []
+    for whole in tensors:
+        if whole is None or whole.layout != torch.strided:
+            continue
         t = local(whole)
-        if t.data_ptr() < end:
-            found |= {id(whole), id(farthest)}
-        extent = 1 + sum((size - 1) * stride for size, stride in zip(t.shape, t.stride(), strict=True))
+        extent = t.numel()
+        if not t.is_contiguous():
+            extent = 1 + sum((size - 1) * stride for size, stride in zip(t.shape, t.stride(), strict=True))
         if extent < t.numel():
             found.add(id(whole))
-        if t.data_ptr() + extent * t.element_size() > end:
-            farthest, end = whole, t.data_ptr() + extent * t.element_size()
+        if extent:
+            extents.append((t.data_ptr(), t.data_ptr() + extent * t.element_size(), id(whole)))
+    farthest = farthest_end = 0
+    for begin, end, key in sorted(extents):
+        if begin < farthest_end:
+            found |= {key, farthest}
+        if end > farthest_end:
+            farthest, farthest_end = key, end
     return found
 
 
@@ -121,6 +128,26 @@ def memory_order(t: torch.Tensor) -> Order:
     """Return the dimensions of t by decreasing stride, or None if t is contiguous."""
     t = real(t)
     return None if t.is_contiguous() else tuple(sorted(range(t.dim()), key=lambda dim: -t.stride(dim)))
+
+
+def flat(
+    t: torch.Tensor, order: Order = None, dtype: torch.dtype | None = None, device: torch.device | None = None
+) -> torch.Tensor | None:
+    """Return `real(t)` as a vector, or None if that needs a copy, or if t has another `dtype` or `device`.
+
+    A step calls this several times for each tensor, so it calls no other function for a plain one.
+    """
+    if type(t) in (torch.Tensor, torch.nn.Parameter) and not t.is_complex():
+        t = t.data
+    else:
+        t = real(t)
+    if t.layout != torch.strided or dtype not in (None, t.dtype) or device not in (None, t.device):
+        return None
+    if order is not None:
+        t = t.permute(order)
+    if not t.is_contiguous() or _pointer(t) % t.element_size():  # A tensor of a safetensors file may be unaligned.
+        return None
+    return t.view(-1)
 
 
 @contextmanager
@@ -138,12 +165,11 @@ def piece(
     The vector is a view if layout, `dtype` and `device` allow it. Otherwise it is a copy, which is written back at the
     end of the block if `write` is true.
     """
+    if (vector := flat(t, order, dtype, device)) is not None:
+        yield vector[begin:end]
+        return
     t = real(t) if order is None else real(t).permute(order)
     boxes = [t.view(-1)[begin:end]] if t.is_contiguous() else list(_boxes(t, begin, end))
-    aligned = address(t) % t.element_size() == 0  # A tensor mapped from a safetensors file may be unaligned.
-    if t.is_contiguous() and aligned and dtype in (None, t.dtype) and device in (None, t.device):
-        yield boxes[0]
-        return
     copy = torch.empty(end - begin, dtype=dtype or t.dtype, device=device or t.device)
     pairs = [
         (box, part.view(box.shape)) for box, part in zip(boxes, copy.split([box.numel() for box in boxes]), strict=True)
@@ -211,12 +237,13 @@ def broadcast(tensors: Iterable[torch.Tensor], ranks: Ranks) -> None:
 def total(t: torch.Tensor, ranks: Ranks, dtype: torch.dtype = torch.float64) -> torch.Tensor:
     """Return the sum of t over all ranks, in `dtype` on the CPU. This call is COLLECTIVE."""
     own = t.detach().cpu().to(dtype, copy=True).reshape(-1).contiguous().numpy()
-    is_long = own.nbytes >= ranks.size * collectives.LONG_SHARE
     is_mpi = hasattr(ranks.comm, "Send_init")  # The group of an elastic training always adds by columns.
-    if is_long and is_mpi and len(set(ranks.hosts())) > 1:
-        from decentral.neighborhood.mpi_means import WithoutAgents, sum_of_ranks  # It starts MPI.
+    if is_mpi and own.nbytes > collectives.LONG_SHARE:
+        hosts = list(ranks.by_host().values())
+        if 1 < len(hosts) <= own.nbytes // collectives.LONG_SHARE:
+            from decentral.neighborhood.mpi_means import sum_by_hosts  # It starts MPI.
 
-        return torch.from_numpy(sum_of_ranks(WithoutAgents(ranks.comm), own)).view(t.shape)
+            return torch.from_numpy(sum_by_hosts(ranks.comm, hosts, own)).view(t.shape)
     return torch.from_numpy(ranks.sum(own)).view(t.shape)
 
 

@@ -77,10 +77,10 @@ class SimulatedEngine(PairsEngine):
         self.partners = QuickPartners(training.schedule.topology, names, team.own_name)
         self.round = 0
         self.buckets = [None]
-        self._parameters = [Inert()]
+        self._parameters = [Inert(tensor=torch.ones(1), size=1)]
         self._segments = []
         self._held = {}
-        self._under_way = None
+        self._under_way = self._to_hand_on = None
         self._running = False
         self._trusted = None
 
@@ -105,7 +105,7 @@ class SimulatedEngine(PairsEngine):
         if not len(message):
             return None
         end.other = message[0]
-        return SimpleNamespace(link=link, end=end)
+        return SimpleNamespace(link=link, end=end, number=number)
 
     def _swap(self, number, agreement):
         link = agreement.link
@@ -151,7 +151,7 @@ class SimulatedTraining(ElasticTraining):
         self.copies = Inert(holders={}, found=set())
         self.hooks = Inert(handles={})
         self.shadow = Inert(holds_trained_weights=lambda: True)
-        self.monitor = self._overlap = self._loads = self._outsiders = Inert()
+        self.monitor = self._overlap = self._loads = self.reloads = self._outsiders = Inert()
         self.correction = Correction()
         self._checked = set()
         self._warned = set()

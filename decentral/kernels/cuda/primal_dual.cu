@@ -15,12 +15,11 @@ template <typename Real> INLINE Real block_mean(Real sum, i64 block, i64 n) {
     return divide(convert<Real>(warp_sum(convert<double>(sum))), (Real)least(BLOCK, n - block * BLOCK));
 }
 
-/* One warp per block. rest1 = 1 − beta1, rest2 = 1 − beta2, shift = (1 − beta1) / beta1. */
+/* The whole warp must call it. rest1 = 1 − beta1, rest2 = 1 − beta2, shift = (1 − beta1) / beta1. */
 template <typename Real>
-KERNEL primal_dual_correct(Real *__restrict__ g, const Real *__restrict__ x, const Real *__restrict__ dual, Real *__restrict__ moment,
-                           Real *raw, i64 n, Real beta1, Real rest1, Real beta2, Real rest2, Real shift, Real unbias, Real shrink,
-                           Real sign, Real decay) {
-    const i64 block = (i64)blockIdx.x * WARPS + warp_of();
+INLINE void correct_block(i64 block, Real *__restrict__ g, const Real *__restrict__ x, const Real *__restrict__ dual,
+                          Real *__restrict__ moment, Real *raw, i64 n, Real beta1, Real rest1, Real beta2, Real rest2, Real shift,
+                          Real unbias, Real shrink, Real sign, Real decay) {
     if (block * BLOCK >= n) return;
     Real squares = 0;
 #pragma unroll
@@ -40,6 +39,36 @@ KERNEL primal_dual_correct(Real *__restrict__ g, const Real *__restrict__ x, con
     }
     const Real mean = block_mean(squares, block, n);
     if (lane_of() == 0) raw[block] = add(mul(beta2, raw[block]), mul(rest2, mean));
+}
+
+/* One warp per block. */
+template <typename Real>
+KERNEL primal_dual_correct(Real *g, const Real *x, const Real *dual, Real *moment, Real *raw, i64 n, Real beta1, Real rest1,
+                           Real beta2, Real rest2, Real shift, Real unbias, Real shrink, Real sign, Real decay) {
+    const i64 block = (i64)blockIdx.x * WARPS + warp_of();
+    correct_block<Real>(block, g, x, dual, moment, raw, n, beta1, rest1, beta2, rest2, shift, unbias, shrink, sign, decay);
+}
+
+/* The arrays of one tensor. `end` counts its blocks and those of all earlier tensors. */
+template <typename Real> struct Corrected {
+    Real *g, *x, *dual, *moment, *raw;
+    i64 n, end;
+};
+
+/* One warp per block of `count` tensors. */
+template <typename Real>
+KERNEL primal_dual_correct_all(const Corrected<Real> *table, i64 count, Real beta1, Real rest1, Real beta2, Real rest2, Real shift,
+                               Real unbias, Real shrink, Real sign, Real decay) {
+    const i64 at = (i64)blockIdx.x * WARPS + warp_of();
+    i64 low = 0, high = count - 1;
+    while (low < high) {
+        const i64 middle = (low + high) / 2;
+        if (at < table[middle].end) high = middle;
+        else low = middle + 1;
+    }
+    const Corrected<Real> t = table[low];
+    const i64 block = at - (t.end - ceil_div(t.n, BLOCK));
+    correct_block<Real>(block, t.g, t.x, t.dual, t.moment, t.raw, t.n, beta1, rest1, beta2, rest2, shift, unbias, shrink, sign, decay);
 }
 
 /* One warp per block. */

@@ -1,8 +1,8 @@
-"""This module finds the ranks that share one model through FSDP2, or through DDP on a subgroup.
+"""This module finds the ranks that share one model: through FSDP2, through DDP on a subgroup, or with `agent="host"`.
 
-Such ranks form one *agent*, that is, one node of the communication graph. PyTorch keeps the model consistent within an
-agent. The k-th ranks of all agents form a *lane*, and each lane runs the decentralized method on its own shards,
-independently of the other lanes.
+Such ranks form one *agent*, that is, one node of the communication graph. The k-th ranks of all agents form a *lane*, and
+each lane runs the decentralized method on its own share of the model. Under FSDP that share is its shard. Otherwise see
+`siblings`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from decentral.torch import sharding
 
 @dataclass(frozen=True)
 class Layout:
-    """The grouping of the MPI ranks into agents. An agent is a set of ranks that share one model through FSDP or DDP.
+    """The grouping of the MPI ranks into agents. An agent is a set of ranks that share one model.
 
     Attributes:
         agents: The MPI ranks of each agent, in the order of their shards.
@@ -74,6 +74,32 @@ def find_layout(model: torch.nn.Module, world: Ranks) -> Layout | None:
         )
     agents = {tuple(mpi_rank[torch_rank] for torch_rank in its_group) for its_group, _ in every}
     return Layout(tuple(sorted(agents)), sharded=mesh is not None)
+
+
+def layout_of_hosts(world: Ranks, found: Layout | None = None) -> Layout | None:
+    """Return the layout for `agent="host"`, or None if each host has one rank. This call is COLLECTIVE.
+
+    Raises:
+        ConfigError: If the hosts differ in their numbers of ranks, or are not the agents that `find_layout` has `found`.
+    """
+    by_host = world.by_host()
+    first, *others = by_host
+    for other in others:
+        if len(by_host[other]) != len(by_host[first]):
+            raise ConfigError(
+                f'agent="host" needs the same number of ranks on all hosts, but {first} has {len(by_host[first])} and '
+                f"{other} has {len(by_host[other])}: change their slots, or leave agent out"
+            )
+    if found is not None:
+        if sorted(map(sorted, found.agents)) != list(by_host.values()):
+            raise ConfigError(
+                f'agent="host", but FSDP or DDP shares the model among the ranks {list(found.agents[0])}, and {first} has '
+                f"the ranks {by_host[first]}: leave agent out"
+            )
+        return found
+    if len(by_host) == world.size:
+        return None
+    return Layout(tuple(map(tuple, by_host.values())))
 
 
 def _ddp_subgroup(model: torch.nn.Module) -> list[int]:

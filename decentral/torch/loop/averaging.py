@@ -103,7 +103,7 @@ def _use_common_model(training: Training, targets: dict[int, torch.Tensor], is_f
         tensors.real(p).abs().lt(LARGEST_WEIGHT).all() for p in training.parameters.exchanged.values()
     ):
         applied = None
-    every = training.ranks.all_gather((applied, training.shadow.changed()))
+    every = training.job.world.all_gather((applied, training.shadow.changed()))
     if applied is None or any(other != applied for other, _ in every):
         return
     assert isinstance(engine, CommonModelEngine)

@@ -145,23 +145,27 @@ class Job:
     Attributes:
         ranks: The group of the surviving ranks that exchange with each other, one for each replica of the model.
         world: The group of the ranks of all lanes. It is `ranks` if no ranks share a model.
+        siblings: The ranks of this rank's agent, if they are `Siblings`, and otherwise this rank alone.
         members: The open trainings, by the numbers that `admit` gave them.
         calls: The object that makes fault-tolerant collective calls, or None until a training needs them.
         current_call: The name of the collective call in progress, or an empty string.
         loops: The number of loops over `Peers.range` that have started.
         waited: The seconds in the collective calls that a script may make in every step: clipping and `Peers.mean`.
+        was_advised: Whether the user has been told of `agent="host"`.
         round_trips: About how many round trips these calls have needed.
     """
 
     def __init__(self, ranks: Ranks, world: Ranks | None = None, layout: Layout | None = None) -> None:
         self.ranks = ranks
         self.world = world or ranks
+        self.siblings = Ranks()
         self._layout = layout
         self._lanes: dict[Layout, Job] = {}
         self.members: dict[int, Member] = {}
         self.joined = self.loops = 0
         self.waited = 0.0
         self.round_trips = 0
+        self.was_advised = False
         self.calls: Calls | None = None
         self.current_call = ""
         self._outer_call = ""
@@ -199,16 +203,22 @@ class Job:
             agent, lane = layout.place(self.ranks.rank)
             ranks = Ranks(self.ranks.comm.Split(lane, agent)) if len(layout.agents) > 1 else Ranks()
             self._lanes[layout] = Job(ranks, self.ranks, layout)
+            hosts = self.ranks.hosts()
+            if not layout.sharded and all(hosts[rank] == hosts[one[0]] for one in layout.agents for rank in one):
+                self._lanes[layout].siblings = Ranks(self.ranks.comm.Split(agent, lane))
         return self._lanes[layout]
+
+    def with_lanes(self) -> list[Job]:
+        """Return the jobs of this rank's lanes, and then this one. Ranks of a lane may be waiting for this rank's exchanges."""
+        return [*self._lanes.values(), self]
 
     def admit(self) -> int:
         """Return the number for a new training, and free the trainings that the script no longer references.
 
         This call is COLLECTIVE.
         """
-        for lane in self._lanes.values():  # Ranks of the lane may be waiting for this rank's exchanges.
-            lane.collective("join", ANY, lane._settle)
-        self.collective("join", ANY, self._settle)
+        for job in self.with_lanes():
+            job.collective("join", ANY, job._settle)
         if self.members:
             held = weakref.WeakValueDictionary(self.members)
             self.members = {}
@@ -313,11 +323,13 @@ class Job:
     def named(self, call: str) -> Iterator[None]:
         """Let messages about the collective calls in this block name `call`, such as "trainer.save_model"."""
         before = self._outer_call
-        self._outer_call = before or call
+        for job in self.with_lanes():
+            job._outer_call = before or call
         try:
             yield
         finally:
-            self._outer_call = before
+            for job in self.with_lanes():
+                job._outer_call = before
 
     def _gather_the_living(self, calls: Calls) -> None:
         """Wait until all living ranks have arrived and none hangs, so that MPI's own collectives can be used.
@@ -454,7 +466,7 @@ class Job:
         warned = False
         every = self._meet_once(call, number)
         while self._serve_clipping(call, every):
-            warned = warned or self._warn_if_overdue(f"peers.{call}", time.monotonic() - begun)
+            warned = self._check_wait(warned, f"peers.{call}", time.monotonic() - begun)
             every = self._meet_once(call, number)
         self._refuse_other_calls(call, number, every)
 
@@ -506,22 +518,29 @@ class Job:
                     self.poll(serving)
                     waited = time.monotonic() - begun
                     time.sleep(min(1e-4 + waited / 10, POLL))
-                    warned = warned or self._warn_if_overdue(call, waited)
+                    warned = self._check_wait(warned, call, waited)
                     if watch.limit and time.monotonic() > renewal:
                         break
             if serving and not rendezvous.complete() and (member := self._awaited()):
                 with rendezvous.abandoned_on_error():
                     self._idle(member, call)
-                warned = warned or self._warn_if_overdue(call, time.monotonic() - begun)
+                warned = self._check_wait(warned, call, time.monotonic() - begun)
 
-    def _warn_if_overdue(self, call: str, waited: float) -> bool:
-        overdue = call != "peers.close" and bool(watch.limit) and waited > watch.limit * 0.9
-        if overdue:
-            log.warning(
-                f"rank {self.ranks.rank} has waited {waited:.0f} s in {self._outer_call or call}(), and its data are "
-                "not used meanwhile. All ranks must make this call: do not put it under `if rank == 0`"
-            )
-        return overdue
+    def _check_wait(self, has_warned: bool, call: str, waited: float) -> bool:
+        """Warn once of a long wait, and return whether that has happened.
+
+        Under a framework all ranks make the same steps, and the others may wait for this one in `torch.distributed`.
+        So there the timeout ends the wait of rank 0. The other ranks may be waiting for its own work, such as an export.
+        """
+        if call == "peers.close" or not 0 < 0.9 * watch.limit < waited:
+            return has_warned
+        waits = f"rank {self.world.rank} has waited {waited:.0f} s in {self._outer_call or call}()"
+        advice = "All ranks must make this call: do not put it under `if rank == 0`"
+        if not has_warned:
+            log.warning(f"{waits}, and its data are not used meanwhile. {advice}")
+        if self._outer_call and self.world.rank == 0 and waited > watch.limit:
+            watch.end(f"decentral: {waits}. {advice}. {watch.limit_text()}")
+        return True
 
     def _awaited(self) -> Member | None:
         """Return a training in which a neighbor is waiting for this rank's next exchange, or None."""

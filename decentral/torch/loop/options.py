@@ -34,6 +34,7 @@ THEIR_KEYS |= {"exchange", "outer_momentum"}
 """A method that works inside the optimizer accepts only these keys. The user's optimizer determines the others."""
 LEAD_KEYS = {"step_size", "mixing_step", "reference_step", "warm_start", "estimator"}
 """If one of these keys is given and no method is named, `join` uses LEAD."""
+AGENTS = ("host", "rank")
 INNER = "lt-admm-cc-inner"
 RECIPE = {"delay": True, "compressor": "eden:2"}
 RECIPE_KEYS = {"parts", "exchange"}
@@ -58,6 +59,13 @@ def method_name(e: Experiment) -> str:
     return str(e.algorithm["name"]).rpartition(":")[2]
 
 
+def names_timeout(arguments: dict[str, Any]) -> bool:
+    transport = arguments.get("transport")
+    if isinstance(transport, dict) and "timeout" in transport:
+        return True
+    return "timeout" in arguments or "transport.timeout" in arguments
+
+
 def checked_interval(every: Any, has_optimizer: bool) -> int:
     """Return the number of steps between two exchanges, or raise ConfigError if `every` is invalid."""
     if not hasattr(every, "real") or not every >= 1 or every % 1:
@@ -78,6 +86,7 @@ class Options:
         config: The path of a configuration file, or an empty string.
         keys: The configuration keys that were passed as keyword arguments.
         is_sgd: Whether the optimizer is SGD, for which LT-ADMM-CC has other defaults.
+        averages_gradients: Whether `join` must average them within a host, because neither DDP nor FSDP does.
     """
 
     has_optimizer: bool
@@ -88,11 +97,15 @@ class Options:
     overlap: bool = False
     defaults: Defaults = Defaults.CURRENT
     is_sgd: bool = False
+    agent: str | None = None
+    averages_gradients: bool = False
 
     def __post_init__(self) -> None:
         checked_interval(1 if self.every is None else self.every, self.has_optimizer)
         if self.overlap not in (True, False):
             raise ConfigError(f"overlap = {self.overlap!r}: give True or False")
+        if self.agent not in (None, *AGENTS):
+            raise ConfigError(f'agent = {self.agent!r:.40}: give "host" or "rank"{nearest(str(self.agent), AGENTS)}')
         if self.config and self.keys:
             raise ConfigError(
                 f'{next(iter(self.keys))} cannot be given together with config = "{self.config}": set it in that file'
@@ -126,14 +139,20 @@ class Options:
         for key in sorted(self.keys.keys() & nonsmooth.KEYS & e.problem.keys()):
             raise ConfigError(f"{key} is for decentral.run: join minimizes the loss that your script computes")
         self._check_patience(e)
+        if self.agent == "host" and not self.inside(e):
+            raise ConfigError(
+                f'agent="host" needs a method that works inside your optimizer, but this training has "{method_name(e)}": '
+                'call join(model, optimizer, parts=8, agent="host")'
+            )
         if agents == 1:
             topologies.refuse_unknown(e.graph.topology)
             graph = replace(e.graph, topology="ring", agents=1, params={}, weights="metropolis")
         elif e.graph.agents in (0, agents):
             graph = replace(e.graph, agents=agents)
         else:
+            unit = self.agent or "rank"
             raise ConfigError(
-                f"graph.agents = {e.graph.agents} on {agents} ranks: join needs exactly one agent per rank"
+                f"graph.agents = {e.graph.agents} on {agents} {unit}s: join needs exactly one agent per {unit}"
             )
         return replace(e, graph=graph, algorithm=self._method(e, displacement))
 
@@ -145,7 +164,13 @@ class Options:
         return bool(named) or replace(e.graph, agents=0) != type(e.graph)()
 
     def _check_patience(self, e: Experiment) -> None:
-        if not e.transport.patience or e.algorithm["name"] in ("d-psgd", "atc-tracking"):
+        if not e.transport.patience:
+            return
+        if e.algorithm["name"] in ("d-psgd", "atc-tracking"):  # They have a patience in configured runs.
+            log.warning(
+                f'patience has no effect with "{method_name(e)}" under join, so each step waits for all neighbors. '
+                'To skip slow ranks, call join(model, optimizer, algorithm="pairs", patience=...)'
+            )
             return
         if "parts" in self._given():
             raise ConfigError(
@@ -167,9 +192,12 @@ class Options:
         wanted = bool(e.transport.patience) or e.transport.on_loss == "continue"
         return wanted and self.inside(e) and e.algorithm["name"] == "pairs"
 
+    def has_parts(self, e: Experiment) -> bool:
+        return self.inside(e) and bool(RECIPE_KEYS & self._given())
+
     def hides_parts(self, e: Experiment) -> bool:
         """Return whether the user has asked for parts that travel beside the gradients."""
-        return self.inside(e) and bool(RECIPE_KEYS & self._given()) and bool(e.algorithm["delay"])
+        return self.has_parts(e) and bool(e.algorithm["delay"])
 
     def inside(self, e: Experiment) -> bool:
         """Return whether the method works inside the optimizer, by adding a dual variable in its step hooks."""
@@ -231,9 +259,7 @@ class Options:
         else:
             self._refuse_misspelled_parts()
             e = configure(**{"algorithm": default, **self.keys, **overrides})
-        transport = arguments.get("transport")
-        given = {*arguments, *(transport if isinstance(transport, dict) else ())}
-        if given & {"timeout", "transport.timeout"}:
+        if names_timeout(arguments):
             return e
         return replace(e, transport=replace(e.transport, timeout=PATIENCE))
 
@@ -268,6 +294,8 @@ class Options:
         form_keys = {field.name for field in fields(paper)}
         has_inner_keys = bool(given & THEIR_KEYS - form_keys - {"name"})
         reasons = sorted(given & form_keys - THEIR_KEYS)
+        if "estimator" in given and not has_inner_keys:
+            reasons.append("estimator")
         if self.defaults is not Defaults.CURRENT and not has_inner_keys:
             reasons += sorted(given & {"penalty", "dual_step"})
         if self._arguments().get("published") and self.defaults is not Defaults.V0_2:
@@ -300,14 +328,29 @@ class Options:
         elif (pairs := self._pairs()) is not None:
             return pairs
         else:
-            e = self._parsed("primal-dual")
+            e = self._implied("primal-dual")
             if suits(e.method()[0].compressor):
                 return e
             why = "primal-dual needs a quantizer with about 4 bits or more, and fails with this compressor"
+        e = self._implied("lead")
         log.warning(
             f"{why}, so LEAD is used on the optimizer's displacement. It takes more memory, and its loss is higher than DDP's"
         )
-        return self._parsed("lead")
+        return e
+
+    def _implied(self, name: str) -> Experiment:
+        """Return the configuration with a method that the user has not named. A key that it lacks is not called unknown."""
+        try:
+            return self._parsed(name)
+        except ConfigError:
+            own_keys = {field.name for field in fields(algorithms.load(name))}
+            inner_keys = THEIR_KEYS & {field.name for field in fields(LTADMMCCInner)}
+            for key in sorted(self._given() & inner_keys - own_keys):
+                raise ConfigError(
+                    f'{key} is given, but the other arguments select "{name}", which does not have it. '
+                    "LT-ADMM-CC has it: add parts=1, or more parts for a narrow link"
+                ) from None
+            raise
 
     def _pairs(self) -> Experiment | None:
         """Return the configuration with "pairs", the default method, or None if it does not apply.

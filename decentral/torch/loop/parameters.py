@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cached_property
 
 import torch
 
@@ -36,15 +37,15 @@ class Span:
     begin: int
     end: int
 
-    @property
+    @cached_property
     def size(self) -> int:
         return self.end - self.begin
 
-    @property
+    @cached_property
     def entries(self) -> slice:
         return slice(self.begin, self.end)
 
-    @property
+    @cached_property
     def blocks(self) -> slice:
         return slice(self.begin // BLOCK, -(-self.end // BLOCK))
 
@@ -83,13 +84,14 @@ class Exchanged:
         """Return a vector of float32 zeros on the device of the method's state."""
         return self.zeros(size, torch.float32)
 
-    def spans_for(self, *others: torch.Tensor | None) -> list[Span]:
-        """Return the ranges for a single pass over this tensor and others of its shape: one, if `array` need not copy."""
-        every = [tensors.real(t) for t in (self.tensor, *others) if t is not None]
-        is_plain = all(t.is_contiguous() and (t.dtype, t.device) == (self.dtype, self.home) for t in every)
-        if is_plain and self.order is None and len(self.spans) > 1:
-            return [Span(0, self.size)]
-        return self.spans
+    def whole_array(self, tensor: torch.Tensor) -> Array | None:
+        """Return all of a tensor that has this parameter's shape as one array for the kernels, or None if that needs a copy."""
+        vector = tensors.flat(tensor, self.order, self.dtype, self.home)
+        if vector is None:
+            return None
+        if self.gpu is None:
+            return vector.numpy()
+        return tensors.as_array(vector)
 
     @contextmanager
     def array(self, tensor: torch.Tensor | None, span: Span, write: bool = False) -> Iterator[Array | None]:
@@ -106,10 +108,12 @@ class Exchanged:
         ):
             yield tensors.as_array(part)
 
-    def check_size(self) -> None:
-        if tensors.real(self.tensor).numel() != self.size:
+
+def check_sizes(parameters: Iterable[Exchanged]) -> None:
+    for one in parameters:
+        if one.tensor.numel() != one.size and tensors.real(one.tensor).numel() != one.size:
             raise ConfigError(
-                f'parameter "{self.name}" has changed its size since join: call peers.close(), and join again'
+                f'parameter "{one.name}" has changed its size since join: call peers.close(), and join again'
             )
 
 

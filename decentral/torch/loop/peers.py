@@ -43,6 +43,7 @@ def join(
     every: int | None = None,
     config: str = "",
     overlap: bool = False,
+    agent: str | None = None,
     **keys: Any,
 ) -> Peers:
     """Train this model together with those of the other MPI ranks, in place of DistributedDataParallel.
@@ -62,6 +63,8 @@ def join(
         config: The path of a configuration file to use instead of `keys`. Its data and problem are ignored.
         overlap: Whether `optimizer.step()` may return while the messages of "primal-dual" are in flight. Each parameter
             then waits for its exchange when it is next used.
+        agent: With "host", the ranks of a host are one agent. They average their gradients exactly, and each sends a
+            share of the agent's messages. By default, and with "rank", each rank that has its own model is an agent.
         keys: Settings as for `decentral.configure`, such as parts, exchange, algorithm, graph, compressor, timeout, delay and seed.
             `patience=1.5` waits at most 1.5 step times for a partner. `on_loss="continue"` continues when a rank hangs
             or dies.
@@ -92,23 +95,36 @@ def join(
     def options() -> Options:
         checks.refuse_untrainable(model, optimizer)
         is_sgd = isinstance(optimizer, torch.optim.SGD)
-        return Options(optimizer is not None, has_hooks(optimizer), every, config, keys, overlap, is_sgd=is_sgd)
+        return Options(
+            optimizer is not None, has_hooks(optimizer), every, config, keys, overlap, is_sgd=is_sgd, agent=agent
+        )
 
     number = job.admit()
     chosen = job.ranks.together(options)
-    if (layout := agents.find_layout(model, job.ranks)) is not None:
+    checks.same_arguments({"every": int(every or 1), "agent": agent}, job.ranks)
+    layout = agents.find_layout(model, job.ranks)
+    if agent == "host":
+        chosen = replace(chosen, averages_gradients=layout is None)
+        layout = agents.layout_of_hosts(job.ranks, layout)
+    if layout is not None:
         job = job.lane(layout)
         number = job.admit()
     sharded_optimizers.refuse_zero(optimizer, job.layout.lanes)
     experiment = _configure(job, chosen)
     _close_earlier(job, model)
-    checks.same_interval(int(every or 1), job.world)
-    parameters = ModelParameters(model, checks.same_model(model, job.ranks))
+    holders = job.ranks
+    if job.siblings.size > 1:
+        holders = job.world
+    parameters = ModelParameters(model, checks.same_model(model, holders))
     training = _start(job, number, parameters, optimizer, chosen, experiment)
     optimized = [] if optimizer is None else parameters.names_in(optimizer)
     sharded_optimizers.warn_if_partitioned(optimized, job.ranks, training.warning)
     if layout is not None:
         _describe_agents(training, layout)
+    elif agent is None and chosen.has_parts(experiment):
+        _advise_on_hosts(training)
+    if job.world.size > 1:
+        checks.warn_of_unset_rank(training.warn_once)
     return Peers(training)
 
 
@@ -124,6 +140,10 @@ def _configure(job: Job, options: Options) -> Experiment:
 
 
 def _describe_agents(training: Training, layout: agents.Layout) -> None:
+    averages_gradients = training.options.averages_gradients
+    if len(layout.agents) == 1 and averages_gradients:
+        training.info(f"all {layout.lanes} ranks are on one host, so they only average their gradients, as under DDP")
+        return
     if len(layout.agents) == 1:
         training.warning(
             f"all {layout.lanes} ranks share one model, so join has nothing to exchange. Give fully_shard the mesh of one "
@@ -133,10 +153,27 @@ def _describe_agents(training: Training, layout: agents.Layout) -> None:
     training.info(
         f"{len(layout.agents)} agents of {layout.lanes} ranks each. The traffic and memory figures are for rank 0"
     )
+    if averages_gradients:
+        return
     for name in agents.unshared(training.model, layout)[:1]:
         training.warning(
             f'neither FSDP nor DDP covers the trainable parameter "{name}", so the ranks of an agent train different values of it'
         )
+
+
+def _advise_on_hosts(training: Training) -> None:
+    job = training.job
+    counts = [len(ranks) for ranks in job.world.by_host().values()]
+    if job.was_advised or training.survives or len(counts) == 1 or min(counts) == 1:
+        return
+    job.was_advised = True
+    advice = (
+        f"each of the {job.world.size} ranks is an agent, although they are on only {len(counts)} hosts. With "
+        'join(..., agent="host"), the ranks of a host average their gradients exactly, and the models mix faster'
+    )
+    if min(counts) != max(counts):
+        advice += ". That needs the same number of ranks on all hosts"
+    training.warning(advice)
 
 
 def _start(
@@ -212,7 +249,7 @@ class Peers:
 
     @property
     def agents(self) -> int:
-        """Return the number of agents. An agent is one rank, or a group of ranks that share a model through FSDP or DDP."""
+        """Return the number of agents. An agent is one rank, or a group of ranks that share a model."""
         job = self._training.job
         return job.ranks.size if job.is_lane else self.ranks
 
@@ -261,8 +298,9 @@ class Peers:
             norm_type: The order of the norm, which must be 2.
 
         Returns:
-            The norm of the mean gradient before clipping, estimated with a standard error of about 2 %. It is infinite
-                if the gradient of this rank, or of one that it has waited for, is not finite.
+            The norm of the mean gradient before clipping, estimated with a standard error of about 2 %. If the ranks
+                wait, it is infinite on all of them when a gradient is not finite. Otherwise that gradient is set to
+                zero, with a warning, and the norm is finite.
 
         Raises:
             ConfigError: If `max_norm` is not a number, or `norm_type` is not 2.
@@ -275,9 +313,12 @@ class Peers:
                 "keep DistributedDataParallel and call decentral.torch.compress"
             )
         listed = [parameters] if isinstance(parameters, torch.Tensor) else list(parameters)
-        if self._training.ranks.size == 1 or self._training.closed:
+        if self._training.closed:
             return torch.nn.utils.clip_grad_norm_(listed, max_norm)
-        return clipping.clip(self._training, listed, float(max_norm))
+        with self._training.gradients.averaged(listed):
+            if self._training.ranks.size == 1:
+                return torch.nn.utils.clip_grad_norm_(listed, max_norm)
+            return clipping.clip(self._training, listed, float(max_norm))
 
     def range(self, stop: int, schedule: Any = None, keep: Callable[[int], bool] | None = None) -> Iterator[int]:
         """Iterate over the step numbers up to `stop`, continuing after the previous loop or after `resume`.

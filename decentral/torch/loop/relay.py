@@ -21,11 +21,15 @@ from decentral.state import Array
 from decentral.torch.loop.team import Team
 
 Terms = dict[int, Array]
-"""Vectors of float32, by a number that says to which sum they belong."""
+"""Vectors of float32, by a number that says to which sum they belong. A negative one reaches only the neighbors."""
 
 
 class Relay:
-    """This rank's part of such sums. All active ranks must call `send` in each exchange."""
+    """This rank's part of such sums. All active ranks must call `send` in each exchange.
+
+    Attributes:
+        age: A term is at most this many exchanges old.
+    """
 
     def __init__(self, team: Team):
         agent = int(team.hood.agents[0])
@@ -35,11 +39,18 @@ class Relay:
         self._awaited = ""  # If messages are on their way, this says from which step.
         self._arrived = list(self._heard)
         self._lag = team.lag
+        self._latest: Terms = {}
+        self.age = team.lag * (1 + min(team.ranks.size - 1, 2 * team.channel_graph.diameter_bounds[1]))
         self._pause = 0  # the exchanges until the messages are due
 
     def offer(self, number: int, term: Array) -> None:
         """Set this rank's term of a sum for the next exchange."""
-        self._own[number] = term
+        self._own[number] = self._latest[number] = term
+
+    def repeat(self, number: int) -> None:
+        """Offer the last term of a sum again, if there was one."""
+        if number in self._latest:
+            self._own[number] = self._latest[number]
 
     def of_others(self, number: int) -> list[Array]:
         """Return vectors that add up to the other ranks' latest terms."""
@@ -57,7 +68,8 @@ class Relay:
             sums = dict(self._own)
             for terms in self._heard:
                 for number, term in terms.items() if terms is not from_there else ():
-                    sums[number] = sums.get(number, 0) + term
+                    if number >= 0:
+                        sums[number] = sums.get(number, 0) + term
             channel.send_sized(msgspec.msgpack.encode({number: total.tobytes() for number, total in sums.items()}))
         self._own = {}
         self._awaited = where
@@ -74,12 +86,17 @@ class Relay:
 
     def state_dict(self) -> dict[str, Any]:
         """Return the entries of a training state."""
-        return {"relay": _as_tensors([self._own, *self._heard]), "relayed": (self._pause, _as_tensors(self._arrived))}
+        return {
+            "relay": _as_tensors([self._own, *self._heard]),
+            "relayed": (self._pause, _as_tensors(self._arrived)),
+            "offered": _as_tensors([self._latest]),
+        }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         self._own, *self._heard = _as_arrays(state["relay"])
         self._pause, arrived = state.get("relayed", (0, state["relay"][1:]))
         self._arrived = _as_arrays(arrived)
+        (self._latest,) = _as_arrays(state.get("offered", [{}]))
 
 
 def _as_tensors(every: list[Terms]) -> list[dict[int, torch.Tensor]]:

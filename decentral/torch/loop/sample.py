@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from itertools import groupby
+from operator import attrgetter
 
 import torch
 
@@ -27,16 +28,18 @@ class Run:
 
 
 def read(runs: list[Run]) -> list[torch.Tensor]:
-    """Return `Run.read` of each run. Every step calls this, so each parameter is flattened and copied only once."""
-    values = []
-    for parameter, own in groupby(runs, lambda run: run.parameter):
-        t = tensors.real(parameter.tensor)
-        if parameter.order is None and t.is_contiguous():
-            flat = t.view(-1)
-            views = [flat[run.begin : run.end] for run in own]
-            values += torch.cat(views).split_with_sizes([view.numel() for view in views])
+    """Return `Run.read` of each run. Every step calls this, so runs of one type and device are copied together."""
+    views = []
+    for run in runs:
+        vector = tensors.flat(run.parameter.tensor, run.parameter.order)
+        if vector is None:
+            views.append(run.read())
         else:
-            values += [run.read() for run in own]
+            views.append(vector[run.begin : run.end])
+    values = []
+    for _, alike in groupby(views, attrgetter("dtype", "device")):
+        listed = list(alike)
+        values += torch.cat(listed).split_with_sizes([view.numel() for view in listed])
     return values
 
 

@@ -31,6 +31,7 @@ from decentral.torch.loop.connection import Connection, connect
 from decentral.torch.loop.job import Job
 from decentral.torch.loop.link import Link, Traffic
 from decentral.torch.loop.parameters import Exchanged
+from decentral.torch.loop.siblings import Siblings
 
 if TYPE_CHECKING:
     from decentral.transport.channel import Channel
@@ -87,6 +88,7 @@ class Team:
         channel_graph: The graph of the short messages beside the exchanges. With a common model it is a binary tree.
         lag: The number of exchanges for which such a message may travel.
         model_size: The entries of all parameters, including the frozen ones.
+        siblings: The ranks with which this one divides the messages of its agent.
         direct: The bytes sent and the seconds waited by the method `pairs`, which talks to one partner at a time and not through `hood`.
         rotates: Whether `pairs` skips an entry now and then as it cycles through its list of partners. Two optimizers that update
             one parameter in turn need this: with a list of two, each optimizer would always meet the same partner.
@@ -104,6 +106,7 @@ class Team:
         self.own_name = self.names[job.ranks.rank]
         self.ranks = job.ranks
         self.direct = Traffic()
+        self.siblings = Siblings()
         self.rotates = False
         self._job = job
         self._number = number
@@ -143,7 +146,7 @@ class Team:
         d = sum(one.size for one in parameters.values())
         experiment = replace(self._for_members(), dtype=dtype, device=device, algorithm=self._method_for(d))
         first = not self._rank_of_agent
-        with logs.listening(logs.to_stderr, mute=not first or self.ranks.rank > 0):
+        with logs.listening(logs.to_stderr, mute=not first or self._job.world.rank > 0):
             connection = connect(experiment, self.ranks, d)
         self.hood = connection.hood
         self.lag = exchanges_in_flight(connection.method)

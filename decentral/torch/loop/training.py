@@ -6,7 +6,8 @@ in the exchange without a gradient, because it waits in a collective call or its
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from collections import defaultdict
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -29,23 +30,30 @@ from decentral.torch.loop.engines import Engine
 from decentral.torch.loop.job import Job
 from decentral.torch.loop.monitor import NEVER, Monitor
 from decentral.torch.loop.optimizer.correction import Correction
+from decentral.torch.loop.optimizer.host_gradients import HostGradients
 from decentral.torch.loop.optimizer.iterations import Iterations
 from decentral.torch.loop.optimizer.optimizer_hooks import OptimizerHooks
-from decentral.torch.loop.optimizer.optimizers import Handle
+from decentral.torch.loop.optimizer.optimizers import Handle, parameters_of
+from decentral.torch.loop.optimizer.spikes import SpikeGuard
 from decentral.torch.loop.optimizer.weight_copies import WeightCopies
 from decentral.torch.loop.options import Options, method_name
 from decentral.torch.loop.overlap import Overlap, unguarded
 from decentral.torch.loop.parameters import Exchanged, ModelParameters, distinct
 from decentral.torch.loop.relay import Relay
+from decentral.torch.loop.reloads import Loaded, Reloads
 from decentral.torch.loop.saving.load_detection import Change, LoadDetector
 from decentral.torch.loop.saving.storage import WITH_ALL
 from decentral.torch.loop.shadow import Shadow
+from decentral.torch.loop.siblings import Siblings
 from decentral.torch.loop.sites import Sites
 from decentral.torch.loop.team import Team
 from decentral.transport.progress import progress
 
 log = logs.Logger(__name__, stderr=True)
 
+PARTIAL_LOAD = (
+    "but not all ranks have, so the method does not restart from them. Load them on all ranks at the same step"
+)
 SHORT_GAP = 32
 """A rank that waits in a collective call stays among the active ranks for at least this many steps of the others."""
 
@@ -106,6 +114,8 @@ class Training:
             the death of a rank until the method restarts.
         relays_sketches: Whether clipping uses earlier gradients of the other ranks, so that it need not wait for them.
         relay: What carries their sketches, while there is an engine.
+        spike_guards, dropped_gradients: The state of clipping that does not wait. Each set of parameters has a guard.
+        has_scaler: Whether a `GradScaler` has looked at the gradients.
         started: Whether the ranks have synchronized for their first step. If not, the next step begins with `Job.roll_call`.
         gap: The number of iterations between two calls of `Peers.step`, or 0 if the script makes none. The exchange is
             left to that call, unless more iterations than this pass without it.
@@ -147,9 +157,16 @@ class Training:
         self.saved_at = -1
         self.sites = Sites.of_launcher()
         self.survives = experiment.transport.on_loss == "continue"
-        self.relays_sketches = options.hides_parts(experiment) and not job.is_lane
+        self.relays_sketches = options.hides_parts(experiment) and job.layout.lanes == job.siblings.size
         self.team = self._make_team(experiment)
         self.team.model_size = sum(tensors.real(p).numel() for p in parameters.named.values())
+        self.team.siblings = Siblings(job.siblings, next(iter(parameters.exchanged.values())).device)
+        self.gradients = HostGradients(Siblings())
+        if options.averages_gradients:
+            self.gradients = HostGradients(self.team.siblings)
+        self.spike_guards: dict[int, SpikeGuard] = defaultdict(SpikeGuard)
+        self.dropped_gradients = 0
+        self.has_scaler = False
         self.correction = Correction()
         self.copies = WeightCopies(self.parameters)
         self.iterations = Iterations()
@@ -163,6 +180,7 @@ class Training:
         self.hooks = OptimizerHooks(optimizer, self.parameters, self)
         self._first_batch = FirstBatch(self.model, self.ranks.size)
         self._loads = LoadDetector(self.parameters, fresh=True, on_forward=self._first_batch.note)
+        self.reloads = Reloads(job, number, self.model, self._trained, lambda: self.shadow.holds_trained_weights())
         try:
             self.connect()
         except BaseException:
@@ -208,6 +226,8 @@ class Training:
                 f"which is slow. A CUDA device needs CuPy: {install_advice()}"
             )
         if self.engine is not None and (description := self.engine.describe()):
+            if not self.options.is_sgd:
+                description = description.replace("with AdamW", f"with {type(self.hooks.current).__name__}", 1)
             self.info(description)
 
     def _advise_on_waiting(self, engine: Engine) -> None:
@@ -235,7 +255,7 @@ class Training:
         self.engine = self.options.engine(self.team.experiment)(self.team, exchanged, self.correction, saved)
         self.monitor = Monitor(self.team, exchanged, parts_of(self.engine.method))
         self.shadow = Shadow(exchanged)
-        if self.relays_sketches:
+        if self.relays_sketches and self.team.siblings.lane == 0:
             self.relay = Relay(self.team)
         for handle in self.hooks.handles.values():
             self.correction.adopt(handle)
@@ -270,13 +290,26 @@ class Training:
     def foreign_step(self, optimizer: Any) -> None:
         self._outsiders.note_step(optimizer, self.steps)
 
+    def unscaling(self, optimizer: Any) -> AbstractContextManager[None]:
+        self.has_scaler = True
+        return self.gradients.averaged(parameters_of(optimizer))
+
+    def before_shift(self) -> None:
+        self._begin_step()
+
+    def weights(self) -> bytes:
+        with unguarded():
+            return self.monitor.sample().tobytes()
+
     def before_step(self, handle: Handle) -> None:
-        self._prepare(handle.optimizer)
         self.iterations.before_step(handle)
+        self.gradients.before_step(parameters_of(handle.optimizer))
+        self._prepare(handle.optimizer)
         self.correction.before_step(handle)
         self._first_steps.before_step(handle.optimizer)
 
     def further_gradient(self, handle: Handle) -> None:
+        self.gradients.before_step(parameters_of(handle.optimizer))
         self.correction.correct_gradients(handle)
 
     def after_step(self, handle: Handle) -> None:
@@ -366,14 +399,38 @@ class Training:
             raise ConfigError(f"{call}() was called inside `with peers.averaged():`. Call it after that block")
 
     def _begin_step(self) -> None:
+        loaded = self.reloads.take()
         ready = False
         while not ready:  # ranks may die meanwhile
             self._overlap.finish()
             with self.job.guarded():
                 self.job.roll_call()
+                own, loaded = loaded, Loaded.NOTHING
+                self._restart_after(own)
                 self.shadow.adopt()
                 self._complete(None)
                 ready = self.engine is not None
+
+    def _trained(self) -> list[torch.Tensor]:
+        names = {name for handle in self.hooks.handles.values() for name in handle.names}
+        return [p for name, p in self.parameters.exchanged.items() if name in names or not names]
+
+    def _restart_after(self, loaded: Loaded) -> None:
+        """Restart the method from the mean of the loaded weights, if all ranks have loaded some since the last step."""
+        if loaded is Loaded.NOTHING or not self.steps or self._refusal or self.team.ranks.size == 1:
+            return
+        if loaded is Loaded.OWN_WEIGHTS and max(self.every, self.gap) > 1:  # No neighbor might be seen to go on.
+            return
+        others = [name for name in self.team.names if name != self.team.own_name]
+        if self.reloads.agree(loaded, self.steps, others, self.monitor.is_awaited):
+            self.correction.leave_optimizers()
+            self.settle()
+            self.disconnect()
+            self.correction.load_state_dict({}, {})
+            self.regroup(self.team.ranks, stays=True, counts=True)
+        elif loaded is Loaded.OTHER_WEIGHTS and PARTIAL_LOAD not in self._warned:
+            self._warned.add(PARTIAL_LOAD)
+            log.warning(f"rank {self.job.world.rank} has loaded weights after step {self.steps}, {PARTIAL_LOAD}")
 
     def skip_to(self, step: int, stop: int) -> int:
         """Return the step that `Peers.range` yields next. It is `step`, because synchronous training never skips steps."""
@@ -417,7 +474,7 @@ class Training:
         engine.exchange(self.steps, idle)
         if engine.delay:
             return
-        if self.options.overlap and not idle:
+        if self.options.overlap and not idle and self.team.siblings.size == 1:
             self._overlap.defer(engine.pending())
         else:
             engine.finish()
@@ -520,7 +577,7 @@ class Training:
     def start(self, stepping: bool) -> None:
         self.started = True
         self._check_data(stepping)
-        weights_changed = self._check_weights(stepping)
+        weights_changed = self._check_weights(stepping) and not self.steps  # `_restart_after` handles later loads.
         member = self.team.is_member
         someone_returns = any(self.ranks.all_gather(stepping and self.engine is None))
         if weights_changed or someone_returns:
@@ -533,7 +590,7 @@ class Training:
 
         This call is COLLECTIVE.
         """
-        is_first = not self.steps and not self.job.is_lane
+        is_first = not self.steps and (self.options.averages_gradients or not self.job.is_lane)
         twins = self._first_batch.twins(self.ranks, stepping)
         if is_first and agents.ddp_wrapper(self.parameters.exchanged.values()):
             self.warning(
@@ -583,6 +640,8 @@ class Training:
     def poll(self, serving: bool) -> None:
         if self.engine is not None:
             self.engine.poll(self.shadow)
+            if serving:
+                self.reloads.decline()
 
     def conclude(self, attended: bool) -> None:
         """Do nothing, because synchronous training needs no update after a collective call."""
@@ -652,3 +711,5 @@ class Training:
         self.hooks.remove()
         self._loads.remove()
         self._overlap.remove()
+        self.reloads.remove()
+        self.team.siblings.close()

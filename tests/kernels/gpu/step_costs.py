@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import contextmanager
+from functools import cache
 
 import pytest
 import torch
 from torch.utils._python_dispatch import TorchDispatchMode
 
+from decentral.torch import tensors
 from decentral.torch.loop import parameters
-from decentral.torch.loop.engines import buckets
+from decentral.torch.loop.engines import buckets, gossip_buckets
+from decentral.torch.loop.optimizer import clipping, sketch
 from decentral.torch.loop.optimizer.correction import Correction, Dual
 from decentral.torch.loop.training import Training
 from tests.kernels.gpu import strict
@@ -31,6 +34,24 @@ def scaled_model(monkeypatch):
     return torch.nn.ParameterList(torch.randn(-(-size // SCALE), generator=generator) for size in SIZES)
 
 
+def scaled_gpt2(monkeypatch):
+    """Return GPT-2's 148 tensors. They, the pieces and the chunks are 512 times smaller."""
+    for module, name in (parameters, "PIECE_ON_GPU"), (tensors, "CHUNK"):
+        monkeypatch.setattr(module, name, getattr(module, name) // 512)
+    # Blocks keep their size, so the padding of the 98 short tensors adds a sixth to a part.
+    monkeypatch.setattr(gossip_buckets, "BUCKET_ON_GPU", gossip_buckets.BUCKET_ON_GPU // 512 * 7 // 6)
+    forget_signs(monkeypatch)
+    layer = [768, 768, 768 * 2304, 2304, 768 * 768, 768, 768, 768, 768 * 3072, 3072, 768 * 3072, 768]
+    sizes = [50257 * 768, 1024 * 768, *layer * 12, 768, 768]
+    generator = torch.Generator().manual_seed(0)
+    return torch.nn.ParameterList(torch.randn(64 + size // 512, generator=generator) for size in sizes)
+
+
+def forget_signs(monkeypatch):
+    for name in "_signs", "_combination":
+        monkeypatch.setattr(sketch, name, cache(getattr(sketch, name).__wrapped__))
+
+
 class Costs:
     """What decentral asks of the device in the hooks of the optimizer.
 
@@ -45,6 +66,7 @@ class Costs:
         for owner, name, part in (
             (Training, "before_step", "exchange"),
             (Training, "after_step", "exchange"),
+            (clipping, "clip", "clipping"),
             (Correction, "before_step", "correction"),
             (Dual, "close_round", "correction"),
         ):
@@ -75,6 +97,7 @@ class Costs:
     @contextmanager
     def counting(self, cuda):
         costs, waited = self, strict.counts["waited"]
+        fetched = strict.counts["fetched"]
 
         class Operations(TorchDispatchMode):
             def __torch_dispatch__(self, operation, types, arguments=(), named=None):
@@ -88,3 +111,4 @@ class Costs:
                 patch.setattr(owner, name, self._waiting(getattr(owner, name)))
             yield
         self.waits += strict.counts["waited"] - waited
+        self.launches["to the host"] += strict.counts["fetched"] - fetched

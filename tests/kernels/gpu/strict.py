@@ -81,6 +81,7 @@ class ndarray(NDArrayOperatorsMixin):
         for name in ("shape", "dtype", "ndim", "size", "nbytes")
     )
     flags = property(lambda self: SimpleNamespace(c_contiguous=self.host.flags.c_contiguous))
+    data = property(lambda self: SimpleNamespace(ptr=self.host.ctypes.data))
     T = property(lambda self: ndarray(self.host.T))
 
     def __len__(self):

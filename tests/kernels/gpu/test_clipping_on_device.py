@@ -1,7 +1,5 @@
 """The sketch of `clip_grad_norm_` on the stand-in for a GPU."""
 
-from functools import cache
-
 import pytest
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -9,19 +7,18 @@ torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
 def test_a_gpu_gets_the_sketch_of_the_cpu_with_few_launches(on_gpu, monkeypatch):
     from decentral.torch import tensors
-    from decentral.torch.loop.optimizer import clipping
-    from tests.kernels.gpu.step_costs import Costs
+    from decentral.torch.loop.optimizer.sketch import sketch_of
+    from tests.kernels.gpu.step_costs import Costs, forget_signs
 
     monkeypatch.setattr(tensors, "CHUNK", 4096)
-    monkeypatch.setattr(clipping, "_signs", cache(clipping._signs.__wrapped__))
+    forget_signs(monkeypatch)
     gradient = torch.randint(-9, 9, (63 * 4096 + 5,), generator=torch.Generator().manual_seed(0)).bfloat16()
-    expected = torch.zeros(clipping.LENGTH)
-    clipping._add_gradient(expected, gradient, 77)
+    gradients = [(77, gradient), (3, gradient[:5].float()), (10**6, gradient[:8192].view(2, -1).T)]
+    expected = sketch_of(gradients)
     with on_gpu() as cuda:
-        sketch = torch.zeros(clipping.LENGTH).to("cuda:1")
-        gradient = gradient.to("cuda:1")
+        gradients = [(start, one.to("cuda:1")) for start, one in gradients]
         costs = Costs(monkeypatch)
         with costs.counting(cuda):
-            costs._within("clip", clipping._add_gradient)(sketch, gradient, 77)
-        assert torch.equal(sketch.cpu(), expected)
+            found = costs._within("clip", sketch_of)(gradients)
+        assert found.tolist() == expected.tolist()
         assert 0 < costs.launches["clip"] < 64  # fewer than one per chunk

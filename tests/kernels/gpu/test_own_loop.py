@@ -178,6 +178,30 @@ def test_a_step_has_few_launches_and_waits(on_gpu, monkeypatch):
     assert 0 < costs.waits <= 8  # there are 48 buckets
 
 
+@pytest.mark.parametrize("keys", [{"graph": "ring"}, {"exchange": "mean", "graph": "complete"}], ids=str)
+@pytest.mark.time_limit(300)
+def test_each_clipped_step_with_the_tensors_of_gpt2_has_few_launches_and_waits(on_gpu, monkeypatch, keys):
+    model = step_costs.scaled_gpt2(monkeypatch)
+    costs = step_costs.Costs(monkeypatch)
+    generator = torch.Generator().manual_seed(RANK)
+    counts = []
+    with on_gpu() as cuda:
+        optimizer, peers = joined(model.to(DEVICE), partial(torch.optim.AdamW, fused=True), 0.001, parts=8, **keys)
+        kernels.device.functions = gpu
+        with peers:
+            for _ in range(10):
+                for p in model:
+                    p.grad = torch.randn(p.shape, generator=generator).to(DEVICE)
+                costs.launches.clear()
+                costs.waits = 0
+                with costs.counting(cuda):
+                    assert peers.clip_grad_norm_(model.parameters(), 1.0) > 1
+                    optimizer.step()
+                counts.append((costs.launches.total(), costs.waits))
+    assert len(model) == 148
+    assert all(0 < launches <= 400 and 0 < waits <= 4 for launches, waits in counts[2:]), counts
+
+
 @pytest.mark.parametrize("method", ["pairs", "primal-dual"])
 def test_a_model_on_two_gpus_is_refused(on_gpu, method):
     with on_gpu():

@@ -11,6 +11,7 @@ counter stands for a fact, which is true while the counter is odd:
     (SHARED, model)           Several optimizers update the same parameter.
     (THAWED, model, name)     The parameter was unfrozen after `join`.
     (COPY, model, name, key)  This entry of an optimizer's state is a copy of the weights.
+    (LOADED, model, rank, n)  The rank has loaded other weights for the n-th time.
 
 Ranks work together only while their views are equal.
 """
@@ -35,6 +36,7 @@ log = logs.Logger(__name__, stderr=True)
 
 LOST, AWAY, RESTING, CLOSED, THAWED, COPY = "lost", "away", "resting", "closed", "thawed", "copy"
 SHARED = "shared"
+LOADED = "loaded"
 Fact = tuple[Any, ...]
 Clock = tuple[int, int]
 """A clock value is a position in the training script, and later positions compare as greater.

@@ -20,9 +20,10 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.torch.loop.connection import Connection
 from decentral.torch.loop.elastic import catch_up
 from decentral.torch.loop.elastic.matchmaking import Matchmaker, Position, State
-from decentral.torch.loop.elastic.roster import AWAY, CLOSED, COPY, RESTING, SHARED, THAWED, Fact, Interrupted
+from decentral.torch.loop.elastic.roster import AWAY, CLOSED, COPY, LOADED, RESTING, SHARED, THAWED, Fact, Interrupted
 from decentral.torch.loop.engines.pairs import PairsEngine
 from decentral.torch.loop.parameters import Exchanged
+from decentral.torch.loop.reloads import Loaded
 from decentral.torch.loop.team import Team
 from decentral.torch.loop.training import SHORT_GAP, Training
 
@@ -98,9 +99,9 @@ class ElasticTraining(Training):
     # --- following the membership view ---
 
     def _count_departures(self) -> int:
-        """Return how many times any rank has stopped training this model, for example by crashing or stalling."""
+        """Return how many times any rank has stopped training this model, as by a crash, or has loaded other weights."""
         counts = (count for fact, count in self.roster.counters.items() if fact[:2] == (RESTING, self.number))
-        return sum((count + 1) // 2 for count in counts)
+        return sum((count + 1) // 2 for count in counts) + len(self._facts(LOADED))
 
     def _facts(self, kind: str) -> set[tuple[Any, ...]]:
         """Return the details of this model's `Roster` entries of one kind, such as `(parameter_name,)` for `THAWED`."""
@@ -154,12 +155,25 @@ class ElasticTraining(Training):
     # --- a step ---
 
     def _begin_step(self) -> None:
+        if self.reloads.take() is Loaded.OTHER_WEIGHTS and self.steps:
+            self._restart_alone()
         self.roster.poll()
         with self.job.guarded():
             self.job.roll_call()
         with suppress(Interrupted):
             self.engine.finish()
         self.follow_view()
+
+    def _restart_alone(self) -> None:
+        """Forget the earlier weights after a load, and make all ranks reset their dual variables."""
+        self.correction.leave_optimizers()
+        self.settle()
+        self.correction.load_state_dict({}, {})
+        exchange = self.engine.round
+        self.connect()
+        self.engine.round = exchange
+        loads = sum(name == self.roster.name for name, _ in self._facts(LOADED))
+        self.roster.declare({(LOADED, self.number, self.roster.name, loads): True})
 
     def _advance(self, idle: bool = False, waiting: bool = False, is_marked: bool = False) -> None:
         self.steps += 1

@@ -84,6 +84,12 @@ class Bucket:
         with gpus.using(self.gpu):
             return (np.empty if self.gpu is None else kernels.device.empty)(shape, dtype)
 
+    def empty_differences(self, repairs: int) -> Differences:
+        codes = [self.empty((self.blocks, BLOCK // 2), np.uint8) for _ in range(2)]
+        rows = self.empty((self.blocks,), np.int32)
+        repaired = self.empty((repairs, BLOCK), np.int32)
+        return Differences(codes[0], codes[1], rows, repaired, self.empty((self.blocks,), np.uint16))
+
     def to_host(self, array: Array) -> Array:
         with gpus.using(self.gpu):
             return array if self.gpu is None else kernels.device.fetch(array)[0]

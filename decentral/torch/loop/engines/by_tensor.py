@@ -29,13 +29,16 @@ class ByTensor:
     compressor: Compressor
     message: int
     ranges: dict[int, slice] = field(compare=False, repr=False)
+    _known_places: dict[Any, list[slice]] = field(default_factory=dict, compare=False, repr=False)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.compressor, name)
 
     def _places(self, dtype: Any) -> list[slice]:
         """Return the bytes of each range in a payload."""
-        places = []
+        if dtype in self._known_places:
+            return self._known_places[dtype]
+        places = self._known_places[dtype] = []
         begin = 0
         for columns in self.ranges.values():
             end = begin + self.compressor.nbytes(columns.stop - columns.start, dtype)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
+from itertools import chain
 from typing import Any
 
 import numpy as np
@@ -97,6 +98,10 @@ class CommonModelEngine(GossipEngine):
                     row.copy_(bucket.replicas)
                     if is_final:
                         row.add_(tensors.as_tensor(self.hood.finish_mean(means.pop(0))))
+        if self.siblings.size > 1:
+            for bucket in chain(*self.whole_parts):
+                with bucket.row(tensor_of, write=True) as row:
+                    self.siblings.broadcast(row, bucket.lane)
 
     def _arrays(self) -> dict[str, Any]:
         layers = [layer.tensors for bucket in self._buckets() for layer in bucket.layers]

@@ -25,7 +25,7 @@ from decentral.torch import gpus, tensors
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.coroutine import Rounds
 from decentral.torch.loop.optimizer.correction import Correction
-from decentral.torch.loop.parameters import Exchanged
+from decentral.torch.loop.parameters import Exchanged, check_sizes
 from decentral.torch.loop.saving import migration
 from decentral.torch.loop.shadow import Shadow
 from decentral.torch.loop.team import Team
@@ -113,9 +113,9 @@ class FlatEngine(Engine):
 
     def _parts(self, vector: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Yield each parameter together with a view of its entries in `vector`, which has shape (1, d)."""
+        check_sizes(self.parameters.values())
         parts = vector[0].split([one.size for one in self.parameters.values()])
         for one, part in zip(self.parameters.values(), parts, strict=True):
-            one.check_size()
             p = tensors.real(one.tensor)
             yield p, part.view(p.shape)
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Any
 
@@ -27,10 +27,10 @@ from decentral.torch import gpus, tensors
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer, Piece, divide
 from decentral.torch.loop.optimizer.correction import Correction
-from decentral.torch.loop.optimizer.dual import SILENT, STOCK_RULES, Dual, Rule
+from decentral.torch.loop.optimizer.dual import SILENT, STOCK_RULES, Dual, Rule, shift
 from decentral.torch.loop.optimizer.measured_gain import MeasuredRule
 from decentral.torch.loop.optimizer.muon import MuonRule
-from decentral.torch.loop.parameters import Exchanged, distinct
+from decentral.torch.loop.parameters import Exchanged, check_sizes, distinct
 from decentral.torch.loop.shadow import Shadow
 from decentral.torch.loop.team import Team
 
@@ -52,11 +52,12 @@ class Exchange:
     """An exchange that has started, and is not completely applied.
 
     Attributes:
-        buckets: Those that are not applied yet.
+        buckets: Those of this rank that are not applied yet.
         counts: This rank's `Dual.reported` of each dual variable, and then the neighbors', once they have arrived.
         age: The number of the gradient that follows, counted from the start of the exchange.
     """
 
+    part: int
     buckets: deque[InFlight]
     counts: list[list[int]]
     age: int = 1
@@ -67,7 +68,8 @@ class GossipEngine(Engine):
 
     Attributes:
         round: The number of exchanges that have started.
-        parts: The buckets of each part.
+        parts: The buckets of each part that this rank sends.
+        whole_parts: Those of all ranks of its agent.
     """
 
     bucket_type = Bucket
@@ -84,6 +86,8 @@ class GossipEngine(Engine):
         self.gossip = self.method.gossip()
         self.round = 0
         self.parts: list[list[Bucket]] = []
+        self.whole_parts: list[list[Bucket]] = []
+        self.siblings = team.siblings
         self._in_flight: deque[Exchange] = deque()
         self._failure = ""
         self._step = 0
@@ -113,9 +117,11 @@ class GossipEngine(Engine):
         self.hood.stay_in_background()
 
     def _allocate(self) -> None:
-        self.parts = divide(
-            self._distinct, self.gossip.parts, getattr(torch, self.hood.dtype.name), self._home, self.bucket_type
+        dtype = getattr(torch, self.hood.dtype.name)
+        self.whole_parts = divide(
+            self._distinct, self.gossip.parts, self.siblings.size, dtype, self._home, self.bucket_type
         )
+        self.parts = [[bucket for bucket in part if bucket.lane == self.siblings.lane] for part in self.whole_parts]
         messages = count()
         for bucket in self._buckets():
             for _ in range(self.correction.exchanged_depth):
@@ -177,14 +183,13 @@ class GossipEngine(Engine):
             return
         self.finish()
         self.count_step()
-        for one in self._parameters.values():
-            one.check_size()
+        check_sizes(self._parameters.values())
         for _, dual in self.correction.all():
             dual.end_round(self.gossip.gain_factor, self.gossip.parts)
         self._step = step
-        started = Exchange(deque(), [self._send_counts()])
-        self._in_flight.append(started)
         cycle, part = divmod(self.round, len(self.parts))
+        started = Exchange(part, deque(), [self._send_counts()])
+        self._in_flight.append(started)
         self.hood.first = step - cycle  # The message after a timeout then names the step.
         vectors = self.hood.vectors
         with gpus.using(self._gpu):
@@ -220,11 +225,15 @@ class GossipEngine(Engine):
         if self.gossip.has_exponents or self.method.common:
             gains.fill_(WITHDRAWN)
         seconds = {}
+        targets, sources = [], []
         for piece in bucket.pieces:
             dual = self._dual(piece.parameter, layer)
             if dual is not None and dual.factor:
-                gains[0, piece.blocks].copy_(dual.gain_of(piece.span))
+                targets.append(gains[0, piece.blocks])
+                sources.append(dual.gain_of(piece.span))
                 seconds[piece.parameter] = dual.moments().second
+        if sources:
+            torch._foreach_copy_(targets, sources)
         if not self.gossip.has_exponents:
             yield LocalGains(tensors.as_array(gains), None, None)
             return
@@ -242,7 +251,12 @@ class GossipEngine(Engine):
     # --- counts of missing gradients, which reveal a parameter that has gradients on some ranks only ---
 
     def _all_duals(self) -> list[Dual | None]:
-        return [self._dual(one, layer) for one in self._distinct for layer in range(self.correction.exchanged_depth)]
+        depth = self.correction.exchanged_depth
+        missing = [None] * depth
+        every: list[Dual | None] = []
+        for one in self._distinct:
+            every += [*self.correction.duals[one.name].values(), *missing][:depth]
+        return every
 
     def _send_counts(self) -> list[int]:
         counts = [SILENT if dual is None else dual.reported for dual in self._all_duals()]
@@ -260,7 +274,7 @@ class GossipEngine(Engine):
         self._receive_counts(exchange)
         for dual, own, *others in zip(self._all_duals(), *exchange.counts, strict=True):
             for reported in others:
-                if dual is not None:
+                if dual is not None and reported != own:
                     dual.compare(reported, own)
         exchange.counts = []
 
@@ -273,6 +287,8 @@ class GossipEngine(Engine):
         if self.method.delay > 1 or (self.delay and self.method.common):
             return []  # A save then keeps the messages for their step. Applying them would need a copy of the model.
         buckets = [one.bucket for exchange in self._due() for one in exchange.buckets]
+        if self.siblings.size > 1:
+            buckets = [bucket for exchange in self._due() for bucket in self.whole_parts[exchange.part]]
         waiting = [piece.parameter.tensor for bucket in buckets for piece in bucket.pieces]
         return list(dict.fromkeys(reversed(waiting)))[::-1]  # A parameter is complete with its last bucket.
 
@@ -283,14 +299,15 @@ class GossipEngine(Engine):
     def _apply_oldest(self, until: torch.Tensor | None) -> None:
         self._compare_counts(self._in_flight[0])
         buckets = self._in_flight[0].buckets
+        if self.siblings.size > 1:
+            self._pull_with_siblings(self._in_flight[0])
         while buckets:
             if until is not None and not any(until is p for p in self.pending()):
                 return
             with gpus.using(self._gpu):
                 buckets[0].receive()
                 bucket = buckets.popleft().bucket
-                if not self._failure:
-                    self._pull(bucket)
+                self._shift_duals(bucket, self._pull(bucket))
         self._in_flight.popleft()
         if not self._in_flight and len(self.parts) > 1:
             self.hood.forget()  # Each part would keep its own buffers.
@@ -302,13 +319,36 @@ class GossipEngine(Engine):
                 for one in exchange.buckets:
                     one.receive()
 
-    def _pull(self, bucket: Bucket) -> None:
-        """Apply the received messages of a bucket to its parameters and dual variables."""
-        for number, layer in enumerate(bucket.layers):
-            change = bucket.pull(layer, self.hood)
+    def _pull(self, bucket: Bucket) -> list[torch.Tensor]:
+        """Apply the received messages of a bucket to its parameters, and return the change of each layer's dual variables."""
+        if self._failure:
+            return []
+        return [bucket.pull(layer, self.hood) for layer in bucket.layers]
+
+    def _pull_with_siblings(self, exchange: Exchange) -> None:
+        """Apply this rank's buckets, and then take turns with the other ranks of the agent in handing the results on."""
+        own = {}
+        with gpus.using(self._gpu):
+            while exchange.buckets:
+                one = exchange.buckets.popleft()
+                one.receive()
+                own[one.bucket] = self._pull(one.bucket)
+        for bucket in self.whole_parts[exchange.part]:
+            by_layer = own.pop(bucket, [])
+            if not by_layer:
+                by_layer = [bucket.zeros(1, bucket.width) for _ in range(self.correction.exchanged_depth)]
+            with bucket.weights(write=True) as x:
+                for row in x, *by_layer:
+                    self.siblings.broadcast(row, bucket.lane)
+            self._shift_duals(bucket, by_layer)
+
+    def _shift_duals(self, bucket: Bucket, by_layer: list[torch.Tensor]) -> None:
+        for number, change in enumerate(by_layer):
+            changes = []
             for piece in bucket.pieces:
                 if (dual := self._dual(piece.parameter, number)) is not None:
-                    dual.shift(piece.span, change[0, piece.columns])
+                    changes.append((dual, piece.span, change[0, piece.columns]))
+            shift(changes)
 
     # --- state ---
 
@@ -348,7 +388,7 @@ class GossipEngine(Engine):
         parameters = {
             name: {"order": self._parameters[name].order, "arrays": arrays} for name, arrays in self._shares().items()
         }
-        return {"agents": self.hood.known.tolist(), "parameters": parameters}
+        return {"agents": self.hood.known.tolist(), "parameters": parameters, "is_divided": self.siblings.size > 1}
 
     def state_dict(self) -> dict[str, Any]:
         unapplied = [(exchange.counts, exchange.age) for exchange in self._in_flight]
@@ -359,8 +399,8 @@ class GossipEngine(Engine):
         self.round = state["round"]
         unapplied = state.get("unapplied", [])
         for number, (counts, age) in enumerate(unapplied, self.round - len(unapplied)):
-            buckets = self.parts[number % len(self.parts)]
-            self._in_flight.append(Exchange(deque(map(InFlight, buckets)), counts, age))
+            part = number % len(self.parts)
+            self._in_flight.append(Exchange(part, deque(map(InFlight, self.parts[part])), counts, age))
 
     def _load_arrays(self, state: dict[str, Any]) -> None:
         """Load a state whose pieces may differ, as with other `parts`. An array that it lacks keeps its initial value."""
@@ -371,10 +411,19 @@ class GossipEngine(Engine):
             if saved["order"] != self._parameters[name].order:
                 raise ValueError("another memory format")
             for key in arrays.keys() & saved["arrays"].keys():
-                _copy_columns(saved["arrays"][key], arrays[key], rows)
+                sources = saved["arrays"][key]
+                if self.siblings.size > 1 and not state.get("is_divided"):
+                    sources = self._own_ranges(name, key.partition("/")[0], torch.cat(sources, dim=1))
+                _copy_columns(sources, arrays[key], rows)
+
+    def _own_ranges(self, name: str, field: str, whole: torch.Tensor) -> list[torch.Tensor]:
+        """Return this rank's pieces of a field of the state, given that field for the whole parameter."""
+        pieces = [piece for bucket in self._buckets() for piece in bucket.pieces if piece.parameter.name == name]
+        return [replace(piece, columns=piece.span.entries).share(field, whole) for piece in pieces]
 
     def close(self) -> None:
         self.parts = []
+        self.whole_parts = []
         self._in_flight.clear()
 
 

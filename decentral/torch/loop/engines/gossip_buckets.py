@@ -1,14 +1,18 @@
 """The ranges of a model's tensors that the gossip treats as one row, and their share of its state.
 
-The tensors are numbered as one vector, in which each begins a block. That vector is cut into the method's parts, and
-each part into buckets. A bucket travels as one message, and no temporary array is larger than a bucket.
+The tensors are numbered as one vector, in which each begins a block. That vector is cut into the method's parts,
+each part into equal shares for the `Siblings` of an agent, and each share into buckets.
+A bucket travels as one message, and no temporary array is larger than a bucket.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
+from functools import cached_property
+from operator import attrgetter
 from typing import Any, cast
 
 import numpy as np
@@ -23,12 +27,14 @@ from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.torch import tensors
 from decentral.torch.loop.engines.by_tensor import ByTensor
-from decentral.torch.loop.parameters import PIECE_ON_GPU, Exchanged, Span
+from decentral.torch.loop.parameters import Exchanged, Span
 
 BUCKET = 1 << 19
 """On a CPU, a bucket is filled until it holds at least this many entries."""
+BUCKET_ON_GPU = 1 << 24
+"""On a GPU, each bucket costs a wait for the device and dozens of launches, and a copy costs little."""
 LARGE = 0.25
-"""A tensor with this share of a bucket has its own buckets, which need no copy. The smaller ones of a part share theirs."""
+"""On a CPU, a tensor with this share of a bucket has its own buckets, which need no copy. Smaller ones share theirs."""
 NEUTRAL_WORD = int(np.uint32(0x11111111 * NEUTRAL).view(np.int32))
 
 
@@ -41,13 +47,15 @@ class Piece:
     columns: slice
     number: int
 
-    @property
+    @cached_property
     def blocks(self) -> slice:
         return blocks_of(self.columns)
 
-    def entries(self, t: torch.Tensor, write: bool = False) -> AbstractContextManager[torch.Tensor]:
+    def entries(
+        self, t: torch.Tensor, write: bool, device: torch.device | None = None
+    ) -> AbstractContextManager[torch.Tensor]:
         """Yield this range of a tensor that has the parameter's shape."""
-        return tensors.piece(t, self.span.begin, self.span.end, self.parameter.order, write=write)
+        return tensors.piece(t, self.span.begin, self.span.end, self.parameter.order, None, write, device)
 
     def share(self, name: str, t: torch.Tensor) -> torch.Tensor:
         """Return this piece's view of the field `name` of a `GossipState`."""
@@ -76,12 +84,13 @@ class Layer:
     arrays: Any = None
 
 
-@dataclass
+@dataclass(eq=False)
 class Bucket:
-    """Pieces of one part. Their arrays have the type `dtype`, and are on the device `home`."""
+    """Pieces of one part. Their arrays have the type `dtype`, and are on the device `home`. Only the rank `lane` of an agent has layers."""
 
     dtype: torch.dtype
     home: torch.device
+    lane: int
     pieces: list[Piece] = field(default_factory=list)
     layers: list[Layer] = field(default_factory=list)
 
@@ -118,17 +127,26 @@ class Bucket:
                 yield entries[None]
             return
         row = self.zeros(1, self.width)
-        present = [(piece, t) for piece in self.pieces if (t := tensor_of(piece.parameter)) is not None]
-        for piece, t in present:
-            with piece.entries(t) as entries:
-                row[0, piece.columns].copy_(entries)
-        yield row
-        for piece, t in present if write else ():
-            with piece.entries(t, write=True) as entries:
-                entries.copy_(row[0, piece.columns])
+        with ExitStack() as copies:
+            sources, columns = [], []
+            for piece in self.pieces:
+                t = tensor_of(piece.parameter)
+                if t is None:
+                    continue
+                vector = tensors.flat(t, piece.parameter.order, device=self.home)
+                if vector is None:
+                    sources.append(copies.enter_context(piece.entries(t, write, self.home)))
+                else:
+                    sources.append(vector[piece.span.entries])
+                columns.append(row[0, piece.columns])
+            if sources:
+                torch._foreach_copy_(columns, sources)
+            yield row
+            if sources and write:
+                torch._foreach_copy_(sources, columns)
 
     def weights(self, write: bool = False) -> AbstractContextManager[torch.Tensor]:
-        return self.row(lambda one: one.tensor, write)
+        return self.row(attrgetter("tensor"), write)
 
     def add_layer(self, gossip: Gossip, hood: Neighborhood, message: int) -> None:
         """Allocate a layer. The models of all agents must be equal."""
@@ -172,34 +190,41 @@ class Bucket:
 
 
 def divide(
-    parameters: list[Exchanged], parts: int, dtype: torch.dtype, home: torch.device, kind: type[Bucket]
+    parameters: list[Exchanged], parts: int, lanes: int, dtype: torch.dtype, home: torch.device, kind: type[Bucket]
 ) -> list[list[Bucket]]:
     """Return the buckets of each part, without layers."""
-    size = PIECE_ON_GPU if home.type == "cuda" else BUCKET
+    size = BUCKET_ON_GPU if home.type == "cuda" else BUCKET
     buckets: list[list[Bucket]] = [[] for _ in range(parts)]
     filling: dict[tuple[int, Exchanged | None], Bucket] = {}
-    for number, (part, one, span) in enumerate(_ranges(parameters, parts)):
-        key = part, one if one.size >= LARGE * size else None
+    ends = _ends_of_shares(BLOCK * sum(one.blocks for one in parameters), parts, lanes)
+    for number, (share, one, span) in enumerate(_ranges(parameters, ends)):
+        part, lane = divmod(share, lanes)
+        key = share, one if home.type == "cpu" and one.size >= LARGE * size else None
         if key not in filling or filling[key].width >= size:
-            filling[key] = kind(dtype, home)
+            filling[key] = kind(dtype, home, lane)
             buckets[part].append(filling[key])
         filling[key].add(one, span, number)
     return buckets
 
 
-def _ranges(parameters: list[Exchanged], parts: int) -> Iterator[tuple[int, Exchanged, Span]]:
-    """Yield the parameters' spans with the number of their part. A span is cut where a part ends."""
-    d = BLOCK * sum(one.blocks for one in parameters)
-    part = offset = 0
+def _ends_of_shares(d: int, parts: int, lanes: int) -> list[int]:
+    ends = []
+    for part in range(parts):
+        columns = columns_of_part(d, parts, part)
+        for lane in range(lanes):
+            ends.append(columns.start + columns_of_part(columns.stop - columns.start, lanes, lane).stop)
+    return ends
+
+
+def _ranges(parameters: list[Exchanged], ends: list[int]) -> Iterator[tuple[int, Exchanged, Span]]:
+    """Yield the parameters' spans with the number of their share. A span is cut where a share ends."""
+    offset = 0
     for one in parameters:
         for span in one.spans:
             begin = span.begin
             while begin < span.end:
-                end_of_part = columns_of_part(d, parts, part).stop - offset
-                if begin >= end_of_part:
-                    part += 1
-                    continue
-                end = min(span.end, end_of_part)
-                yield part, one, Span(begin, end)
+                share = bisect_right(ends, offset + begin)
+                end = min(span.end, ends[share] - offset)
+                yield share, one, Span(begin, end)
                 begin = end
         offset += BLOCK * one.blocks

@@ -7,13 +7,15 @@ Several buckets are in flight at once, so that encoding, sending and averaging o
 The parameters must not change outside the optimizer's step. An exchange that happens there updates only the dual
 variables, and keeps the differences until the next step.
 
+`Siblings` take turns in exchanging a bucket, and hand its differences to each other.
+
 On a GPU, messages arrive in pageable memory, and CuPy copies each through pinned memory. The CPU compares the partners'
 units and gains while the GPU waits.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import ChainMap, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -36,7 +38,7 @@ from decentral.torch.loop.link import Link, Steps
 from decentral.torch.loop.optimizer.correction import Correction
 from decentral.torch.loop.optimizer.dual import STOCK_RULES
 from decentral.torch.loop.optimizer.muon import MuonRule
-from decentral.torch.loop.parameters import Exchanged, distinct
+from decentral.torch.loop.parameters import Exchanged, check_sizes, distinct
 from decentral.torch.loop.shadow import Shadow
 from decentral.torch.loop.team import Team
 
@@ -56,6 +58,7 @@ class Agreement:
     dither: Array
     units: list[Array]
     gains: gains.Gains
+    number: int
 
 
 class PairsEngine(Engine):
@@ -84,6 +87,7 @@ class PairsEngine(Engine):
         self._under_way: tuple[Link, Steps[None]] | None = None
         self._running = False
         self._trusted: Callable[[], bool] | None = None  # Outside a step, it tells whether the weights are intact.
+        self._to_hand_on: tuple[Agreement, dict[int, Differences]] | None = None
         if saved:
             self._load(saved)
 
@@ -96,7 +100,7 @@ class PairsEngine(Engine):
 
     def describe(self) -> str:
         model = sum(tensors.local(one.tensor).nbytes for one in self._parameters)
-        sent = sum(bucket.blocks for bucket in self.buckets) * (buckets.BYTES_PER_BLOCK + 4)
+        sent = sum(bucket.blocks for bucket in self.buckets) * (buckets.BYTES_PER_BLOCK / self.team.siblings.size + 4)
         return (
             f"{self.method.label} on {self.team.hood.graph.name} sends {byte_text(sent)} to one partner in an "
             "exchange, and more for blocks that need more than 4 bits. "
@@ -127,12 +131,13 @@ class PairsEngine(Engine):
             link.send(OPENING, NOTHING)
             link.run(link.receive(OPENING))
             return
-        for one in self._parameters:
-            one.check_size()
+        check_sizes(self._parameters)
         slot = self.partners.slot(number)
         units = [unit for segment in self._segments for unit in segment.propose(slot)]
         agreement = self._run(link, self._open(link, number, slot, units))
         if agreement is not None:
+            if self.team.siblings.size > 1:
+                self._to_hand_on = agreement, {}
             self._under_way = link, self._converse(agreement)
             _resume(self._under_way[1])
             link.mailbox.move_in_background(self.delay)
@@ -198,7 +203,12 @@ class PairsEngine(Engine):
             gains.read(one, self.correction, torch.bfloat16) for one in (own_gains, message[own_units.nbytes :])
         ]
         return Agreement(
-            link, slot, random.dither(self.team.hood.seed, number), parts, gains.smaller(own, other, self.correction)
+            link,
+            slot,
+            random.dither(self.team.hood.seed, number),
+            parts,
+            gains.smaller(own, other, self.correction),
+            number,
         )
 
     def _converse(self, agreement: Agreement) -> Steps[None]:
@@ -206,7 +216,10 @@ class PairsEngine(Engine):
 
         With `delay`, the quantized values of all buckets are sent before the first yield, to overlap with the next gradient.
         """
-        waiting = deque(self._swap(number, agreement) for number in range(len(self.buckets)))
+        own = [
+            number for number in range(len(self.buckets)) if self._lane(number, agreement) == self.team.siblings.lane
+        ]
+        waiting = deque(self._swap(number, agreement) for number in own)
         if self.delay:
             for steps in waiting:
                 _resume(steps)
@@ -222,6 +235,10 @@ class PairsEngine(Engine):
                 yield
             active = unfinished
         yield from agreement.link.flush()
+
+    def _lane(self, number: int, agreement: Agreement) -> int:
+        """Return which rank of the agent exchanges a bucket."""
+        return (number + agreement.number) % self.team.siblings.size
 
     def _swap(self, number: int, agreement: Agreement) -> Steps[None]:
         """Exchange the quantized parameters of the bucket with the index `number` with the partner, and apply the update.
@@ -250,8 +267,25 @@ class PairsEngine(Engine):
                 rows[chosen] = np.arange(len(chosen))
                 repaired = steps
         found = Differences(bucket.split(own)[0], bucket.split(other)[0], bucket.to_home(rows), repaired, unit)
+        if self._to_hand_on is None:
+            self._apply(number, found, agreement)
+        else:
+            self._to_hand_on[1][number] = found
+
+    def _hand_on(self, agreement: Agreement, own: dict[int, Differences]) -> None:
+        """Apply the differences that each rank of this agent has found."""
+        siblings = self.team.siblings
+        repairs = ChainMap(*siblings.ranks.all_gather({number: len(found.repaired) for number, found in own.items()}))
+        for number, bucket in enumerate(self.buckets):
+            found = own.pop(number, None) or bucket.empty_differences(repairs[number])
+            with gpus.using(bucket.gpu):
+                for array in vars(found).values():
+                    siblings.broadcast(tensors.as_tensor(array.view(np.uint8)), self._lane(number, agreement))
+            self._apply(number, found, agreement)
+
+    def _apply(self, number: int, found: Differences, agreement: Agreement) -> None:
         weight = self.method.mixing_step if self._trusted is None else None
-        bucket.update(found, agreement.slot, weight, self.correction, agreement.gains)
+        self.buckets[number].update(found, agreement.slot, weight, self.correction, agreement.gains)
         if weight is None:
             self._held[number] = found
             self._held_slot = agreement.slot
@@ -316,6 +350,9 @@ class PairsEngine(Engine):
                 segment.synchronize()
             link.mailbox.move_in_background(False)
             self._run(link, steps)
+            if self._to_hand_on is not None:
+                self._hand_on(*self._to_hand_on)
+                self._to_hand_on = None
         if self._trusted is None:
             while self._held:
                 number, found = self._held.popitem()
@@ -351,7 +388,7 @@ class PairsEngine(Engine):
         for bucket, reaches in zip(self.buckets, state["reaches"], strict=True):
             bucket.reaches.copy_(reaches.view(bucket.reaches.shape))
         for number, saved in state["held"].items():
-            arrays = {name: t.numpy().copy() for name, t in saved.items()}
+            arrays = {name: t.cpu().numpy().copy() for name, t in saved.items()}
             arrays["unit"] = arrays["unit"].view(np.uint16)
             self._held[number] = Differences(**{name: self.buckets[number].to_home(a) for name, a in arrays.items()})
         self._held_slot = state["held_slot"]

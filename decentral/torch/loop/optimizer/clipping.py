@@ -8,27 +8,34 @@ of the ranks' sketches has about the norm of their mean gradient.
 from __future__ import annotations
 
 import math
-from functools import cache
+from dataclasses import astuple, dataclass
 from zlib import crc32
 
 import numpy as np
 import torch
 from torch import Tensor
-from torch.nn.functional import pad
 
-from decentral import kernels
+from decentral import logs
 from decentral.state import Array
-from decentral.torch import sharding, tensors
-from decentral.torch.loop.job import CLIP_MESSAGE, empty_message
+from decentral.torch import tensors
+from decentral.torch.loop.job import empty_message
+from decentral.torch.loop.optimizer.sketch import LENGTH, sketch_of
+from decentral.torch.loop.relay import Relay
 from decentral.torch.loop.training import Training
 
-LENGTH = CLIP_MESSAGE - 2
-"""The entries of a sketch. The norm has a standard error of 1/√(2 LENGTH). A prime spreads a matrix's column over all."""
+log = logs.Logger(__name__, stderr=True)
+
 FINITE = LENGTH
 OVERFLOWED = LENGTH + 1
 """A message is a sketch, followed by the numbers of ranks whose gradients are finite, and not finite."""
-CHUNKS_ON_GPU = 16
-"""A GPU folds this many chunks at once, which saves launches of kernels and gives the same sketch."""
+
+
+@dataclass
+class Estimate:
+    """The norm of the mean of the finite gradients, and whether a gradient that counts was not finite."""
+
+    norm: float = 0.0
+    has_overflowed: bool = False
 
 
 @torch.no_grad()
@@ -36,28 +43,24 @@ def clip(training: Training, parameters: list[Tensor], max_norm: float) -> Tenso
     """Implement `Peers.clip_grad_norm_`."""
     starts = _starts([*training.parameters.named.values(), *parameters])
     device = tensors.local(parameters[0]).device if parameters else torch.device("cpu")
-    sketch = torch.zeros(LENGTH, dtype=torch.float32, device=device)
-    for p in parameters:
-        if p.grad is not None:
-            _add_gradient(sketch, p.grad, starts[id(p)])
-    own = _message(sketch.cpu().numpy())
-    selection = crc32(repr([starts[id(p)] for p in parameters]).encode())
-    if training.team.experiment.transport.patience:
-        total = _sum_with_latest(training, own, selection)
-    elif training.relays_sketches:
-        total = _sum_with_relayed(training, own, selection)
+    numbered = [(starts[id(p)], p.grad) for p in parameters if p.grad is not None]
+    gradients = [tensors.local(gradient) for _, gradient in numbered]
+    if training.relays_sketches or training.team.experiment.transport.patience:
+        selection = crc32(repr([starts[id(p)] for p in parameters]).encode())
+        estimate = _estimate_of_agent(training, numbered, selection)
+        if estimate.has_overflowed:
+            _drop(training, gradients)
+            return torch.full((), estimate.norm, device=device)
     else:
-        total = training.job.sum_sketches(own)
-        ranks = training.job.world.size
-        training.team.direct.sent += 2 * (ranks - 1) * own.nbytes // ranks
+        estimate = _estimate_with_all(training, _message(sketch_of(numbered)))
 
     # The factor leaves out an overflow, because the GradScaler of another rank would not skip a step with NaN.
-    norm = math.hypot(*total[:LENGTH].tolist()) / max(float(total[FINITE]), 1)
-    factor = max_norm / (norm + 1e-6)
-    for p in parameters:
-        if factor < 1 and p.grad is not None:
-            tensors.local(p.grad).mul_(factor)
-    return torch.tensor(math.inf if total[OVERFLOWED] else norm, device=device)
+    factor = max_norm / (estimate.norm + 1e-6)
+    if factor < 1 and gradients:
+        torch._foreach_mul_(gradients, factor)
+    if estimate.has_overflowed:
+        return torch.full((), math.inf, device=device)
+    return torch.full((), estimate.norm, device=device)
 
 
 def _starts(parameters: list[Tensor]) -> dict[int, int]:
@@ -71,56 +74,6 @@ def _starts(parameters: list[Tensor]) -> dict[int, int]:
     return starts
 
 
-@cache
-def _signs(device: torch.device) -> Tensor:
-    bits = np.random.default_rng(0).integers(2, size=tensors.CHUNK + LENGTH, dtype=np.int8)
-    return torch.from_numpy(2 * bits - 1).to(device)
-
-
-def _add_gradient(sketch: Tensor, gradient: Tensor, start: int) -> None:
-    """Add the entry with the number k to entry k mod LENGTH of the sketch, with a sign that is the same on all ranks."""
-    shards = 1
-    if sharding.is_sharded(gradient):  # Only one in `shards` of the ranks contributes these entries to the mean.
-        mesh = gradient.device_mesh
-        shards = mesh.size(mesh.ndim - 1)
-        size = max(gradient.shape[gradient.placements[-1].dim], 1)
-        start += mesh.get_coordinate()[-1] * math.ceil(size / shards) * (gradient.numel() // size)
-    dense = tensors.local(gradient).to_dense()
-    at_once = CHUNKS_ON_GPU if dense.is_cuda else 1
-    for part in tensors.chunks(dense, count=at_once):
-        sketch.add_(_fold(part, start).to(sketch.device), alpha=shards)
-        start += len(part)
-
-
-def _fold(chunk: Tensor, start: int) -> Tensor:
-    """Return the sketch of a chunk whose first entry has the number `start`. A GPU may get several chunks."""
-    if chunk.device.type != "cpu" or kernels.training is None:
-        return _fold_several(chunk, start)
-    sums = np.zeros(LENGTH, np.float32)
-    signs = _signs(chunk.device).numpy()
-    kernels.training.fold(chunk.float().numpy(), signs[: len(chunk)], sums)
-    cut = -start % LENGTH
-    return torch.from_numpy(np.concatenate((sums[cut:], sums[:cut])) * signs[_further_signs(start)])
-
-
-def _fold_several(part: Tensor, start: int) -> Tensor:
-    """Return the sum of the sketches of consecutive chunks, with few kernel launches."""
-    size = min(tensors.CHUNK, len(part))
-    starts = range(start, start + len(part), size)
-    chunks = pad(part, (0, -len(part) % size)).view(-1, size) * _signs(part.device)[:size]
-    rows = pad(chunks, (0, -size % LENGTH)).view(len(starts), -1, LENGTH)
-    twice = rows.sum(dim=1, dtype=torch.float32).repeat(1, 2)
-    rolled = [row.narrow(0, -first % LENGTH, LENGTH) for row, first in zip(twice, starts, strict=True)]
-    signs = [_signs(part.device)[_further_signs(first)] for first in starts]
-    return (torch.stack(rolled) * torch.stack(signs)).sum(dim=0)
-
-
-def _further_signs(start: int) -> slice:
-    """Select the signs for a chunk's sketch. They make the chunks independent, whose entries have used the same signs."""
-    first = crc32(str(start).encode()) % tensors.CHUNK
-    return slice(first, first + LENGTH)
-
-
 def _message(sketch: Array) -> Array:
     message = empty_message()
     if np.isfinite(sketch).all():
@@ -131,36 +84,92 @@ def _message(sketch: Array) -> Array:
     return message
 
 
-def _sum_with_latest(training: Training, own: Array, selection: int) -> Array:
-    """Send this rank's message, and add the latest of each other active rank to it. This does not wait.
+def _norm_of_mean(total: Array) -> float:
+    return math.hypot(*total[:LENGTH].tolist()) / max(float(total[FINITE]), 1)
+
+
+def _estimate_with_all(training: Training, own: Array) -> Estimate:
+    total = training.job.sum_sketches(own)
+    ranks = training.job.world.size
+    training.team.direct.sent += 2 * (ranks - 1) * own.nbytes // ranks
+    return Estimate(_norm_of_mean(total), bool(total[OVERFLOWED]))
+
+
+def _estimate_of_agent(training: Training, gradients: list[tuple[int, Tensor]], selection: int) -> Estimate:
+    """Let the first rank of this agent estimate the norm, without waiting. `selection` identifies the clipped parameters."""
+    siblings = training.team.siblings
+    estimate = Estimate()
+    if siblings.lane == 0:
+        estimate = _estimate_with_earlier(training, _message(sketch_of(gradients)), selection)
+    return Estimate(*siblings.ranks.all_gather(astuple(estimate))[0])
+
+
+def _estimate_with_earlier(training: Training, own: Array, selection: int) -> Estimate:
+    """Combine this rank's message with earlier ones of the other ranks.
 
     The ranks draw their batches independently. So while the model changes slowly, an earlier batch of another rank gives
-    this rank's factor the same distribution as the current one would. `selection` identifies the clipped parameters.
+    this rank's factor the same distribution as the current one would. `spikes` handles sudden changes.
     """
-    team = training.team
-    mailbox = training.job.mailbox()
-    mailbox.advance()
-    topic = ("sketch", training.number, selection)
+    route: Relay | Letters | None = training.relay
+    if not training.relays_sketches:
+        route = Letters(training)
+    own_norm = _norm_of_mean(own)
+    if route is None:  # This rank is returning from a long pause.
+        return Estimate(own_norm, bool(own[OVERFLOWED]))
+    guard = training.spike_guards[selection]
+    reports = -1 - selection  # A negative number reaches only the neighbors.
     total = own.copy()
-    for name in team.names:
-        if name == team.own_name:
-            continue
-        if own[FINITE]:
-            team.direct.sent += mailbox.send(name, topic, own)
-        latest = mailbox.peek(name, topic)
-        if latest is not None:
-            total += latest.view(np.float32)
-    return total
-
-
-def _sum_with_relayed(training: Training, own: Array, selection: int) -> Array:
-    """Like `_sum_with_latest`, but with the same result in every run."""
-    total = own.copy()
-    if training.relay is None:  # This rank is returning from a long pause.
-        return total
-    if own[FINITE]:
-        training.relay.offer(selection, own)
     with training.job.guarded():
-        for others in training.relay.of_others(selection):
+        for others in route.of_others(selection):
             total += others
-    return total
+        for report in route.of_others(reports):
+            guard.hear(report)
+    estimate = Estimate(_norm_of_mean(total), bool(own[OVERFLOWED]))
+    if estimate.has_overflowed:
+        return estimate
+    verdict = guard.judge(training.steps, own_norm, route.age * training.every)
+    route.offer(reports, guard.report())
+    if verdict.is_passed_on:
+        route.offer(selection, own)
+    else:
+        route.repeat(selection)
+    if verdict.is_common:
+        estimate.norm = max(estimate.norm, own_norm)
+    return estimate
+
+
+def _drop(training: Training, gradients: list[Tensor]) -> None:
+    """Set gradients that are not finite to zero. If the script saw them, only this rank would skip its step."""
+    torch._foreach_zero_(gradients)
+    if training.has_scaler:  # It expects overflows, and skips the step.
+        return
+    training.dropped_gradients += 1
+    if training.dropped_gradients.bit_count() == 1 and training.team.siblings.lane == 0:
+        log.warning(
+            f"step {training.steps + 1}: the gradient of rank {training.job.world.rank} is not finite, so "
+            f"clip_grad_norm_ has set it to zero ({training.dropped_gradients} so far)"
+        )
+
+
+class Letters:
+    """What clipping needs of a `Relay`, under `patience`: each rank writes to all, and reads the latest of each."""
+
+    age = 2
+
+    def __init__(self, training: Training):
+        self._team = training.team
+        self._topic = "sketch", training.number
+        self._others = [name for name in self._team.names if name != self._team.own_name]
+        self._mailbox = training.job.mailbox()
+        self._mailbox.advance()
+
+    def offer(self, number: int, term: Array) -> None:
+        for name in self._others:
+            self._team.direct.sent += self._mailbox.send(name, (*self._topic, number), term)
+
+    def repeat(self, number: int) -> None:
+        """Do nothing, because the others keep the last letter."""
+
+    def of_others(self, number: int) -> list[Array]:
+        latest = [self._mailbox.peek(name, (*self._topic, number)) for name in self._others]
+        return [letter.view(np.float32) for letter in latest if letter is not None]

@@ -6,7 +6,8 @@ engine updates them, and must keep their sums over the ranks at zero.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Iterable
 from typing import Any
 
 import torch
@@ -14,7 +15,7 @@ import torch
 from decentral.neighborhood.ranks import Ranks
 from decentral.torch import tensors
 from decentral.torch.loop.optimizer import optimizers
-from decentral.torch.loop.optimizer.dual import Dual, Rule
+from decentral.torch.loop.optimizer.dual import Dual, Rule, shift
 from decentral.torch.loop.optimizer.optimizer_hooks import JOINED
 from decentral.torch.loop.optimizer.optimizers import Handle
 from decentral.torch.loop.parameters import Exchanged
@@ -45,7 +46,7 @@ class Correction:
         self._ranks = 1
         self.exchanged_depth = 0
         self._rules: tuple[Rule, ...] = ()
-        self._corrected: list[Dual] = []  # in the current step
+        self._corrected: list[list[Dual]] = []  # in the current step, for each parameter group
         self._replaced: list[tuple[torch.Tensor, torch.Tensor | None]] = []  # parameters, and their own gradients
         self._stepping: Handle | None = None
 
@@ -86,10 +87,9 @@ class Correction:
     def rule_for(self, optimizer: Any) -> Rule | None:
         return next((rule for rule in self._rules if rule.accepts(optimizer)), None)
 
-    def all(self) -> Iterator[tuple[str, Dual]]:
-        """Yield each dual variable with the label of its optimizer."""
-        for duals in self.duals.values():
-            yield from duals.items()
+    def all(self) -> list[tuple[str, Dual]]:
+        """Return each dual variable with the label of its optimizer."""
+        return [pair for duals in self.duals.values() for pair in duals.items()]
 
     def adopt(self, handle: Handle) -> list[Dual]:
         """Return the dual variables of an optimizer's parameters, and create any that are missing.
@@ -101,17 +101,17 @@ class Correction:
             return []
         adopted = []
         for key in handle.read_groups():
-            if key in self._parameters:
-                adopted.append(self._dual(self._parameters[key], handle.label))
-                adopted[-1].handle = handle
-                adopted[-1].rule = rule
+            if key not in self._parameters:
+                continue
+            parameter = self._parameters[key]
+            duals = self.duals[parameter.name]
+            if handle.label not in duals:
+                duals[handle.label] = duals.pop(UNCLAIMED, None) or Dual(parameter)
+            dual = duals[handle.label]
+            dual.handle = handle
+            dual.rule = rule
+            adopted.append(dual)
         return adopted
-
-    def _dual(self, parameter: Exchanged, label: str) -> Dual:
-        duals = self.duals[parameter.name]
-        if label not in duals:
-            duals[label] = duals.pop(UNCLAIMED) if UNCLAIMED in duals else Dual(parameter)
-        return duals[label]
 
     def before_step(self, handle: Handle) -> None:
         """Add the dual variables to the gradients that an optimizer is about to use."""
@@ -120,25 +120,31 @@ class Correction:
         self._corrected = []
         if not duals or not optimizers.unscale(handle.optimizer, handle.scalars):
             return
+        groups = defaultdict(list)
         for dual in duals:
             p = dual.parameter.tensor
             dual.progress.missed = max(dual.progress.missed, 0) + (p.grad is None)
             if p.grad is not None or (dual.progress.uneven and p.requires_grad):
-                dual.progress.travel += handle.learning_rate(p)
-                self._corrected.append(dual)
+                groups[handle.group_numbers[id(p)]].append(dual)
+        self._corrected = list(groups.values())
+        for group in self._corrected:
+            rate = handle.learning_rate(group[0].parameter.tensor)
+            for dual in group:
+                dual.progress.travel += rate
         self.correct_gradients(handle)
 
     def correct_gradients(self, handle: Handle) -> None:
         """Add the dual variables of the current step to the gradients. A closure may compute these several times."""
-        shared = tensors.overlapping(one.tensor.grad for one in self._parameters.values())
-        for dual in self._corrected:
-            p = dual.parameter.tensor
-            if p.grad is None:
-                self._replace_gradient(p, torch.zeros_like(p))
-            elif id(p.grad) in shared or len(self.duals[dual.parameter.name]) > 1:
-                self._replace_gradient(p, p.grad.clone())  # another parameter or optimizer will read it
-            assert dual.rule is not None
-            dual.rule.before_step(dual, handle, self._ranks)
+        shared = tensors.overlapping([one.tensor.grad for one in self._parameters.values()])
+        for group in self._corrected:
+            for dual in group:
+                p = dual.parameter.tensor
+                if p.grad is None:
+                    self._replace_gradient(p, torch.zeros_like(p))
+                elif id(p.grad) in shared or len(self.duals[dual.parameter.name]) > 1:
+                    self._replace_gradient(p, p.grad.clone())  # another parameter or optimizer will read it
+            assert group[0].rule is not None
+            group[0].rule.before_step(group, handle, self._ranks)
 
     def _replace_gradient(self, p: torch.Tensor, gradient: torch.Tensor) -> None:
         self._replaced.append((p, p.grad))
@@ -146,9 +152,9 @@ class Correction:
 
     def after_step(self) -> None:
         if self._stepping is not None:
-            for dual in self._corrected:
-                assert dual.rule is not None
-                dual.rule.after_step(dual, self._stepping)
+            for group in self._corrected:
+                assert group[0].rule is not None
+                group[0].rule.after_step(group, self._stepping)
             self._corrected = []
             self._stepping.scalars.forget()
         while self._replaced:
@@ -189,10 +195,15 @@ class Correction:
         """
         for _, dual in self.all():
             for span in dual.parameter.spans if in_momentum else ():
-                dual.shift(span, -dual.value[span.entries])
+                shift([(dual, span, -dual.value[span.entries])])
             dual.value.zero_()
             if dual.handle is not None and not in_momentum:  # the step counts were replaced too
                 dual.handle.scalars.forget()
+
+    def leave_optimizers(self) -> None:
+        """Keep the exchanges that are still in flight from changing the optimizers' momentum buffers."""
+        for _, dual in self.all():
+            dual.handle = None
 
     def nbytes(self) -> int:
         return sum(t.nbytes for _, dual in self.all() for t in (dual.gain, *dual.tensors().values()))

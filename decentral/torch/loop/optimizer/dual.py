@@ -7,7 +7,9 @@ depend on the kind of optimizer, which has a `Rule` for them.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 import torch
@@ -15,7 +17,8 @@ import torch
 from decentral.algorithms.inner_dual import SLOWEST_FALL
 from decentral.kernels import primal_dual as passes
 from decentral.neighborhood.ranks import Ranks
-from decentral.torch import tensors
+from decentral.state import Array
+from decentral.torch import gpus, tensors
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.optimizers import Handle, Moments
 from decentral.torch.loop.parameters import Exchanged, Span
@@ -83,6 +86,11 @@ class Dual:
     def tensors(self) -> dict[str, torch.Tensor]:
         return {"value": self.value, "mean_square": self.mean_square, **self.statistics}
 
+    @cached_property
+    def arrays(self) -> tuple[Array, Array]:
+        """`value` and `mean_square`, for the kernels."""
+        return tensors.as_array(self.value), tensors.as_array(self.mean_square)
+
     def statistic(self, name: str, size: int) -> torch.Tensor:
         """Return an entry of `statistics`, which starts as zeros."""
         if name not in self.statistics:
@@ -139,15 +147,7 @@ class Dual:
         """
         for span in self.parameter.spans:
             value = self.value[span.entries]
-            self.shift(span, (-share * tensors.total(value * counts, ranks)).to(value))
-
-    def shift(self, span: Span, change: torch.Tensor) -> None:
-        """Add `change` to a range of the dual variable, and also to the optimizer's momentum buffer, which includes it."""
-        self.value[span.entries].add_(change.to(self.value.device))
-        moments = self.moments()
-        if moments.first is not None:
-            with tensors.piece(moments.first, span.begin, span.end, self.parameter.order, write=True) as m:
-                m.add_(change.to(m.device), alpha=moments.carry)
+            shift([(self, span, (-share * tensors.total(value * counts, ranks)).to(value))])
 
     def state_dict(self) -> dict[str, Any]:
         return self.tensors() | {"order": self.parameter.order, "progress": dict(vars(self.progress))}
@@ -166,6 +166,37 @@ class Dual:
         return dual
 
 
+def shift(changes: list[tuple[Dual, Span, torch.Tensor]]) -> None:
+    """Add changes to ranges of dual variables, and also to the optimizers' momentum buffers, which include them."""
+    additions = Additions()
+    for dual, span, change in changes:
+        additions.add(dual.value, None, span, change, 1.0)
+        moments = dual.moments()
+        if moments.first is not None:
+            additions.add(moments.first, dual.parameter.order, span, change, moments.carry)
+    additions.finish()
+
+
+class Additions:
+    """Adds vectors to ranges of many tensors, in few launches."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[float, list[tuple[torch.Tensor, torch.Tensor]]] = defaultdict(list)
+
+    def add(self, t: torch.Tensor, order: tensors.Order, span: Span, term: torch.Tensor, factor: float) -> None:
+        vector = tensors.flat(t, order, device=term.device)
+        if vector is not None:
+            self._waiting[factor].append((vector[span.entries], term))
+            return
+        with tensors.piece(t, span.begin, span.end, order, write=True) as entries:
+            entries.add_(term.to(entries.device), alpha=factor)
+
+    def finish(self) -> None:
+        for factor, pairs in self._waiting.items():
+            targets, terms = zip(*pairs, strict=True)
+            torch._foreach_add_(targets, terms, alpha=factor)
+
+
 class Rule:
     """How a dual variable enters one kind of optimizer, and which gain suits it.
 
@@ -182,11 +213,11 @@ class Rule:
         """Return what the method may know of the optimizer's state."""
         return Moments()
 
-    def before_step(self, dual: Dual, handle: Handle, ranks: int) -> None:
-        """Add the dual variable to the parameter's gradient. `ranks` is the number of ranks that train."""
-        add_to_gradient(dual, handle)
+    def before_step(self, duals: list[Dual], handle: Handle, ranks: int) -> None:
+        """Add the dual variables of one parameter group to the gradients. `ranks` is the number of ranks that train."""
+        add_to_gradients(duals, handle)
 
-    def after_step(self, dual: Dual, handle: Handle) -> None:
+    def after_step(self, duals: list[Dual], handle: Handle) -> None:
         """Observe the step that followed `before_step`."""
 
     def write_gain(self, dual: Dual, span: Span, out: torch.Tensor) -> None:
@@ -194,14 +225,16 @@ class Rule:
         out.fill_(dual.factor * dual.moments().scale)
 
 
-def add_to_gradient(dual: Dual, handle: Handle) -> None:
-    """Add a dual variable to its parameter's gradient, which becomes dense."""
-    parameter = dual.parameter
-    p = parameter.tensor
-    p.grad = p.grad.to_dense()
-    for span in parameter.spans:
-        with tensors.piece(p.grad, span.begin, span.end, parameter.order, None, True, parameter.home) as g:
-            g.add_(dual.value[span.entries], alpha=handle.sign(p))
+def add_to_gradients(duals: list[Dual], handle: Handle) -> None:
+    """Add the dual variables of one parameter group to the gradients, which become dense."""
+    sign = handle.sign(duals[0].parameter.tensor)
+    additions = Additions()
+    for dual in duals:
+        p = dual.parameter.tensor
+        p.grad = p.grad.to_dense()
+        for span in dual.parameter.spans:
+            additions.add(p.grad, dual.parameter.order, span, dual.value[span.entries], sign)
+    additions.finish()
 
 
 class SGDRule(Rule):
@@ -225,24 +258,27 @@ class AdamRule(Rule):
     def moments(self, handle: Handle, p: torch.Tensor) -> Moments:
         return handle.moments(p)
 
-    def before_step(self, dual: Dual, handle: Handle, ranks: int) -> None:
-        parameter = dual.parameter
-        p = parameter.tensor
-        if p.grad.is_sparse:  # Adam raises its own error
-            return
-        adam = optimizers.adam_settings(handle.optimizer, handle.group_of(p), p, handle.scalars)
-        dual.progress.weight = adam.beta2 * dual.progress.weight + 1 - adam.beta2
-        values = tensors.as_array(dual.value)
-        mean_square = tensors.as_array(dual.mean_square)
-        numbers = adam.beta1, adam.beta2, adam.unbias, ranks**-0.5, handle.sign(p), adam.decay
-        for span in parameter.spans_for(p.grad, adam.first_moment):
-            value = values[span.entries]
-            with (
-                parameter.array(p.grad, span, write=True) as g,
-                parameter.array(p if adam.decay else None, span) as x,
-                parameter.array(adam.first_moment, span, write=True) as m,
-            ):
-                passes.correct(g, x if adam.decay else value, value, m, mean_square[span.blocks], *numbers)
+    def before_step(self, duals: list[Dual], handle: Handle, ranks: int) -> None:
+        optimizer = handle.optimizer
+        first = duals[0].parameter
+        group = handle.group_of(first.tensor)
+        beta1, beta2 = map(handle.scalars.read, group["betas"])
+        decay = optimizers.coupled_decay(optimizer, group, handle.scalars)
+        alike = defaultdict(list)
+        for dual in duals:
+            parameter = dual.parameter
+            if parameter.tensor.grad.is_sparse:  # Adam raises its own error
+                continue
+            dual.progress.weight = beta2 * dual.progress.weight + 1 - beta2
+            state = optimizer.state.get(parameter.tensor) or {}
+            moment = None
+            if beta1:
+                moment = state.get("exp_avg")
+            alike[handle.scalars.read(state.get("step", 0)), parameter.gpu, parameter.dtype].append((dual, moment))
+        for (step, gpu, _), pairs in alike.items():
+            unbias = 1 - beta1 ** (step + 1)
+            with gpus.using(gpu):
+                _correct(pairs, passes.Numbers(beta1, beta2, unbias, ranks**-0.5, handle.sign(first.tensor), decay))
 
     def write_gain(self, dual: Dual, span: Span, out: torch.Tensor) -> None:
         moments = dual.moments()
@@ -251,7 +287,42 @@ class AdamRule(Rule):
             return
         scales = dual.factor * moments.scale, dual.factor / dual.progress.weight**0.5
         with dual.parameter.array(moments.second, span) as second:
-            passes.gain(second, tensors.as_array(dual.mean_square[span.blocks]), tensors.as_array(out), *scales)
+            passes.gain(second, dual.arrays[1][span.blocks], tensors.as_array(out), *scales)
+
+
+def _correct(pairs: list[tuple[Dual, torch.Tensor | None]], numbers: passes.Numbers) -> None:
+    """Correct the gradients of these dual variables and first moments. All that need no copy share one launch."""
+    arrays: list[Array | None] = []
+    for dual, moment in pairs:
+        parameter = dual.parameter
+        value, mean_square = dual.arrays
+        g = parameter.whole_array(parameter.tensor.grad)
+        x: Array | None = value  # It is not read without a decay.
+        if numbers.decay:
+            x = parameter.whole_array(parameter.tensor)
+        m = None
+        if moment is not None:
+            m = parameter.whole_array(moment)
+        if g is None or x is None or (m is None and moment is not None):
+            _correct_through_copies(dual, moment, numbers)
+        elif parameter.size:
+            arrays += [g, x, value, m, mean_square]
+    if arrays:
+        passes.correct_all(numbers, *arrays)
+
+
+def _correct_through_copies(dual: Dual, moment: torch.Tensor | None, numbers: passes.Numbers) -> None:
+    parameter = dual.parameter
+    p = parameter.tensor
+    values, mean_square = dual.arrays
+    for span in parameter.spans:
+        value = values[span.entries]
+        with (
+            parameter.array(p.grad, span, write=True) as g,
+            parameter.array(p if numbers.decay else None, span) as x,
+            parameter.array(moment, span, write=True) as m,
+        ):
+            passes.correct(g, x if numbers.decay else value, value, m, mean_square[span.blocks], *numbers)
 
 
 STOCK_RULES = (AdamRule(), SGDRule())

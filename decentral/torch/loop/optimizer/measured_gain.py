@@ -19,7 +19,7 @@ import torch
 
 from decentral.kernels.primal_dual import BLOCK
 from decentral.torch import tensors
-from decentral.torch.loop.optimizer.dual import Dual, Rule, add_to_gradient
+from decentral.torch.loop.optimizer.dual import Dual, Rule, add_to_gradients
 from decentral.torch.loop.optimizer.optimizers import Handle
 from decentral.torch.loop.parameters import Exchanged, Span
 
@@ -39,13 +39,17 @@ class MeasuredRule(Rule):
     def accepts(self, optimizer: Any) -> bool:
         return True
 
-    def before_step(self, dual: Dual, handle: Handle, ranks: int) -> None:
+    def before_step(self, duals: list[Dual], handle: Handle, ranks: int) -> None:
+        for dual in duals:
+            self._correct(dual, handle)
+
+    def _correct(self, dual: Dual, handle: Handle) -> None:
         parameter = dual.parameter
         p = parameter.tensor
         sparse_dimensions = p.grad.sparse_dim()
         p.grad = p.grad.to_dense()
         own = _sample(parameter, p.grad)
-        add_to_gradient(dual, handle)
+        add_to_gradients([dual], handle)
         if dual not in self._before:  # A closure may compute several gradients in a step.
             smoothed = dual.statistic("smoothed", own.numel()).view_as(own)
             smoothed.lerp_(_sample(parameter, p.grad), SMOOTHING)
@@ -55,7 +59,11 @@ class MeasuredRule(Rule):
         if sparse_dimensions:  # Some optimizers accept nothing else.
             p.grad = p.grad.to_sparse(sparse_dimensions)
 
-    def after_step(self, dual: Dual, handle: Handle) -> None:
+    def after_step(self, duals: list[Dual], handle: Handle) -> None:
+        for dual in duals:
+            self._measure(dual, handle)
+
+    def _measure(self, dual: Dual, handle: Handle) -> None:
         parameter = dual.parameter
         step = _sample(parameter, parameter.tensor) - self._before.pop(dual)
         step_square = dual.statistic("step_square", parameter.blocks)

@@ -48,7 +48,11 @@ class MuonRule(Rule):
             scale = 5.0
         return Moments(state["momentum_buffer"], 1.0, None, scale)
 
-    def before_step(self, dual: Dual, handle: Handle, ranks: int) -> None:
+    def before_step(self, duals: list[Dual], handle: Handle, ranks: int) -> None:
+        for dual in duals:
+            self._correct(dual)
+
+    def _correct(self, dual: Dual) -> None:
         parameter = dual.parameter
         gradient = parameter.tensor.grad
         if gradient.is_sparse:  # Muon raises its own error

@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import gc
 import weakref
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from functools import cache, wraps
 from itertools import count
+from operator import attrgetter
 from typing import Any, Protocol
 from zlib import crc32
 
 import torch
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
-from decentral.torch.loop.optimizer.optimizers import Handle, has_hooks
+from decentral.torch.loop.optimizer.optimizers import Handle, has_hooks, is_bare_wrapper, is_stock, unwrapped
 from decentral.torch.loop.parameters import ModelParameters
 
 JOINED = "joined"
@@ -28,6 +30,15 @@ class Listener(Protocol):
 
     def found(self, handle: Handle) -> None:
         """Register a newly discovered optimizer of the model, before its first step."""
+
+    def unscaling(self, optimizer: Any) -> AbstractContextManager[None]:
+        """Return the context in which a `GradScaler` unscales the gradients, and looks for an overflow."""
+
+    def before_shift(self) -> None:
+        """Complete the last exchange, before an optimizer shifts the weights for its closure and then restores them."""
+
+    def weights(self) -> bytes:
+        """Return a sample of the weights."""
 
     def before_step(self, handle: Handle) -> None:
         """Prepare an optimizer step, after the gradients have been computed and before the optimizer uses them."""
@@ -54,13 +65,17 @@ class OptimizerHooks:
         current: The optimizer that was passed to `join`, or the one that has replaced it. If it is None, no optimizer is hooked.
         handles: Weak references to the known optimizers, by the labels that identify them on all ranks.
         ranks_skip_together: Whether a framework makes the `GradScaler` of all ranks skip the same steps.
+        shifting: The labels of the optimizers that call their closure at shifted weights, as SAM does.
     """
 
     ranks_skip_together = False
+    _serials = count()
 
     def __init__(self, optimizer: Any, parameters: ModelParameters, listener: Listener):
+        self.serial = next(self._serials)  # All ranks must serve their models in the same order.
         self.current = optimizer
         self.handles: dict[str, Handle] = {}
+        self.shifting: set[str] = set()
         self._parameters = parameters
         self._listener = listener
         self._hooked = weakref.WeakKeyDictionary[Any, Handle]()
@@ -124,6 +139,9 @@ class OptimizerHooks:
             self._removers += [
                 optimizer.register_step_pre_hook(torch.compiler.disable(self._before_step)),
                 optimizer.register_step_post_hook(torch.compiler.disable(self._after_step)),
+            ]
+        if has_hooks(optimizer) and not is_bare_wrapper(optimizer):
+            self._removers += [
                 optimizer.register_state_dict_pre_hook(lambda _: self._listener.before_state()),
                 optimizer.register_load_state_dict_pre_hook(lambda *_: self._listener.before_load()),
             ]
@@ -142,13 +160,21 @@ class OptimizerHooks:
             self._listener.before_step(handle)
             self._stepping = handle
             return None
+        sample = None
+        if handle.label in self.shifting:
+            self._listener.before_shift()
+        elif handle.steps.bit_count() <= 1 and not is_stock(optimizer):
+            sample = self._listener.weights()
         self._stepping = handle
         calls = count()
 
         def closure_then_notify() -> Any:
             self._stepping = None  # what follows may raise
+            is_first = next(calls) == 0  # L-BFGS calls it several times
+            if is_first and sample is not None and sample != self._listener.weights():
+                self.shifting.add(handle.label)
             loss = closure()
-            if next(calls) == 0:  # L-BFGS calls it several times
+            if is_first:
                 self._listener.before_step(handle)
             else:
                 self._listener.further_gradient(handle)
@@ -171,6 +197,11 @@ class OptimizerHooks:
             return None
         return self._hooked[optimizer].steps
 
+    def unscaling(self, optimizer: Any) -> AbstractContextManager[None]:
+        if not self._parameters.names_in(optimizer):
+            return nullcontext()
+        return self._listener.unscaling(optimizer)
+
     def report_skipped_step(self, optimizer: Any) -> None:
         """Report a step that leaves the weights unchanged, as a fused optimizer makes one after an overflow."""
         optimizer.found_inf = 1.0
@@ -188,7 +219,7 @@ class OptimizerHooks:
 
 @cache
 def _scaler_listeners() -> weakref.WeakSet[OptimizerHooks]:
-    """Return the hooks that are told when a `GradScaler` skips a step. It has no hooks, so its method is wrapped.
+    """Return the hooks that are told when a `GradScaler` unscales, or skips a step. It has no hooks, so its methods are wrapped.
 
     Under `join` one rank can overflow alone. It must still exchange, because its partner waits for that.
     """
@@ -197,12 +228,23 @@ def _scaler_listeners() -> weakref.WeakSet[OptimizerHooks]:
 
     @wraps(original)
     def step(scaler: Any, optimizer: Any, *args: Any, **kwargs: Any) -> Any:
-        before = {hooks: hooks.steps_of(optimizer) for hooks in listeners if not hooks.ranks_skip_together}
+        hooked = unwrapped(optimizer)
+        before = {hooks: hooks.steps_of(hooked) for hooks in listeners if not hooks.ranks_skip_together}
         result = original(scaler, optimizer, *args, **kwargs)
         for hooks, steps in before.items():
-            if steps is not None and hooks.steps_of(optimizer) == steps:
-                hooks.report_skipped_step(optimizer)
+            if steps is not None and hooks.steps_of(hooked) == steps:
+                hooks.report_skipped_step(hooked)
         return result
 
+    original_unscale = torch.amp.GradScaler._unscale_grads_  # Both `unscale_` and a fused step call it.
+
+    @wraps(original_unscale)
+    def unscale(scaler: Any, optimizer: Any, *args: Any, **kwargs: Any) -> Any:
+        with ExitStack() as stack:
+            for hooks in sorted(listeners, key=attrgetter("serial")):
+                stack.enter_context(hooks.unscaling(optimizer))
+            return original_unscale(scaler, optimizer, *args, **kwargs)
+
     torch.amp.GradScaler.step = step
+    torch.amp.GradScaler._unscale_grads_ = unscale
     return listeners

@@ -15,14 +15,29 @@ from typing import Any
 
 import torch
 
+from decentral.torch import tensors
+
 Group = dict[str, Any]
 
 
 def unwrapped(optimizer: Any) -> Any:
-    """Return the optimizer inside the wrappers of Accelerate and Lightning."""
+    """Return the optimizer inside the wrappers of Accelerate and Lightning, and inside a bare one."""
     while isinstance(inner := getattr(optimizer, "optimizer", None), torch.optim.Optimizer) and inner is not optimizer:
         optimizer = inner
+    if is_bare_wrapper(optimizer):
+        for inner in vars(optimizer).values():
+            if has_hooks(inner) and optimized(inner) == optimized(optimizer):
+                return unwrapped(inner)
     return optimizer
+
+
+def is_bare_wrapper(optimizer: Any) -> bool:
+    """Return whether it has skipped `Optimizer.__init__` but has tables of step hooks, like timm's Lookahead."""
+    return has_hooks(optimizer) and not hasattr(optimizer, "_optimizer_state_dict_pre_hooks")
+
+
+def is_stock(optimizer: Any) -> bool:
+    return type(optimizer).__module__.startswith("torch.optim")
 
 
 def has_hooks(optimizer: Any) -> bool:
@@ -30,13 +45,17 @@ def has_hooks(optimizer: Any) -> bool:
     return isinstance(optimizer, torch.optim.Optimizer) and hasattr(optimizer, "_optimizer_step_pre_hooks")
 
 
+def parameters_of(optimizer: Any) -> list[torch.Tensor]:
+    return [p for group in optimizer.param_groups for p in group["params"]]
+
+
 def optimized(optimizer: Any) -> set[int]:
     """Return the ids of an optimizer's parameters."""
-    return {id(p) for group in optimizer.param_groups for p in group["params"]}
+    return set(map(id, parameters_of(optimizer)))
 
 
 def is_adam(optimizer: Any) -> bool:
-    return isinstance(optimizer, torch.optim.Adam | torch.optim.AdamW)
+    return isinstance(optimizer, torch.optim.Adam | torch.optim.AdamW | torch.optim.NAdam | torch.optim.RAdam)
 
 
 class Scalars:
@@ -54,23 +73,30 @@ class Scalars:
         if not isinstance(value, torch.Tensor):
             return float(value)
         known = self._known.get(id(value))
-        if known is None or known.version != _version(value):
+        if known is None or not (value.is_inference() or known.version == value._version):
             self._read_all()
         return self._known[id(value)].number
 
     def forget(self) -> None:
-        """Clear the cache, because a compiled step or a write through `.data` does not update autograd's version counters."""
+        """Clear the cache after a step, because a compiled one does not update autograd's version counters."""
         self._known = {}
 
+    def forget_settings(self) -> None:
+        """Keep only the step counts. A script may write the others through `.data`, which no version counter shows."""
+        for value in _settings_of(self._optimizer()):
+            self._known.pop(id(value), None)
+
     def _read_all(self) -> None:
+        optimizer: Any = self._optimizer()
+        counts = [state.get("step") for state in optimizer.state.values() if isinstance(state, dict)]
         by_device = defaultdict(list)
-        for value in _scalars_of(self._optimizer()):
+        for value in *_settings_of(optimizer), *counts:
             if isinstance(value, torch.Tensor):
                 by_device[value.device].append(value)
         self._known = {}
-        for tensors in by_device.values():
-            numbers = torch.cat([t.reshape(1) for t in tensors]).tolist()
-            for t, number in zip(tensors, numbers, strict=True):
+        for scalars in by_device.values():
+            numbers = torch.cat([t.reshape(1) for t in scalars]).tolist()
+            for t, number in zip(scalars, numbers, strict=True):
                 self._known[id(t)] = _Reading(t, _version(t), float(number))
 
 
@@ -85,13 +111,11 @@ def _version(t: torch.Tensor) -> int:
     return 0 if t.is_inference() else t._version
 
 
-def _scalars_of(optimizer: Any) -> Iterator[Any]:
+def _settings_of(optimizer: Any) -> Iterator[Any]:
     yield getattr(optimizer, "found_inf", None)
     for group in optimizer.param_groups:
         yield from (group.get(key) for key in ("lr", "weight_decay", "momentum"))
         yield from group.get("betas", ())
-    for state in optimizer.state.values():
-        yield state.get("step") if isinstance(state, dict) else None
 
 
 def unscale(optimizer: Any, scalars: Scalars) -> bool:
@@ -102,34 +126,21 @@ def unscale(optimizer: Any, scalars: Scalars) -> bool:
     if (overflow := getattr(optimizer, "found_inf", None)) is not None and scalars.read(overflow):
         return False
     if (scale := getattr(optimizer, "grad_scale", None)) is not None:
-        for p in (p for group in optimizer.param_groups for p in group["params"] if p.grad is not None):
-            p.grad.div_(scale.to(p.device))
+        by_device = defaultdict(list)
+        for p in parameters_of(optimizer):
+            if p.grad is not None:
+                by_device[p.device].append(tensors.local(p.grad))
+        for device, gradients in by_device.items():
+            torch._foreach_div_(gradients, scale.to(device).reshape(()))
         optimizer.grad_scale = None
     return True
 
 
-@dataclass(frozen=True)
-class AdamSettings:
-    """Adam's first moment and hyperparameters for one parameter, as `kernels.primal_dual.correct` needs them."""
-
-    first_moment: torch.Tensor | None
-    beta1: float
-    beta2: float
-    unbias: float
-    decay: float
-
-
-def adam_settings(optimizer: Any, group: Group, p: torch.Tensor, scalars: Scalars) -> AdamSettings:
-    state = optimizer.state.get(p) or {}
-    beta1, beta2 = map(scalars.read, group["betas"])
-    decoupled = group.get("decoupled_weight_decay", isinstance(optimizer, torch.optim.AdamW))
-    return AdamSettings(
-        first_moment=state.get("exp_avg") if beta1 else None,
-        beta1=beta1,
-        beta2=beta2,
-        unbias=1 - beta1 ** (scalars.read(state.get("step", 0)) + 1),
-        decay=0.0 if decoupled else scalars.read(group["weight_decay"]),
-    )
+def coupled_decay(optimizer: Any, group: Group, scalars: Scalars) -> float:
+    """Return the weight decay that Adam adds to the gradient."""
+    if group.get("decoupled_weight_decay", isinstance(optimizer, torch.optim.AdamW)):
+        return 0.0
+    return scalars.read(group["weight_decay"])
 
 
 @dataclass
@@ -171,6 +182,7 @@ class Handle:
         names: The names of the model's parameters that it updates.
         steps: The number of steps that it has made in this process.
         scalars: A cache of its step counts and hyperparameters.
+        group_numbers: The number of each parameter's group, by the parameter's id.
     """
 
     def __init__(self, optimizer: Any, label: str, names: list[str]):
@@ -179,7 +191,7 @@ class Handle:
         self.names = names
         self.steps = 0
         self.scalars = Scalars(optimizer)
-        self._group_numbers: dict[int, int] = {}
+        self.group_numbers: dict[int, int] = {}
 
     @property
     def optimizer(self) -> Any:
@@ -188,16 +200,16 @@ class Handle:
 
     def read_groups(self) -> list[int]:
         """Reread the parameter groups, which `add_param_group` may have changed, and return the ids of their parameters."""
-        self.scalars.forget()
+        self.scalars.forget_settings()
         groups = enumerate(self.optimizer.param_groups)
-        self._group_numbers = {id(p): number for number, group in groups for p in group["params"]}
-        return list(self._group_numbers)
+        self.group_numbers = {id(p): number for number, group in groups for p in group["params"]}
+        return list(self.group_numbers)
 
     def group_of(self, p: torch.Tensor) -> Group:
-        return self.optimizer.param_groups[self._group_numbers[id(p)]]  # type: ignore[no-any-return]
+        return self.optimizer.param_groups[self.group_numbers[id(p)]]  # type: ignore[no-any-return]
 
     def holds(self, p: torch.Tensor) -> bool:
-        return self.optimizer is not None and id(p) in self._group_numbers
+        return self.optimizer is not None and id(p) in self.group_numbers
 
     def learning_rate(self, p: torch.Tensor) -> float:
         """Return the learning rate of a parameter, or 1 for an optimizer that has none."""

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 import torch
 
 from decentral.torch import tensors
-from decentral.torch.loop.optimizer.optimizers import Handle
+from decentral.torch.loop.optimizer.optimizers import Handle, is_stock
 from decentral.torch.loop.parameters import Exchanged, ModelParameters
 
 NEAR = 0.5
@@ -22,11 +22,6 @@ LAST_CHECK = 1024
 
 One search would not suffice, because the weights may start at zero.
 """
-
-
-def _is_stock(handle: Handle) -> bool:
-    """Return whether the optimizer is from `torch.optim`, none of whose optimizers computes the parameters from a copy."""
-    return type(handle.optimizer).__module__.startswith("torch.optim")
 
 
 class WeightCopies:
@@ -57,7 +52,9 @@ class WeightCopies:
 
         For each key of the state, the distance from the weights is measured over all parameters together.
         """
-        if handle.steps > LAST_CHECK or handle.steps.bit_count() > 1 or _is_stock(handle):
+        if handle.steps > LAST_CHECK or handle.steps.bit_count() > 1:
+            return
+        if is_stock(handle.optimizer):  # None of those computes the parameters from a copy.
             return
         states = list(self._states([handle]))
         distances, norms = Counter[str](), Counter[str]()

@@ -18,7 +18,10 @@
     engine                  the communication state of the method, or None on an inactive rank and after ranks have died
     place, agenda, shadow   present only if there is an engine; see `Team`, `Monitor` and `Shadow`
     in_flight               the keys on which its unapplied messages depend, or None
-    relay, relayed          the other ranks' sketches for clipping, if they are relayed; see `Relay`
+    relay, relayed, offered the sketches for clipping, if they are relayed; see `Relay`
+    spikes                  the recent norms of clipping that does not wait; see `SpikeGuard`
+    before_load, shifting   see `Reloads` and `OptimizerHooks`
+    division                on what this rank's share of the engine's state depends, or None if it has all of it
 
 A file of `Peers.save` holds this state under "peers", and adds "random", "others", their "labels" (see `OptimizerHooks`),
 "frozen" (see `frozen`), the entries of `model_state`, this rank's "site", the "sites_of_files", the history of the "sites"
@@ -40,9 +43,11 @@ import torch
 from decentral import formats, logs
 from decentral.errors import ConfigError, DivergedError
 from decentral.torch import sharding, tensors
+from decentral.torch.loop.engines.gossip import GossipEngine
 from decentral.torch.loop.monitor import Agenda
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.iterations import Order
+from decentral.torch.loop.optimizer.spikes import SpikeGuard
 from decentral.torch.loop.options import INNER, Defaults, method_name
 from decentral.torch.loop.saving import frozen, migration, model_state, storage
 from decentral.torch.loop.saving.load_detection import Change
@@ -94,6 +99,10 @@ def state_of(training: Training) -> dict[str, Any]:
         "written": sorted(training.shadow.written()),
         "engine": None,
         "in_flight": _keys_of_messages(training),
+        "division": _division(training),
+        "spikes": {selection: asdict(guard) for selection, guard in training.spike_guards.items()},
+        "before_load": training.reloads.before and asdict(training.reloads.before),
+        "shifting": sorted(training.hooks.shifting),
     }
     if training.engine is not None and training.team.is_member:
         state["engine"] = training.engine.state_dict()
@@ -111,6 +120,20 @@ def _keys_of_messages(training: Training) -> list[Any] | None:
     if training.method_name == INNER and (table.get("exchange") == "mean" or table["delay"] > 1):
         return [table.get(key) for key in ("exchange", "parts", "delay", "compressor", "gains")]
     return None
+
+
+def _division(training: Training) -> list[int] | None:
+    team = training.team
+    if team.siblings.size == 1 or not issubclass(training.options.engine(team.experiment), GossipEngine):
+        return None
+    return [team.siblings.size, team.experiment.algorithm.get("parts", 1)]
+
+
+def _has_own_share(training: Training, state: dict[str, Any]) -> bool:
+    """Return whether the engine's saved state covers this rank's share. Whole replicas cover any."""
+    if state.get("division") is None and training.team.experiment.algorithm.get("exchange") != "mean":
+        return True
+    return state.get("division") == _division(training)
 
 
 def checked(state: Any, training: Training) -> dict[str, Any]:
@@ -141,6 +164,8 @@ def load(training: Training, state: Any, obstacle: str = "") -> None:
         obstacle = f"by {state['ranks']} ranks, but this job has {ranks.size}"
     elif state.get("in_flight") != _keys_of_messages(training):
         obstacle = "with other values of exchange, parts, delay, compressor or gains"
+    elif not _has_own_share(training, state):
+        obstacle = "with other parts, or another number of ranks in an agent"
     elif not obstacle:
         obstacle = _continue(training, state)
     if obstacle:
@@ -158,6 +183,7 @@ def watch_weights(training: Training, state: dict[str, Any]) -> None:
     earlier = Change(state.get("weight_change", Change.NONE.value))
     training.watch_weights(fresh=not training.steps, earlier=earlier)
     training.shadow.note_versions(state.get("written", ()))
+    training.reloads.resume(state.get("before_load"))
 
 
 def check_method(training: Training, state: dict[str, Any]) -> None:
@@ -176,6 +202,8 @@ def check_method(training: Training, state: dict[str, Any]) -> None:
     options = training.options
     if displacement:
         candidates = [Defaults.V0_1]
+    elif method == "lt-admm-cc" and not all(training.ranks.all_gather(state.get("entry_gains", False))):
+        candidates = [Defaults.V0_9, Defaults.V0_4, Defaults.V0_2]  # Form A had another recursion.
     elif method != "lt-admm-cc-inner":
         candidates = [Defaults.CURRENT, Defaults.V0_9, Defaults.V0_4, Defaults.V0_2]
     elif all(training.ranks.all_gather(state.get("entry_gains", False))):
@@ -212,6 +240,10 @@ def _load_parameters(training: Training, state: dict[str, Any]) -> None:
     training.steps = state["steps"]
     training.team.rotates = state.get("rotates", False)
     training.gap = state["gap"]
+    training.hooks.shifting = set(state.get("shifting", ()))
+    training.spike_guards.clear()
+    for selection, guard in deepcopy(state.get("spikes", {})).items():
+        training.spike_guards[selection] = SpikeGuard(**guard)
     training.iteration = None if state.get("iteration") is None else Iteration(state["iteration"])
     training.attendance = Attendance(**state["attendance"])
     if "order" in state:

@@ -1,0 +1,122 @@
+"""The sketch of a gradient: a short vector that is linear in the gradient, and has nearly its norm.
+
+All entries of the model are numbered, and entry k is added to entry k mod `LENGTH` with a random sign that is the same on
+all ranks. To save memory, all chunks use the same signs, and further signs on their sums make them independent.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterator
+from functools import cache, lru_cache
+from zlib import crc32
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from decentral import kernels
+from decentral.state import Array
+from decentral.torch import sharding, tensors
+from decentral.torch.loop.job import CLIP_MESSAGE
+
+LENGTH = CLIP_MESSAGE - 2
+"""The entries of a sketch. The norm has a standard error of 1/√(2 LENGTH). A prime spreads a matrix's column over all."""
+CHUNKS_AT_ONCE = 16
+"""A GPU folds chunks of equal length together, until they have the entries of this many full chunks."""
+
+Place = tuple[int, int]
+"""The number of a chunk's first entry, and its weight."""
+
+
+def sketch_of(gradients: list[tuple[int, Tensor]]) -> Array:
+    """Return the sketch of these gradients, each of which comes with the number of its first entry."""
+    by_device = defaultdict(list)
+    for start, gradient in gradients:
+        by_device[gradient.device].append((start, gradient))
+    sketch = np.zeros(LENGTH, np.float32)
+    for device, on_device in by_device.items():
+        fold = _fold_in_batches
+        if device.type == "cpu" and kernels.training is not None:
+            fold = _fold_compiled
+        places, sums = fold(_chunks(on_device))
+        if places:
+            columns, factors = _combination(tuple(places), device)
+            sketch += (torch.cat(sums).gather(1, columns) * factors).sum(dim=0).cpu().numpy()
+    return sketch
+
+
+def _chunks(gradients: list[tuple[int, Tensor]]) -> Iterator[tuple[Place, Tensor]]:
+    for start, gradient in gradients:
+        shards = 1
+        if type(gradient) is not Tensor and sharding.is_sharded(gradient):
+            mesh = gradient.device_mesh
+            shards = mesh.size(mesh.ndim - 1)  # Only one in so many ranks contributes these entries to the mean.
+            size = max(gradient.shape[gradient.placements[-1].dim], 1)
+            start += mesh.get_coordinate()[-1] * math.ceil(size / shards) * (gradient.numel() // size)
+        vector = tensors.flat(gradient)
+        if vector is None:
+            chunks = tensors.chunks(tensors.local(gradient).to_dense())
+        else:
+            chunks = vector.split(tensors.CHUNK)
+        for chunk in chunks:
+            if chunk.numel():
+                yield (start, shards), chunk
+            start += chunk.numel()
+
+
+def _fold_compiled(chunks: Iterator[tuple[Place, Tensor]]) -> tuple[list[Place], list[Tensor]]:
+    """Return the places of the chunks, and matrices that have a row of `LENGTH` sums for each."""
+    signs = _signs(torch.device("cpu")).numpy()
+    places, sums = [], []
+    for place, chunk in chunks:
+        places.append(place)
+        sums.append(np.zeros(LENGTH, np.float32))
+        kernels.training.fold(chunk.float().numpy(), signs[: chunk.numel()], sums[-1])
+    return places, [torch.from_numpy(np.array(sums))]
+
+
+def _fold_in_batches(chunks: Iterator[tuple[Place, Tensor]]) -> tuple[list[Place], list[Tensor]]:
+    """Like `_fold_compiled`, with few operations of PyTorch."""
+    places: list[Place] = []
+    sums = []
+    for batch in _batches(chunks):
+        places += [place for place, _ in batch]
+        first = batch[0][1]
+        size = len(first)
+        padded = first.new_zeros(len(batch), size + -size % LENGTH)
+        torch._foreach_copy_(padded[:, :size].unbind(), [chunk for _, chunk in batch])
+        padded *= _signs(first.device)[: padded.shape[1]]
+        sums.append(padded.view(len(batch), -1, LENGTH).sum(dim=1, dtype=torch.float32))
+    return places, sums
+
+
+def _batches(chunks: Iterator[tuple[Place, Tensor]]) -> Iterator[list[tuple[Place, Tensor]]]:
+    """Group the chunks by their length and type."""
+    waiting = defaultdict(list)
+    for place, chunk in chunks:
+        kind = chunk.numel(), chunk.dtype
+        waiting[kind].append((place, chunk))
+        if len(waiting[kind]) * chunk.numel() >= CHUNKS_AT_ONCE * tensors.CHUNK:
+            yield waiting.pop(kind)
+    yield from waiting.values()
+
+
+@cache
+def _signs(device: torch.device) -> Tensor:
+    bits = np.random.default_rng(0).integers(2, size=tensors.CHUNK + LENGTH, dtype=np.int8)
+    return torch.from_numpy(2 * bits - 1).to(device)
+
+
+@lru_cache(maxsize=4)
+def _combination(places: tuple[Place, ...], device: torch.device) -> tuple[Tensor, Tensor]:
+    """Return which sum of each chunk goes to each entry of the sketch, and the factor on it."""
+    signs = _signs(torch.device("cpu")).numpy()
+    columns = np.empty((len(places), LENGTH), np.int64)
+    factors = np.empty((len(places), LENGTH), np.float32)
+    for row, (start, weight) in enumerate(places):
+        first = crc32(str(start).encode()) % tensors.CHUNK
+        columns[row] = (np.arange(LENGTH) - start) % LENGTH
+        factors[row] = float(weight) * signs[first : first + LENGTH]
+    return torch.from_numpy(columns).to(device), torch.from_numpy(factors).to(device)
