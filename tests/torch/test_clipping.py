@@ -75,6 +75,54 @@ def test_a_rare_label_keeps_its_rate(keys):
     assert rate("own norm") < 0.5 * wanted
 
 
+RELAYING = [{"algorithm": "lt-admm-cc", "parts": 2, "delay": True}, MEAN | {"delay": 2}, {"patience": 1e6}]
+
+
+def clipped_means(keys, gradients):
+    """Return the norms of the mean of the ranks' gradients in each step, before and after clipping to 1."""
+    model = nn.ParameterList([torch.ones(gradients.shape[1])])
+    optimizer, peers = begin(model, lr=0.001, **keys)
+    norms = []
+    with peers:
+        for gradient in gradients:
+            model[0].grad = gradient.clone()
+            assert peers.clip_grad_norm_(model.parameters(), 1.0).isfinite()
+            norms.append(peers.mean(torch.stack([gradient, model[0].grad])).norm(dim=1))
+            optimizer.step()
+    return torch.stack(norms).T
+
+
+@pytest.mark.parametrize("keys", RELAYING, ids=str)
+def test_spikes_of_all_ranks_are_cut_and_the_calm_steps_are_left_alone(keys):
+    """They are small, huge, repeated and long. The last one stays."""
+    direction = torch.full((600,), 600**-0.5)
+    gradients = (0.5 + 0.3 * torch.randn(90, 600, generator=torch.Generator().manual_seed(RANK))) * direction
+    for steps, factor in (3, 1e4), (5, -100), (20, 20), (slice(30, 36), 100), (slice(55, None), 30):
+        gradients[steps] *= factor
+    before, after = clipped_means(keys, gradients)
+    assert torch.equal(after[before < 1], before[before < 1])
+    assert after[before > 1].min() > 0.5 and after.max() < 2, after
+
+
+@pytest.mark.parametrize("keys", RELAYING[:2], ids=str)
+def test_a_long_gradient_that_one_rank_often_has_alone_counts_in_full(keys):
+    gradients = torch.full((200, 600), 0.1 * 600**-0.5)
+    if RANK == 1:
+        gradients[19::20] *= 100
+    _, after = clipped_means(keys, gradients)
+    assert after[19] < 1.5 / RANKS and after[-1] == pytest.approx(1, rel=0.07)
+
+
+@pytest.mark.parametrize("keys", RELAYING, ids=str)
+def test_a_bad_gradient_is_dropped_where_only_one_rank_would_see_it(keys, capfd):
+    gradients = torch.full((5, 600), 0.01)
+    if RANK == 1:
+        gradients[3, 7] = torch.nan
+    before, after = clipped_means(keys, gradients)
+    assert after[3] == pytest.approx(before[2] * (RANKS - 1) / RANKS)
+    assert ("step 4: the gradient of rank 1 is not finite" in capfd.readouterr().err) == (RANK == 1)
+
+
 @pytest.mark.parametrize("keys", WAITING, ids=str)
 def test_ranks_may_make_different_numbers_of_steps(keys):
     """Rank 0 waits so long that it leaves the team, and returns for the second epoch."""

@@ -32,12 +32,14 @@ def test_join_sends_only_the_weights_that_differ(long_calls):
     assert long_calls == [("Bcast", expected.nbytes)] or RANKS == 1
 
 
-def test_a_mean_between_hosts_goes_by_columns(long_calls, monkeypatch):
+@pytest.mark.parametrize("hosts", [2, RANKS])
+def test_a_mean_between_hosts_goes_by_columns(long_calls, monkeypatch, hosts):
     model = seeded(lambda: nn.Linear(499, 503))  # The ranks do not divide its size.
     weights = torch.randn(RANKS, 503, 499)
     _, peers = joined(model)
     with peers:
-        monkeypatch.setattr(Ranks, "hosts", lambda ranks: [f"host{rank}" for rank in range(ranks.size)])
+        monkeypatch.setattr(Ranks, "hosts", lambda ranks: [f"host{rank % hosts}" for rank in range(ranks.size)])
         model.weight.data.copy_(weights[RANK])
         torch.testing.assert_close(peers.average().weight, weights.mean(0))
-    assert not long_calls
+    assert {name for name, _ in long_calls} <= {"Send", "Recv"}  # These stay within a host.
+    assert RANK < hosts or [name for name, _ in long_calls] == ["Send", "Recv"]

@@ -158,6 +158,7 @@ class Sign(torch.optim.Optimizer):
 OTHERS = {
     "RMSprop": partial(torch.optim.RMSprop, lr=0.03),
     "NAdam": partial(torch.optim.NAdam, lr=0.03),
+    "RAdam": partial(torch.optim.RAdam, lr=0.1),
     "Adagrad": partial(torch.optim.Adagrad, lr=0.5),
     "SparseAdam": partial(torch.optim.SparseAdam, lr=0.03),
     "maximize": partial(torch.optim.Adamax, lr=0.05, maximize=True),
@@ -299,9 +300,9 @@ def test_clipping_takes_each_other_rank_once_with_the_age_of_its_distance():
     optimizer, peers = joined(model, parts=1)
     with peers:
         for step in range(RANKS + 2):
-            model[0].grad = torch.tensor([10.0**RANK * (step + 1)])
+            model[0].grad = torch.tensor([10.0**RANK * (step + 20)])  # It grows too slowly for a spike.
             heard = [
-                10.0**other * (step + 1 - abs(other - RANK)) for other in range(RANKS) if abs(other - RANK) <= step
+                10.0**other * (step + 20 - abs(other - RANK)) for other in range(RANKS) if abs(other - RANK) <= step
             ]
             assert peers.clip_grad_norm_(model[0], 0.5).item() == pytest.approx(np.mean(heard))
             optimizer.step()

@@ -37,6 +37,8 @@ LASTING = 10
 """The distance must stay above `DRIFTED` for this many samples, or jump from a tenth, as after a load on one rank."""
 CYCLES_APART = 3
 """With parts, neighbors always differ by their own steps of about a cycle. This many times as much is still normal."""
+EXPLODED = 20
+"""The weights have probably diverged if their norm has grown by this factor, and beyond a root mean square of 1."""
 SETTLED = 20
 """No warning about drifting weights is logged during this many samples at the start."""
 
@@ -59,6 +61,7 @@ class Monitor:
     Attributes:
         channel: The channel that carries the messages, or None if only one rank takes part in the exchanges.
         disagreement: The root mean square of the relative distances to the neighbors' models, estimated from a sample of the weights.
+        has_exploded: Whether the sample of this rank has grown as `EXPLODED` says.
         stopwatch: It tells waiting for bytes from waiting for slower ranks, whose times the messages carry.
     """
 
@@ -77,6 +80,8 @@ class Monitor:
         self._unanswered = deque[tuple[int, Array]]()  # the step and the sample of each message
         self._last_sample: Array | None = None
         self._warned = False
+        self._first_size: float | None = None
+        self.has_exploded = False
 
     def request_review(self) -> None:
         if self.agenda.review == NEVER:
@@ -145,6 +150,9 @@ class Monitor:
             return
         here = self._name
         self._comparisons += 1
+        size = float(np.sqrt(np.mean(np.square(own, dtype=np.float64))))
+        self._first_size = self._first_size or size
+        self.has_exploded = size > max(1.0, EXPLODED * self._first_size)
         self.disagreement = float(np.sqrt(np.mean(np.square([*distances.values()]))))
         far = max(distances, key=distances.__getitem__)
         has_jumped = distances[far] > max(DRIFTED, 10 * max(self._recent, default=0))

@@ -221,6 +221,11 @@ class Options:
             return f"{kind} has no step hooks of torch.optim.Optimizer: call peers.step() after each optimizer.step()"
         if not self.inside(e):
             return ""
+        if rule is None and optimizers.finds_own_step_size(optimizer):
+            return (
+                f"{kind} finds its own step size, and is not corrected here: expect a higher loss than with DDP where the "
+                'ranks\' data differ. join(model, optimizer, parts=8, exchange="mean") corrects it'
+            )
         if rule is None:
             return (
                 f"with {kind} the parameters are averaged with the neighbors but not corrected: expect a higher loss than with "

@@ -28,10 +28,11 @@ from decentral.torch.loop.checks.sharded_optimizers import FirstSteps
 from decentral.torch.loop.checks.waiting import Advisor, latency_of
 from decentral.torch.loop.engines import Engine
 from decentral.torch.loop.job import Job
-from decentral.torch.loop.monitor import NEVER, Monitor
+from decentral.torch.loop.monitor import EXPLODED, NEVER, Monitor
 from decentral.torch.loop.optimizer.correction import Correction
 from decentral.torch.loop.optimizer.host_gradients import HostGradients
 from decentral.torch.loop.optimizer.iterations import Iterations
+from decentral.torch.loop.optimizer.measured_gain import MeasuredRule
 from decentral.torch.loop.optimizer.optimizer_hooks import OptimizerHooks
 from decentral.torch.loop.optimizer.optimizers import Handle, parameters_of
 from decentral.torch.loop.optimizer.spikes import SpikeGuard
@@ -466,6 +467,11 @@ class Training:
     def _exchange(self, engine: Engine, idle: bool) -> None:
         self.monitor.read(keep=self.team.lag - 1)
         self._advise_on_waiting(engine)
+        if self.monitor.has_exploded and isinstance(self.correction.rule_for(self.hooks.current), MeasuredRule):
+            self.warn_once(
+                f"the weights have grown more than {EXPLODED} times, so {type(self.hooks.current).__name__} may be diverging "
+                'under the dual correction. gains="block" turns the correction off for this optimizer'
+            )
         self.monitor.send(self.steps, lags=idle or self.attendance.active < min(self.attendance.last_gap, SHORT_GAP))
         if len(self.job.members) > 1:
             self.monitor.read(self._make_up_for_skipped_steps)

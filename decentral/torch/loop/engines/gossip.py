@@ -431,7 +431,8 @@ def _rules_of(method: Any) -> tuple[Rule, ...]:
     if method.name == "primal-dual":
         return (*STOCK_RULES, MuonRule())
     if method.gains == "entry":
-        return (*STOCK_RULES, MeasuredRule())
+        swings = not method.common and method.parts * method.local_steps > 1
+        return (*STOCK_RULES, MeasuredRule(swings))
     return STOCK_RULES
 
 

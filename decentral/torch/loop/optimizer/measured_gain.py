@@ -20,7 +20,7 @@ import torch
 from decentral.kernels.primal_dual import BLOCK
 from decentral.torch import tensors
 from decentral.torch.loop.optimizer.dual import Dual, Rule, add_to_gradients
-from decentral.torch.loop.optimizer.optimizers import Handle
+from decentral.torch.loop.optimizer.optimizers import Handle, finds_own_step_size
 from decentral.torch.loop.parameters import Exchanged, Span
 
 SAMPLES = 8
@@ -33,11 +33,19 @@ FORGETTING = 0.05
 
 
 class MeasuredRule(Rule):
-    def __init__(self) -> None:
+    """The rule for any optimizer.
+
+    Args:
+        swings: Whether λ is updated so rarely that it swings. An optimizer that finds its own step size takes those swings
+            for progress, and would diverge.
+    """
+
+    def __init__(self, swings: bool) -> None:
+        self._swings = swings
         self._before: dict[Dual, torch.Tensor] = {}  # the sampled weights, during a step
 
     def accepts(self, optimizer: Any) -> bool:
-        return True
+        return not (self._swings and finds_own_step_size(optimizer))
 
     def before_step(self, duals: list[Dual], handle: Handle, ranks: int) -> None:
         for dual in duals:

@@ -54,6 +54,13 @@ def optimized(optimizer: Any) -> set[int]:
     return set(map(id, parameters_of(optimizer)))
 
 
+def finds_own_step_size(optimizer: Any) -> bool:
+    """Return whether it estimates its step size "d" from the distance travelled, as Prodigy and D-Adaptation do."""
+    return "d" in optimizer.param_groups[0] and not isinstance(
+        optimizer, torch.optim.Adafactor
+    )  # Its "d" is a threshold.
+
+
 def is_adam(optimizer: Any) -> bool:
     return isinstance(optimizer, torch.optim.Adam | torch.optim.AdamW | torch.optim.NAdam | torch.optim.RAdam)
 
@@ -174,6 +181,15 @@ def moments(optimizer: Any, group: Group, p: torch.Tensor, scalars: Scalars) -> 
     return Moments(state["exp_avg"], 1 - beta1**step, second, 1 / math.sqrt(1 - beta2**step))
 
 
+def _rectification(beta2: float, step: float) -> float:
+    """Return RAdam's factor on Adam's step. It is 0 for the first few steps, which are those of SGD."""
+    longest = 2 / (1 - beta2) - 1
+    length = longest - 2 * step * beta2**step / (1 - beta2**step)
+    if length <= 5:
+        return 0.0
+    return math.sqrt((length - 4) * (length - 2) * longest / ((longest - 4) * (longest - 2) * length))
+
+
 class Handle:
     """A weak reference to an optimizer of a model that was passed to `join`.
 
@@ -212,10 +228,13 @@ class Handle:
         return self.optimizer is not None and id(p) in self.group_numbers
 
     def learning_rate(self, p: torch.Tensor) -> float:
-        """Return the learning rate of a parameter, or 1 for an optimizer that has none."""
+        """Return the learning rate of a parameter's coming step, or 1 for an optimizer that has none."""
         rate = self.group_of(p).get("lr")
         if rate is None:
             return 1.0
+        if isinstance(self.optimizer, torch.optim.RAdam):
+            step = self.scalars.read(self.optimizer.state.get(p, {}).get("step", 0)) + 1
+            return self.scalars.read(rate) * _rectification(self.scalars.read(self.group_of(p)["betas"][1]), step)
         return self.scalars.read(rate)
 
     def sign(self, p: torch.Tensor) -> float:

@@ -1,0 +1,167 @@
+"""What real scripts do around `join`: rollbacks, wrappers of optimizers, and optimizers with their own step size."""
+
+import io
+import sys
+from collections import OrderedDict
+from copy import deepcopy
+
+import pytest
+
+from decentral.errors import ConfigError
+from decentral.neighborhood.ranks import Ranks
+from tests.torch.models import RANK, RANKS, batch, duals, joined, nn, row, seeded, torch, train
+
+pytestmark = pytest.mark.mpi
+MEAN = {"parts": 3, "delay": 2, "exchange": "mean", "graph": "complete"}
+METHODS = [
+    {"parts": 3},
+    MEAN,
+    {"algorithm": "pairs"},
+    {"algorithm": "pairs", "delay": True},
+    {"every": 2},
+    {"algorithm": "lead"},
+]
+
+
+def said(capfd):
+    return "".join(Ranks.start().all_gather(capfd.readouterr().err))
+
+
+def rolled_back(keys, spike, loads_on=range(RANKS)):
+    model = seeded()
+    optimizer, peers = joined(model, **keys)
+    with peers:
+        train(model, optimizer, 4)
+        good = deepcopy([peers.average().state_dict(), optimizer.state_dict()])
+        optimizer.param_groups[0]["lr"] = spike
+        train(model, optimizer, 8, 4)
+        if RANK in loads_on:
+            model.load_state_dict(good[0])
+        optimizer.load_state_dict(good[1])
+        train(model, optimizer, 14, 8)
+    return row(model)
+
+
+@pytest.mark.parametrize("keys", METHODS, ids=str)
+def test_a_rollback_leaves_no_trace_of_the_spike(keys):
+    assert torch.equal(rolled_back(keys, spike=30.0), rolled_back(keys, spike=0.001))
+
+
+def test_an_elastic_training_forgets_the_spike_too():
+    keys = {"algorithm": "pairs", "on_loss": "continue"}
+    found, expected = (rolled_back(keys, spike) for spike in (30.0, 0.001))
+    assert found.dist(expected) < 0.2 * expected.dist(row(seeded()))
+
+
+def test_a_load_on_one_rank_is_named_and_nobody_waits_for_it(capfd):
+    rolled_back({"parts": 3}, 0.01, loads_on=[1])
+    assert "rank 1 has loaded weights after step 8, but not all ranks have" in said(capfd)
+
+
+@pytest.mark.parametrize("ranks", [[0], range(RANKS)])
+def test_evaluating_other_weights_changes_nothing(ranks):
+    ends = []
+    for evaluates in False, RANK in ranks:
+        model = seeded()
+        optimizer, peers = joined(model, parts=3)
+        with peers:
+            train(model, optimizer, 4)
+            for weights in (seeded(seed=1).state_dict(), deepcopy(model.state_dict())) if evaluates else ():
+                model.load_state_dict(weights)
+            train(model, optimizer, 8, 4)
+            torch.save(model, file := io.BytesIO())
+        ends.append(row(model))
+    assert torch.equal(*ends)
+    assert b"decentral" not in file.getvalue()
+
+
+class Shifting(torch.optim.SGD):
+    """Like SAM, it calls its closure at shifted weights, and restores them."""
+
+    def step(self, closure):
+        parameters = self.param_groups[0]["params"]
+        before = [p.data.clone() for p in parameters]
+        for p in parameters:
+            p.data += 0.001
+        closure()
+        for p, value in zip(parameters, before, strict=True):
+            p.data.copy_(value)
+        super().step()
+
+
+class Bare(torch.optim.Optimizer):
+    """Like timm's Lookahead, it skips `Optimizer.__init__`."""
+
+    def __init__(self, parameters, lr):
+        self._optimizer_step_pre_hooks, self._optimizer_step_post_hooks = OrderedDict(), OrderedDict()
+        self._base = torch.optim.SGD(parameters, lr)
+        self.param_groups, self.defaults = self._base.param_groups, self._base.defaults
+
+    def step(self, closure):
+        self._base.step(closure)
+
+
+@pytest.mark.parametrize("kind", [Shifting, Bare])
+def test_a_wrapper_gets_the_whole_method(kind):
+    """The gradient does not depend on the weights, so a shift changes nothing."""
+    ends = []
+    for make in torch.optim.SGD, kind:
+        model = nn.ParameterList([torch.ones(600, dtype=torch.float64)])
+        optimizer, peers = joined(model, make, parts=2, compressor="identity")
+        with peers:
+            for step in range(8):
+                optimizer.step(lambda model=model, step=step: setattr(model[0], "grad", batch(step, 600).double()))
+        ends.append(row(model))
+    torch.testing.assert_close(*ends)
+
+
+class Growing(torch.optim.Optimizer):
+    def step(self):
+        for p in self.param_groups[0]["params"]:
+            p.data *= 1.5
+
+
+@pytest.mark.parametrize(
+    ("defaults", "keys", "is_corrected"),
+    [({"d": 1}, {"parts": 3}, False), ({"d": 1}, MEAN, True), ({"d": 1}, {"parts": 1}, True), ({}, {"parts": 3}, True)],
+)
+def test_an_optimizer_does_not_diverge_in_silence(defaults, keys, is_corrected, capfd):
+    model = seeded()
+    optimizer, peers = joined(model, lambda parameters, lr: Growing(parameters, defaults), **keys)
+    with peers:
+        train(model, optimizer, 20)
+        assert bool(duals(peers)) == is_corrected
+    text = said(capfd)
+    assert "LT-ADMM-CC with Growing" in text
+    assert ("Growing may be diverging" in text) == is_corrected
+    assert ("Growing finds its own step size, and is not corrected" in text) != is_corrected
+
+
+def test_keys_that_do_not_fit_the_method_are_named(capfd):
+    for keys in {"delay": True, "compressor": "eden:2"}, {"outer_momentum": 0.5}:
+        with pytest.raises(ConfigError, match=f"{next(iter(keys))} is given.* add parts=1"):
+            joined(seeded(), **keys)
+    joined(seeded(), algorithm="d-psgd", patience=1.5)[1].close()
+    assert 'patience has no effect with "d-psgd"' in said(capfd)
+
+
+def test_a_script_that_reads_an_unset_rank_is_told(tmp_path, monkeypatch, capfd):
+    (tmp_path / "train.py").write_text('rank = int(os.environ.get("RANK", -1))')
+    monkeypatch.setattr(sys.modules["__main__"], "__file__", str(tmp_path / "train.py"))
+    monkeypatch.setenv("RANK", str(RANK))
+    joined(seeded())[1].close()
+    assert "reads RANK" not in said(capfd)
+    monkeypatch.delenv("RANK")
+    joined(seeded())[1].close()
+    assert "reads RANK" in said(capfd)
+
+
+def test_calls_and_states_of_release_0_9():
+    with joined(seeded(), algorithm="lt-admm-cc", penalty=0.1, estimator="sgd")[1] as peers:
+        assert peers.state_dict()["method"] == "lt-admm-cc"
+    with joined(seeded(), algorithm="lt-admm-cc", form="A", compressor="eden:2")[1] as peers:
+        state = peers.state_dict()
+        assert peers._training.engine.method.edge_reference == "full"
+        del state["entry_gains"]  # Release 0.10.0 has added it.
+        peers.load_state_dict(state)
+        assert peers._training.engine.method.edge_reference == "damped"
