@@ -6,8 +6,6 @@ import math
 
 import numpy as np
 
-from decentral.algorithms.base import compressor_of
-from decentral.algorithms.stability import typical_variance
 from decentral.autotune import constants as c
 from decentral.autotune.forecast import columns, forecast
 from decentral.autotune.search import Search
@@ -58,32 +56,15 @@ def check_on_problem(search: Search) -> None:
         search.scale, search.factors, search.rounds = scale, factors, predicted
 
 
-def shrink_for_noise(search: Search, predicted: float = math.inf) -> None:
-    """Reduce the scale if sampling noise determines the rounds, since large step sizes amplify it.
-
-    With strong compression, missing the rounds that short trials `predicted` points to another cause: the mixing is near
-    its stability limit, where compression noise grows slowly. The mixing is then reduced, which usually helps more than a
-    small step size.
-    """
+def shrink_for_noise(search: Search) -> None:
+    """Reduce the scale if sampling noise determines the rounds, since large step sizes amplify it."""
     if search.bound is None or not search.horizon < search.rounds < math.inf:
         return
     ratio = search.rounds / search.bound.score(search.scale, search.factors).rounds
     divisor = c.NOISE_MARGIN
     if ratio > c.NOISE_BOUND:
-        mixing = _noisy_mixing(search)
-        if mixing and search.rounds >= c.FORECAST_MISS * predicted:
-            weaker = {name: search.factors.get(name, 1.0) / c.MIXING_MARGIN for name in mixing}
-            search.factors = search.factors | weaker
-        else:
-            divisor = ratio**0.5
+        divisor = ratio**0.5
     search.scale = max(min(search.scale, c.FIRST_SCALE), search.scale / divisor)
-
-
-def _noisy_mixing(search: Search) -> list[str]:
-    """Return the searched fields that amplify the noise of a strong unbiased compressor."""
-    if typical_variance(compressor_of(search.method), search.facts.d) < c.STRONG_VARIANCE:
-        return []
-    return [name for name in search.fields if name in ("dual_step", "mixing_step")]
 
 
 def flow_time(search: Search) -> float:

@@ -10,8 +10,6 @@ SEARCH_SECONDS = 0.9
 """The budget with up to `FEW_AGENTS` agents. A search should take at most a second, and `PRICES` are inexact."""
 FEW_AGENTS, BUDGET_EXPONENT = 64, 0.75
 """With more agents the budget grows as this power of their number, since the run takes longer too."""
-BIASED_BUDGET = 0.85
-"""The share of the budget that biased compression gets: the prices are least accurate there."""
 MIN_BUDGET_ROUNDS = (300, 1500)
 """The budget is raised to cover at least this many rounds: with up to `FEW_AGENTS` agents, and with more."""
 MAX_AGENTS = 1024
@@ -102,10 +100,6 @@ RELIABLE_FORECAST = 10
 """A forecast is reliable up to this multiple of the horizon. Beyond it, longer trials matter more than more candidates."""
 SLOW_GAP = 1e-3
 """The spectral gap below which many scales score alike, so a far smaller one is tried too."""
-BIASED_MIXING = tuple(3**i for i in range(8))
-"""Divisors of the uncompressed mixing for biased compression, which may need a thousandth of it."""
-BIASED_MIXING_GAIN = 0.6
-"""Weaker mixing must need less than this fraction of the rounds, because a short trial does not show how it slows consensus."""
 REFERENCE_LIMIT = 1.25
 """The limit of λ in the update u ← u + λ C(v − u) of a reference, as a multiple of the best λ. At 2, u no longer tracks v."""
 
@@ -121,8 +115,6 @@ NOISE_BOUND, NOISE_MARGIN = 2.0, 1.1
 """Sampling noise dominates if it multiplies the rounds by more than `NOISE_BOUND`. If not, the scale falls by `NOISE_MARGIN`."""
 STRONG_VARIANCE = 0.25
 """The typical variance ω from which compression noise can outweigh sampling noise. `eden:2` has 0.13, and `eden:1` 0.57."""
-MIXING_MARGIN = 2**0.5
-"""The divisor of a mixing that is too near its stability limit: half of a coarse move of the pattern search."""
 GRAPH_BOUND_GAP, GRAPH_BOUND = 0.1, 3
 """The graph limits convergence if its spectral gap is below the first, and disagreement multiplies the rounds by the second."""
 
@@ -130,10 +122,33 @@ GRAPH_BOUND_GAP, GRAPH_BOUND = 0.1, 3
 
 RESTART_FACTORS = (0.5, 0.125, 0.0)
 """Factors of the step size in successive restarts; 0 stands for the formulas, the last resort."""
-BIASED_RESTART_FACTORS = (0.5, 0.25)
-"""With biased compression, the factors per restart of most fields and of `mixing_step`, which causes the oscillation."""
-NOISY_RESTARTS = 10
-"""The most restarts from `STRONG_VARIANCE` on. Form A at ω = 2 is stable only at a hundredth of its usual dual step."""
+STRONG_RESTARTS, STRONG_RESTART_DIVISOR = 6, 3
+"""Under strong compression, the most restarts, and what each divides the mixing by. It may need a thousandth."""
+
+# --- Long trials ------------------------------------------------------------------------------------------------------
+
+LONG_SECONDS = 10.0
+"""The most seconds of a search by long trials. Beyond that its trials get shorter, or move to the surrogate."""
+LONG_TRIALS = 25
+"""The rounds of the whole search, as a multiple of the horizon. Most trials end early."""
+FULL_HORIZON, STABILITY_HORIZON, LEAST_HORIZON = 1000, 400, 150
+"""The rounds of a trial, those if only the mixing is searched, and the fewest that show an instability."""
+NOISY_ROUNDS = 300
+"""The fewest rounds of a run with `sgd` whose step size is searched. Shorter runs end before the noise dominates."""
+GRID_SCALES = ((1, 4), (1, 1 / 5))
+"""The scales of the coarse grid, for an exact method and with `sgd`."""
+GRID_MIXINGS = (1, 1 / 4, 1 / 16, 1 / 64, 1 / 256)
+"""Its shares of the mixing that suits uncompressed messages."""
+GRID_REFERENCES = (1, 1 / 8)
+"""Its shares of the fastest reference step. A slow reference damps the oscillations that top-k causes."""
+SCREENING, FINALISTS = 4, 4
+"""The divisor of the horizon on the grid, and the number of its points that get a full trial."""
+LONG_MOVES = (2, 2**0.5)
+"""The ratios of the moves from the best point, coarse and then fine."""
+LONG_GAIN = 0.93
+"""A move must bring the cost below this share, since trials are noisy."""
+LONG_POINTS = 40
+"""The fewest evaluations in a trial that runs to its horizon."""
 
 # --- Methods with an error floor --------------------------------------------------------------------------------------
 

@@ -80,11 +80,12 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     if checkpoint is not None and stored:
         chosen = Candidate(stored_numbers, checkpoint.expected)
         failed = checkpoint.attempts[0].parameters if checkpoint.attempts else {}
-    elif not formulas and (first := searches.first()) is not None:
-        forecast, search_warnings = _report(searches, first)
-        warnings += search_warnings
-        *_, chosen = islice(candidates(searches, first, numbers), restart + 1)
-        failed = numbers | first.numbers
+    elif not formulas:
+        if (first := searches.first()) is not None:
+            forecast, search_warnings = _report(searches, first)
+            warnings += search_warnings
+        *_, chosen = islice(candidates(searches, first or FORMULAS, numbers), restart + 1)
+        failed = numbers | (first or FORMULAS).numbers
     numbers |= chosen.numbers
     if restart:
         warnings.append(describe(failed, numbers))
@@ -93,7 +94,7 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     setup = replace(searches.setup, method=method, parameters=parameters, facts=problem_facts, expected=chosen.expected)
     setup.warnings = warnings
     setup.may_restart = may_restart(searches, chosen, restart)
-    setup.search_failed = first is not None and first.expected is None
+    setup.search_failed = first is not None and not first.numbers
     setup.forecast = forecast
     setup.compressor_report = compressor_report
     return setup
@@ -156,7 +157,7 @@ def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
     unscaled = searches.setup.data is not None and searches.facts.L > 100 and e.data.get("scale") is None
     scaling = '. Features of very different magnitudes can cause this: data.scale = "standard" standardizes them'
     hint = scaling if unscaled else ""
-    if chosen.expected is None:
+    if not chosen.numbers:
         succeeds = "reaches the target" if e.target else "converges"
         given = getattr(method, "step_size", "auto")
         if given == "auto":
@@ -164,6 +165,9 @@ def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
         else:
             failure = f'with step_size = {given:g}, the search found no values for the keys on "auto" with which the method {succeeds}'
         return "", [f"{failure}, so their defaults are used: better ones may exist{hint}"]
+    if chosen.expected is None or searches.facts.estimator == "sgd":
+        log.info(f"step sizes chosen in {chosen.seconds:.1f} s: they had the lowest error at the end of the trials")
+        return "", []
     goal, rounds = "an error reduction by a factor of 1e10", chosen.expected
     if chosen.to_target is not None:
         targeted = [name for mean, worst in WORST.items() for name in (worst, mean) if name in e.target]
@@ -218,6 +222,8 @@ def _cheapest(searches: Searches, names: list[str]) -> Searches:
     e, best, began = searches.experiment, searches, time.perf_counter()
 
     def seconds(option: Searches) -> float:
+        if step_sizes.why_not(option.setup, option.facts, e.target):
+            return np.inf
         setup, rounds = option.setup, (option.first() or FORMULAS).expected
         if rounds is None:
             return np.inf

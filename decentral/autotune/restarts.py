@@ -12,10 +12,10 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import logs
-from decentral.algorithms.base import is_auto
 from decentral.algorithms.facts import Facts
 from decentral.autotune import direct, step_sizes
-from decentral.autotune.constants import MAX_DATA_ENTRIES, NOISY_RESTARTS
+from decentral.autotune.constants import MAX_DATA_ENTRIES, STRONG_RESTART_DIVISOR, STRONG_RESTARTS
+from decentral.autotune.long_trials import Goal, is_strong, mixing_field
 from decentral.autotune.served import Service
 from decentral.autotune.surrogate import Losses
 from decentral.autotune.trial import gradient_counts
@@ -65,23 +65,33 @@ class Searches:
     ranks: Ranks
     cache: dict[str, Any]
 
+    @property
+    def goal(self) -> Goal | None:
+        return step_sizes.goal_of(self.setup, self.facts, self.experiment.target)
+
+    @property
+    def has_floor(self) -> bool:
+        return bool(self.setup.method.floor) or self.facts.estimator == "sgd"
+
     def first(self) -> Candidate | None:
         """Return the step sizes of the first attempt. COLLECTIVE.
 
         The result is `FORMULAS` if nothing converged, and None if the method gets no search (see `step_sizes.why_not`).
         """
-        if step_sizes.why_not(self.setup, self.facts, self.experiment.target):
+        if step_sizes.why_not(self.setup, self.facts, self.experiment.target) and self.goal is None:
             return None
         e, method = self.experiment, self.setup.method
         # The canonical form covers the content of users' files. With an error floor, the search depends on the rounds.
-        key = f"{method} {json.loads(e.essence)['algorithm']} {e.target} {self.setup.rounds if method.floor else ''}"
+        key = f"{method} {json.loads(e.essence)['algorithm']} {e.target} {self.goal}"
+        if self.has_floor:
+            key += f" {self.setup.rounds}"
         if e.published:
             key += " published"
         if key not in self.cache:
             began = time.perf_counter()
             best = self._search()
             seconds = time.perf_counter() - began
-            self.cache[key] = Candidate(best[0], float(best[1]), best[2], seconds) if best else FORMULAS
+            self.cache[key] = Candidate(best[0], best[1] and float(best[1]), best[2], seconds) if best else FORMULAS
         candidate: Candidate = self.cache[key]
         return candidate
 
@@ -108,7 +118,7 @@ class Searches:
             return mapped.run(lambda _: {"found": search(losses)})["found"]
         if self.setup.data is None or self.setup.data.shares is None:
             return self.ranks.share(lambda: {"found": search(self.losses)})["found"]
-        if self.ranks.size > 1 and self.facts.stochastic:
+        if self.ranks.size > 1 and self.facts.stochastic and self.goal is None:
             log.warning(
                 f"the step-size search sends minibatch gradients (batch = {self.facts.batch}) to rank 0, and they can "
                 'reveal samples: to avoid this, set the step sizes to numbers in place of "auto"'
@@ -142,11 +152,17 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
     """
     yield first
     method, d = searches.setup.method, searches.facts.d
-    if step_sizes.is_noisy(method, d):
-        defaults = {**formulas, "step_size": searches.facts.step}
-        yield from _less_mixing(
-            first.numbers, {name: value for name, value in defaults.items() if is_auto(method, name)}
-        )
+    if mixing := _fragile_mixing(searches):
+        values = {**formulas, **first.numbers}
+        for restart in range(1, STRONG_RESTARTS + 1):
+            smaller = {mixing: values[mixing] / STRONG_RESTART_DIVISOR**restart}
+            if "step_size" in first.numbers:  # Only the gradient steps damp the errors, so they shrink less.
+                smaller["step_size"] = max(
+                    values["step_size"] / 1.5**restart, min(values["step_size"], formulas["step_size"])
+                )
+            yield Candidate(
+                first.numbers | smaller, first.expected and first.expected * STRONG_RESTART_DIVISOR**restart
+            )
         return
     if first.expected is None:
         return
@@ -159,25 +175,16 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
         yield Candidate(first.numbers | smaller, first.expected * slowdown if restart < MAX_RESTARTS else None)
 
 
-def _less_mixing(searched: dict[str, Any], defaults: dict[str, Any]) -> Iterator[Candidate]:
-    """The restarts under strong compression, in which the mixing or dual step is halved each time.
-
-    Only the gradient steps damp such noise, so the step size stays. The noise may also have driven the search to tiny
-    values, so the restarts begin no lower than the `defaults`.
-    """
-    start = dict(defaults)
-    if "step_size" in searched:
-        start["step_size"] = max(searched["step_size"] / 2, defaults["step_size"])
-    mixing = {name: max(searched.get(name, 0), defaults[name]) for name in step_sizes.MIXING if name in defaults}
-    for restart in range(1, NOISY_RESTARTS + 1):
-        yield Candidate(start | {name: value / 2**restart for name, value in mixing.items()})
+def _fragile_mixing(searches: Searches) -> str:
+    """Return the field on "auto" that amplifies the errors of strong compression, or "". It needs no search."""
+    method = searches.setup.method
+    return mixing_field(method) if is_strong(method, searches.facts.d) else ""
 
 
 def may_restart(searches: Searches, chosen: Candidate, restart: int) -> bool:
     """Whether `candidates` has another after `chosen`, which is that of this restart."""
-    is_searched = not step_sizes.why_not(searches.setup, searches.facts, searches.experiment.target)
-    if is_searched and step_sizes.is_noisy(searches.setup.method, searches.facts.d):
-        return restart < NOISY_RESTARTS
+    if _fragile_mixing(searches):
+        return restart < STRONG_RESTARTS
     return chosen.expected is not None and restart < MAX_RESTARTS
 
 

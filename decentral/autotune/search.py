@@ -206,9 +206,8 @@ class Search:
                 (scale / divisor, {name: factor**power for name, factor in factors.items()})
                 for divisor, power in c.LADDER
             ]
-        root = 0.25 if self.biased and not self.method.floor else 0.5  # see `biased_gossip`
         return [
-            (scale / divisor**root, factors | {name: factors.get(name, 1.0) / divisor for name in self.mixing_fields})
+            (scale / divisor**0.5, factors | {name: factors.get(name, 1.0) / divisor for name in self.mixing_fields})
             for divisor in c.COMPRESSED_LADDER
         ]
 
@@ -221,8 +220,6 @@ class Search:
         horizon = np.clip(self.trials.affordable / 10, 1.5 * c.WARM_UP, longest)
         # A compression reference needs about 1 / reference_step rounds to follow the model.
         self.reset(max(horizon, min(15 / self.max_reference_step, self.trials.affordable / 6)))
-        if self.biased and not self.method.floor and not self.accept(c.FIRST_SCALE, mixings[0]):
-            self._start_biased(mixings[0])
         starts = [(c.FIRST_SCALE / divisor, mixing) for divisor in (1, 4) for mixing in mixings]
         starts += [
             (c.FIRST_SCALE / 4**i, dict.fromkeys(self.fields, factor)) for i in (1, 2, 3) for factor in (0.5**i, 1.0)
@@ -250,22 +247,6 @@ class Search:
             best = min(1.0, round(best, 3)) if self.biased else min(0.5, best)  # a slow reference adds to the delay
             mixings = [mixing | {"reference_step": max(1.0, best / method.reference_step)} for mixing in mixings]
         return mixings
-
-    def _start_biased(self, full: Factors) -> None:
-        """Start from the best step size without compression, and reduce the `full` mixing for as long as that helps."""
-        if not self.mixing_fields:
-            return
-        scale = c.FIRST_SCALE
-        if is_auto(self.method, "step_size"):
-            plain = Search(replace(self.method, compressor=PLAIN), self.facts, replace(self.trials, compressor=PLAIN))
-            plain.start()
-            # Two thirds of it, since the best step size may be at the stability limit.
-            scale = plain.tuned(plain.scale, plain.factors).step_size / self.tuned(1.5, {}).step_size
-        self.reset(np.clip(self.trials.affordable / 10, 1.5 * c.WARM_UP, 1.5 * c.SHORT_HORIZON))
-        for divisor in c.BIASED_MIXING:
-            factors = full | {name: full.get(name, 1.0) / divisor for name in self.mixing_fields}
-            if not self.accept(scale, factors, c.BIASED_MIXING_GAIN) and self.rounds < math.inf:
-                break
 
     # --- The pattern search -------------------------------------------------------------------------------------------
 

@@ -7,7 +7,8 @@ multiple of 1/L depends on the method, the graph, the compressor and the data. S
 `choose` builds the surrogate (`surrogate`), runs a pattern search on it (`search`, `score`), and checks the result on
 the real problem (`checks`). The surrogate has no sampling noise, so with sampled gradients the search runs on the real
 problem, and the surrogate bounds the rounds from below. Rank 0 does all of it, so the result does not depend on the
-number of ranks. A problem that is too large for that gets the simpler search of `direct`.
+number of ranks. A problem that is too large for that gets the simpler search of `direct`. Strong compression
+and `sgd` get that of `long_trials`.
 """
 
 from __future__ import annotations
@@ -24,10 +25,10 @@ from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import parts_of
-from decentral.algorithms.stability import typical_variance
 from decentral.autotune import checks, error_floor, proximal, surrogate
 from decentral.autotune import constants as c
 from decentral.autotune.learning_rate import raced
+from decentral.autotune.long_trials import STALLED, Goal, LongTrials, is_strong, mixing_field
 from decentral.autotune.search import Search, biased_gossip
 from decentral.autotune.served import Served, ServedOracle
 from decentral.autotune.surrogate import Losses, grad_norm_sq
@@ -44,8 +45,7 @@ from decentral.state import Array
 
 __all__ = ["SINGLE", "choose", "late", "more_careful", "raced", "searched_again", "seconds", "why_not"]
 
-MIXING = ("mixing_step", "dual_step")
-"""The fields that amplify the noise of compression."""
+Found = tuple[dict[str, Any], float | None, float | None]
 
 # Aliases that earlier releases exported.
 SINGLE = c.FIELDS
@@ -58,22 +58,51 @@ def seconds(agents: int) -> float:
 
 
 def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
-    """Return the reason why the method keeps its default formulas, or "" if it gets a search.
+    """Return the reason why no search can predict the rounds of the method, or "". See also `goal_of`.
 
     `target` maps metrics to the levels at which the run ends.
     """
     method = made.method
-    if not any(is_auto(method, name) for name in ("step_size", *c.FIELDS)):
-        return 'no step size is "auto"'
     if made.schedule is not None:
         return "the step-size search assumes a constant step size"
+    if reason := _why_no_trials(made, facts):
+        return reason
+    if (method.floor and not _levels(target).keys() & _metrics(method, facts)) or facts.estimator == "sgd":
+        return "the method has an error floor"
+    return ""
+
+
+def goal_of(made: Setup, facts: Facts, target: Mapping[str, float]) -> Goal | None:
+    """Return the goal of the method's search by long trials, or None if it gets no such search."""
+    method = made.method
+    if _why_no_trials(made, facts) or made.problem.nonsmooth_term is not None or exceeds_one_rank(made, facts):
+        return None
+    strong = is_strong(method, facts.d)
+    if not why_not(made, facts, target):
+        return Goal.ROUNDS if strong and not method.floor else None
+    is_free = is_auto(method, "step_size") and made.schedule is None and method.usual_step is None
+    is_measured = _levels(target).keys() <= {"grad_norm_sq", "gap"} and not _is_private(made)
+    is_noisy = facts.estimator == "sgd" and (made.rounds or 0) >= c.NOISY_ROUNDS
+    if is_free and is_measured and is_noisy and not getattr(method, "personalized", False):
+        return Goal.FINAL_ERROR
+    return Goal.STABILITY if strong and mixing_field(method) else None
+
+
+def _is_private(made: Setup) -> bool:
+    return made.data is not None and made.data.shares is not None
+
+
+def _why_no_trials(made: Setup, facts: Facts) -> str:
+    method = made.method
+    if not any(is_auto(method, name) for name in ("step_size", *c.FIELDS)):
+        return 'no step size is "auto"'
     if parts_of(method) > 1:
         return "the step-size search does not support parts"
     if exchanges_mean(method):
         return 'the step-size search does not support exchange = "mean"'
     if math.isnan(facts.L) or not made.problem.convex:
         return "the losses are not known to be smooth and convex"
-    if (method.floor and not _levels(target).keys() & _metrics(method, facts)) or facts.estimator in ("sgd", *LOCAL):
+    if facts.estimator in LOCAL:
         return "the method has an error floor"
     if method.public:
         return "the method uses public samples, which the step-size search does not support"
@@ -115,28 +144,14 @@ def searched_again(method: Any, facts: Facts) -> bool:
     return False
 
 
-def is_noisy(method: Any, d: int) -> bool:
-    """Whether an exact method gossips with so much unbiased noise that short trials may miss an instability."""
-    if method.floor or method.common or not any(is_auto(method, name) for name in MIXING):
-        return False
-    compressor = compressor_of(method)
-    return compressor.omega(d) is not None and typical_variance(compressor, d) >= c.STRONG_VARIANCE
-
-
 def more_careful(numbers: dict[str, Any], method: Any, d: int, again: int) -> dict[str, Any]:
     """Return smaller values for some of the `numbers` of `choose`, for restart number `again` (1 to 3).
 
-    An empty result means that the default formulas apply. Mixing amplifies compression noise, so it shrinks too. With
-    biased compression it shrinks faster than the step size, and the formulas are never used, since most of them ignore
-    the delay that `biased_gossip` describes.
+    An empty result means that the default formulas apply. Mixing amplifies compression noise, so it shrinks too.
     """
     factors = {"step_size": c.RESTART_FACTORS[again - 1]}
     omega = compressor_of(method).omega(d)
-    if biased_gossip(method, d):
-        less, mixing = (factor**again for factor in c.BIASED_RESTART_FACTORS)
-        factors = {"step_size": less if method.floor else less**0.5, "mixing_step": mixing}
-        factors |= dict.fromkeys(("dual_step", "penalty", "relaxation"), less)
-    elif omega is None or omega > c.NEGLIGIBLE_VARIANCE:
+    if omega is None or omega > c.NEGLIGIBLE_VARIANCE:
         factors |= dict.fromkeys(("mixing_step", "dual_step"), factors["step_size"])
     elif factors["step_size"] and numbers.get("mixing_step", 1.0) > 1:  # it may be unstable with every step size
         factors["mixing_step"] = 1 / numbers["mixing_step"]
@@ -146,7 +161,7 @@ def more_careful(numbers: dict[str, Any], method: Any, d: int, again: int) -> di
 @np.errstate(all="ignore")
 def choose(
     made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float], second: bool = False
-) -> tuple[dict[str, Any], float, float | None] | None:
+) -> Found | None:
     """Search for the step sizes of a method. Call it on rank 0 only.
 
     Args:
@@ -159,13 +174,15 @@ def choose(
     Returns:
         None if nothing converges. Otherwise the values of the "auto" fields, the predicted rounds for the error to fall
         by a factor of 1e10, and the predicted rounds to the target. The last is None unless the target is ‖∇F‖² or
-        F − F*, of x̄ or of the worst agent, with or without consensus.
+        F − F*, of x̄ or of the worst agent, with or without consensus. Both are None if trials give no prediction.
     """
     if made.problem.nonsmooth_term is not None:
         return proximal.choose(made, facts, losses(np.arange(facts.agents), 1))
     method: Any = made.method
-    biased = biased_gossip(method, facts.d) and not (method.floor or facts.stochastic)
-    budget = Budget(seconds(facts.agents) * (c.BIASED_BUDGET if biased else 1.0))
+    goal = goal_of(made, facts, target)
+    if goal in (Goal.FINAL_ERROR, Goal.STABILITY):
+        target = _target_above_floor(target, goal, facts.mu)
+    budget = Budget(seconds(facts.agents))
     if 0 < (compressor_of(method).omega(facts.d) or 0) <= c.NEGLIGIBLE_VARIANCE and not method.floor:
         method = replace(method, compressor=PLAIN)
     agents, problem = np.arange(facts.agents), _reduced(made, facts, losses)
@@ -188,6 +205,9 @@ def choose(
     if made.weights.masses is not None:
         L = float((model.oracle.constants()[0] / made.weights.masses).max())
     surrogate_facts = replace(facts, L=L, L_max=facts.L_max * L / facts.L, mu=min(facts.mu, L))
+    if goal is not None:
+        real = trials if facts.stochastic else trials_on(problem)
+        return _by_long_trials(made, facts, goal, real, model, surrogate_facts)
     search = Search(method, surrogate_facts, trials, _max_reference_step(method, facts.d))
     if trials.round_price == math.inf:  # not even the first round runs
         return None
@@ -204,10 +224,70 @@ def choose(
     if search.rounds == math.inf:
         return None
     search.method = made.method  # with its own compressor
-    tuned = search.tuned(search.scale, search.factors)
+    return _found(method, search.tuned(search.scale, search.factors), search.rounds, model)
+
+
+def _found(method: Any, tuned: Any, rounds: float | None, model: Trials) -> Found:
     numbers = {field.name: getattr(tuned, field.name) for field in fields(method) if is_auto(method, field.name)}
-    expected = min(search.rounds * c.DIGITS / -math.log10(model.level), 1e9)
-    return numbers, expected, search.rounds if model.metric else None
+    if rounds is None:
+        return numbers, None, None
+    expected = min(rounds * c.DIGITS / -math.log10(model.level), 1e9)
+    return numbers, expected, rounds if model.metric else None
+
+
+def _target_above_floor(target: Mapping[str, float], goal: Goal, mu: float) -> Mapping[str, float]:
+    """Return the target of trials that may end at an error floor. ‖∇F‖² ≤ 2με implies a gap of at most ε."""
+    if goal is Goal.FINAL_ERROR and _levels(target).keys() == {"grad_norm_sq"}:
+        return target
+    level = 0.0
+    if goal is Goal.FINAL_ERROR and _levels(target).keys() == {"gap"}:
+        level = 2 * mu * min(target.values())
+    return {"grad_norm_sq_worst": level or 10**-c.DIGITS}
+
+
+def _by_long_trials(
+    made: Setup, facts: Facts, goal: Goal, real: Trials, model: Trials, surrogate_facts: Facts
+) -> Found | None:
+    """Run `long_trials` on the real problem if that is cheap and needs no other rank's samples, or else on the surrogate."""
+    method: Any = made.method
+    run_rounds = made.rounds or 0
+    max_reference_step = _max_reference_step(method, facts.d)
+    model.budget.seconds = 100 * c.LONG_SECONDS  # This search counts rounds, so that no method gets fewer.
+
+    def affordable(trials: Trials) -> int:
+        Search(method, facts, trials)  # It measures the price of a round.
+        return trials.horizon_within(c.LONG_SECONDS / c.LONG_TRIALS, c.LONG_POINTS)
+
+    trials, max_scale = real, math.inf
+    least = c.LEAST_HORIZON if facts.stochastic else min(c.FULL_HORIZON, affordable(model)) / 2
+    if _is_private(made) or affordable(real) < least:
+        trials = model
+        if facts.stochastic:  # The surrogate has no sampling noise, which limits the step size.
+            max_scale = 1.0
+        if goal is Goal.FINAL_ERROR:
+            goal = Goal.STABILITY
+    horizon = int(np.clip(affordable(trials), c.LEAST_HORIZON, c.FULL_HORIZON))
+    if goal is Goal.FINAL_ERROR:
+        horizon = min(horizon, run_rounds)
+    if goal is Goal.STABILITY:
+        horizon = min(horizon, c.STABILITY_HORIZON)
+        formulas = method.tuned(facts)
+        if not is_strong(method, facts.d):
+            return _found(method, formulas, None, model)
+        if is_auto(method, "step_size"):
+            method = replace(method, step_size=formulas.step_size)
+    search = LongTrials(Search(method, surrogate_facts, trials, max_reference_step), goal, max_scale)
+    cost, factors, errors = search.best(horizon)
+    if cost == math.inf or errors[max(errors)] >= 1:
+        return None
+    rounds = None
+    if goal is Goal.ROUNDS and cost < 0.1 / STALLED:
+        rounds = cost
+    if goal is Goal.FINAL_ERROR:
+        rounds = cost
+        if cost > horizon:  # The best constant step size for T rounds is about log(T) / T.
+            rounds, factors = run_rounds, search.slowed(factors, (horizon / run_rounds) ** 0.75)
+    return _found(made.method, search.tuned(factors), rounds, model)
 
 
 def _reduced(setup: Setup, facts: Facts, losses: Losses) -> Problem:
@@ -232,10 +312,9 @@ def _search_exact(search: Search, real: Trials) -> None:
         return
     search.poll_fields()
     budget.allow(c.CONFIRM_SHARE[not trials.on_surrogate])
-    predicted = search.rounds
     checks.confirm_forecast(search)
     budget.allow(1.0)
-    checks.shrink_for_noise(search, predicted)
+    checks.shrink_for_noise(search)
     if search.rounds == math.inf:
         return
     flow = checks.flow_time(search)
@@ -293,7 +372,7 @@ def _on_surrogate(
     eligible = (name for name in _metrics(method, facts) if method.floor or target.keys() <= {name, "consensus"})
     metric = next((name for name in eligible if name in target), "")
     initial, f_star = grad_norm_sq(problem, np.zeros(problem.d)), None
-    bound_only = facts.stochastic and not method.floor
+    bound_only = facts.stochastic and not method.floor and not is_strong(method, facts.d)
     every = math.ceil(gradient_price(problem) / c.BOUND_GRADIENT_SECONDS) if bound_only else 1
     source = surrogate.subsample(problem, every)
     price = gradient_price(source) + c.GRADIENT_OVERHEAD

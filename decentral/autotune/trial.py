@@ -136,8 +136,17 @@ class Trials:
         """The rounds that the current phase can still pay for."""
         return max(0, int(self.budget.left / self.round_price))
 
-    def run(self, method: Any, count: int, seed: int = 1, start: Array | None = None) -> Iterator[Point]:
-        """Yield points of a trial from zero or from `start` (d,), until `count` rounds, divergence or the end of the budget."""
+    def horizon_within(self, seconds: float, points: int) -> int:
+        """Return the rounds of a trial that takes these seconds with so many evaluations."""
+        return int((seconds - points * self._point_price) / self.round_price)
+
+    def run(
+        self, method: Any, count: int, seed: int = 1, start: Array | None = None, every: int = 0
+    ) -> Iterator[Point]:
+        """Yield points of a trial from zero or from `start` (d,), until `count` rounds, divergence or the end of the budget.
+
+        With `every`, the points are at most that many rounds apart.
+        """
         oracle, problem, budget = self.oracle, self.oracle.problem, self.budget
         self.hood.seed, oracle.seed, oracle.calls = seed, seed, 0
         if self.compressor is not None:
@@ -155,6 +164,8 @@ class Trials:
                 so_far = price(self._counts(method, state, k))
                 budget.spent = before + so_far + points * self._point_price
                 due = k + 1 + k // density
+                if every:
+                    due = k + min(1 + k // 8, every)
                 if k:
                     self.round_price = so_far / k + (0.0 if self.sampled else self._point_price / 10)
                     due = min(due, k + 1 + self.affordable)

@@ -49,8 +49,9 @@ def paper_values(method: Any, given: Mapping[str, Any], reliable: bool) -> dict[
 
 
 def ceilings(method: Any) -> dict[str, float]:
-    """Return the upper limits of the "auto" fields whose larger values would over-relax a published method."""
-    return {name: most for name, most in UNRELAXED.items() if is_bound(method) and is_auto(method, name)}
+    """Return the upper limits of the "auto" fields whose larger values lie outside the range of the paper."""
+    limits = UNRELAXED | {"reference_step": 1.0}
+    return {name: most for name, most in limits.items() if is_bound(method) and is_auto(method, name)}
 
 
 def capped(method: Any, limits: Mapping[str, float]) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+from decentral.estimators import LOCAL
 from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
@@ -90,8 +91,11 @@ class Health:
 
     def _progress(self, k: int, error: float | None) -> Ending | None:
         """Detect step sizes from a search that lead to a cycle, or to oscillations that grow slowly."""
-        is_searched = self.setup.expected is not None or self.setup.may_restart
-        if not is_searched or self.setup.method.floor or error is None:
+        setup = self.setup
+        is_searched = setup.expected is not None or setup.may_restart
+        is_noisy = setup.oracle.estimator.name in ("sgd", *LOCAL)
+        is_linear = setup.problem.convex and setup.schedule is None and not (setup.method.floor or is_noisy)
+        if not is_searched or not is_linear or error is None:
             return None
         spans, b = self.spans, k.bit_length()
         new_span, (least, most) = b not in spans, spans.get(b, (error, error))

@@ -28,7 +28,7 @@ PHASES = {
     "stale_snapshots": (Search, "_stale_snapshots", lambda search: False),
     "confirm_forecast": (checks, "confirm_forecast", lambda search: None),
     "check_on_problem": (checks, "check_on_problem", lambda search: None),
-    "shrink_for_noise": (checks, "shrink_for_noise", lambda search, predicted: None),
+    "shrink_for_noise": (checks, "shrink_for_noise", lambda search: None),
     "shrink_for_graph": (checks, "flow_time", lambda search: math.inf),
     "balance": (error_floor, "balance", lambda search, surrogate, max_rounds: None),
     "damp_noise": (error_floor, "_damp_noise", lambda search, scale: scale),
