@@ -423,6 +423,8 @@ class Training:
         if loaded is Loaded.OWN_WEIGHTS and max(self.every, self.gap) > 1:  # No neighbor might be seen to go on.
             return
         others = [name for name in self.team.names if name != self.team.own_name]
+        if loaded is Loaded.OTHER_WEIGHTS:  # An exchange may end while this rank waits for the answers.
+            self.correction.leave_optimizers()
         if self.reloads.agree(loaded, self.steps, others, self.monitor.is_awaited):
             self.correction.leave_optimizers()
             self.settle()

@@ -106,7 +106,7 @@ class Correction:
             parameter = self._parameters[key]
             duals = self.duals[parameter.name]
             if handle.label not in duals:
-                duals[handle.label] = duals.pop(UNCLAIMED, None) or Dual(parameter)
+                duals[handle.label] = duals.pop(UNCLAIMED) if UNCLAIMED in duals else Dual(parameter)
             dual = duals[handle.label]
             dual.handle = handle
             dual.rule = rule

@@ -26,9 +26,8 @@ class HostGradients:
 
     def __init__(self, siblings: Siblings):
         self._siblings = siblings
-        self._means: dict[
-            int, tuple[weakref.ref[Tensor], int]
-        ] = {}  # by parameter: its gradient, and that one's version
+        # By parameter: its gradient, and that one's version.
+        self._means: dict[int, tuple[weakref.ref[Tensor], int]] = {}
 
     @contextmanager
     def averaged(self, parameters: list[Tensor]) -> Iterator[None]:
@@ -55,7 +54,7 @@ class HostGradients:
             return False, 0
         if id(p) in self._means:
             reference, version = self._means[id(p)]
-            if reference() is p.grad and version == p.grad._version:
+            if version == p.grad._version and reference() is p.grad:
                 return False, 0
         return True, p.grad.sparse_dim()
 
