@@ -292,6 +292,8 @@ def from_json(text: str, file: Path, options: Options) -> Links | Graph:
         if has_two_rows and _rows(records, file, options).format == "edge index":
             records = [[*edge] for edge in zip(*records, strict=True)]
         return _masked(_node_link(data, records), records, file, options)
+    if isinstance(data, dict) and isinstance(data.get("nodes"), list) and isinstance(data.get("matrix"), list):
+        return _named_matrix(data, file, options)
     if isinstance(data, dict):
         return _mapping(data, file, options)
     if not isinstance(data, list) or not all(isinstance(row, list | dict) for row in data):
@@ -303,6 +305,17 @@ def from_json(text: str, file: Path, options: Options) -> Links | Graph:
         graph.reading = "JSON edges of each round"
         return graph
     return _rows(data, file, options)
+
+
+def _named_matrix(data: dict[str, Any], file: Path, options: Options) -> Links:
+    """Read a "matrix" whose rows and columns are the "nodes", in their order."""
+    nodes = _node_link(data, [])
+    rows, count = data["matrix"], len(nodes.nodes)
+    if not rows or len(rows) != count or any(not isinstance(row, list) or len(row) != count for row in rows):
+        raise ValueError(f'it has {count} "nodes", so its "matrix" needs {count} rows of {count} numbers')
+    links = of_matrix(np.array(rows, object if ENTRIES in options.measured else None), file, options, nodes.names)
+    links.ids = nodes.ids
+    return links
 
 
 def _mapping(data: dict[str, Any], file: Path, options: Options) -> Links:

@@ -235,12 +235,14 @@ def refuse_size(nodes: int, most: int | None, what: str) -> None:
 
 
 def of_entries(rows: Any, names: list[str] | None, what: str) -> Links:
-    """Return a link for each entry of a square matrix of measurements, apart from its diagonal."""
+    """Return a link for each entry of a square matrix of measurements. Its diagonal belongs to the nodes."""
     n = len(rows)
     refuse_size(n, MOST_ROWS, what)
     between = ~np.eye(n, dtype=bool)
     links = Links(MEASURED_MATRIX, names or [*map(str, range(n))], np.argwhere(between), twice=True, ordered=True)
-    links.edge_data = {ENTRIES: np.array(rows, object)[between].tolist()}
+    entries = np.array(rows, object)
+    links.edge_data = {ENTRIES: entries[between].tolist()}
+    links.node_data = {ENTRIES: [value_of(cell) for cell in entries.diagonal()]}
     return links
 
 

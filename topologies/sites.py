@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 
 import numpy as np
@@ -14,6 +15,8 @@ from .links import COORDINATES, LATITUDES, LONGITUDES, MOST_ROWS, Links, Options
 
 NAMES = ("name", "site", "city", "region", "label", "node", "id")
 """The columns that name a site, the most likely first."""
+ID = re.compile(r"((node|site|server|host|station|city)[ _.-]?)?(id|no|nr|number|code)|.+[ _.-]id|node|site|index")
+"""The columns that identify a site beside its name."""
 
 
 def of_table(rows: list[Row], options: Options, what: str) -> Links | None:
@@ -55,9 +58,15 @@ def _links(header: list[str], rows: list[Row], coordinates: list[int], what: str
     columns = {name: [row.cells[column] for row in rows] for column, name in enumerate(header)}
     for column in coordinates:
         columns[header[column]] = [_degrees(row, column, header[column], what) for row in rows]
-    names = _names(columns, len(rows), what)
+    id_columns = [column for column in columns if ID.fullmatch(column.lower())]
+    others = {name: columns[name] for column, name in enumerate(header) if column not in coordinates}
+    names = _names(others, id_columns, len(rows), what)
+    ids = next((columns[one] for one in id_columns if _is_unique(columns[one]) and columns[one] != names), None)
     pairs = np.column_stack(np.triu_indices(len(rows), 1))
-    return Links("table of sites", names, pairs, ordered=True, node_data=columns)
+    links = Links("table of sites", names, pairs, ordered=True, node_data=columns, ids=ids)
+    if others and names not in others.values():
+        links.warn(f'{what} has no column "name" or "id", so its sites are numbered by row, from 0')
+    return links
 
 
 def _degrees(row: Row, column: int, name: str, what: str) -> str:
@@ -71,15 +80,19 @@ def _degrees(row: Row, column: int, name: str, what: str) -> str:
     return cell.replace(",", ".")
 
 
-def _names(columns: dict[str, list[str]], count: int, what: str) -> list[str]:
-    """Return the names of the sites: a column of `NAMES`, or else the first with text, or else their numbers."""
+def _is_unique(cells: list[str]) -> bool:
+    return "" not in cells and len(set(cells)) == len(cells)
+
+
+def _names(columns: dict[str, list[str]], id_columns: list[str], count: int, what: str) -> list[str]:
+    """Return the first column of names, text or ids that tells the sites apart, or else their row numbers."""
     named = [column for name in NAMES for column in columns if column.lower() == name]
     with_text = [column for column, cells in columns.items() if not numeric(cells)]
-    candidates = [*named, *with_text]
+    candidates = [*named, *with_text, *id_columns]
     if not candidates:
         return [str(site) for site in range(count)]
-    names = columns[candidates[0]]
-    name, uses = Counter(names).most_common(1)[0]
-    if uses > 1 or "" in names:
+    names = next((columns[column] for column in candidates if _is_unique(columns[column])), None)
+    if names is None:
+        name, uses = Counter(columns[candidates[0]]).most_common(1)[0]
         raise GraphError(f'{what}: {uses} sites have the {candidates[0]} "{name}", or one has none. Give each its own')
     return names

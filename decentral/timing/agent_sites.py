@@ -19,6 +19,12 @@ def site_names(graph: Graph) -> Sequence[str]:
     return graph.names or [str(site) for site in range(graph.n_agents)]
 
 
+def sites_by_name(graph: Graph) -> dict[str, int]:
+    """Return the site of each name and id. A name takes precedence over another site's id."""
+    known = {name: site for site, name in enumerate(graph.node_ids)}
+    return known | {name: site for site, name in enumerate(site_names(graph))}
+
+
 @dataclass(frozen=True)
 class AgentSites:
     """The sites that hold agents, in the order in which the agents take them.
@@ -41,8 +47,7 @@ class AgentSites:
             if spread is not None:
                 raise ConfigError(f'network "{text}": spread needs the sites, as in at=Lima+Oslo or at={EVERYWHERE}')
             return None
-        known = {name: site for site, name in enumerate(graph.node_ids)}
-        known |= {name: site for site, name in enumerate(site_names(graph))}
+        known = sites_by_name(graph)
         sites: list[int] = []
         for listed in lists:
             if listed in known:

@@ -122,6 +122,7 @@ class Map:
         sites: The site of each agent. A message within a site uses only the agents' own links.
         agent_bandwidth: The bytes per second between an agent and its site, in each direction.
         jitter: How the times of the agents' gradients vary.
+        within: The latency between two agents of the same site, for each site or for all.
     """
 
     graph: Graph
@@ -130,10 +131,17 @@ class Map:
     sites: Array
     agent_bandwidth: float = np.inf
     jitter: Jitter = STEADY
+    within: Array | float = 0.0
 
     @property
     def agents(self) -> int:
         return len(self.sites)
+
+    def _latency_within(self, senders: Array, receivers: Array) -> Array:
+        """Return the latency of each message that stays at its site, and 0 for the others."""
+        starts = self.sites[senders]
+        stays = (starts == self.sites[receivers]) & (senders != receivers)
+        return np.where(stays, np.broadcast_to(self.within, self.graph.n_agents)[starts], 0.0)
 
     @cached_property
     def shortest_paths(self) -> tuple[Array, Array]:
@@ -173,7 +181,7 @@ class Map:
         arc = np.concatenate(arcs)
         own = Switch(self.agents, self.agent_bandwidth, 0.0).routes(senders, receivers)
         return Routes(
-            latency=np.bincount(message, self.latency[arc], len(senders)),
+            latency=np.bincount(message, self.latency[arc], len(senders)) + self._latency_within(senders, receivers),
             message=np.concatenate([message, own.message]),
             link=np.concatenate([arc, graph.n_arcs + own.link]),
             bandwidth=np.concatenate([self.bandwidth, own.bandwidth]),
@@ -194,6 +202,7 @@ class Map:
         load = flow[graph.tail, graph.head]
         flow[graph.tail, graph.head] = 0
         longest = max(self.latency[load > 0].max(initial=0), latency[flow > 0].max(initial=0))
+        longest = self._latency_within(*np.nonzero(to_others)).max(initial=longest)
 
         # From the farthest site inward, what a source sends to a site or beyond also passes the site before it.
         sources = np.flatnonzero(flow.any(axis=1))

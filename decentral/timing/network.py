@@ -14,7 +14,7 @@ from decentral.experiment.graphs import topologies
 from decentral.graph import Graph
 from decentral.state import Array
 from decentral.timing import network_file
-from decentral.timing.agent_sites import AgentSites, site_names
+from decentral.timing.agent_sites import AgentSites, site_names, sites_by_name
 from decentral.timing.links import Links, Map, Switch
 from decentral.timing.options import Options
 from decentral.timing.quantities import FORMS, Quantity, quantities
@@ -71,19 +71,42 @@ class Network:
         )
         if self.map is None:
             return scaled
-        return replace(scaled, map=replace(self.map, latency=self.map.latency * latency))
+        return replace(
+            scaled, map=replace(self.map, latency=self.map.latency * latency, within=self.map.within * latency)
+        )
 
     def links(self, ids: Sequence[int], names: Sequence[str], all_agents: int) -> Links:
         """Return the links of the agents `ids`, which remain of `all_agents`. All of these have `names`, or none."""
         if self.map is None:
             return self.options.apply(Switch(len(ids), self.bandwidth, self.latency), ids)
         if self.agent_sites is not None:
-            sites = self.agent_sites.of(all_agents)
+            sites = self._chosen_sites(self.map.graph, self.agent_sites, names, all_agents)
         elif names:
             sites = self._sites_of_names(self.map.graph, names)
         else:
             sites = self._sites_of_numbers(self.map.graph, all_agents)
         return self.options.apply(replace(self.map, sites=sites[list(ids)]), ids)
+
+    def _chosen_sites(self, graph: Graph, chosen: AgentSites, names: Sequence[str], agents: int) -> Array:
+        """Return the sites under at=. Agents that are named after sites are there, and others take the sites in order."""
+        known = sites_by_name(graph)
+        matches = [name in known for name in names]
+        # Agents that count from 1 may meet some of the sites' ids by chance.
+        if any(matches) and (all(matches) or not all(name.isdecimal() for name in names)):
+            sites = self._sites_of_names(graph, names)
+            if outside := [name for name, site in zip(names, sites, strict=True) if site not in chosen.sites]:
+                self._warn(
+                    f"agents are at the sites with their names, though at= omits {topologies.links.listing(outside)}"
+                )
+            return sites
+        sites = chosen.of(agents)
+        order = [site_names(graph)[site] for site in sites]
+        if names:
+            order = [f"{name} at {site}" for name, site in zip(names, order, strict=True)]
+        self._warn(
+            f"the agents are not named after sites, and are placed by position: {topologies.links.listing(order)}"
+        )
+        return sites
 
     def _sites_of_names(self, graph: Graph, names: Sequence[str]) -> Array:
         """Return the site of each agent: the nodes with their names, or else with these ids."""
@@ -93,11 +116,14 @@ class Network:
         if set(names) <= set(graph.node_ids):
             self._warn("the agents are placed by the ids of the nodes, not by their labels")
             return _positions(names, graph.node_ids)
-        name = next(name for name in names if name not in known)
-        raise ConfigError(
-            f'network "{self.text}" has no node for the agent "{name}"{nearest(name, known)}. '
-            "Give the nodes of both graphs the same names, or say where the agents are with at="
-        )
+        by_either = sites_by_name(graph)
+        if set(names) <= by_either.keys():
+            return np.array([by_either[name] for name in names])
+        name = next(name for name in names if name not in by_either)
+        advice = "Give the nodes of both graphs the same names"
+        if by_either.keys().isdisjoint(names):
+            advice += ", or say where the agents are with at="
+        raise ConfigError(f'network "{self.text}" has no node for the agent "{name}"{nearest(name, known)}. {advice}')
 
     def _sites_of_numbers(self, graph: Graph, agents: int) -> Array:
         """Return the sites of agents without names: the nodes with their numbers, or else all nodes in order."""

@@ -152,9 +152,10 @@ def read(text: str, path: str, parts: list[str]) -> tuple[Map, Array | None, Age
     agent_sites = AgentSites.parse(text, description.at, description.spread, graph)
     reader = _Reader(graph, description, attributes.links_of(graph))
     bandwidth, latency = reader.of_arcs()
+    within = reader.within_sites()
     speed = None
     if description.speed is not None:
-        if not graph.node_attributes:
+        if not graph.node_attributes or reader.links.is_matrix:
             raise ConfigError(
                 f'network "{text}": speed={description.speed} names an attribute of the nodes, and this file has none. '
                 f"Use GML, GraphML or JSON, or a table of sites with {COORDINATES}"
@@ -173,7 +174,11 @@ def read(text: str, path: str, parts: list[str]) -> tuple[Map, Array | None, Age
     if reader.assumed:
         log.warning(f'network "{path}": {"; ".join(reader.assumed)}')
     sites = np.arange(graph.n_agents)
-    return Map(linked, bandwidth[kept], latency[kept], sites, description.agent_bandwidth), speed, agent_sites
+    return (
+        Map(linked, bandwidth[kept], latency[kept], sites, description.agent_bandwidth, within=within),
+        speed,
+        agent_sites,
+    )
 
 
 def _graph(path: str, description: Description) -> Graph:
@@ -252,7 +257,7 @@ class _Reader:
         """Return the bandwidth and the latency of each arc. One of them is NaN if the arc is no link."""
         arcs = self.links.arcs
         if self.links.is_matrix:
-            self.assumed.append(f"a matrix of {self.graph.n_agents} nodes, from row to column, without its diagonal")
+            self.assumed.append(f"a matrix of {self.graph.n_agents} nodes, from row to column")
         elif np.isin(self.graph.reverse[arcs], arcs).any():
             self.assumed.append("a link that is listed both ways is one link, with a value for each direction")
         if repeated := int((np.bincount(arcs) > 1).sum()):
@@ -265,6 +270,21 @@ class _Reader:
             latency = latency / 2
         self._note_latency()
         return bandwidth, attributes.merge(self.graph, arcs, latency, add=False)
+
+    def within_sites(self) -> Array | float:
+        """Return the latency within each site, from the diagonal of a matrix. It matters only if agents share sites."""
+        quantity = self.description.given.get("latency")
+        if not (self.description.at and self.links.is_matrix and quantity and quantity.attribute == topologies.ENTRIES):
+            return 0.0
+        cells = self.graph.node_attributes[topologies.ENTRIES]
+        values = np.array([attributes.number(str(cell).removesuffix(quantity.unit)) for cell in cells])
+        is_marked = np.isin(values, [attributes.number(mark) for mark in self.description.marks])
+        values[is_marked | ~attributes.is_possible(values, allow_zero=True)] = 0.0
+        if values.any():
+            self.assumed.append("the diagonal is the latency within a site")
+        if self.description.times == "round-trip":
+            values /= 2
+        return values * quantity.factor
 
     def _bandwidths(self) -> Array:
         """Return the bandwidth of each arc, from this file or from the second."""
