@@ -26,6 +26,7 @@ COMPONENTS = {
     "algorithm": {
         "lt-admm-cc": "local_steps step_size dual_step penalty reference_step form relaxation compressor",
         "lt-admm": "local_steps step_size dual_step penalty relaxation",
+        "no-communication": "step_size",
         "lead": "step_size mixing_step reference_step warm_start compressor",
         "cedas": "step_size mixing_step reference_step decay warm_start compressor",
         "cold": "step_size mixing_step compressor",

@@ -517,7 +517,8 @@ def method(name: str) -> Iterator[str]:
     yield "\n".join(
         f"- **{title}:** {formula_prose(sections[word])}" for word, title in PROPERTIES.items() if word in sections
     )
-    yield from ["## References", reference_list(sections["References"]), f"`decentral cite {name}` prints BibTeX."]
+    if "References" in sections:
+        yield from ["## References", reference_list(sections["References"]), f"`decentral cite {name}` prints BibTeX."]
 
 
 def method_index() -> Iterator[str]:

@@ -61,6 +61,7 @@ _REGISTRY = Registry("algorithm", "algorithm.name", {
     "ef-bv": "ef_bv:EFBV",
     "ef21": "ef_bv:EF21",
     "diana": "ef_bv:DIANA",
+    "no-communication": "isolated:NoCommunication",
 }, parts=("tuned", "check", "init", "round"))  # fmt: skip
 NAMES = tuple(_REGISTRY.known)
 
@@ -90,6 +91,15 @@ def build(table: dict[str, Any]) -> Any:
     table = dict(table)
     method = load(table.pop("name", "lt-admm-cc"))
     compressor = table.pop("compressor", None)
+    if (
+        method.name in ("d-psgd", "atc", "no-communication")
+        and "local_steps" in table
+        and "local_steps" not in method.__dataclass_fields__
+    ):
+        raise ConfigError(
+            f"{method.label} has no key local_steps. A local optimizer takes them: set algorithm.estimator = "
+            '{ name = "momentum", momentum = 0, steps = 5, step_size = 0.1 }, with your own steps and step size'
+        )
     built = construct(method, table, "algorithm", method.name)
     if compressor is None:
         return built

@@ -23,6 +23,11 @@ def has_one_model(method: Any) -> bool:
     return bool(method.common) and not getattr(method, "keeps_local_models", False)
 
 
+def is_isolated(method: Any) -> bool:
+    """Whether the agents never communicate, so that none of them has the mean model."""
+    return bool(method.name == "no-communication")
+
+
 def evaluates_common(method: Any) -> bool:
     """Whether a run evaluates and exports the array `common` of the method's state, and not the agents' mean."""
     return getattr(method, "keeps_local_models", False) is True and getattr(method, "evaluate", "") == "common"

@@ -104,8 +104,8 @@ def warn_unbiased(method: Any, d: int) -> list[str]:
     if c.omega(d) is None:
         instead = "ef21" if getattr(method, "common", False) else "beer"
         return [
-            f"{method.label} assumes an unbiased compressor, but {c.name} is biased, so the run may stall or diverge: "
-            f'use an unbiased compressor, or algorithm.name = "{instead}", which supports biased ones'
+            f"{method.label} assumes an unbiased compressor, but {c.name} is biased, so its convergence proof does not apply: "
+            f'for a guarantee, use an unbiased compressor, or algorithm.name = "{instead}", which supports biased ones'
         ]
     return []
 

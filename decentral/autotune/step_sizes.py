@@ -21,7 +21,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.algorithms.abilities import exchanges_mean
+from decentral.algorithms.abilities import exchanges_mean, is_isolated
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import parts_of
@@ -96,6 +96,8 @@ def _why_no_trials(made: Setup, facts: Facts) -> str:
     method = made.method
     if not any(is_auto(method, name) for name in ("step_size", *c.FIELDS)):
         return 'no step size is "auto"'
+    if is_isolated(method):
+        return "the agents have no common optimum"
     if parts_of(method) > 1:
         return "the step-size search does not support parts"
     if exchanges_mean(method):

@@ -111,6 +111,38 @@ def _balanced_counts(draw: np.random.Generator, classes: Array, agents: int, alp
     )
 
 
+def by_classes(dataset: Dataset, agents: int, seed: int, k: int = 2) -> Array:
+    """Give each agent exactly k classes, and divide the rows of each class equally among the agents that have it.
+
+    Each agent draws from the classes that the fewest have so far. McMahan et al., arXiv 1602.05629, deal out shards of
+    the sorted rows instead, which leaves some agents with fewer or more classes.
+    """
+    _check_classes(dataset, "classes")
+    labels, sizes = np.unique(dataset.y, return_counts=True)
+    least = -(-len(labels) // agents)
+    if isinstance(k, bool) or not isinstance(k, int) or not least <= k <= len(labels):
+        raise DataError(
+            f"split.k = {k!r}: give an integer from {least} to {len(labels)}, "
+            f"so that the {agents} agents cover the {len(labels)} classes"
+        )
+    draw = np.random.Generator(np.random.Philox(key=long_words(seed, 2, stream=2)))
+    holds = np.zeros((agents, len(labels)), bool)
+    for agent in draw.permutation(agents):
+        least_held = np.argsort(holds.sum(axis=0) + draw.random(len(labels)))
+        holds[agent, least_held[:k]] = True
+    owner = np.empty(len(dataset.y), np.int64)
+    order = permutation(seed, len(owner))
+    for label, size, is_holder in zip(labels, sizes, holds.T, strict=True):
+        holders = np.flatnonzero(is_holder)
+        if size < len(holders):
+            raise DataError(
+                f'split "classes" with k = {k}: {len(holders)} agents would share a class with only {size} of the rows: '
+                'give fewer agents or a smaller split.k, or use "dirichlet"'
+            )
+        owner[order[dataset.y[order] == label]] = holders[_blocks(size, len(holders))]
+    return owner
+
+
 def _check_alpha(alpha: Any) -> None:
     if isinstance(alpha, bool) or not isinstance(alpha, (int, float)) or not 1e-3 <= alpha <= 1e6:
         raise DataError(f"split.alpha = {alpha!r}: give a number from 0.001 to 1000000")
@@ -145,9 +177,10 @@ SPLITS: dict[str, Callable[..., Array]] = {
     "sorted": by_label,
     "dirichlet": dirichlet,
     "balanced-dirichlet": balanced_dirichlet,
+    "classes": by_classes,
     "group": by_group,
 }
-PARAMETERS = {"dirichlet": ("alpha", "min_samples"), "balanced-dirichlet": ("alpha", "pool")}
+PARAMETERS = {"dirichlet": ("alpha", "min_samples"), "balanced-dirichlet": ("alpha", "pool"), "classes": ("k",)}
 
 
 def split(dataset: Dataset, agents: int, seed: int, name: str = "iid", **parameters: Any) -> Array:

@@ -114,6 +114,7 @@ class Metrics:
         own: The user's metrics, by their columns.
         mapping_step: The step of the gradient mapping.
         thinning: When to evaluate the worst agent, or None for every row.
+        is_isolated: Whether the mean over the agents' own models replaces each metric of x̄.
         last_round: The round of the last row. Its mean is exact.
         last_cycle: If the common model of that row is to get the agents' last steps, the compressor that sends them.
         compares_final: Whether that row also sets `final_losses`, if it needs x̄.
@@ -138,6 +139,7 @@ class Metrics:
     own: dict[str, own_metrics.OwnMetric] = field(default_factory=dict)
     mapping_step: float = 1.0
     thinning: Thinning | None = None
+    is_isolated: bool = False
     last_round: int | None = None
     last_cycle: Any = None
     compares_final: bool = False
@@ -273,6 +275,9 @@ class Metrics:
                 self.mean = found
             mean = found.models
             columns |= self._of_mean(mean, x, found.consensus)
+            if self.is_isolated:
+                columns.pop("error_rate", None)
+                columns |= self._in_place_of_mean(x, columns)
             if self.compares_final and found.round == self.last_round:
                 self._compare_final(mean[-1:], self.statistics.appended(x)[-1:])
         self._sums.finish()
@@ -429,7 +434,7 @@ class Metrics:
             columns["distance_sq"] = hood.sum(distances) / hood.graph.n_agents
         if "loss_agents" in self.names or "loss_worst" in self.names:
             own["loss"] = self._own_losses(self.statistics.appended(x))
-        if self.evaluator and self._tests(of_agents=True):
+        if self.evaluator and (self._tests(of_agents=True) or (self.is_isolated and self._tests(of_agents=False))):
             tested = self.evaluator.of_each(self.statistics.appended(x))
             own |= {f"test_{name}": tested[:, :, i] for i, name in enumerate(self.evaluator.names)}
         for name, values in own.items():
@@ -441,6 +446,19 @@ class Metrics:
             worst[np.isnan(columns[f"{name}_agents"])] = np.nan  # A maximum over ranks may drop NaN.
             columns[f"{name}_worst"] = worst
         return columns
+
+    def _in_place_of_mean(self, x: Array, columns: dict[str, Array]) -> dict[str, Array]:
+        """Return each metric of x̄ among the `columns` as its mean over the agents' own models. COLLECTIVE."""
+        means = {name: columns[f"{name}_agents"] for name in columns if f"{name}_agents" in columns}
+        if "test_loss" in means:
+            means.setdefault("test_perplexity", np.exp(means["test_loss"]))
+        if "loss" in columns:  # on all data, unlike loss_agents
+            agents = self.hood.graph.n_agents
+            values = self._at_models(self.statistics.appended(x), np.arange(len(x) * agents))
+            means["loss"], means["grad_norm_sq"] = values.reshape(2, len(x), agents).mean(axis=2)
+            if self.f_star is not None:
+                means["gap"] = means["loss"] - self.f_star
+        return means
 
     def _own_losses(self, models: Array) -> Array:
         """Return the loss (K, n) of each agent's model on its own samples."""

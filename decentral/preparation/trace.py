@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from decentral.algorithms.abilities import exchanges_mean, has_one_model
+from decentral.algorithms.abilities import exchanges_mean, has_one_model, is_isolated
 from decentral.algorithms.base import PLAIN, compressor_of
 from decentral.algorithms.cohorts import cohort_rounds_of
 from decentral.experiment.schema import Experiment
@@ -53,6 +53,7 @@ def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
         own=own_metrics.load(e.record.metrics),
         mapping_step=mapping_step,
         thinning=thinning,
+        is_isolated=is_isolated(setup.method),
         last_round=last_round,
         last_cycle=last_cycle,
         compares_final=not e.kind.seeks_exact_optimum and not has_one_model(setup.method),  # The agents may end apart.

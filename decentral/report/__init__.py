@@ -26,6 +26,7 @@ __all__ = [
 ]  # fmt: skip
 
 CONTENTS = {
+    ("by-graph",): "a curve for each graph, by method",
     ("heatmap",): "methods against graphs",
     ("agents", "gap", "properties"): "cost to reach the target, by varied setting",
     ("overview", *COSTS): "error against each cost",

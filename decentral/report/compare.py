@@ -10,6 +10,7 @@ from decentral.logs import byte_text, number
 from decentral.report.columns import TERMINAL, WIDE_ONLY, Column
 from decentral.report.comparison import Comparison, Kind, Note, of_rows
 from decentral.report.extras import need
+from decentral.report.graph_verdict import graph_verdict
 from decentral.report.notes import tuned_values
 from decentral.report.rows import SORTS, Row, table
 from decentral.report.verdict import summary
@@ -71,6 +72,8 @@ def print_comparison(
     for note in comparison.notes:
         if note not in uneven:
             _print_note(console, note)
+    for paragraph in graph_verdict(comparison):
+        console.print(text(paragraph))
     if verdict := comparison.verdict(first):
         console.print(text(verdict))
     for note in uneven:

@@ -156,7 +156,7 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
     graphs = len({row.group.where for _, row in placed})
     omitted = not_shown([row.group.where or row.group.label for row in rows if not row.group.gap], PAGE)
     with styled():
-        drawn = blank(PAGE, 3.2 + 0.155 * legend_rows(looks, PAGE))
+        drawn = blank(PAGE, 3.9 + 0.155 * legend_rows(looks, PAGE))
         panels = drawn.subplots(1, 2)
         for panel, cost in zip(panels, ("bytes_per_agent", "rounds"), strict=True):
             handles = _draw_over_gap(panel, rows, looks, cost)
@@ -186,7 +186,20 @@ def _draw_over_gap(panel: Axes, rows: Sequence[Row], looks: Mapping[str, dict[st
         )
     panel.set_xscale("log")
     panel.set_xlabel(_gap_label(rows))
+    _name_some_graphs(panel, {gap: row.group.where for gap, row in placed})
     return handles
+
+
+def _name_some_graphs(panel: Axes, names: Mapping[float, str]) -> None:
+    """Name as many graphs above their spectral gaps as there is room for."""
+    apart = (max(names) / min(names)) ** (1 / MOST)
+    ticks: list[float] = []
+    for gap in sorted(names):
+        if not ticks or gap > apart * ticks[-1]:
+            ticks.append(gap)
+    top = panel.secondary_xaxis("top")
+    top.set_xticks(ticks, [for_matplotlib(names[gap][-MOST:]) for gap in ticks], rotation=90, fontsize=6)
+    top.minorticks_off()
 
 
 def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
@@ -392,6 +405,19 @@ def _arranged(rows: Sequence[Row], subject: str) -> tuple[dict[str, dict[str, di
     for title, places in sets.items():
         sets[title] = dict(sorted(places.items(), key=lambda item: _order(item[1], subject)))
     return sets, together
+
+
+def by_method_and_graph(rows: Sequence[Row]) -> dict[str, dict[str, Row]]:
+    """Return the rows by their label with any other setting, and by graph. It is empty unless the graph varies."""
+    rows = [row for row in rows if not row.refused]
+    if _x_component(rows) != "graph":
+        return {}
+    found: dict[str, dict[str, Row]] = {}
+    for title, places in _arranged(rows, "graph")[0].items():
+        for graph, here in places.items():
+            for label, row in sorted(here.items(), key=lambda item: item[1].group.position):
+                found.setdefault(", ".join(filter(None, (label, title))), {})[graph or "default"] = row
+    return {label: graphs for label, graphs in found.items() if len(graphs) > 1}
 
 
 def _axis_keys(rows: Sequence[Row], subject: str) -> list[str]:

@@ -120,7 +120,8 @@ def picture(comparison: Comparison, cost: str = "", footnotes: bool = True, widt
     figure.suptitle(subject + cost_plots.not_shown(left_out, inches), fontsize=7)
     if footnotes:
         add_footnotes(figure, caption_notes(comparison))
-    return Picture("heatmap", figure, f"{in_caption} {aim}, by method and graph. The best of each row is framed.")
+    key = "The best of each row is framed, and colors compare within a row."
+    return Picture("heatmap", figure, f"{in_caption} {aim}, by method and graph. {key}")
 
 
 def _figure(

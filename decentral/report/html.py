@@ -17,6 +17,7 @@ from decentral.report.columns import MAIN
 from decentral.report.comparison import Comparison
 from decentral.report.extras import need
 from decentral.report.figures import COLORS, MARK, looks_of
+from decentral.report.graph_verdict import graph_verdict
 from decentral.report.groups import Group, listed, method_titles, problem_text, quoted, value_in_words
 from decentral.report.plots import left_out
 from decentral.report.rows import without_costs
@@ -65,6 +66,7 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         mark=MARK,
         title=_title(runs),
         said=said,
+        of_graphs=graph_verdict(comparison),
         scope=scope(runs),
         cautions=cautions,
         summary=_summary(runs, names),
@@ -85,8 +87,8 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         tuned=notes.tuned_values(rows),
         folded_notes=[note for note in comparison.notes if note not in cautions and note.line not in footnotes],
         times=_times(runs),
-        leading=[figure for figure in figures if figure["name"] == "heatmap"],
-        figures=[figure for figure in figures if figure["name"] not in (*COSTS, "heatmap")],
+        leading=[figure for name in ("by-graph", "heatmap") for figure in figures if figure["name"] == name],
+        figures=[figure for figure in figures if figure["name"] not in (*COSTS, "by-graph", "heatmap")],
         folded=[figure for figure in figures if figure["name"] in COSTS],  # the overview shows most of them
         methods=[_method(group) for group in together[:SHOWN]],
         more=len(together[SHOWN:]),

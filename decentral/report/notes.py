@@ -36,7 +36,20 @@ def notes_on(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     notes += [*_networks([run for group in together for run in group.runs if run.rows]), *_settings(rows)]
     notes += sentences(rows, to)
     notes += _cautions(rows, to)
+    notes += _special_rows(together)
     return notes + uneven_notes(together, to)
+
+
+def _special_rows(together: Sequence[Group]) -> Iterator[Note]:
+    """Explain the gap of a time-varying graph that averages exactly, and the metrics of agents that never communicate."""
+    if names := [group.middle.graph_name for group in together if group.where and group.middle.run_record.graph.exact]:
+        finding = f"the gap of {listed(names)} is 1 because a whole cycle of rounds gives the exact mean; one round mixes less"
+        yield Note("", finding, kind=Kind.ASIDE)
+    if labels := [group.label for group in together if group.middle.is_isolated]:
+        finding = (
+            f"the metrics of {listed(labels)} are averages over the agents' own models, since none has the mean model"
+        )
+        yield Note("", finding, kind=Kind.ASIDE)
 
 
 def _networks(runs: Sequence[Run]) -> Iterator[Note]:
@@ -124,7 +137,7 @@ def tuned_values(rows: Sequence[Row]) -> list[tuple[str, str, str]]:
 
 def _silent(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[Note]:
     def sent_nothing(run: Run) -> bool:
-        return run.rounds > 0 and "wire_bytes" in run.trace and run.trace["wire_bytes"][-1] == 0
+        return not run.is_isolated and run.rounds > 0 and "wire_bytes" in run.trace and run.trace["wire_bytes"][-1] == 0
 
     if silent := [row.group.located for row in rows if any(map(sent_nothing, row.group.runs))]:
         yield Note(listed(silent), "sent no bytes: no agent communicated with another")

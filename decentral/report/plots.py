@@ -166,7 +166,36 @@ def progress_pictures(
         drawings.append(Picture(name, figure, caption))
     if not chosen:
         drawings += training_plots.pictures(curves, width)
+        drawings += _by_graph(comparison, scales, width)
     return drawings
+
+
+def _by_graph(comparison: Comparison, scales: Scales, width: float | None) -> list[Picture]:
+    """Draw a curve for each graph, in a panel for each method, if the graph varies."""
+    methods = cost_plots.by_method_and_graph(shown_rows(comparison))
+    graphs = list(dict.fromkeys(graph for rows in methods.values() for graph in rows))
+    if not graphs:
+        return []
+    shown = {graphs[round(k)] for k in np.linspace(0, len(graphs) - 1, cost_plots.NAMED)}
+    curves = [
+        replace(row.group, method="", label=graph, place={"algorithm.name": method})
+        for method, rows in methods.items()
+        for graph, row in rows.items()
+        if graph in shown
+    ]
+    cost = "modelled" if all(networks_of(comparison.runs)) else "rounds"
+    metric = comparison.metrics[0]
+    figure = convergence(curves, cost, metric, to=comparison.to, forecasts=False, width=width, scales=scales)
+    panels = [panel for panel in figure.axes if panel.get_visible()]
+    widest = max(panels, key=lambda panel: panel.get_xlim()[1])
+    widest.set_xlim(left=min(panel.get_xlim()[0] for panel in panels))
+    for panel in panels:
+        if panel is not widest:
+            panel.sharex(widest)
+    caption = _caption(curves, metric, f"{cost_in_words(cost, networks_of(comparison.runs))}, by graph", "methods")
+    if len(shown) < len(graphs):
+        caption += f" {len(shown)} of {len(graphs)} graphs are shown, spread over their spectral gaps."
+    return [Picture("by-graph", figure, caption)]
 
 
 def _overview_picture(comparison: Comparison, scales: Scales) -> Picture:
@@ -178,13 +207,13 @@ def _overview_picture(comparison: Comparison, scales: Scales) -> Picture:
     return Picture("overview", figure, _caption(curves, metric, costs))
 
 
-def _caption(curves: Sequence[Group], metric: str, cost: str) -> str:
+def _caption(curves: Sequence[Group], metric: str, cost: str, panels: str = "graphs and problems") -> str:
     caption = f"{metric_as_subject(metric)} against {cost}."
     if seeds := medians([len(group.runs) for group in curves]):
         caption += f" Lines are {seeds}, and bands are quartiles."
     places = len({group.where for group in curves})
     if places > PANELS:
-        caption += f" {PANELS} of {places} graphs and problems are shown."
+        caption += f" {PANELS} of {places} {panels} are shown."
     return caption
 
 
@@ -530,8 +559,7 @@ def _draw_target(panel: Axes, level: float, is_above: bool) -> None:
 
     panel.axhline(level, color="0.35", linewidth=0.7, dashes=(4, 3), zorder=1)
     panel.annotate(f"target {level:g}", (1, 1), (-1, -2.5), xycoords=up_to_the_words, in_layout=False,
-                   textcoords="offset points", ha="right", va="top", fontsize=7, color="0.35", zorder=2.4,
-                   bbox={"facecolor": "white", "alpha": 0.8, "linewidth": 0, "pad": 0.5})  # fmt: skip
+                   textcoords="offset points", ha="right", va="top", fontsize=7, color="0.35", zorder=1.9)  # fmt: skip
 
 
 def _format_x_axis(panel: Axes, costs: Sequence[FloatArray], axis: str, right: float, logarithmic: bool) -> None:

@@ -143,6 +143,21 @@ function drawCosts() {
       before[key] = spot(u, k, middle);
     });
   };
+  const names = u => { // of the graphs, upright beside their markers, as far as there is room
+    let free = 0;
+    for (const value of new Set(x)) {
+      const graphs = new Set(points.filter((group, k) => x[k] === value).map(group => group.where));
+      const left = u.valToPos(value, "x", true);
+      if (property !== "spectral gap" || left + 14 * devicePixelRatio < free) continue;
+      u.ctx.save();
+      u.ctx.translate(Math.max(left, free) + 7 * devicePixelRatio, u.bbox.top);
+      u.ctx.rotate(-Math.PI / 2);
+      Object.assign(u.ctx, {font: `${12 * devicePixelRatio}px sans-serif`, fillStyle: "#777", textAlign: "right", textBaseline: "top"});
+      u.ctx.fillText([...graphs].slice(0, 3).join("; "), 0, 0, u.bbox.height);
+      u.ctx.restore();
+      free = Math.max(left, free) + 14 * devicePixelRatio;
+    }
+  };
   const near = u => { // says which point is under the mouse
     const far = points.map((group, k) => shown(u, k)
       ? Math.hypot(u.valToPos(x[k], "x") - u.cursor.left, u.valToPos(group.cost[cost][1], "y") - u.cursor.top) : Infinity);
@@ -157,7 +172,7 @@ function drawCosts() {
     [x, ...labels.map(label => points.map(group => group.label === label ? group.cost[cost][1] : null))],
     labels.map(label => ({label, stroke: data.looks[label].color, paths: () => null,
       points: {show: true, size: 9, width: 2, fill: data.looks[label].hollow ? "#fff" : data.looks[label].color}})),
-    {drawAxes: [bars], setCursor: [near]}, false);
+    {drawAxes: [bars, names], setCursor: [near]}, false);
 }
 
 // The table

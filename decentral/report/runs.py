@@ -223,6 +223,11 @@ class Run:
         return self.run_record.began_again
 
     @property
+    def is_isolated(self) -> bool:
+        """Whether it is the baseline without communication."""
+        return self.run_record.algorithm == "no-communication"
+
+    @property
     def search_failed(self) -> bool:
         """Whether the step-size search found nothing."""
         return self.run_record.search_failed

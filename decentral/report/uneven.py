@@ -51,7 +51,7 @@ def uneven_notes(together: Sequence[Group], to: Mapping[str, float]) -> list[Not
     """
     places: dict[str, dict[str, list[Run]]] = {}
     for group in together:
-        begun = [run for run in group.runs if not run.refused]
+        begun = [run for run in group.runs if not (run.refused or run.is_isolated)]
         if begun:
             places.setdefault(group.where, {}).setdefault(group.method, []).extend(begun)
     started = [run for group in together for run in group.runs if not run.refused]

@@ -131,8 +131,8 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
         return (
             f"Step sizes were tuned for {target}, so this table does not rank the methods: tune them for this target."
         )
-    ended = all(_has_ended(row, to or {}) for row in rows)
-    stopped = {row.group.label for row in rows if _stopped_early(row)}
+    ended = all(has_ended(row, to or {}) for row in rows)
+    stopped = {row.group.label for row in rows if stopped_early(row)}
     rows = [row for row in rows if row.group.label not in stopped]
     claims = _claims(rows, first)
     if not claims:
@@ -157,12 +157,12 @@ def _is_ranked(cost: str, rows: Sequence[Row]) -> bool:
     return cost != "modelled" or all(networks_of(row.group.middle for row in rows))  # Arbitrary units are not.
 
 
-def _has_ended(row: Row, to: Mapping[str, float]) -> bool:
+def has_ended(row: Row, to: Mapping[str, float]) -> bool:
     """Whether all runs have ended without a crash and have recorded the metrics of the target."""
     return all(run.status in DONE and all(len(finite(run, metric)) for metric in to) for run in row.group.runs)
 
 
-def _stopped_early(row: Row) -> bool:
+def stopped_early(row: Row) -> bool:
     return any(run.status == "target" and not spent for run, spent in zip(row.group.runs, row.costs, strict=True))
 
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from decentral import logs
-from decentral.algorithms.abilities import evaluates_common
+from decentral.algorithms.abilities import evaluates_common, is_isolated
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, parse
 from decentral.experiment.remedy import as_options
@@ -65,7 +65,7 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
     """Return "diverged", "did not learn" or "stalled", or "" if nothing is wrong with the run."""
     if outcome.status == "diverged":
         return "diverged"
-    if outcome.status != "finished":
+    if outcome.status != "finished" or is_isolated(e.method()[0]):
         return ""
     metric = _metric(e, outcome)
     if not metric:

@@ -68,13 +68,17 @@ class Health:
     def check_end(self, first: Row, last: Row, k: int) -> Ending | None:
         """Whether an attempt that has made all its k rounds has diverged."""
         metric, ratio = self.growth(first, last)
-        if ratio > WORSE:
+        setup = self.setup
+        # The logistic loss has bounded gradients, so unstable mixing need not blow up.
+        is_unchecked = setup.may_restart and setup.expected is None and setup.problem.convex
+        should_fall = is_unchecked and k > WARM_UP and self.experiment.x0 == "zero"
+        if ratio > WORSE or (ratio > 1 and should_fall):
             return Ending(Reason.METRIC_GREW, k, f"{metric} ended {ratio:.2g} times as large as it began{DIVERGED}")
         return None
 
     def growth(self, first: Row, last: Row) -> tuple[str, float]:
         """A metric that should fall, and the ratio of its last to its first value; ("", 0) if there is none."""
-        if self.has_lost_agents or first.get("round") != 0:
+        if self.has_lost_agents or self.metrics.is_isolated or first.get("round") != 0:
             return "", 0.0
         for metric in ("grad_norm_sq", "gap", "loss", "test_loss", "grad_norm_sq_worst", "gap_worst", "distance_sq"):
             if metric in last and first.get(metric, 0.0) > 1e-12:

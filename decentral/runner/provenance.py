@@ -105,7 +105,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         algorithm=method.name, inputs=inputs.of_setup(e, setup), label=label, origin=mark.origin,
         variant=", ".join(filter(None, departures)), compressor_reading=mark.compressor_reading,
         freedoms=freedoms_of(method, estimator),
-        open_freedoms=open_freedoms(e, method) if setup.expected is not None else [],
+        open_freedoms=open_freedoms(e, method) if setup.expected is not None and estimator.name != "sgd" else [],
         versions=versions, kernels=kernels.in_words(), threads=kernels.threads,
         gpu_kernels={} if hood.device is None else hood.device.functions.record,  # it grows with later checks
         executor="mpi" if ranks.comm else "in-process", ranks=ranks.size, mpi_library=ranks.library(),

@@ -11,6 +11,7 @@ from dataclasses import dataclass, fields
 from typing import Any
 
 from decentral.algorithms.base import compressor_of
+from decentral.autotune.long_trials import is_strong, mixing_field
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.published import paper_values
@@ -59,13 +60,23 @@ def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
     """
     likely, unlikely = _suspects(e, record)
     additions = [[], _if_warned(SCALED_DATA, record), *([step] for step in _other_step_sizes(record)), unlikely]
-    found: list[list[Change]] = []
+    found = [[change] for change in _less_mixing(e, record)]
     for added in additions:
         keys = {change.key for change in added}
         remedy = added + [change for change in likely if change.key not in keys]
         if remedy and remedy not in found:
             found.append(remedy)
     return found
+
+
+def _less_mixing(e: Experiment, record: RunRecord) -> Iterator[Change]:
+    """Lower the mixing that "auto" chose under strong compression, before the compressor is suspected."""
+    method, _ = e.method()
+    name = mixing_field(method)
+    if name and is_strong(method, record.problem.d) and not any(attempt.restart for attempt in record.attempts):
+        value = record.parameters[name]
+        for divisor in (10, 100):
+            yield Change(f"algorithm.{name}", float(f"{value / divisor:.2g}"), f"the automatic {name} = {value:.3g}")
 
 
 def first_guess(e: Experiment, record: RunRecord) -> list[Change]:
@@ -159,6 +170,8 @@ def _other_compressor(method: Any, d: int) -> Iterator[Change]:
         cause = f"the noise of the compressor {compressor.name} (relative variance ω ≤ {omega:.3g})"
     else:
         return
+    if compressor.relative and mixing_field(method):
+        cause = f"automatic step sizes that do not suit {cause}"
     yield Change("algorithm.compressor", COMPRESSORS[-1], cause, COMPRESSORS[:-1])
 
 

@@ -17,7 +17,7 @@ import math
 import os
 import signal
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 from zlib import crc32
@@ -50,7 +50,7 @@ from decentral.study.workers import continued, over, record_error
 NEAR, FAR = 1.5, 4.0
 """The initial factor of the pattern search, if the step-size search of "auto" has a prediction and if it has none."""
 RETREATS = [10.0**power for power in range(1, 13)]
-"""The divisors of the step size that are tried in turn while all trials overshoot."""
+"""The divisors of the step sizes that are tried in turn while all trials overshoot."""
 SAME = 1.01
 """The factor below which the pattern search may repeat a trial."""
 BEYOND, LEAST = 4, 2000
@@ -555,29 +555,47 @@ class Tuning:
         best = self.best
         tried = [trial["set"] for n, trial in self.study.user_attrs.items() if n.isdecimal()]
         if not self.has_direction:
-            path, initial = next(iter(start["steps"].items()))
-            for divisor in RETREATS:
-                chosen = best["set"] | start["steps"] | {path: float(f"{initial / divisor:.4g}")}
-                if not any(one.get(path) == chosen[path] for one in tried) and self._allowed(chosen):
+            initial = self._capped(start["steps"])
+            for smaller in _retreats(initial):
+                chosen = best["set"] | initial | smaller
+                is_new = not any((initial | smaller).items() <= one.items() for one in tried)
+                if is_new and self._allowed(chosen):
                     return chosen
         factor = start["factor"]
         while True:
             for path in start["steps"]:
                 for value in (best["steps"][path] * factor, best["steps"][path] / factor):
-                    chosen = best["set"] | best["steps"] | {path: float(f"{value:.4g}")}
+                    chosen = best["set"] | self._capped(best["steps"]) | {path: float(f"{value:.4g}")}
                     if (chosen not in tried or factor < SAME) and self._allowed(chosen):
                         return chosen
             factor **= 0.5
 
-    def _allowed(self, chosen: dict[str, Any]) -> bool:
+    def _capped(self, values: dict[str, Any]) -> dict[str, Any]:
+        """Lower the searched values to the ranges of the paper. A stored journal may have trials beyond them."""
         limits = ceilings(self.base.method()[0]) if self.base.published else {}
-        searched = {path.partition(".")[2]: value for path, value in chosen.items() if path not in self.varied}
-        if any(searched.get(name, 0) > most for name, most in limits.items()):
+        capped = dict(values)
+        for name, most in limits.items():
+            path = f"algorithm.{name}"
+            if path in values and path not in self.varied:
+                capped[path] = min(values[path], most)
+        return capped
+
+    def _allowed(self, chosen: dict[str, Any]) -> bool:
+        if self._capped(chosen) != chosen:
             return False
         try:
             return bool(self.configured({"set": chosen}))
         except Exception:  # Some step sizes must not exceed 1, and a user's method may check others.
             return False
+
+
+def _retreats(steps: Mapping[str, float]) -> Iterator[dict[str, float]]:
+    """Yield ever smaller values: of each key alone, since any may be the unstable one, and then of all together."""
+    for divisor in RETREATS:
+        smaller = {path: float(f"{value / divisor:.4g}") for path, value in steps.items()}
+        for path, value in smaller.items():
+            yield {path: value}
+        yield smaller
 
 
 def _turn_folder(e: Experiment) -> Path:

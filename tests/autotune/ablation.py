@@ -19,7 +19,6 @@ from tests.autotune.cases import CASES, quantile, rounds_to_target
 # The owner and the name of each phase, and what stands in for it.
 PHASES = {
     "mixings": (Search, "_mixings", lambda search: [{}]),
-    "start_biased": (Search, "_start_biased", lambda search, full: None),
     "extend_horizon": (Search, "extend_horizon", lambda search: None),
     "poll_fields": (Search, "poll_fields", lambda search: None),
     "fine_move": (Search, "_fine_move", lambda search, name, ratio: False),

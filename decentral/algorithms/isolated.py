@@ -1,0 +1,54 @@
+"""The baseline without communication: each agent trains on its own data alone.
+
+    x_i ← x_i − η g_i(x_i)
+
+No agent has the mean model, so `loss`, `gap`, `grad_norm_sq` and the test metrics are those of the agents' own models on all
+data, averaged over the agents. `error_rate` stays empty.
+
+Symbols    x (n, d) iterate
+Parameters step_size > 0: η.
+Per round  one gradient, and no message. The graph only sets the number of agents.
+Converges  to each agent's own optimum.
+Reduces    one agent: gradient descent.
+Differs    nothing.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import ClassVar
+
+from decentral.algorithms.base import AUTO, Algorithm, Number, auto
+from decentral.algorithms.checks import check_positive
+from decentral.algorithms.d_psgd import State
+from decentral.algorithms.facts import Facts
+from decentral.estimators import Oracle
+from decentral.neighborhood import Neighborhood
+from decentral.state import Agents
+
+
+@dataclass(frozen=True)
+class NoCommunication(Algorithm):
+    step_size: Number = AUTO
+    name: ClassVar[str] = "no-communication"
+    label: ClassVar[str] = "No communication"
+    origin: ClassVar[str] = "paper"
+    floor: ClassVar[str | None] = "each agent converges to the optimum of its own data"
+    vectors: ClassVar[float] = 0
+    changing: ClassVar[bool] = True
+    personalized: ClassVar[bool] = True
+    step_units: ClassVar[tuple[str, ...] | None] = ()
+
+    def __post_init__(self) -> None:
+        check_positive(self, "step_size")
+
+    def tuned(self, facts: Facts) -> NoCommunication:
+        return replace(self, step_size=auto(self.step_size, facts.step))
+
+    def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
+        return State(x, oracle.init(x))
+
+    def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
+        oracle.begin(s.memory, s.x, k)
+        s.x -= self.step_size * oracle(s.memory, s.x, k)
+        return s

@@ -1,0 +1,54 @@
+"""A study that varies the graph is reported by graph."""
+
+import numpy as np
+import pytest
+
+import decentral
+from decentral.report import paper, plots
+from decentral.report.choice import AUTOMATIC
+from decentral.report.comparison import compared
+from decentral.report.graph_verdict import graph_verdict
+
+GRAPHS = ("path", "ring", "complete")
+METHODS = {"nids": "NIDS", "extra": "EXTRA", "no-communication": "No communication"}
+
+
+@pytest.fixture(scope="module")
+def outcomes(tmp_path_factory):
+    keys = {"rounds": 1500, "target": {"grad_norm_sq_worst": 1e-9}, "out": str(tmp_path_factory.mktemp("graphs"))}
+    keys["problem"] = {"name": "logistic", "l2": 0.5}
+    return {
+        (name, graph): decentral.run(keys | {"graph": f"{graph}:12", "algorithm": {"name": name, "step_size": 0.5}})
+        for name in METHODS
+        for graph in GRAPHS
+    }
+
+
+def test_the_verdict_ranks_the_graphs_and_gives_each_range(outcomes):
+    ranking, ranges = graph_verdict(compared(list(outcomes.values())))
+    assert ranking.startswith("By rounds, the best graph is complete, and the worst path. By bytes,")
+    for name in ("nids", "extra"):
+        few, many = outcomes[name, "complete"].rounds, outcomes[name, "path"].rounds
+        assert f"{METHODS[name]} has {few} on complete and {many} on path (a factor of {many / few:.2f})" in ranges
+    assert "No communication missed the target on every graph" in ranges
+
+
+def test_the_verdict_at_a_budget_and_for_one_graph(outcomes):
+    ranking, _ = graph_verdict(compared(list(outcomes.values()), at="rounds=10", metrics=["consensus"]))
+    assert ranking.startswith("By consensus after 10 rounds, the best graph is complete, and the worst path.")
+    assert graph_verdict(compared([outcomes[name, "ring"] for name in METHODS])) == []
+
+
+@pytest.mark.parametrize(
+    "draw", [plots.pictures, lambda comparison: paper.pictures(comparison, "column", (), AUTOMATIC)]
+)
+def test_each_method_has_a_panel_with_a_curve_for_each_graph(outcomes, draw):
+    (figure,) = [picture.figure for picture in draw(compared(list(outcomes.values()))) if picture.name == "by-graph"]
+    assert [panel.get_title() for panel in figure.axes] == list(METHODS.values())
+    assert len({(panel.get_xlim(), panel.get_ylim()) for panel in figure.axes}) == 1
+    for name, panel in zip(METHODS, figure.axes, strict=True):
+        lines = {line.get_label(): line for line in panel.lines}
+        assert len({lines[graph].get_color() for graph in GRAPHS}) == len(GRAPHS)
+        for graph in GRAPHS:
+            expected = outcomes[name, graph].trace["grad_norm_sq_worst"]
+            np.testing.assert_allclose(lines[graph].get_ydata()[-5:], expected[-5:])
