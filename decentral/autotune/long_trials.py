@@ -65,7 +65,7 @@ class LongTrials:
         self.goal = goal
         self.max_scale = max_scale
         self.is_strong = is_strong(search.method, search.facts.d)
-        self.mixing = mixing_field(search.method)
+        self.mixing = mixing_field(search.method) if self.is_strong else ""
         self.has_scale = is_auto(search.method, "step_size")
         self.rounds_spent = 0
         self.results: dict[Any, Result] = {}
@@ -93,7 +93,7 @@ class LongTrials:
 
     def slowed(self, factors: Factors, ratio: float) -> Factors:
         """Return the factors for a smaller step size. That damps less, so strongly compressed mixing shrinks too."""
-        if self.is_strong and self.mixing:
+        if self.mixing:
             return _moved(factors, ("step_size", self.mixing), ratio)
         return _moved(factors, ("step_size",), ratio)
 
@@ -103,7 +103,7 @@ class LongTrials:
         axes: dict[str, Any] = {}
         if self.has_scale:
             axes["step_size"] = c.GRID_SCALES[self.goal is Goal.FINAL_ERROR]
-        if self.is_strong and self.mixing:
+        if self.mixing:
             uncompressed = replace(search.method, compressor=PLAIN).tuned(search.facts)
             full = getattr(uncompressed, self.mixing) / getattr(formulas, self.mixing)
             axes[self.mixing] = [full * share for share in c.GRID_MIXINGS]

@@ -26,10 +26,11 @@ def outcomes(tmp_path_factory):
 
 def test_the_verdict_ranks_the_graphs_and_gives_each_range(outcomes):
     ranking, ranges = graph_verdict(compared(list(outcomes.values())))
-    assert ranking.startswith("By rounds, the best graph is complete, and the worst path. By bytes,")
+    assert ranking.startswith("By rounds, the best graph is complete, and the worst path and ring. By bytes,")
     for name in ("nids", "extra"):
-        few, many = outcomes[name, "complete"].rounds, outcomes[name, "path"].rounds
-        assert f"{METHODS[name]} has {few} on complete and {many} on path (a factor of {many / few:.2f})" in ranges
+        few, many = outcomes[name, "complete"].rounds, max(outcomes[name, graph].rounds for graph in GRAPHS)
+        assert f"{METHODS[name]} has {few} on complete and {many} on " in ranges
+        assert f"(a factor of {many / few:.2f})" in ranges
     assert "No communication missed the target on every graph" in ranges
 
 
