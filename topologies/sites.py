@@ -59,6 +59,8 @@ def _links(header: list[str], rows: list[Row], coordinates: list[int], what: str
     for column in coordinates:
         columns[header[column]] = [_degrees(row, column, header[column], what) for row in rows]
     id_columns = [column for column in columns if ID.fullmatch(column.lower())]
+    for name in id_columns:  # pandas writes 3 as 3.0
+        columns[name] = [re.sub(r"^(\d+)\.0+$", r"\1", cell) for cell in columns[name]]
     others = {name: columns[name] for column, name in enumerate(header) if column not in coordinates}
     names = _names(others, id_columns, len(rows), what)
     ids = next((columns[one] for one in id_columns if _is_unique(columns[one]) and columns[one] != names), None)

@@ -63,7 +63,7 @@ def uses_weights(method: Any) -> bool:
         return True
     if method.name in EDGES_ONLY:
         return getattr(method, "weighted", False)
-    return not method.common
+    return not (method.common or is_isolated(method))
 
 
 def warn_unused_weights(method: Any, matrix_name: str) -> list[str]:
@@ -73,6 +73,8 @@ def warn_unused_weights(method: Any, matrix_name: str) -> list[str]:
     instead = "it uses only the edges of the graph"
     if method.common:
         instead = "it averages over all agents"
+    if is_isolated(method):
+        instead = "it sends nothing"
     if hasattr(method, "weighted"):
         instead += ". For the weighted Laplacian I - W, set algorithm.weighted = true"
     return [f'{method.label} ignores the mixing weights ("{matrix_name}"): {instead}']

@@ -1,4 +1,4 @@
-"""The baseline without communication: each agent trains on its own data alone.
+"""No communication: the baseline in which each agent trains on its own data alone.
 
     x_i ← x_i − η g_i(x_i)
 

@@ -281,7 +281,7 @@ class _Reader:
         is_marked = np.isin(values, [attributes.number(mark) for mark in self.description.marks])
         values[is_marked | ~attributes.is_possible(values, allow_zero=True)] = 0.0
         if values.any():
-            self.assumed.append("the diagonal is the latency within a site")
+            self.assumed.append("the diagonal is the latency within a site, or 0 where it has no number")
         if self.description.times == "round-trip":
             values /= 2
         return values * quantity.factor

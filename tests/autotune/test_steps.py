@@ -106,7 +106,7 @@ def test_float32_runs_get_the_steps_of_float64() -> None:
     ({"name": "choco-sgd"}, "an error floor"), ({"name": "lead", "estimator": {"name": "sgd"}}, "an error floor"),
 ], ids=lambda v: v if isinstance(v, str) else v["name"])  # fmt: skip
 def test_when_formulas_stay(table: dict, why: str) -> None:
-    e = parsed(algorithm=table, graph={"topology": "ring:8"}, **QUADRATIC)
+    e = parsed(algorithm=table, graph={"topology": "ring:8"}, rounds=299, **QUADRATIC)
     prepared = decentral.setup(e, optimum=False)
     assert why in step_sizes.why_not(
         dataclasses.replace(prepared, method=e.method()[0], facts=None), prepared.facts, {}
@@ -228,7 +228,7 @@ def test_local_steps_that_cannot_be_tried_are_the_default() -> None:
     messages: list[str] = []
     e = parsed(algorithm={"name": "scaffold", "local_steps": "auto", "estimator": "sgd"}, **LOGISTIC)
     prepared = decentral.setup(e, optimum=False, say=messages.append)
-    assert prepared.method.local_steps == 5 and "using the default local_steps = 5" in messages[-1]
+    assert prepared.method.local_steps == 5 and "using the default local_steps = 5" in " ".join(messages)
     assert dataclasses.replace(prepared, method=e.method()[0]).method == prepared.method
 
 

@@ -58,7 +58,7 @@ def test_retransmission_keeps_the_iterates_and_costs_bytes(method, tmp_path):
     x, nbytes = end({})
     lossy_x, lossy_bytes = end(LOSSY)
     np.testing.assert_array_equal(lossy_x, x)
-    assert lossy_bytes > nbytes
+    assert lossy_bytes > nbytes or (method == "no-communication" and lossy_bytes == 0)
 
 
 @pytest.mark.parametrize("source", ["networkx", "gml", "graphml", "csv"])
