@@ -19,6 +19,8 @@ from decentral.state import Array
 
 WINDOW = 32
 """The usual norm is the median of this many. A spike that lasts for more than half of them becomes usual."""
+OBSERVED = 8
+"""A training that resumes without its norms, as on other ranks, collects this many before it suspects a spike."""
 MARGIN = 1.5
 FASTEST_RISE = 2.0
 """One gradient raises `SpikeGuard.spread` by at most this factor, so that one bad batch does not lift the protection."""
@@ -61,7 +63,8 @@ class SpikeGuard:
             ratio = norm / median_low(self.norms[-WINDOW:])
             earlier_ratio = norm / median_low(self.norms[:-age][-WINDOW:] or self.norms[:1])
             limit = MARGIN * self.spread
-            verdict = Verdict(is_common=max(ratio, earlier_ratio) > limit, is_passed_on=ratio <= limit)
+            if len(self.norms) >= min(step, OBSERVED):
+                verdict = Verdict(is_common=max(ratio, earlier_ratio) > limit, is_passed_on=ratio <= limit)
         if norm:
             self.norms = [*self.norms, norm][-WINDOW - age :]
         self.ratios = dict([*self.ratios.items(), (step % STEPS, ratio)][-REPORTED:])
