@@ -122,7 +122,7 @@ GRAPH_BOUND_GAP, GRAPH_BOUND = 0.1, 3
 
 RESTART_FACTORS = (0.5, 0.125, 0.0)
 """Factors of the step size in successive restarts; 0 stands for the formulas, the last resort."""
-STRONG_RESTARTS, STRONG_RESTART_DIVISOR = 6, 3
+STRONG_RESTARTS, STRONG_RESTART_DIVISOR = 5, 4
 """Under strong compression, the most restarts, and what each divides the mixing by. It may need a thousandth."""
 
 # --- Long trials ------------------------------------------------------------------------------------------------------

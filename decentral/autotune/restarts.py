@@ -157,12 +157,11 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
         for restart in range(1, STRONG_RESTARTS + 1):
             smaller = {mixing: values[mixing] / STRONG_RESTART_DIVISOR**restart}
             if "step_size" in first.numbers:  # Only the gradient steps damp the errors, so they shrink less.
-                smaller["step_size"] = max(
-                    values["step_size"] / 1.5**restart, min(values["step_size"], formulas["step_size"])
-                )
-            yield Candidate(
-                first.numbers | smaller, first.expected and first.expected * STRONG_RESTART_DIVISOR**restart
-            )
+                least = formulas["step_size"]
+                if searches.has_floor:
+                    least = min(least, values["step_size"])
+                smaller["step_size"] = max(values["step_size"] / 1.5**restart, least)
+            yield Candidate(first.numbers | smaller, first.expected and first.expected * 2**restart)
         return
     if first.expected is None:
         return

@@ -265,7 +265,10 @@ class Maker:
                 )
         if self.rng.random() < 0.4:
             split = self.pick(*SPLITS, "iid", "sorted", "dirichlet")
-            found["split"] = {"name": split, **(self.arguments(SPLITS[split], 3) if split == "dirichlet" else {})}
+            found["split"] = {
+                "name": split,
+                **(self.arguments(SPLITS[split], 3) if split in ("dirichlet", "classes") else {}),
+            }
         return found
 
 
@@ -288,7 +291,7 @@ def attempt(number: int) -> str:
     sentences = [
         line
         for line in said
-        if line.startswith("decentral: ") and "drops these keys" not in line and "warning: " not in line
+        if line.startswith("decentral: ") and not re.search("drops these keys|warning: | read as: ", line)
     ]
     if any("Traceback" in line or re.search(r":\d+: \w*Warning: ", line) for line in said):
         return "it printed\n" + err.getvalue()

@@ -77,7 +77,7 @@ def test_a_run_that_the_noise_of_messages_drives_apart_mixes_less(tmp_path, monk
         algorithm=algorithm, graph={"topology": "ring:8"}, out=str(tmp_path), target={"grad_norm_sq": 1e-8}, **QUADRATIC
     )
     outcome = decentral.run(e, watch=runner.Silent())
-    assert outcome.status == "target" and outcome.record["parameters"]["mixing_step"] == 0.6 / 2
+    assert outcome.status == "target" and outcome.record["parameters"]["mixing_step"] == 0.6 / 4
 
 
 def heard(e: experiment.Experiment, **how: bool) -> tuple[runner.Outcome, str]:
@@ -95,7 +95,7 @@ def test_a_run_that_is_stopped_before_it_begins_again_is_not_over(tmp_path, monk
 
     monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(steps, "more_careful", interrupt)
+        patch.setattr("decentral.autotune.resolve.describe", interrupt)
         decentral.run(swinging(tmp_path), watch=runner.Silent())
     assert heard(swinging(tmp_path), resume=True)[0].status == "finished"
 
@@ -149,7 +149,7 @@ def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypa
 @pytest.mark.slow
 def test_a_resumed_run_sees_its_error_grow_in_the_same_round(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
-    monkeypatch.setattr(restarts, "MAX_RESTARTS", 0)
+    monkeypatch.setattr(restarts, "STRONG_RESTARTS", 0)
     whole = decentral.run(swinging(tmp_path / "whole"), watch=runner.Silent())
     decentral.run(swinging(tmp_path / "parts", rounds=whole.rounds - 20), watch=runner.Silent())
     rest = decentral.run(swinging(tmp_path / "parts"), resume=True, watch=runner.Silent())
