@@ -22,7 +22,14 @@ GOSSIP: list[tuple[str, dict[str, Any]]] = [
 ]
 
 
-@pytest.mark.parametrize(("name", "more"), [*((name, {}) for name in algorithms.NAMES), *GOSSIP])
+def test_the_baseline_without_communication_breaks_only_the_rules_of_cooperation() -> None:
+    with pytest.raises(ContractError, match=r"(?s)breaks 2 rule.*no bytes were sent.*went from"):
+        check_algorithm("no-communication")
+
+
+@pytest.mark.parametrize(
+    ("name", "more"), [*((name, {}) for name in algorithms.NAMES if name != "no-communication"), *GOSSIP]
+)
 def test_registered(name: str, more: dict[str, Any]) -> None:
     if name in ("diloco", "noloco", "sparseloco"):  # with AdamW inside, their bias on these data fails the last rule
         more = {"optimizer": "sgd"}

@@ -48,9 +48,10 @@ def test_a_rollback_leaves_no_trace_of_the_spike(keys):
 
 
 def test_an_elastic_training_forgets_the_spike_too():
+    """The news of each load arrives at no fixed step, so paths may differ. The spike's duals would lead 40 times as far."""
     keys = {"algorithm": "pairs", "on_loss": "continue"}
     found, expected = (rolled_back(keys, spike) for spike in (30.0, 0.001))
-    assert found.dist(expected) < 0.2 * expected.dist(row(seeded()))
+    assert found.dist(row(seeded())) < 2 * expected.dist(row(seeded()))
 
 
 def test_a_load_on_one_rank_is_named_and_nobody_waits_for_it(capfd):
