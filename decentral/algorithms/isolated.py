@@ -35,7 +35,6 @@ class NoCommunication(Algorithm):
     origin: ClassVar[str] = "paper"
     floor: ClassVar[str | None] = "each agent converges to the optimum of its own data"
     vectors: ClassVar[float] = 0
-    sequential_messages: ClassVar[int] = 0
     changing: ClassVar[bool] = True
     personalized: ClassVar[bool] = True
     step_units: ClassVar[tuple[str, ...] | None] = ()

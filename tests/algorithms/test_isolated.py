@@ -39,6 +39,8 @@ def test_models_and_metrics_are_those_of_separate_descents(tmp_path):
     assert last["loss"] == pytest.approx(np.mean(losses), rel=1e-12)
     assert last["grad_norm_sq"] == pytest.approx(np.mean([np.sum(gradient(x, rows, labels) ** 2) for x in models]))
     assert last["wire_bytes"] == 0 and not outcome.advice and not outcome.record["warnings"]
+    seconds = decentral.results(outcome.folder, network="1gbit,100ms", t_g=1e-3)["modelled"].iloc[0]
+    assert seconds == pytest.approx(150 * M * 1e-3)
 
 
 def test_an_agent_with_two_of_ten_classes_misses_the_others(tmp_path):

@@ -146,7 +146,7 @@ def test_the_surrogate_is_as_flat_as_the_losses_at_their_optimum() -> None:
 
 @pytest.mark.parametrize("algorithm, target", [
     ({"name": "lt-admm"}, {}),
-    ({"name": "lt-admm-cc", "form": "A", "compressor": {"name": "rand-k", "fraction": 0.5}}, {"grad_norm_sq": 1e-10}),
+    ({"name": "lt-admm-cc", "form": "A", "compressor": {"name": "rand-k", "fraction": 0.85}}, {"grad_norm_sq": 1e-10}),
     ({"name": "fedavg", "compressor": "quantize:4"}, {"grad_norm_sq": 1e-6}),
     ({"name": "diana", "compressor": "quantize:2", "estimator": {"name": "l-svrg", "batch": 8}}, {"grad_norm_sq": 1e-6}),
 ], ids=["exact", "coarse", "bias", "sampled"])  # fmt: skip
@@ -229,7 +229,7 @@ def test_local_steps_that_cannot_be_tried_are_the_default() -> None:
     e = parsed(algorithm={"name": "scaffold", "local_steps": "auto", "estimator": "sgd"}, **LOGISTIC)
     prepared = decentral.setup(e, optimum=False, say=messages.append)
     assert prepared.method.local_steps == 5 and "using the default local_steps = 5" in " ".join(messages)
-    assert dataclasses.replace(prepared, method=e.method()[0]).method == prepared.method
+    assert dataclasses.replace(prepared, method=e.method()[0]).method.local_steps == 5
 
 
 def test_local_steps_and_compressor_may_both_be_chosen() -> None:

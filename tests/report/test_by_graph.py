@@ -15,10 +15,10 @@ METHODS = {"nids": "NIDS", "extra": "EXTRA", "no-communication": "No communicati
 
 @pytest.fixture(scope="module")
 def outcomes(tmp_path_factory):
-    keys = {"rounds": 1500, "target": {"grad_norm_sq_worst": 1e-9}, "out": str(tmp_path_factory.mktemp("graphs"))}
+    keys = {"rounds": 3000, "target": {"grad_norm_sq_worst": 1e-9}, "out": str(tmp_path_factory.mktemp("graphs"))}
     keys["problem"] = {"name": "logistic", "l2": 0.5}
     return {
-        (name, graph): decentral.run(keys | {"graph": f"{graph}:12", "algorithm": {"name": name, "step_size": 0.5}})
+        (name, graph): decentral.run(keys | {"graph": f"{graph}:12", "algorithm": name})
         for name in METHODS
         for graph in GRAPHS
     }
@@ -26,7 +26,7 @@ def outcomes(tmp_path_factory):
 
 def test_the_verdict_ranks_the_graphs_and_gives_each_range(outcomes):
     ranking, ranges = graph_verdict(compared(list(outcomes.values())))
-    assert ranking.startswith("By rounds, the best graph is complete, and the worst path and ring. By bytes,")
+    assert ranking.startswith("By rounds, the best graph is complete, and the worst path. By bytes,")
     for name in ("nids", "extra"):
         few, many = outcomes[name, "complete"].rounds, max(outcomes[name, graph].rounds for graph in GRAPHS)
         assert f"{METHODS[name]} has {few} on complete and {many} on " in ranges

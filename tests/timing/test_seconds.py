@@ -113,7 +113,7 @@ def test_each_message_that_waits_for_another_costs_a_latency(method, latencies, 
 def test_the_methods_declare_the_messages_that_they_start(name, tmp_path):
     setup = decentral.setup(configured(tmp_path, name, graph="path:6"), ranks=Ranks(), formulas=True, optimum=False)
     begun = [setup.hood.begun for _ in decentral.rounds(setup, 60)]
-    assert max(np.diff(begun[1:])) == Pace.of(setup.method).messages
+    assert max(np.diff(begun[1:])) == Pace.of(setup.method).messages * bool(setup.method.vectors)
 
 
 @pytest.mark.core
