@@ -182,12 +182,15 @@ def moments(optimizer: Any, group: Group, p: torch.Tensor, scalars: Scalars) -> 
 
 
 def _rectification(beta2: float, step: float) -> float:
-    """Return RAdam's factor on Adam's step. It is 0 for the first few steps, which are those of SGD."""
+    """Return RAdam's factor on Adam's step, but at least 0.1. It is 0 for the first few steps, which are those of SGD.
+
+    These steps part the ranks, so the tiny factors after them would make the dual steps overshoot.
+    """
     longest = 2 / (1 - beta2) - 1
     length = longest - 2 * step * beta2**step / (1 - beta2**step)
     if length <= 5:
         return 0.0
-    return math.sqrt((length - 4) * (length - 2) * longest / ((longest - 4) * (longest - 2) * length))
+    return max(0.1, math.sqrt((length - 4) * (length - 2) * longest / ((longest - 4) * (longest - 2) * length)))
 
 
 class Handle:
