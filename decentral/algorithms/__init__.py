@@ -106,6 +106,8 @@ def build(table: dict[str, Any]) -> Any:
     if "compressor" not in {f.name for f in dataclasses.fields(built)}:
         names = ", ".join(n for n in NAMES if "compressor" in {f.name for f in dataclasses.fields(load(n))})
         sends = "has its own encoding" if method.name == "pairs" else "sends uncompressed vectors"
+        if method.name == "no-communication":
+            sends = "has no messages"
         raise ConfigError(f"{method.label} {sends}; algorithm.compressor is for: {names}")
     return dataclasses.replace(built, compressor=build_compressor(compressor))
 
