@@ -7,6 +7,7 @@ import warnings
 from collections.abc import Callable
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
+from itertools import product
 from types import ModuleType
 from typing import Any
 
@@ -64,15 +65,22 @@ MOVED = {
     "steps.track": "autotune.trial",
     "study": "study.grid",
     "survivors": "runner.recovery",
-    "torch": "torch.loop.options torch.loop.engines.flat",
+    "torch": "torch.loop.choice.options torch.loop.choice.method torch.loop.engines.flat",
     "torch.checks": "torch.loop.checks.arguments",
     "torch.coroutine": "torch.loop.engines.coroutine",
+    "torch.elastic": "torch.loop.pairs",
+    "torch.elastic.training": "torch.loop.pairs.elastic",
+    "torch.engines": "torch.loop.joining",
+    "torch.engines.pairs": "torch.loop.pairs.engine",
     "torch.engines.primal_dual": "torch.loop.engines.gossip",
     "torch.exits": "launcher",
     "torch.files": "torch.loop.saving.storage",
     "torch.hooks": "torch.loop.optimizer.optimizer_hooks",
-    "torch.notes": "torch.loop.monitor",
-    "torch.primal_dual": "torch.loop.engines.gossip torch.loop.optimizer.correction torch.loop.parameters",
+    "torch.loop.elastic": "torch.loop.pairs",
+    "torch.loop.elastic.training": "torch.loop.pairs.elastic",
+    "torch.loop.engines.pairs": "torch.loop.pairs.engine",
+    "torch.notes": "torch.loop.core.monitor",
+    "torch.primal_dual": "torch.loop.engines.gossip torch.loop.optimizer.correction torch.loop.model.parameters",
     "torch.rows": "torch.loop.engines.flat",
     "torch.states": "torch.loop.saving.checkpoint",
     "testing": "testing.algorithm testing.components",
@@ -95,18 +103,24 @@ REFILED = {
     ("runner", "storage"): "final verification",
     ("steps", "autotune"): "forecast search",
     ("torch", "torch.ddp"): "compression gradient_checks gradient_scales nodes quantized_mean",
-    ("torch", "torch.loop"): "agents averaging connection elastic engines job link monitor options overlap parameters "
-    "peers relay sample shadow team training",
+    ("torch", "torch.loop"): "averaging peers",
     ("torch", "torch.loop.checks"): "identical_data sharded_optimizers",
-    ("torch", "torch.loop.optimizer"): "clipping correction dual iterations muon optimizer_hooks optimizers "
-    "weight_copies",
-    ("torch", "torch.loop.saving"): "checkpoint frozen load_detection migration model_state storage",
-    ("torch.elastic", "torch.loop.elastic"): "calls catch_up ending matchmaking roster training",
-    ("torch.engines", "torch.loop.engines"): "base buckets coroutine flat gains pairs",
+    ("torch", "torch.loop.optimizer"): "correction dual iterations muon optimizer_hooks optimizers weight_copies",
+    ("torch", "torch.loop.saving"): "checkpoint frozen migration model_state storage",
+    ("torch torch.loop", "torch.loop.choice"): "options",
+    ("torch torch.loop", "torch.loop.core"): "monitor training",
+    ("torch torch.loop", "torch.loop.model"): "overlap parameters sample shadow",
+    ("torch torch.loop", "torch.loop.ranks"): "agents connection job link relay team",
+    ("torch torch.loop.optimizer", "torch.loop"): "clipping",
+    ("torch torch.loop.saving", "torch.loop.model"): "load_detection",
+    ("torch.elastic torch.loop.elastic", "torch.loop.pairs"): "catch_up matchmaking",
+    ("torch.elastic torch.loop.elastic", "torch.loop.ranks"): "calls ending roster",
+    ("torch.engines", "torch.loop.engines"): "base coroutine flat",
+    ("torch.engines torch.loop.engines", "torch.loop.pairs"): "buckets gains",
 }
-"""The modules that have kept their name, by their former and their current package. "" is `decentral`."""
-for (_former, _current), _modules in REFILED.items():
-    for _module in _modules.split():
+"""The modules that have kept their name, by their former packages and their current one. "" is `decentral`."""
+for (_formers, _current), _modules in REFILED.items():
+    for _former, _module in product(_formers.split(" "), _modules.split()):
         MOVED[f"{_former}.{_module}".lstrip(".")] = f"{_current}.{_module}"
 PACKAGES = ("cli", "experiment", "graph", "metrics", "runner", "study", "testing", "torch")
 """Former modules whose name is now that of a package, which uses `former_name`."""
@@ -123,7 +137,7 @@ RENAMED: dict[str, str] = {
     "torch.engines.primal_dual:PrimalDualEngine": "torch.loop.engines.gossip:GossipEngine",
     "torch.primal_dual:PrimalDualEngine": "torch.loop.engines.gossip:GossipEngine",
     "torch.exits:note": "launcher:note_exit",
-    "torch.notes:Notes": "torch.loop.monitor:Monitor",
+    "torch.notes:Notes": "torch.loop.core.monitor:Monitor",
     "torch.rows:RowEngine": "torch.loop.engines.flat:FlatEngine",
     "torch.rows:Unseen": "torch.loop.engines.flat:ParameterShapes",
     "tuning:tell": "cli.tables:print_tuned",

@@ -97,6 +97,25 @@ class NonFiniteError(DivergedError):
         super().__init__(sentence or f"NaN or infinite entries in rows {self.rows}")
 
 
+def counted(count: int, noun: str) -> str:
+    """Such as "1 rank" or "1,000 ranks"."""
+    if count == 1:
+        return f"1 {noun}"
+    return f"{count:,} {noun}s"
+
+
+def several(what: str, which: Sequence[int], was: str = "", were: str = "") -> str:
+    """Return a phrase such as "rank 3 was" or "agents 6 and 7 were", or "" if `which` is empty."""
+    if not which:
+        return ""
+    if len(which) == 1:
+        return f"{what} {which[0]} {was}".strip()
+    shown = [str(one) for one in which[:8]]
+    if len(which) > 8:
+        shown.append("others")
+    return f"{what}s {', '.join(shown[:-1])} and {shown[-1]} {were}".strip()
+
+
 def listed(items: Sequence[object], most: int = 8, between: str = ", ") -> str:
     """Name the first items, and count the others."""
     shown = between.join(map(str, items[:most]))

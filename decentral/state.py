@@ -14,7 +14,7 @@ from __future__ import annotations
 import dataclasses
 import math
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
@@ -176,3 +176,12 @@ def aligned_copy(x: Array) -> Array:
 def nbytes(state: Any) -> int:
     """Return the total size in bytes of the arrays of a state."""
     return sum(int(a.nbytes) for _, _, a in rows(state))
+
+
+def add_spread(means: Any, variances: Any, layers: Iterable[tuple[Any, Any]]) -> None:
+    """Turn the `means` of the agents' buffers into the statistics of all samples, by the law of total variance.
+
+    `variances` has the buffers' variance over the agents. `layers` has the indices of each running mean and variance.
+    """
+    for running_mean, running_variance in layers:
+        means[running_variance] += variances[running_mean]

@@ -9,10 +9,10 @@ from itertools import combinations, compress
 
 import numpy as np
 
-from decentral.errors import GraphError, listing, nearest
+from decentral.errors import GraphError, counted, listing, nearest
 
 from .cells import MISSING, numeric
-from .links import Links, components, counted, natural, whole_numbers
+from .links import Links, components, natural, whole_numbers
 
 CLEAR_ENDS = (
     ("source", "target"), ("from", "to"), ("src", "dst"), ("src", "dest"), ("src", "tgt"), ("src", "trg"), ("source", "destination"),

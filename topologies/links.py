@@ -125,10 +125,6 @@ def natural(name: str) -> tuple[list[Any], str]:
     return [("0", int(digits)) if digits else (other, 0) for digits, other in parts], name
 
 
-def counted(count: int, noun: str) -> str:
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
-
-
 def components(n: int, pairs: Any) -> Any:
     """(n,) the number of the connected component of each node."""
     from scipy.sparse import coo_array, csgraph

@@ -6,10 +6,10 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from decentral.errors import GraphError
+from decentral.errors import GraphError, counted
 from decentral.graph import Graph
 
-from .links import Links, Options, assemble, counted
+from .links import Links, Options, assemble
 
 
 @dataclass

@@ -12,13 +12,13 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from decentral.errors import GraphError, listing
+from decentral.errors import GraphError, counted, listing
 from decentral.graph.graph import columns_of
 
 from . import doubts, layouts, measured, sites
 from .cells import ARROW, SPREADSHEET_ERROR, Row, numeric, rows_of
 from .columns import CLEAR_ENDS, drop_absent, label, named_ends, position, refuse_other_ends
-from .links import ENTRIES, MOST_ROWS, Links, Options, counted, refuse_size, whole_numbers
+from .links import ENTRIES, MOST_ROWS, Links, Options, refuse_size, whole_numbers
 from .readings import Reading, choose, is_consistent, reversed_share
 
 INDEX = ("", "unnamed: 0", "index", "idx", "id", "edge", "edge_id", "edgeid", "no", "no.", "nr", "row")

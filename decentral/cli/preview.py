@@ -16,7 +16,7 @@ from decentral.cli.printing import parameters, title
 from decentral.cli.rank_costs import Footprint, RankCosts, state_bytes
 from decentral.data import lazy
 from decentral.data.sparse import is_sparse, nbytes
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, counted
 from decentral.estimators import site_batches
 from decentral.estimators.training import least_batch
 from decentral.experiment import Experiment, TransportTable, marks, parse
@@ -248,7 +248,7 @@ def _network_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) ->
         *_plan(
             e,
             resolved,
-            f"{method.label} on {graph.name}, {graph.n_agents} agents on {ranks} rank{'s' * (ranks > 1)}",
+            f"{method.label} on {graph.name}, {graph.n_agents} agents on {counted(ranks, 'rank')}",
             "",
             e.kind.maximized(problem),
         ),

@@ -15,7 +15,7 @@ from decentral.data.nodes import BY_NAME, Nodes
 from decentral.data.sites import Shares
 from decentral.errors import ConfigError, DataError, listed
 from decentral.experiment.graphs import mixing, topologies
-from decentral.experiment.schema import Experiment
+from decentral.experiment.schema import Experiment, Fault
 from decentral.graph import Graph
 from decentral.graph.weights import MixingMatrix
 from decentral.metrics.held_out import CommonRows, HeldOut, SiteRows
@@ -312,3 +312,15 @@ def describe(experiment: Experiment) -> str:
     if experiment.weights_by_samples:
         return f"{description}, agents weighted by samples"
     return description
+
+
+def without(e: Experiment, lost: list[int], placement: str | list[int] = "block") -> Experiment:
+    """Return a copy of `e` in which the agents with the ids `lost` are absent from round 0, like those removed earlier.
+
+    The remaining agents keep their data, and `placement` assigns them to ranks.
+    """
+    later = [
+        Fault(fault.round, [agent for agent in fault.agents if agent not in lost]) for fault in e.faults if fault.round
+    ]
+    faults = [Fault(0, [*e.gone, *lost]), *(fault for fault in later if fault.agents)]
+    return replace(e, faults=faults, transport=replace(e.transport, placement=placement))

@@ -16,7 +16,7 @@ from pathlib import Path
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.storage.folder import sync
-from decentral.torch.loop.job import the_job
+from decentral.torch.loop.ranks.job import the_job
 
 log = logs.Logger(__name__, stderr=True)
 

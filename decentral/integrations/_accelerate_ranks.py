@@ -14,8 +14,8 @@ from decentral import launcher
 from decentral.errors import ConfigError
 from decentral.integrations._peers import check_options
 from decentral.torch import Peers
-from decentral.torch.loop.job import the_job
-from decentral.torch.loop.options import Options, names_timeout
+from decentral.torch.loop.choice.options import Options, names_timeout
+from decentral.torch.loop.ranks.job import the_job
 from decentral.torch.process_group import export_variables
 
 OTHER_ENGINES = (DistributedType.DEEPSPEED, DistributedType.FSDP, DistributedType.MEGATRON_LM, DistributedType.XLA)

@@ -9,7 +9,7 @@ import torch
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.torch import process_group
-from decentral.torch.loop.job import the_job
+from decentral.torch.loop.ranks.job import the_job
 
 log = logs.Logger(__name__, stderr=True)
 

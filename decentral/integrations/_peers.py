@@ -11,9 +11,10 @@ from typing import Any
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.torch import Peers
-from decentral.torch.loop.agents import layout_of_hosts
-from decentral.torch.loop.job import ANY, the_job
-from decentral.torch.loop.options import Options
+from decentral.torch.loop.choice.method import choose
+from decentral.torch.loop.choice.options import Options
+from decentral.torch.loop.ranks.agents import layout_of_hosts
+from decentral.torch.loop.ranks.job import ANY, the_job
 
 TERMINATED = 128 + signal.SIGTERM
 """The exit status after SIGTERM. The frameworks exit with 0, so a scheduler would take the training for complete."""
@@ -24,7 +25,7 @@ def check_options(options: Options, ranks: int, framework: str) -> None:
     if options.agent == "host" and (layout := layout_of_hosts(the_job().ranks)):
         ranks = len(layout.agents)
     with logs.listening(mute=True):
-        transport = options.experiment(ranks).transport
+        transport = choose(options, ranks).experiment.transport
     if transport.patience or transport.on_loss == "continue":
         given = f"patience = {transport.patience:g}" if transport.patience else 'on_loss = "continue"'
         raise ConfigError(

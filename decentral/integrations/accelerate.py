@@ -35,8 +35,8 @@ import decentral.torch
 from decentral.integrations import _accelerate_checkpoints as checkpoints
 from decentral.integrations import _accelerate_ranks as lockstep
 from decentral.integrations._peers import mean_models, wait_for_all, warn_of_own_clipping, wrap_overrides
-from decentral.torch.loop.job import the_job
 from decentral.torch.loop.optimizer.optimizers import optimized
+from decentral.torch.loop.ranks.job import the_job
 
 __all__ = ["Accelerator"]
 

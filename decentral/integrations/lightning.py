@@ -32,9 +32,9 @@ import torch
 from decentral.integrations import _lightning_files as files
 from decentral.integrations._lightning_cluster import LauncherEnvironment
 from decentral.integrations._peers import TERMINATED, check_options, mean_models, warn_of_own_clipping
-from decentral.torch.loop.job import the_job
-from decentral.torch.loop.options import Options
+from decentral.torch.loop.choice.options import Options
 from decentral.torch.loop.peers import Peers, join
+from decentral.torch.loop.ranks.job import the_job
 
 if TYPE_CHECKING:
     from pytorch_lightning.strategies import DDPStrategy

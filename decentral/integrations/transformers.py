@@ -36,7 +36,7 @@ import decentral.torch
 from decentral.integrations import _accelerate_checkpoints as checkpoints
 from decentral.integrations import _accelerate_ranks as lockstep
 from decentral.integrations._peers import TERMINATED, mean_models, wait_for_all, wrap_overrides
-from decentral.torch.loop.job import the_job
+from decentral.torch.loop.ranks.job import the_job
 
 __all__ = ["PeersMixin", "Seq2SeqTrainer", "Trainer"]
 

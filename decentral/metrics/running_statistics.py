@@ -13,7 +13,7 @@ from decentral.errors import ConfigError
 from decentral.estimators.base import Memory
 from decentral.estimators.training import mode_of
 from decentral.problems.base import Problem
-from decentral.state import Agents, Array, aligned_empty
+from decentral.state import Agents, Array, add_spread, aligned_empty
 from decentral.storage.models import Models, latest_models
 from decentral.storage.records import read_run_record, read_settings
 
@@ -52,7 +52,9 @@ def pooled(
     if not sums[-1]:
         return mode.start
     mean, mean_square = sums[:-1].reshape(2, -1) / sums[-1]
-    return mode.pool(origin + mean, np.maximum(mean_square - mean**2, 0))
+    statistics: Array = origin + mean
+    add_spread(statistics, np.maximum(mean_square - mean**2, 0), mode.running_columns)
+    return statistics
 
 
 def own_samples(problem: Problem) -> Iterable[int]:

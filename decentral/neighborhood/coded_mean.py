@@ -7,7 +7,7 @@ rank, with the same bits as if one server had done all of it.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
@@ -89,6 +89,17 @@ def column_ranges(d: int, width: int, count: int) -> list[slice]:
     blocks = d // width
     cuts = [width * (blocks * number // count) for number in range(count)]
     return [slice(first, end) for first, end in pairwise([*cuts, d])]
+
+
+def sum_by_columns(rows: Array, ranks: int, transfer: Callable[..., None], reduce: Callable[[Array], Array]) -> Array:
+    """Return the array (1, d) into which the sum of the rows of all ranks arrives.
+
+    `transfer(outgoing, results, reduce)` sends each rank its range of the columns, and brings each range's sum to all.
+    """
+    ranges = column_ranges(rows.shape[1], 1, ranks)
+    total = np.empty((1, rows.shape[1]), rows.dtype)
+    transfer([rows[:, columns] for columns in ranges], [total[:, columns] for columns in ranges], reduce)
+    return total
 
 
 @dataclass(frozen=True)

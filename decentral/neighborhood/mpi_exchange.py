@@ -25,16 +25,17 @@ import numpy as np
 from decentral.errors import TransportError
 from decentral.neighborhood.exchange import Exchange, Messages
 from decentral.neighborhood.layout import Peer
+from decentral.neighborhood.neighborhood import Neighborhood
 from decentral.neighborhood.traffic import HEADER
 from decentral.state import Array
 from decentral.transport import fragments
+from decentral.transport.endpoint import Endpoint
 from decentral.transport.mpi import MPI, in_flight, lost, raise_if_revoked
 from decentral.transport.watchdog import watch
 
 if TYPE_CHECKING:
     from decentral.compressors.base import Blocks
 
-MPINeighborhood = Any  # Its module imports this one.
 _HEADER = struct.Struct("<QQ")  # It holds a digest of the message forms, and the round.
 assert _HEADER.size == HEADER
 TAG = 1
@@ -56,19 +57,20 @@ class Transfer(Exchange):
         uses_courier: Whether a message is long or goes to another host. Others need no thread, which would cost time.
     """
 
-    def __init__(self, hood: MPINeighborhood, ranks: list[int]):
+    def __init__(self, endpoint: Endpoint, hood: Neighborhood, ranks: list[int]):
+        self.endpoint = endpoint
         self.hood = hood
         self.peers = len(ranks)
         self.requests: list[Any] = []
         self.parcels: list[fragments.Parcel] = []
         self.long_receives: list[tuple[int, Any]] = []
-        self.uses_courier = hood.courier.sleeps or not hood.remote.isdisjoint(ranks)
+        self.uses_courier = self.endpoint.courier.sleeps or not self.endpoint.remote.isdisjoint(ranks)
         in_flight.add(self)
 
     def _is_long(self, rank: int, nbytes: int) -> bool:
         """Return whether a message with this payload to or from a rank is long, and note that it needs the courier."""
         limit = LONG_ON_ONE_HOST
-        if rank in self.hood.remote:
+        if rank in self.endpoint.remote:
             limit = fragments.FRAGMENT
         is_long = HEADER + nbytes > limit
         self.uses_courier |= is_long
@@ -79,12 +81,12 @@ class Transfer(Exchange):
         MPI.Prequest.Startall(self.requests)
         if not self.uses_courier:
             return
-        hood, courier = self.hood, self.hood.courier
+        courier = self.endpoint.courier
         for queue, parts in ((courier.receive, self.long_receives), (courier.send, long_sends)):
             for rank, part in parts:
-                self.parcels.append(queue(rank, part.reshape(-1), hood.is_fragmented(rank), self.peers))
+                self.parcels.append(queue(rank, part.reshape(-1), self.endpoint.is_fragmented(rank), self.peers))
         courier.follow(self.requests)
-        if hood.buffers_there:
+        if self.endpoint.buffers_there:
             courier.advance()  # MPI gets device memory while the device is idle.
 
     def _wait(self, k: int) -> None:
@@ -93,15 +95,15 @@ class Transfer(Exchange):
         watch.waiting = begun, k + hood.first, self
         try:
             if self.uses_courier:
-                hood.courier.wait(requests=self.requests)
+                self.endpoint.courier.wait(requests=self.requests)
             else:
                 MPI.Request.Waitall(self.requests)
-            raise_if_revoked(hood.comm.comm)
+            raise_if_revoked(self.endpoint.comm.comm)
             self._check_headers()  # The rest of an unexpected message may never come.
             if self.parcels:
-                hood.courier.wait(parcels=self.parcels)
+                self.endpoint.courier.wait(parcels=self.parcels)
                 self.parcels = []
-                raise_if_revoked(hood.comm.comm)
+                raise_if_revoked(self.endpoint.comm.comm)
         except MPI.Exception as error:
             if error.Get_error_class() not in (MPI.ERR_TRUNCATE, MPI.ERR_IN_STATUS) or lost(error):
                 raise
@@ -126,7 +128,7 @@ class Transfer(Exchange):
 
     def abandon(self) -> None:
         """Wait for all requests and ignore their errors, after ranks have died."""
-        self.hood.courier.abandon()
+        self.endpoint.courier.abandon()
         for request in self.requests:
             with suppress(MPI.Exception):
                 request.Wait()
@@ -140,9 +142,9 @@ class Transfer(Exchange):
 class ByMPI(Transfer):
     """A reusable exchange of messages with all neighboring ranks. Creating it is not collective."""
 
-    def __init__(self, hood: MPINeighborhood, messages: Messages):
+    def __init__(self, endpoint: Endpoint, hood: Neighborhood, messages: Messages):
         Exchange.__init__(self, hood, messages)
-        super().__init__(hood, [peer.rank for peer in hood.peers])
+        super().__init__(endpoint, hood, [peer.rank for peer in hood.peers])
         self.digest = zlib.crc32(repr((self.what, [m.round - messages[0].round for m in messages])).encode())
         self.round = -1  # This is the round of the exchange in progress, and the next its header.
         self.header = b""
@@ -155,12 +157,12 @@ class ByMPI(Transfer):
         for peer in hood.peers:
             self._prepare_receive(peer, messages)
             needed = b"".join([peer.give[m.kind].tobytes() for m in messages])
-            alike.setdefault((needed, peer.rank in hood.remote), []).append(peer)
+            alike.setdefault((needed, peer.rank in self.endpoint.remote), []).append(peer)
         for peers in alike.values():
             self._prepare_sends(peers, messages)
         # These are host views of the outgoing headers, and of the incoming ones.
         self.fronts = [
-            [memoryview(bytearray(HEADER)) if hood.buffers_there else b[:HEADER].data for b in buffers]
+            [memoryview(bytearray(HEADER)) if self.endpoint.buffers_there else b[:HEADER].data for b in buffers]
             for buffers in (self.outgoing, self.incoming)
         ]
 
@@ -172,7 +174,7 @@ class ByMPI(Transfer):
             buffer = buffer[:HEADER]
             self.long_receives += [(peer.rank, place) for place in places]
         self.incoming.append(buffer)
-        self.requests.append(hood.comm.Recv_init([buffer, MPI.BYTE], peer.rank, TAG))
+        self.requests.append(self.endpoint.comm.Recv_init([buffer, MPI.BYTE], peer.rank, TAG))
         for i, (message, place) in enumerate(zip(messages, places, strict=True)):
             before = sum(len(rows) for _, rows in self.came[i]) + (hood.n if message.kind == "agents" else hood.m)
             self.came[i] += ((before, place),)
@@ -183,7 +185,7 @@ class ByMPI(Transfer):
         needed = [peers[0].give[m.kind] for m in messages]
         shapes = [(len(rows), m.row_bytes) for rows, m in zip(needed, messages, strict=True)]
         indices = [contiguous(rows) for rows in needed]
-        if hood.buffers_there:
+        if self.endpoint.buffers_there:
             indices = [hood.give(rows) for rows in indices]
         nbytes = sum(map(math.prod, shapes))
         ranks = [peer.rank for peer in peers]
@@ -195,7 +197,7 @@ class ByMPI(Transfer):
             buffer, places = self._buffer(shapes)
             self.staged += [(places[i], i, rows) for i, rows in enumerate(indices)]
         self.outgoing.append(buffer)
-        self.requests += [hood.comm.Send_init([buffer, MPI.BYTE], rank, TAG) for rank in ranks]
+        self.requests += [self.endpoint.comm.Send_init([buffer, MPI.BYTE], rank, TAG) for rank in ranks]
         self.sent += len(ranks) * buffer.nbytes
 
     def _buffer(self, parts: list[tuple[int, int]]) -> tuple[Any, list[Any]]:
@@ -206,7 +208,7 @@ class ByMPI(Transfer):
             starts.append(-(-end // aligned) * aligned)
             end = starts[-1] + count * size
         device = self.hood.device
-        whole = np.empty(end, np.uint8) if device is None else device.buffer(end, self.hood.buffers_there)
+        whole = np.empty(end, np.uint8) if device is None else device.buffer(end, self.endpoint.buffers_there)
         places = [
             whole[at : at + count * size].reshape(count, size) for at, (count, size) in zip(starts, parts, strict=True)
         ]
@@ -214,7 +216,7 @@ class ByMPI(Transfer):
 
     def start(self, messages: Messages) -> None:
         hood, payloads = self.hood, [m.payload for m in messages]
-        if hood.device is not None and not hood.buffers_there:
+        if hood.device is not None and not self.endpoint.buffers_there:
             payloads = hood.fetch(*payloads)
         for place, i, rows in self.staged:
             place[...] = payloads[i][rows]
@@ -226,7 +228,7 @@ class ByMPI(Transfer):
         self.header = _HEADER.pack(self.digest, self.round)
         for front in self.fronts[0]:
             front[:] = self.header
-        if hood.buffers_there:
+        if self.endpoint.buffers_there:
             for buffer in self.outgoing:
                 buffer[:HEADER] = hood.give(np.frombuffer(self.header, np.uint8))
             hood.fetch()  # The device must finish writing before MPI reads.
@@ -239,13 +241,13 @@ class ByMPI(Transfer):
         """Wait for the neighbors' messages and return their rows. Raise TransportError if a header is unexpected."""
         hood = self.hood
         self._wait(self.round)
-        if hood.device is None or hood.buffers_there:
+        if hood.device is None or self.endpoint.buffers_there:
             return self.came
         return [tuple([(at, hood.give(rows)) for at, rows in blocks]) for blocks in self.came]
 
     def _check_headers(self) -> None:
         hood = self.hood
-        if hood.buffers_there:
+        if self.endpoint.buffers_there:
             for front, head in zip(self.fronts[1], hood.fetch(*[b[:HEADER] for b in self.incoming]), strict=True):
                 front[:] = head.data
         for front in self.fronts[1]:
@@ -284,14 +286,15 @@ class Swap(Transfer):
     It is not reused, as the lengths vary.
 
     Args:
-        hood: The neighborhood.
         parts: For each rank, the uint8 host vectors to send, in an order that both ranks know.
         arcs: For each rank, a description of an arc on which its bytes arrive, for error messages.
         k: The round.
     """
 
-    def __init__(self, hood: MPINeighborhood, parts: dict[int, list[Array]], arcs: dict[int, str], k: int):
-        super().__init__(hood, list(parts))
+    def __init__(
+        self, endpoint: Endpoint, hood: Neighborhood, parts: dict[int, list[Array]], arcs: dict[int, str], k: int
+    ):
+        super().__init__(endpoint, hood, list(parts))
         self.arcs, self.round = arcs, k
         self.what = "the bytes of partners"
         self.buffers: dict[int, tuple[Array, Array]] = {}  # Each rank has a send and a receive buffer.
@@ -307,8 +310,8 @@ class Swap(Transfer):
                 long_sends.append((rank, outgoing[HEADER:]))
                 self.long_receives.append((rank, incoming[HEADER:]))
                 outgoing, incoming = outgoing[:HEADER], incoming[:HEADER]
-            self.requests.append(hood.comm.Recv_init([incoming, MPI.BYTE], rank, TAG))
-            self.requests.append(hood.comm.Send_init([outgoing, MPI.BYTE], rank, TAG))
+            self.requests.append(self.endpoint.comm.Recv_init([incoming, MPI.BYTE], rank, TAG))
+            self.requests.append(self.endpoint.comm.Send_init([outgoing, MPI.BYTE], rank, TAG))
         self.under_way = True
         self._post(long_sends)
 

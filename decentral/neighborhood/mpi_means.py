@@ -7,21 +7,22 @@ background thread starts cannot promise.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 
-from decentral.neighborhood.coded_mean import CodedMean, column_ranges, in_order
+from decentral.neighborhood.coded_mean import CodedMean, in_order, sum_by_columns
+from decentral.neighborhood.neighborhood import Neighborhood
 from decentral.state import Array
 from decentral.transport import overhead
 from decentral.transport.collectives import as_bytes
-from decentral.transport.fragments import Courier, Parcel
+from decentral.transport.endpoint import Endpoint
+from decentral.transport.fragments import Parcel
 from decentral.transport.mpi import in_flight
 from decentral.transport.tags import Tag
 
-MPINeighborhood = Any  # Its module imports this one.
 STAGES = 2
 """A mean has at most this many stages, which share the requests that a courier may post."""
 
@@ -31,14 +32,16 @@ class Senders:
     """Whose rows a transfer has.
 
     Attributes:
-        counts: The number of rows of each rank.
+        members: The ranks that take part. A transfer numbers them from 0.
+        counts: The number of rows of each.
         order: The index that sorts the rows of all ranks by agent.
-        is_overhead: Whether the bytes count as overhead, and not as traffic of the method.
+        count_bytes: Is told of the bytes that this rank sends.
     """
 
     counts: Array
     order: Any
-    is_overhead: bool = False
+    members: Sequence[int]
+    count_bytes: Callable[[int], None] = overhead.add
 
 
 class AllToAll:
@@ -48,42 +51,37 @@ class AllToAll:
     rows_tag: int = Tag.MEAN_ROWS
     sums_tag: int = Tag.MEAN_SUMS
 
-    def __init__(self, hood: MPINeighborhood, senders: Senders):
-        self.hood = hood
+    def __init__(self, endpoint: Endpoint, senders: Senders):
+        self.endpoint = endpoint
         self._senders = senders
-        # Each rank begins with another receiver.
-        self._others = [(hood.rank + offset) % hood.ranks for offset in range(1, hood.ranks)]
+        self._own = senders.members.index(endpoint.rank)
+        count = len(senders.members)
+        self._others = [(self._own + offset) % count for offset in range(1, count)]  # Each begins with another.
         self._parcels: list[Parcel] = []
         self._is_queued = True  # whether `_parcels` has those of the last stage
         in_flight.add(self)
 
     def wait(self) -> None:
         """Wait until all messages of this rank have left and arrived."""
-        with self.hood.comm.waiting():
-            self.hood.courier.wait_until(lambda: self._is_queued)
-            self.hood.courier.wait(parcels=self._parcels)
+        with self.endpoint.comm.waiting():
+            self.endpoint.courier.wait_until(lambda: self._is_queued)
+            self.endpoint.courier.wait(parcels=self._parcels)
         in_flight.discard(self)
 
     def abandon(self) -> None:
-        self.hood.courier.abandon()
-
-    def _count(self, sent_bytes: int) -> None:
-        if self._senders.is_overhead:
-            overhead.add(sent_bytes)
-        else:
-            self.hood.sent += sent_bytes
+        self.endpoint.courier.abandon()
 
     def _exchange_rows(self, outgoing: list[Array]) -> Array:
         """Send each rank its entry of `outgoing`, and return the array into which the rows of all ranks arrive."""
         counts = self._senders.counts
-        own = outgoing[self.hood.rank]
+        own = outgoing[self._own]
         rows = np.empty((counts.sum(), own.shape[1]), own.dtype)
         incoming = np.split(rows, np.cumsum(counts)[:-1])
-        incoming[self.hood.rank][...] = own
+        incoming[self._own][...] = own
         for rank in self._others:
-            self._receive(rank, incoming[rank], self.rows_tag)
-            self._send(rank, outgoing[rank], self.rows_tag)
-            self._count(outgoing[rank].nbytes)
+            self._queue(self.endpoint.courier.receive, rank, incoming[rank], self.rows_tag)
+            self._queue(self.endpoint.courier.send, rank, outgoing[rank], self.rows_tag)
+            self._senders.count_bytes(outgoing[rank].nbytes)
         return rows
 
     def _reduce_and_share(self, outgoing: list[Array], results: list[Array], reduce: Callable[[Array], Array]) -> None:
@@ -91,44 +89,39 @@ class AllToAll:
         rows = self._exchange_rows(outgoing)
         first_stage = list(self._parcels)
         for rank in self._others:
-            self._receive(rank, results[rank], self.sums_tag)
-        own = results[self.hood.rank]
-        self._count(own.nbytes * len(self._others))
+            self._queue(self.endpoint.courier.receive, rank, results[rank], self.sums_tag)
+        own = results[self._own]
+        self._senders.count_bytes(own.nbytes * len(self._others))
 
         def second_stage() -> None:
             with np.errstate(over="ignore", invalid="ignore"):  # The method notices a sum that is not finite.
                 own[...] = reduce(rows[self._senders.order])
             for rank in self._others:
-                self._send(rank, own, self.sums_tag)
+                self._queue(self.endpoint.courier.send, rank, own, self.sums_tag)
             self._is_queued = True
 
         self._is_queued = False
-        self.hood.courier.after(first_stage, second_stage)
+        self.endpoint.courier.after(first_stage, second_stage)
 
-    def _receive(self, rank: int, buffer: Array, tag: int) -> None:
-        fragmented = self.hood.is_fragmented(rank)
+    def _queue(self, operation: Callable[..., Parcel], member: int, values: Array, tag: int) -> None:
+        rank = self._senders.members[member]
         peers = STAGES * len(self._others)
-        self._parcels.append(self.hood.courier.receive(rank, as_bytes(buffer), fragmented, peers, tag))
-
-    def _send(self, rank: int, values: Array, tag: int) -> None:
-        fragmented = self.hood.is_fragmented(rank)
-        peers = STAGES * len(self._others)
-        self._parcels.append(self.hood.courier.send(rank, as_bytes(values), fragmented, peers, tag))
+        self._parcels.append(operation(rank, as_bytes(values), self.endpoint.is_fragmented(rank), peers, tag))
 
 
 class AllGather(AllToAll):
     """Each rank receives the rows of all senders. `rows` is a host array with those of this rank."""
 
-    def __init__(self, hood: MPINeighborhood, senders: Senders, rows: Array):
-        super().__init__(hood, senders)
-        self._rows = self._exchange_rows([rows] * hood.ranks)
+    def __init__(self, endpoint: Endpoint, senders: Senders, rows: Array):
+        super().__init__(endpoint, senders)
+        self._rows = self._exchange_rows([rows] * endpoint.ranks)
 
     def batches(self, size: int) -> Iterator[Array]:
         """Wait for the rows, and yield `size` of them at a time, in agent order."""
         self.wait()
         order = np.arange(len(self._rows))[self._senders.order]
         for first in range(0, len(order), size):
-            yield self.hood.give(self._rows[order[first : first + size]])
+            yield self._rows[order[first : first + size]]
 
 
 class ColumnSum(AllToAll):
@@ -137,14 +130,9 @@ class ColumnSum(AllToAll):
     Open MPI's own all-reduce may send whole arrays along a tree, which takes twice as long on narrow links.
     """
 
-    def __init__(
-        self, hood: MPINeighborhood, senders: Senders, rows: Array, reduce: Callable[[Array], Array] = in_order
-    ):
-        super().__init__(hood, senders)
-        ranges = column_ranges(rows.shape[1], 1, hood.ranks)
-        self._total = np.empty((1, rows.shape[1]), rows.dtype)
-        outgoing = [rows[:, columns] for columns in ranges]
-        self._reduce_and_share(outgoing, [self._total[:, columns] for columns in ranges], reduce)
+    def __init__(self, endpoint: Endpoint, senders: Senders, rows: Array, reduce: Callable[[Array], Array] = in_order):
+        super().__init__(endpoint, senders)
+        self._total = sum_by_columns(rows, len(senders.members), self._reduce_and_share, reduce)
 
     def result(self) -> Array:
         """Wait for the sum of all rows, and return it on the host, with the shape (1, d)."""
@@ -152,35 +140,10 @@ class ColumnSum(AllToAll):
         return self._total
 
 
-class WithoutAgents:
-    """What a transfer needs of a neighborhood, for the ranks of any communicator."""
-
-    def __init__(self, comm: Any):
-        self.comm, self.rank, self.ranks = comm, comm.rank, comm.size
-        self.courier = Courier(comm.comm)
-
-    def is_fragmented(self, rank: int) -> bool:
-        return True
-
-
-def sum_of_ranks(hood: MPINeighborhood | WithoutAgents, values: Array) -> Array:
-    """Return the `ColumnSum` of one array from each rank. This call is COLLECTIVE."""
-    senders = Senders(np.ones(hood.ranks, np.int64), slice(None), is_overhead=True)
-    return ColumnSum(hood, senders, values.reshape(1, -1)).result().reshape(values.shape)
-
-
-class SumOfSome(AllToAll):
-    """A `ColumnSum` of one vector from each of the ranks `adders`, in which the other ranks take no part."""
-
-    def __init__(self, hood: WithoutAgents, adders: list[int], values: Array):
-        super().__init__(hood, Senders(np.bincount(adders, minlength=hood.ranks), slice(None), is_overhead=True))
-        self._others = [rank for rank in self._others if rank in adders]
-        self.total = np.empty_like(values)
-        ranges = [slice(0)] * hood.ranks
-        for rank, columns in zip(adders, column_ranges(len(values), 1, len(adders)), strict=True):
-            ranges[rank] = columns
-        outgoing = [values[None, columns] for columns in ranges]
-        self._reduce_and_share(outgoing, [self.total[None, columns] for columns in ranges], in_order)
+def sum_of_ranks(endpoint: Endpoint, values: Array, members: Sequence[int]) -> Array:
+    """Return the `ColumnSum` of one array from each of some ranks, all of which must call this."""
+    senders = Senders(np.ones(len(members), np.int64), slice(None), members)
+    return ColumnSum(endpoint, senders, values.reshape(1, -1)).result().reshape(values.shape)
 
 
 def sum_by_hosts(comm: Any, hosts: list[list[int]], values: Array) -> Array:
@@ -194,22 +157,22 @@ def sum_by_hosts(comm: Any, hosts: list[list[int]], values: Array) -> Array:
     for rank in others:
         comm.Recv(received, rank, Tag.LARGE_COLLECTIVE)
         values = values + received
-    transfer = SumOfSome(WithoutAgents(comm), [ranks[0] for ranks in hosts], values)
-    transfer.wait()
+    firsts = [ranks[0] for ranks in hosts]
+    total = sum_of_ranks(Endpoint(comm, set(firsts), wants_fragments=True), values, firsts)
     for rank in others:
-        comm.Send(transfer.total, rank, Tag.LARGE_COLLECTIVE)
-    return transfer.total
+        comm.Send(total, rank, Tag.LARGE_COLLECTIVE)
+    return total
 
 
 class ColumnMean(AllToAll):
     """Like `ColumnSum`, for a mean that is compressed in both directions. `payloads` has this rank's messages."""
 
-    def __init__(self, hood: MPINeighborhood, senders: Senders, payloads: Array, mean: CodedMean):
-        super().__init__(hood, senders)
+    def __init__(self, endpoint: Endpoint, senders: Senders, payloads: Array, mean: CodedMean):
+        super().__init__(endpoint, senders)
         self._mean = mean
-        self._ranges = mean.ranges(hood.ranks)
+        self._ranges = mean.ranges(endpoint.ranks)
         self._replies = [np.empty((1, mean.reply_bytes(columns)), np.uint8) for columns in self._ranges]
-        own_columns = self._ranges[hood.rank]
+        own_columns = self._ranges[endpoint.rank]
         outgoing = [mean.part(payloads, columns) for columns in self._ranges]
         self._reduce_and_share(outgoing, self._replies, lambda parts: mean.reply(parts, own_columns))
 
@@ -226,12 +189,20 @@ class ColumnMean(AllToAll):
 class RangesOfAgents(AllToAll):
     """The transfer of `Neighborhood.start_by_ranges`. `messages` has the shape (n, ranges, bytes)."""
 
-    def __init__(self, hood: MPINeighborhood, senders: Senders, messages: Array, reduce: Callable[[Array], Array]):
-        super().__init__(hood, senders)
-        self.rows_tag = Tag.FIRST_OF_RANGES + 2 * (hood.serial % 500)
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        hood: Neighborhood,
+        senders: Senders,
+        messages: Array,
+        reduce: Callable[[Array], Array],
+    ):
+        super().__init__(endpoint, senders)
+        self._hood = hood
+        self.rows_tag = Tag.FIRST_OF_RANGES + 2 * (endpoint.serial % 500)
         self.sums_tag = self.rows_tag + 1
         agents, ranges, size = messages.shape
-        self._ranges = [np.flatnonzero(hood.placement[:ranges] == rank) for rank in range(hood.ranks)]
+        self._ranges = [np.flatnonzero(hood.placement[:ranges] == rank) for rank in range(endpoint.ranks)]
         self._replies = [np.empty((len(own), size), np.uint8) for own in self._ranges]
 
         def reply(rows: Array) -> Array:
@@ -245,5 +216,5 @@ class RangesOfAgents(AllToAll):
     def result(self) -> Array:
         begun = time.monotonic()
         self.wait()
-        self.hood.waited += time.monotonic() - begun
+        self._hood.waited += time.monotonic() - begun
         return np.concatenate(self._replies)[np.argsort(np.concatenate(self._ranges))]

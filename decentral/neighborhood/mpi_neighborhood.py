@@ -17,7 +17,8 @@ from decentral.neighborhood.means import Pending
 from decentral.neighborhood.mpi_exchange import TAG, ByMPI, Swap, contiguous
 from decentral.neighborhood.neighborhood import Neighborhood
 from decentral.state import Array
-from decentral.transport import collectives, fragments
+from decentral.transport import collectives, overhead
+from decentral.transport.endpoint import Endpoint
 from decentral.transport.gpu_sharing import warn_of_idle_gpus
 from decentral.transport.mpi import MPI, SURVIVES, Watched, in_flight, wants_fragments
 from decentral.transport.thread_gpu import thread_gpu
@@ -55,12 +56,7 @@ class MPINeighborhood(Neighborhood):
         TransportError: If the ranks differ in the graph, placement, weights, seed, dtype or a value of `same`.
     """
 
-    exchange_type = ByMPI
     transport = "persistent sends and receives"
-    buffers_there = False
-    """Whether the MPI buffers are in device memory."""
-    serial = 0
-    """A number that is the same on all ranks of a neighborhood, and larger than that of their earlier ones."""
 
     def __init__(
         self,
@@ -92,32 +88,28 @@ class MPINeighborhood(Neighborhood):
         # abort all ranks if one dies while a communicator is created.
         self.comm = comm if SURVIVES else comm.Dup()
         self._device_buffers = device_buffers
-        self.courier = fragments.Courier(self.comm.comm)
-        own = MPI.Get_processor_name(), wants_fragments(), MPINeighborhood.serial
+        own = MPI.Get_processor_name(), wants_fragments(), Endpoint.serial
         hosts, wishes, serials = zip(*comm.allgather(own), strict=True)
-        MPINeighborhood.serial = self.serial = max(serials) + 1
         self.remote = {rank for rank, host in enumerate(hosts) if host != hosts[self.rank]}
-        self._all_want_fragments = all(wishes)
-
-    def is_fragmented(self, rank: int) -> bool:
-        """Return whether long messages to and from this rank travel in fragments. Shared memory needs none."""
-        return self._all_want_fragments and rank in self.remote and not self.buffers_there
+        self.endpoint = Endpoint(self.comm, self.remote, all(wishes))
+        Endpoint.serial = self.endpoint.serial = max(serials) + 1
+        self.exchange_type = partial(ByMPI, self.endpoint)
 
     def to_device(self, device: Device) -> None:
         super().to_device(device)
-        self.buffers_there = self._device_buffers == "yes"
-        if self.buffers_there:
+        self.endpoint.buffers_there = self._device_buffers == "yes"
+        if self.endpoint.buffers_there:
             thread_gpu.require(device)
-        by = "directly from and to device memory" if self.buffers_there else "by way of pinned memory"
+        by = "directly from and to device memory" if self.endpoint.buffers_there else "by way of pinned memory"
         self.transport += f"; GPU arrays are sent {by}"
         visible = device.namespace.cuda.runtime.getDeviceCount()
         warn_of_idle_gpus(self.comm, device.number, visible)
 
     def stay_in_background(self) -> None:
-        self.courier.sleeps = True
+        self.endpoint.courier.sleeps = True
 
     def _hand_over(self) -> None:
-        self.courier.hand_over()
+        self.endpoint.courier.hand_over()
 
     def wait(self) -> None:
         super().wait()
@@ -125,7 +117,7 @@ class MPINeighborhood(Neighborhood):
             transfer.wait()
 
     def _means_in_flight(self) -> list[mpi_means.AllToAll]:
-        return [one for one in in_flight if isinstance(one, mpi_means.AllToAll) and one.hood is self]
+        return [one for one in in_flight if isinstance(one, mpi_means.AllToAll) and one.endpoint is self.endpoint]
 
     def _swap_with_other_ranks(
         self, partners: Array, messages: dict[int, Array], k: int
@@ -140,7 +132,7 @@ class MPINeighborhood(Neighborhood):
         parts = {rank: [self.take(messages[agent]) for agent in agents] for rank, agents in senders.items()}
         ids = self.graph.ids
         arcs = {rank: f"{ids[partners[agents[0]]]}→{ids[agents[0]]}" for rank, agents in senders.items()}
-        swap = Swap(self, parts, arcs, k)
+        swap = Swap(self.endpoint, self, parts, arcs, k)
         self.sent += swap.sent
 
         def finish() -> dict[int, Array]:
@@ -162,7 +154,11 @@ class MPINeighborhood(Neighborhood):
         ids = np.argsort(self.placement, kind="stable")
         ids = ids[who[ids]]
         counts = np.bincount(self.placement[ids], minlength=self.ranks)
-        return mpi_means.Senders(counts, contiguous(np.argsort(ids)), is_overhead)
+        count_bytes = overhead.add if is_overhead else self._count_sent
+        return mpi_means.Senders(counts, contiguous(np.argsort(ids)), range(self.ranks), count_bytes)
+
+    def _count_sent(self, nbytes: int) -> None:
+        self.sent += nbytes
 
     def everybody(self, rows: Array) -> Array:
         rows = self.take(self.awake_rows(rows))
@@ -186,11 +182,13 @@ class MPINeighborhood(Neighborhood):
             rows = self.awake_rows(message.payload.view(message.dtype))
             if weights is not None:
                 rows = rows * self.awake_rows(weights)
-            total = mpi_means.ColumnSum(self, self._senders(self.who), self.take(rows))
+            total = mpi_means.ColumnSum(self.endpoint, self._senders(self.who), self.take(rows))
             return lambda: self.give(total.result())
         factors = self._all_weights(weights)
-        payloads = mpi_means.AllGather(self, self._senders(self.who), self.take(self.awake_rows(message.payload)))
-        batches = payloads.batches(_batch_size(message))
+        payloads = mpi_means.AllGather(
+            self.endpoint, self._senders(self.who), self.take(self.awake_rows(message.payload))
+        )
+        batches = map(self.give, payloads.batches(_batch_size(message)))
         return partial(sum_decoded, message.compressor, message.d, message.dtype, batches, factors)
 
     def _queue_divided_mean(self, message: Message, weights: Array | None, whole: Any, back: Any) -> Pending | None:
@@ -204,10 +202,10 @@ class MPINeighborhood(Neighborhood):
         key = self._server_key(message.round, message.stream, np.array([self.graph.n_agents]))
         mean = CodedMean(message.compressor, back, message.d, message.dtype, key, whole, factors)
         payloads = self.take(self.awake_rows(message.payload))
-        return partial(mpi_means.ColumnMean(self, self._senders(self.who), payloads, mean).result, self.give)
+        return partial(mpi_means.ColumnMean(self.endpoint, self._senders(self.who), payloads, mean).result, self.give)
 
     def _queue_ranges(self, messages: Array, reduce: Callable[[Array], Array]) -> Pending:
-        return mpi_means.RangesOfAgents(self, self._senders(self.who), messages, reduce).result
+        return mpi_means.RangesOfAgents(self.endpoint, self, self._senders(self.who), messages, reduce).result
 
     def _payload_batches(self, message: Message) -> Iterator[Array]:
         """All-gather as many rows at a time as decode to `DECODED` bytes, or one. This call is COLLECTIVE."""
@@ -238,7 +236,7 @@ class MPINeighborhood(Neighborhood):
         values = np.asarray(values)
         is_long = values.nbytes >= self.ranks * collectives.LONG_SHARE
         if is_long and self.remote and values.dtype in (np.float32, np.float64):
-            return mpi_means.sum_of_ranks(self, values)
+            return mpi_means.sum_of_ranks(self.endpoint, values, range(self.ranks))
         return collectives.all_reduce(self.comm, values, MPI.SUM)
 
     def max(self, values: Array) -> Array:
@@ -246,11 +244,11 @@ class MPINeighborhood(Neighborhood):
 
     def exact_mean(self, rows: Array) -> Array:
         senders = self._senders(np.ones(self.graph.n_agents, bool), is_overhead=True)
-        return mpi_means.ColumnSum(self, senders, rows, rounded_mean).result()
+        return mpi_means.ColumnSum(self.endpoint, senders, rows, rounded_mean).result()
 
     def coded_mean(self, payloads: Array, mean: CodedMean) -> Array:
         senders = self._senders(np.ones(self.graph.n_agents, bool), is_overhead=True)
-        return mpi_means.ColumnMean(self, senders, payloads, mean).result()
+        return mpi_means.ColumnMean(self.endpoint, senders, payloads, mean).result()
 
     def meet(self, steps: int, why: str) -> Iterator[None]:
         reason = zlib.crc32(why.encode())
@@ -285,7 +283,7 @@ class MPINeighborhood(Neighborhood):
 
     def close(self) -> None:
         self.settle()
-        if any(transfer.under_way for transfer in in_flight if transfer.hood is self):
+        if any(transfer.under_way for transfer in in_flight if transfer.endpoint is self.endpoint):
             return  # Some MPI libraries would deliver messages in flight to the next communicator.
         self.forget()
         if not SURVIVES:

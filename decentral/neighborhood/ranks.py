@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import json
 import os
 import signal
 import sys
@@ -19,11 +18,11 @@ import numpy as np
 
 from decentral import errors, host, kernels, launcher, logs
 from decentral._version import __version__
-from decentral.errors import ConfigError, DecentralError, DivergedError, install_command, rebuild_mpi4py
+from decentral.errors import ConfigError, DecentralError, DivergedError, counted, install_command, rebuild_mpi4py
 from decentral.launcher import launched_rank, survivable
 from decentral.neighborhood import InProcess, Neighborhood, launched
 from decentral.state import Array
-from decentral.transport import collectives
+from decentral.transport import collectives, serialization
 
 if TYPE_CHECKING:
     from decentral.graph import Graph
@@ -97,7 +96,7 @@ class Ranks:
         return ranks
 
     def share(self, make: Callable[[], dict[str, Any]]) -> dict[str, Any]:
-        """Call `make` on rank 0, and broadcast its dictionary of arrays and JSON values. This call is COLLECTIVE.
+        """Call `make` on rank 0, and broadcast its dictionary of arrays and plain data. This call is COLLECTIVE.
 
         A DecentralError from `make` is raised on all ranks.
         """
@@ -109,9 +108,7 @@ class Ranks:
                 content = make()
             except DecentralError as error:
                 content = {"error": [type(error).__name__, str(error)]}
-        file = io.BytesIO()
-        _write(file, content)
-        data = np.frombuffer(file.getbuffer(), np.uint8)
+        data = serialization.encode(content)
         head = np.zeros(8 + HEAD, np.uint8)
         size = head[:8].view(np.int64)
         size[0] = len(data)
@@ -122,7 +119,7 @@ class Ranks:
             data[:HEAD] = head[8 : 8 + len(data)]
         collectives.broadcast(self.comm, data[HEAD:])
         if self.rank:
-            content = _read(io.BytesIO(data.data))
+            content = serialization.decode(data.data)
         if "error" in content:
             raise _error(*content["error"])
         return content
@@ -319,7 +316,7 @@ class Ranks:
         if not beside:
             return ""
         fewer = f"-n {cores}" if beside == self.size else "fewer ranks"
-        return f", {beside} ranks take turns on {cores} core{'s' if cores > 1 else ''}: {fewer}, with more agents each, is faster"
+        return f", {beside} ranks take turns on {counted(cores, 'core')}: {fewer}, with more agents each, is faster"
 
     def all_reduce_seconds(self) -> float:
         """Return the time of an all-reduce of one number, which is the same on all ranks. This call is COLLECTIVE."""
@@ -356,18 +353,6 @@ class Ranks:
 @cache
 def _warn_once(message: str) -> None:
     log.warning(message)
-
-
-def _write(file: io.BytesIO, content: dict[str, Any]) -> None:
-    arrays = [k for k, v in content.items() if isinstance(v, np.ndarray)]
-    plain = {k: v for k, v in content.items() if k not in arrays}
-    for array in (np.array(json.dumps([arrays, plain]).encode()), *(content[k] for k in arrays)):
-        np.save(file, array)
-
-
-def _read(file: io.BytesIO) -> dict[str, Any]:
-    arrays, content = json.loads(np.load(file).item())
-    return dict(content) | {k: np.load(file) for k in arrays}
 
 
 def _error(kind: str, message: str) -> DecentralError:

@@ -43,6 +43,9 @@ class Buffers:
             if name.endswith("running_var")
             and isinstance(layers[name.rpartition(".")[0]], nn.modules.batchnorm._NormBase)
         ]
+        self.running_columns = [
+            (self.places[name.removesuffix("var") + "mean"], self.places[name]) for name in self._variances
+        ]
 
     @torch.no_grad()
     def save(self, row: Tensor) -> None:
@@ -83,13 +86,6 @@ class Buffers:
         """Return the `places` of the buffers that are not running statistics of BatchNorm."""
         norms = {name.rpartition(".")[0] for name in self._variances}
         return {name: place for name, place in self.places.items() if name.rpartition(".")[0] not in norms}
-
-    def pool(self, mean: Array, variance: Array) -> Array:
-        """Return the buffers of the mean model, from the mean and the variance of the agents' rows."""
-        pooled = mean.copy()
-        for name in self._variances:  # the law of total variance
-            pooled[self.places[name]] += variance[self.places[name.removesuffix("var") + "mean"]]
-        return pooled
 
 
 def _takes_batch_statistics(layer: nn.Module) -> bool:

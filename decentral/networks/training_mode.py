@@ -55,6 +55,8 @@ class TrainingMode:
                 self.reason = self.reason or described
         self._unfrozen = set(layers)
         self.start: Array = self.statistics(module).numpy() if self.norms else np.zeros(0, np.float32)
+        channels = (len(self.start) - len(self.norms)) // 2
+        self.running_columns = [(slice(channels), slice(channels, 2 * channels))]
 
     def _buffers(self, module: nn.Module) -> list[Tensor]:
         layers = [module.get_submodule(name) for name in self.norms]
@@ -76,13 +78,6 @@ class TrainingMode:
                 buffer.data = part.to(buffer, copy=True).view(buffer.shape)
         for name, layer in module.named_modules():
             layer.training = name in training
-
-    def pool(self, mean: Array, variance: Array) -> Array:
-        """Return the statistics of the mean model, from the mean and the variance of the agents' rows."""
-        channels = (len(self.start) - len(self.norms)) // 2
-        pooled = mean.copy()
-        pooled[channels : 2 * channels] += variance[:channels]
-        return pooled
 
     def augmented(self, X: Tensor, words: Array) -> Tensor:
         """Return the flat images X (B, p) cropped and flipped, as three random integers per image (B, 3) decide."""

@@ -68,15 +68,14 @@ class Mode(Protocol):
     Attributes:
         start: The initial running statistics and other buffers of an agent, shape (s,).
         norms: The names of the layers that compute statistics over a batch.
+        running_columns: The columns of running means, each with those of their running variances.
         reason: Why training differs from evaluation, as a phrase for error messages.
     """
 
     start: Array
     norms: list[str]
     reason: str
-
-    def pool(self, mean: Array, variance: Array) -> Array:
-        """Return the statistics of the mean model, from the mean and the variance of the agents' rows."""
+    running_columns: list[tuple[slice, slice]]
 
 
 class Network(Problem):

@@ -135,7 +135,7 @@ def _title(runs: Sequence[Run]) -> str:
     data = _data(runs) or _distinct_text(run.run_record.problem.name for run in runs)
     on = f" on {data}" if data else ""
     over = f" over {' and '.join(graphs) if len(graphs) <= 2 else f'{len(graphs)} graphs'}" if graphs else ""
-    counted = _count(len(methods), "method")
+    counted = errors.counted(len(methods), "method")
     named = listed(methods) if len(methods) <= 4 else counted
     titles = (named + on + over, counted + on + over, named + on, counted + on, named, counted)
     return next(title for title in titles if len(title) <= TITLE)
@@ -143,7 +143,7 @@ def _title(runs: Sequence[Run]) -> str:
 
 def _summary(runs: Sequence[Run], names: Sequence[str]) -> str:
     """What was compared, on what, by which machine, in one paragraph."""
-    text = f"{_count(len(runs), 'run')}: {', '.join(map(quoted, names))}."
+    text = f"{errors.counted(len(runs), 'run')}: {', '.join(map(quoted, names))}."
     problems = _distinct(_problem(run) for run in runs)
     if problems:
         text += f" The problem{'s are' if problems[1:] else ' is'} {_distinct_text(problems)}."
@@ -183,7 +183,7 @@ def _executor(run: Run) -> str:
     place = f" on {errors.listed(hosts, 3)}" if hosts else ""
     if run.run_record.executor != "mpi":
         return "in one process" + place
-    return f"by {_count(run.run_record.ranks, 'MPI rank')}{place}"
+    return f"by {errors.counted(run.run_record.ranks, 'MPI rank')}{place}"
 
 
 def _facts(runs: Sequence[Run]) -> list[tuple[str, str]]:
@@ -311,10 +311,6 @@ def _distinct(values: Any) -> list[str]:
 
 def _distinct_text(values: Any) -> str:
     return errors.listed(_distinct(values), 6, "; ")
-
-
-def _count(count: int | str, noun: str) -> str:
-    return f"{count} {noun}" + ("" if str(count) == "1" else "s")
 
 
 def _degrees(run: Run) -> str:

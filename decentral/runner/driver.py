@@ -21,7 +21,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import host, kernels, logs
-from decentral.errors import ConfigError, DecentralError, DivergedError
+from decentral.errors import ConfigError, DecentralError, DivergedError, several
 from decentral.experiment import Experiment, load
 from decentral.launcher import launched, survivable
 from decentral.loop import Setup
@@ -38,7 +38,7 @@ from decentral.runner.newest_copy import follow_newest
 from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.output import Output, data_name, note_failure
 from decentral.runner.progress import Silent, Watch
-from decentral.runner.recovery import Left, several
+from decentral.runner.recovery import Left
 from decentral.runner.resume import RERUN, earlier_restarts, move_outdated, stored_result, take
 from decentral.runner.signals import Interrupts
 from decentral.runner.user_log import UserLog

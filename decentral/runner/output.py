@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import formats, logs
+from decentral.errors import several
 from decentral.estimators.training import mode_of
 from decentral.experiment.schema import Experiment
 from decentral.experiment.spacing import row_spacing
@@ -25,7 +26,6 @@ from decentral.runner.copies import Copies
 from decentral.runner.outcome import Ending
 from decentral.runner.past import Past, take_over
 from decentral.runner.provenance import provenance
-from decentral.runner.recovery import several
 from decentral.state import Array, nbytes, rows
 from decentral.storage import final, npz
 from decentral.storage.checkpoint import Checkpoint, Verify, save_part

@@ -7,7 +7,6 @@ any start reaches the optimum of the remaining agents. No common round is needed
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -16,8 +15,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from decentral.compressors import Identity
-from decentral.errors import ConfigError
-from decentral.experiment import Experiment, Fault
+from decentral.errors import ConfigError, several
+from decentral.experiment import Experiment
+from decentral.experiment.assembly import without
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint, checkpoints
 from decentral.storage.run_record import AcceptedChange, Loss
@@ -29,18 +29,6 @@ if TYPE_CHECKING:
 
 UNDECIDED = -1
 """The round of a loss until the survivors have agreed on it."""
-
-
-def without(e: Experiment, lost: list[int], placement: str | list[int] = "block") -> Experiment:
-    """Return a copy of `e` in which the agents with the ids `lost` are absent from round 0, like those removed earlier.
-
-    The remaining agents keep their data, and `placement` assigns them to ranks.
-    """
-    later = [
-        Fault(fault.round, [agent for agent in fault.agents if agent not in lost]) for fault in e.faults if fault.round
-    ]
-    faults = [Fault(0, [*e.gone, *lost]), *(fault for fault in later if fault.agents)]
-    return replace(e, faults=faults, transport=replace(e.transport, placement=placement))
 
 
 def remaining(e: Experiment, checkpoint: Checkpoint | None, ranks: Ranks) -> Experiment:
@@ -178,15 +166,3 @@ def describe(loss: Loss, left: int) -> str:
     agents, ranks = several("agent", loss.agents), several("rank", loss.ranks, "was", "were")
     who = f"{ranks} lost with {agents}" if ranks else f"{several('agent', loss.agents, 'was', 'were')} lost"
     return f"{who} at round {loss.round}; {left} agents continue"
-
-
-def several(what: str, which: Sequence[int], was: str = "", were: str = "") -> str:
-    """Return a phrase such as "rank 3 was" or "agents 6 and 7 were", or "" if `which` is empty."""
-    if not which:
-        return ""
-    if len(which) == 1:
-        return f"{what} {which[0]} {was}".strip()
-    shown = [str(one) for one in which[:8]]
-    if len(which) > 8:
-        shown.append("others")
-    return f"{what}s {', '.join(shown[:-1])} and {shown[-1]} {were}".strip()

@@ -8,14 +8,13 @@ from itertools import count
 from typing import Any
 
 from decentral import logs
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, several
 from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs, network
 from decentral.runner.checkpoint_choice import Request, next_restart
 from decentral.runner.outcome import Outcome
-from decentral.runner.recovery import several
 from decentral.runner.relabel import relabel
 from decentral.storage import events, final
 from decentral.storage.folder import LOCK_TIMEOUT, Lock

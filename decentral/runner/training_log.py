@@ -8,12 +8,12 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
+from decentral.errors import several
 from decentral.loop import Setup
 from decentral.metrics.running_statistics import own_samples
 from decentral.neighborhood.ranks import Ranks
 from decentral.networks.task_steps import ABSENT, TIMED, Steps
 from decentral.runner import uneven_sites
-from decentral.runner.recovery import several
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import Row

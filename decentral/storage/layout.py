@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import math
-from dataclasses import asdict, dataclass, field
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
 
-from decentral.state import Array
+from decentral.state import Array, add_spread
 from decentral.storage.folder import save_arrays
 from decentral.storage.records import read_arrays
 
@@ -52,13 +53,16 @@ class Layout:
     is_whole: bool
     start: Array = field(repr=False)
 
-    def pool(self, mean: Array, variance: Array) -> Array:
-        """Return the statistics of the mean model, by the law of total variance."""
-        pooled = mean.copy()
+    @property
+    def running_columns(self) -> Iterator[tuple[slice, slice]]:
+        """Yield the columns of each running mean and its variance, among the statistics."""
         for slot in self.slots:
             if slot.mean is not None:
-                size = math.prod(slot.shape)
-                pooled[slot.first - self.d :][:size] += variance[slot.mean - self.d :][:size]
+                yield replace(slot, first=slot.mean - self.d).columns, replace(slot, first=slot.first - self.d).columns
+
+    def pool(self, mean: Array, variance: Array) -> Array:
+        pooled = mean.copy()
+        add_spread(pooled, variance, self.running_columns)
         return pooled
 
     def difference(self, other: Layout) -> str:

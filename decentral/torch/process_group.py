@@ -9,7 +9,7 @@ from typing import Any
 import torch
 
 from decentral import launcher
-from decentral.torch.loop.job import the_job
+from decentral.torch.loop.ranks.job import the_job
 from decentral.transport.gpu_sharing import warn_of_idle_gpus
 
 

@@ -66,6 +66,26 @@ def test_no_cycle_among_packages() -> None:
     refuse_cycles({name: found - {name} for name, found in arrows.items()})
 
 
+def test_the_folders_of_join_import_only_downward() -> None:
+    layers = ["", "saving", "pairs", "core", "engines", "checks", "optimizer", "ranks", "model", "choice"]
+    loop = ROOT / "decentral/torch/loop"
+    depths = {
+        module: layers.index("".join(path.parent.relative_to(loop).parts))
+        for module, path in FILES.items()
+        if path.is_relative_to(loop)
+    }
+    arrows = [(module, name) for module in depths for name in imports()[module]]
+    assert [(module, name) for module, name in arrows if depths.get(name, len(layers)) < depths[module]] == []
+    assert [(module, name) for module, name in arrows if name.startswith("decentral.runner")] == []
+
+
+def test_no_class_is_replaced_by_any() -> None:
+    """Such an alias would hide a cycle from the tests above."""
+    source = "".join(path.read_text(encoding="utf-8") for path in FILES.values())
+    aliases = set(re.findall(r"(?m)^(\w+) = Any\b", source))
+    assert aliases & set(re.findall(r"(?m)^class (\w+)", source)) == {"Sparse"}  # That alias stands for SciPy's arrays.
+
+
 def refuse_cycles(arrows: dict[str, set[str]]) -> None:
     try:
         TopologicalSorter(arrows).prepare()

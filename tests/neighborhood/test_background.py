@@ -108,7 +108,7 @@ def test_means_in_flight_have_the_bits_and_traffic_of_one_process(hood, monkeypa
 @pytest.mark.parametrize("compressor", [PLAIN, QUANTIZED], ids=str)
 def test_the_thread_moves_all_stages_of_a_mean(hood, movers, compressor):
     started = hood.start_mean(message(hood, compressor))
-    compute_until(lambda: not hood.courier._is_busy())
+    compute_until(lambda: not hood.endpoint.courier._is_busy())
     hood.finish_mean(started)
     assert movers == {progress._thread}
 
@@ -122,20 +122,20 @@ def test_no_mean_is_in_flight_after_wait(hood, monkeypatch):
     monkeypatch.setattr(progress, "serve", lambda _: None)
     started = hood.start_mean(message(hood))
     hood.wait()
-    is_in_flight = hood.courier._is_busy() or bool(hood._means_in_flight())
+    is_in_flight = hood.endpoint.courier._is_busy() or bool(hood._means_in_flight())
     hood.finish_mean(started)
     assert not is_in_flight
 
 
 def test_the_thread_moves_a_started_exchange(hood, movers):
     started = hood.start(message(hood))
-    compute_until(lambda: not hood.courier._is_busy())
+    compute_until(lambda: not hood.endpoint.courier._is_busy())
     hood.finish(started)
     assert movers == {progress._thread}
 
 
 def test_a_start_does_not_wait_while_the_thread_moves_other_bytes(hood):
-    with hood.courier._lock:
+    with hood.endpoint.courier._lock:
         exchange = hood.start(message(hood))
         mean = hood.start_mean(message(hood))
     hood.finish(exchange)
@@ -147,7 +147,7 @@ def test_blocking_calls_do_not_wake_the_thread(hood, monkeypatch):
     monkeypatch.setattr(progress, "serve", served.append)
     hood.exchange(message(hood))
     hood.mean(message(hood))
-    assert hood.courier not in served
+    assert hood.endpoint.courier not in served
 
 
 @pytest.mark.parametrize("is_postponed", [False, True])

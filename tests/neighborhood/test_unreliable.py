@@ -160,10 +160,11 @@ def test_pairs_pays_for_the_first_message_of_an_exchange_that_fails():
 
 def test_join_refuses_the_keys():
     pytest.importorskip("torch", reason="PyTorch is not installed")
-    from decentral.torch.loop.options import Options
+    from decentral.torch.loop.choice.method import choose
+    from decentral.torch.loop.choice.options import Options
 
     with pytest.raises(ConfigError, match="join trains on the real network"):
-        Options(True, True, None, "", {"network": BAD}).experiment(4)
+        choose(Options(True, True, None, "", {"network": BAD}), 4)
 
 
 def test_a_subclass_with_its_own_round_does_not_inherit_the_claim():

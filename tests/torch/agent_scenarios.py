@@ -223,7 +223,7 @@ def sharded_optimizers():
     with pytest.raises(ConfigError, match=r"ZeroRedundancyOptimizer updates each parameter on one rank.*compress"):
         decentral.torch.join(model, ZeroRedundancyOptimizer(model.parameters(), torch.optim.AdamW))
     optimizer = DividedSGD(model.parameters(), {"lr": 0.1})
-    with mock.patch("decentral.torch.loop.training.Training.warning") as warning:
+    with mock.patch("decentral.torch.loop.core.training.Training.warning") as warning:
         with decentral.torch.join(model, optimizer), pytest.raises(ConfigError, match="DividedSGD updates each"):
             train(model, optimizer, [0])
         decentral.torch.join(model, torch.optim.AdamW(list(model.parameters())[2 + RANK :: RANKS])).close()

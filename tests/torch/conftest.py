@@ -5,9 +5,9 @@ import pytest
 def small_buckets(monkeypatch):
     """A small model has many pieces and buckets, as a large one has."""
     pytest.importorskip("torch", reason="PyTorch is not installed")
-    monkeypatch.setattr("decentral.torch.loop.parameters.PIECE", 256)
+    monkeypatch.setattr("decentral.torch.loop.model.parameters.PIECE", 256)
     monkeypatch.setattr("decentral.torch.loop.engines.gossip_buckets.BUCKET", 256)
-    monkeypatch.setattr("decentral.torch.loop.engines.buckets.BUCKET", 256)
+    monkeypatch.setattr("decentral.torch.loop.pairs.buckets.BUCKET", 256)
 
 
 @pytest.fixture

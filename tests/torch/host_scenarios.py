@@ -15,8 +15,8 @@ from torch.nn.parallel import DistributedDataParallel
 import decentral
 from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
-from decentral.torch.loop.job import the_job
-from decentral.torch.loop.siblings import Siblings
+from decentral.torch.loop.ranks.job import the_job
+from decentral.torch.loop.ranks.siblings import Siblings
 from tests.torch.models import RANK, RANKS, row
 
 HOSTS = RANKS // 2
@@ -144,7 +144,7 @@ def two_ranks_are_one_with_both_batches():
     for seed, keys in enumerate(methods):
         loop = draw_loop(random.Random(seed))
         with on_host(RANK % HOSTS):
-            with mock.patch("decentral.torch.loop.training.Siblings", lambda *_: Siblings()):
+            with mock.patch("decentral.torch.loop.core.training.Siblings", lambda *_: Siblings()):
                 expected, whole = story(loop, keys, [RANK % HOSTS, RANK % HOSTS + HOSTS])
             found, sent = story(loop, keys, [RANK])
             resumed, _ = story(loop, keys, [RANK], f"state{seed}")

@@ -8,13 +8,13 @@ import torch
 
 from decentral.experiment.graphs import topologies
 from decentral.graph import mixing
-from decentral.torch.loop.elastic.roster import LOST, RESTING
-from decentral.torch.loop.elastic.training import ElasticTraining
-from decentral.torch.loop.engines.pairs import OPENING, PairsEngine
+from decentral.torch.loop.core.training import Attendance
 from decentral.torch.loop.optimizer.correction import Correction
-from decentral.torch.loop.sites import Sites
-from decentral.torch.loop.team import Partners
-from decentral.torch.loop.training import Attendance
+from decentral.torch.loop.pairs.elastic import ElasticTraining
+from decentral.torch.loop.pairs.engine import OPENING, PairsEngine
+from decentral.torch.loop.ranks.roster import LOST, RESTING
+from decentral.torch.loop.ranks.sites import Sites
+from decentral.torch.loop.ranks.team import Partners
 
 
 class Inert(SimpleNamespace):
@@ -151,11 +151,11 @@ class SimulatedTraining(ElasticTraining):
         self.copies = Inert(holders={}, found=set())
         self.hooks = Inert(handles={})
         self.shadow = Inert(holds_trained_weights=lambda: True)
-        self.monitor = self._overlap = self._loads = self.reloads = self._outsiders = Inert()
+        self.monitor = self.regrouping = self.overlap = self.reloads = self.outsiders = Inert()
         self.correction = Correction()
         self._checked = set()
         self._warned = set()
-        self._refusal = ""
+        self.start_check = Inert(detector=Inert(), refusal="")
         self.team = self._make_team(SimpleNamespace(transport=schedule))
         self.team.hood = SimpleNamespace(vectors=0)
         self.connect()
@@ -165,14 +165,8 @@ class SimulatedTraining(ElasticTraining):
     def connect(self):
         self.engine = SimulatedEngine(self)
 
-    def _check_data(self, stepping):
-        pass
-
-    def _check_weights(self, stepping):
-        return False
-
     def step(self):
-        self._prepare(None)
+        self.prepare(None)
         self.has_news = True
         self._advance()
 

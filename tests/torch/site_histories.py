@@ -18,7 +18,7 @@ import torch
 import decentral
 from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
-from decentral.torch.loop.job import Job
+from decentral.torch.loop.ranks.job import Job
 from decentral.torch.loop.saving import storage
 
 world = Ranks.start()

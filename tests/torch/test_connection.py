@@ -11,7 +11,7 @@ pytest.importorskip("torch", reason="PyTorch is not installed")
 
 
 def test_pairs_warns_of_a_large_star():
-    from decentral.torch.loop.connection import connect
+    from decentral.torch.loop.ranks.connection import connect
 
     experiment = decentral.configure(graph="star:24", algorithm={"name": "pairs", "step_size": 1.0})
     with logs.listening(logs.to_warnings), pytest.warns(RunWarning, match='can diverge.*"one-peer"'):
@@ -19,7 +19,7 @@ def test_pairs_warns_of_a_large_star():
 
 
 def test_uniform_weights_are_refused():
-    from decentral.torch.loop.connection import connect
+    from decentral.torch.loop.ranks.connection import connect
 
     experiment = decentral.configure(graph={"topology": "star:5", "weights": "uniform"}, algorithm="lt-admm-cc-inner")
     with pytest.raises(ConfigError, match='join does not support graph.weights = "uniform"'):
@@ -45,8 +45,8 @@ def test_uniform_weights_are_refused():
 )
 def test_saved_states_keep_the_formulas_of_their_release(name, released):
     """The values are those that 0.5.0 computes."""
-    from decentral.torch.loop.connection import connect
-    from decentral.torch.loop.saving.migration import with_first_formulas
+    from decentral.torch.loop.choice.releases import with_first_formulas
+    from decentral.torch.loop.ranks.connection import connect
 
     table = {"name": name, "step_size": 1.0, "compressor": "quantize:4"}
     experiment = decentral.configure(graph="star:5", algorithm=table)

@@ -91,7 +91,7 @@ def on_each(names, **what):
 
 
 PATIENCE = """
-import decentral.torch.loop.elastic.training as elastic
+import decentral.torch.loop.pairs.elastic as elastic
 elastic.SHORT_GAP = 10**9  # a busy machine must not make a rank leave the team
 
 run = Run(patience=1.5)

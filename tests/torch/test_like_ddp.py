@@ -41,7 +41,7 @@ def agree(model, optimizer, peers, loss, within=1e-4, spread=0.0, distance=dista
     if spread and duals(peers):  # two partners are equal to the last bit of bfloat16 after each exchange
         next(model.parameters()).data += spread * RANK
     differed = distance(model, peers)
-    for _ in range(80 if peers._training.method_name == "pairs" else 40):  # its grid shrinks slowly
+    for _ in range(80 if peers._training.choice.method_name == "pairs" else 40):  # its grid shrinks slowly
         peers.step()
     within = within if duals(peers) else differed  # LEAD's dual keeps ranks apart for long when gradients stop
     assert distance(model, peers) < within <= differed and (row(model) - before).abs().max() > 1e-3
@@ -84,7 +84,7 @@ def test_mixed_types(join):
     types = [p.dtype for p in model.parameters()]
     optimizer, peers = join(model, SGD, lr=0.03)
     measure = distance
-    if peers._training.method_name == "lead":
+    if peers._training.choice.method_name == "lead":
         measure = distance_before_rounding
 
     def loss(step):

@@ -15,14 +15,14 @@ import pytest
 pytest.importorskip("torch", reason="PyTorch is not installed")
 
 from decentral.neighborhood.ranks import Ranks
-from decentral.torch.loop.elastic import catch_up
-from decentral.torch.loop.elastic.calls import Calls
-from decentral.torch.loop.elastic.matchmaking import ElasticLink
-from decentral.torch.loop.elastic.roster import AWAY, LOST, RESTING, Roster, Wait
-from decentral.torch.loop.elastic.training import ElasticTraining
-from decentral.torch.loop.job import Job, empty_message
-from decentral.torch.loop.link import Link
+from decentral.torch.loop.pairs import catch_up
+from decentral.torch.loop.pairs.elastic import ElasticTraining
+from decentral.torch.loop.pairs.matchmaking import ElasticLink
 from decentral.torch.loop.peers import Peers
+from decentral.torch.loop.ranks.calls import Calls
+from decentral.torch.loop.ranks.job import Job, empty_message
+from decentral.torch.loop.ranks.link import Link
+from decentral.torch.loop.ranks.roster import AWAY, LOST, RESTING, Roster, Wait
 from tests.torch.simulated_network import Fault, Network
 from tests.torch.simulated_training import QuickPartners, SimulatedTraining, times_true
 

@@ -4,7 +4,7 @@ import pytest
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 
-from decentral.torch.loop.elastic.roster import LOST, Roster, Wait
+from decentral.torch.loop.ranks.roster import LOST, Roster, Wait
 from tests.torch.simulated_network import Network
 
 TIMEOUT = 4.0

@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from decentral.cli.cluster.report import Report, counted
+from decentral.cli.cluster.report import Report
+from decentral.errors import counted
 from decentral.neighborhood.ranks import Ranks
 from decentral.transport.tags import Tag
 from decentral.transport.watchdog import watch

@@ -11,7 +11,8 @@ import numpy as np
 
 from decentral import host, kernels
 from decentral._version import __version__
-from decentral.cli.cluster.report import Report, counted, grouped, some, span
+from decentral.cli.cluster.report import Report, grouped, some, span
+from decentral.errors import counted
 
 MUST_AGREE = {
     "decentral": "install the same version on all hosts, or use a shared environment",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Sequence
 from typing import TypeVar
 
-from decentral.errors import listed
+from decentral.errors import counted, listed
 
 K = TypeVar("K", bound=Hashable)
 NAMED = 4
@@ -38,11 +38,6 @@ class Report:
                 self.line(label, text)
         found = f"{counted(len(self.errors), 'error')}, {counted(len(self.warnings), 'warning')}"
         self.line("result", f"{'FAILED' if self.errors else 'ready to run'}: {found}")
-
-
-def counted(count: int, noun: str) -> str:
-    """Such as "1 rank" or "1,000 ranks"."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def some(items: Iterable[object], between: str = ", ") -> str:

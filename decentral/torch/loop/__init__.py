@@ -1,4 +1,4 @@
-"""`join`: decentralized training in the user's own loop.
+"""`join`: decentralized training in the user's own loop. `peers` is the public interface.
 
-`peers` is the public interface, `training` follows the optimizer steps of one model, and `job` coordinates all ranks.
+Each folder imports only later ones of this list: saving, pairs, core, engines, checks, optimizer, ranks, model, choice.
 """

@@ -13,13 +13,14 @@ from torch.utils._pytree import tree_flatten, tree_unflatten
 
 from decentral import logs
 from decentral.neighborhood.ranks import Ranks
+from decentral.state import add_spread
 from decentral.torch import sharding, tensors
+from decentral.torch.loop.core.training import Training
 from decentral.torch.loop.engines.common_model import CommonModelEngine
-from decentral.torch.loop.job import Job
-from decentral.torch.loop.parameters import ModelParameters
+from decentral.torch.loop.model.load_detection import remove_hooks
+from decentral.torch.loop.model.parameters import ModelParameters
+from decentral.torch.loop.ranks.job import Job
 from decentral.torch.loop.saving import frozen
-from decentral.torch.loop.saving.load_detection import remove_hooks
-from decentral.torch.loop.training import Training
 
 log = logs.Logger(__name__, stderr=True)
 
@@ -93,7 +94,7 @@ def _use_common_model(training: Training, targets: dict[int, torch.Tensor], is_f
 
     `targets` has a tensor for the id of each parameter. Those that the script has changed, as by a load, are left alone.
     """
-    if training.options.engine(training.team.experiment) is not CommonModelEngine:
+    if training.engine_type is not CommonModelEngine:
         return
     engine = training.engine
     applied = None
@@ -180,8 +181,7 @@ class State:
     def average(self, job: Job, counts: bool) -> None:
         """Replace the model's tensors with their means over the ranks. This call is COLLECTIVE.
 
-        The variance of the ranks' running means is added to BatchNorm's running variance, which then describes all
-        samples together. If `counts` is false, this rank does not contribute.
+        BatchNorm's statistics are pooled. If `counts` is false, this rank does not contribute.
         """
         normalizations = [module for module in self._model.modules() if _has_statistics(module)]
         own_means = [module.running_mean.double().clone() for module in normalizations]
@@ -191,8 +191,9 @@ class State:
         self.store_extra()
         spreads = [(m - module.running_mean).square() for m, module in zip(own_means, normalizations, strict=True)]
         tensors.average(spreads, job.world, counts)
-        for module, spread in zip(normalizations, spreads, strict=True):
-            module.running_var.data += spread.to(module.running_var)
+        variances = [module.running_var.data for module in normalizations]
+        spreads = [spread.to(variance) for spread, variance in zip(spreads, variances, strict=True)]
+        add_spread(variances, spreads, [(layer, layer) for layer in range(len(variances))])
 
     def store_extra(self) -> None:
         for extra in self._extra:

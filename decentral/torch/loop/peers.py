@@ -16,22 +16,22 @@ import torch
 
 from decentral import logs
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment
 from decentral.launcher import note_exit, refuse_torchrun
 from decentral.neighborhood import Neighborhood
 from decentral.torch import sharding, tensors
-from decentral.torch.loop import agents
+from decentral.torch.loop import clipping, joining
 from decentral.torch.loop.averaging import MeanInPlace, mean_model
 from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks import sharded_optimizers
-from decentral.torch.loop.elastic.training import ElasticTraining
-from decentral.torch.loop.job import Job, the_job
-from decentral.torch.loop.optimizer import clipping
+from decentral.torch.loop.choice import releases
+from decentral.torch.loop.choice.method import choose
+from decentral.torch.loop.choice.options import Options, checked_interval
+from decentral.torch.loop.core.training import Iteration, Training
+from decentral.torch.loop.model.parameters import ModelParameters
 from decentral.torch.loop.optimizer.optimizers import has_hooks, unwrapped
-from decentral.torch.loop.options import Options, checked_interval
-from decentral.torch.loop.parameters import ModelParameters
+from decentral.torch.loop.ranks import agents
+from decentral.torch.loop.ranks.job import the_job
 from decentral.torch.loop.saving import checkpoint, resuming
-from decentral.torch.loop.training import Iteration, Training
 
 T = TypeVar("T")
 
@@ -110,90 +110,22 @@ def join(
         job = job.lane(layout)
         number = job.admit()
     sharded_optimizers.refuse_zero(optimizer, job.layout.lanes)
-    experiment = _configure(job, chosen)
-    _close_earlier(job, model)
+    choice = joining.configure(job, partial(choose, chosen))
+    joining.close_earlier(job, model)
     holders = job.ranks
     if job.siblings.size > 1:
         holders = job.world
     parameters = ModelParameters(model, checks.same_model(model, holders))
-    training = _start(job, number, parameters, optimizer, chosen, experiment)
+    training = joining.start(job, number, parameters, optimizer, choice)
     optimized = [] if optimizer is None else parameters.names_in(optimizer)
     sharded_optimizers.warn_if_partitioned(optimized, job.ranks, training.warning)
     if layout is not None:
-        _describe_agents(training, layout)
-    elif agent is None and chosen.has_parts(experiment):
-        _advise_on_hosts(training)
+        joining.describe_agents(training, layout)
+    elif agent is None and choice.has_parts:
+        joining.advise_on_hosts(training)
     if job.world.size > 1:
         checks.warn_of_unset_rank(training.warn_once)
     return Peers(training)
-
-
-def _configure(job: Job, options: Options) -> Experiment:
-    with logs.listening(mute=job.world.rank > 0):
-        experiment = job.world.together(lambda: options.experiment(job.ranks.size))
-    if job.is_lane and (experiment.transport.patience or experiment.transport.on_loss == "continue"):
-        raise ConfigError(
-            f'patience and on_loss="continue" need agents of one rank, and here {job.layout.lanes} ranks share a model. They '
-            "must all make the same steps and exchanges: leave these arguments out"
-        )
-    return experiment
-
-
-def _describe_agents(training: Training, layout: agents.Layout) -> None:
-    averages_gradients = training.options.averages_gradients
-    if len(layout.agents) == 1 and averages_gradients:
-        training.info(f"all {layout.lanes} ranks are on one host, so they only average their gradients, as under DDP")
-        return
-    if len(layout.agents) == 1:
-        training.warning(
-            f"all {layout.lanes} ranks share one model, so join has nothing to exchange. Give fully_shard the mesh of one "
-            'agent, as in mesh=init_device_mesh(device, (agents, shards), mesh_dim_names=("agent", "shard"))["shard"]'
-        )
-        return
-    training.info(
-        f"{len(layout.agents)} agents of {layout.lanes} ranks each. The traffic and memory figures are for rank 0"
-    )
-    if averages_gradients:
-        return
-    for name in agents.unshared(training.model, layout)[:1]:
-        training.warning(
-            f'neither FSDP nor DDP covers the trainable parameter "{name}", so the ranks of an agent train different values of it'
-        )
-
-
-def _advise_on_hosts(training: Training) -> None:
-    job = training.job
-    counts = [len(ranks) for ranks in job.world.by_host().values()]
-    if job.was_advised or training.survives or len(counts) == 1 or min(counts) == 1:
-        return
-    job.was_advised = True
-    advice = (
-        f"each of the {job.world.size} ranks is an agent, although they are on only {len(counts)} hosts. With "
-        'join(..., agent="host"), the ranks of a host average their gradients exactly, and the models mix faster'
-    )
-    if min(counts) != max(counts):
-        advice += ". That needs the same number of ranks on all hosts"
-    training.warning(advice)
-
-
-def _start(
-    job: Job, number: int, parameters: ModelParameters, optimizer: Any, options: Options, experiment: Experiment
-) -> Training:
-    kind = ElasticTraining if options.is_elastic(experiment) and job.ranks.size > 1 else Training
-    return kind(job, number, parameters, optimizer, options, experiment)
-
-
-def _close_earlier(job: Job, model: torch.nn.Module) -> None:
-    """Close earlier trainings that share parameters with this model, which would otherwise be mixed twice."""
-    own = set(map(id, model.parameters()))
-    for other in list(job.members.values()):
-        if isinstance(other, Training) and own & (theirs := set(map(id, other.parameters.exchanged.values()))):
-            other.close()
-            if not theirs <= own and other.model is not model:
-                other.warning(
-                    "this model shares parameters with one that was joined before, whose training is closed now. "
-                    "To train both, join them as one: join(torch.nn.ModuleList([first, second]), optimizer)"
-                )
 
 
 class Peers:
@@ -583,20 +515,20 @@ class Peers:
         """
         try:
             return self._settled(call, work)
-        except checkpoint.OtherDefaults as other:
-            options = replace(self._training.options, defaults=other.defaults)
+        except releases.OtherRelease as other:
+            choose_former = partial(releases.choose_as, other.release, self._training.options)
         old, job = self._training, self._training.job
         number = job.admit()
         old.close()
         with logs.listening(mute=True):
-            self._training = new = _start(
-                job, number, old.parameters, old.hooks.current, options, _configure(job, options)
-            )
+            choice = joining.configure(job, choose_former)
+            self._training = new = joining.start(job, number, old.parameters, old.hooks.current, choice)
         new.every = old.every
-        if new.method_name != old.method_name:
-            new.info(f'the saved state continues with its method, "{new.method_name}", in place of "{old.method_name}"')
+        name = choice.method_name
+        if name != old.choice.method_name:
+            new.info(f'the saved state continues with its method, "{name}", in place of "{old.choice.method_name}"')
         elif new.team.experiment.algorithm != old.team.experiment.algorithm:
-            new.info(f'the saved state continues "{new.method_name}" with the defaults of the release that began it')
+            new.info(f'the saved state continues "{name}" with the defaults of the release that began it')
         return self._settled(call, work)
 
     def _collective(self, call: str, work: Callable[[], T]) -> T:

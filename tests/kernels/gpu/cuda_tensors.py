@@ -17,7 +17,7 @@ import torch._dynamo  # It keeps references to PyTorch's functions, so it must n
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-import decentral.torch.loop.overlap  # noqa: F401  The same holds for this module.
+import decentral.torch.loop.model.overlap  # noqa: F401  The same holds for this module.
 
 CPU = torch.device("cpu")
 UNDECIDED = None

@@ -11,11 +11,13 @@ import torch
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from decentral.torch import tensors
-from decentral.torch.loop import parameters
-from decentral.torch.loop.engines import buckets, gossip_buckets
-from decentral.torch.loop.optimizer import clipping, sketch
+from decentral.torch.loop import clipping
+from decentral.torch.loop.core.listener import TrainingListener
+from decentral.torch.loop.engines import gossip_buckets
+from decentral.torch.loop.model import parameters
+from decentral.torch.loop.optimizer import sketch
 from decentral.torch.loop.optimizer.correction import Correction, Dual
-from decentral.torch.loop.training import Training
+from decentral.torch.loop.pairs import buckets
 from tests.kernels.gpu import strict
 
 SCALE = 4096
@@ -64,8 +66,8 @@ class Costs:
         self.launches, self.waits = Counter(), 0
         self._part = None
         for owner, name, part in (
-            (Training, "before_step", "exchange"),
-            (Training, "after_step", "exchange"),
+            (TrainingListener, "before_step", "exchange"),
+            (TrainingListener, "after_step", "exchange"),
             (clipping, "clip", "clipping"),
             (Correction, "before_step", "correction"),
             (Dual, "close_round", "correction"),

@@ -10,7 +10,7 @@ from decentral.kernels import pairs
 def test_every_bfloat16_has_the_bits_of_numpy(on_gpu):
     import torch
 
-    from decentral.torch.loop.engines import gains
+    from decentral.torch.loop.pairs import gains
 
     own = (np.arange(1 << 16, dtype=np.uint32) << 16 | 0xC001).view(np.float32)
     both = own, np.random.default_rng(0).permutation(own)

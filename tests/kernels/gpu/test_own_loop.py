@@ -152,8 +152,8 @@ def test_the_memory_of_an_exchange_comes_from_pytorch_and_returns_to_it(on_gpu):
 
 def test_joined_pieces_give_the_bits_of_the_cpu(on_gpu, monkeypatch):
     for suffix in "", "_ON_GPU":
-        monkeypatch.setattr(f"decentral.torch.loop.parameters.PIECE{suffix}", 256)
-        monkeypatch.setattr(f"decentral.torch.loop.engines.buckets.BUCKET{suffix}", 768)
+        monkeypatch.setattr(f"decentral.torch.loop.model.parameters.PIECE{suffix}", 256)
+        monkeypatch.setattr(f"decentral.torch.loop.pairs.buckets.BUCKET{suffix}", 768)
     keys = {"algorithm": "pairs", "optimizer": SGD}
     expected = trained("cpu", keys)
     with on_gpu():

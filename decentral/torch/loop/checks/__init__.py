@@ -1,1 +1,1 @@
-"""The error messages and warnings of `join`. Nothing here changes the result of a training."""
+"""The error messages and warnings of `join`. Nothing here changes a weight."""

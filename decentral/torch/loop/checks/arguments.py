@@ -15,9 +15,9 @@ import torch
 from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from decentral.torch import tensors
-from decentral.torch.loop.job import Job
+from decentral.torch.loop.model.parameters import named
 from decentral.torch.loop.optimizer import optimizers
-from decentral.torch.loop.parameters import named
+from decentral.torch.loop.ranks.job import Job
 
 INTERLEAVED = 3
 """An unrelated optimizer counts as part of the training loop once its steps have alternated with the model's this many times."""

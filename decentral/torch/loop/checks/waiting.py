@@ -22,8 +22,8 @@ from decentral.logs import number
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 from decentral.torch import gpus, tensors
-from decentral.torch.loop.job import Job
-from decentral.torch.loop.team import Team
+from decentral.torch.loop.ranks.job import Job
+from decentral.torch.loop.ranks.team import Team
 from decentral.transport.progress import rest
 from decentral.transport.rendezvous import Rendezvous
 from decentral.transport.watchdog import watch

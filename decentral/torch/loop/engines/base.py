@@ -7,10 +7,10 @@ from typing import Any, Protocol
 
 import torch
 
+from decentral.torch.loop.model.parameters import Exchanged
+from decentral.torch.loop.model.shadow import Shadow
 from decentral.torch.loop.optimizer.correction import Correction
-from decentral.torch.loop.parameters import Exchanged
-from decentral.torch.loop.shadow import Shadow
-from decentral.torch.loop.team import Team
+from decentral.torch.loop.ranks.team import Team
 
 
 class Engine(Protocol):
@@ -19,7 +19,7 @@ class Engine(Protocol):
     The active ranks are those that currently train the model. `Training` creates a new engine whenever either set
     changes. All active ranks then have equal parameters, except in the elastic mode of `pairs`. The dual variables are
     kept in the `Correction`, and outlive the engine.
-    To add a method, implement this protocol and list the class in `engines.INSIDE_OPTIMIZER`.
+    To add a method, implement this protocol and list it in `joining.INSIDE_OPTIMIZER` and `CORRECTING_METHODS`.
 
     Attributes:
         method: The method, with a value in place of every "auto".

@@ -17,7 +17,7 @@ from decentral.neighborhood import Neighborhood
 from decentral.torch import gpus, tensors
 from decentral.torch.loop.engines.gossip import GossipEngine
 from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer
-from decentral.torch.loop.parameters import Exchanged
+from decentral.torch.loop.model.parameters import Exchanged
 
 
 class CommonBucket(Bucket):

@@ -22,13 +22,13 @@ from decentral.loop import Setup
 from decentral.networks.tensors import layers_of
 from decentral.state import Array
 from decentral.torch import gpus, tensors
+from decentral.torch.loop.choice import releases
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.coroutine import Rounds
+from decentral.torch.loop.model.parameters import Exchanged, check_sizes
+from decentral.torch.loop.model.shadow import Shadow
 from decentral.torch.loop.optimizer.correction import Correction
-from decentral.torch.loop.parameters import Exchanged, check_sizes
-from decentral.torch.loop.saving import migration
-from decentral.torch.loop.shadow import Shadow
-from decentral.torch.loop.team import Team
+from decentral.torch.loop.ranks.team import Team
 
 log = logs.Logger(__name__)
 
@@ -72,11 +72,10 @@ class FlatEngine(Engine):
         self._gpu = None if on_gpu is None else on_gpu.gpu
         if on_gpu is not None:
             tensors.select_device(on_gpu.tensor)
-        self._first_formulas = bool(saved and saved.get("first_formulas", True))
-        self._block_gains = bool(saved and saved.get("block_gains", True))
+        self._marks = releases.formula_marks(saved)
         with gpus.using(self._gpu):
             device = "cpu" if on_gpu is None else f"cuda:{on_gpu.gpu}"
-            setup = _connect(team, parameters, device, self._first_formulas, self._block_gains)
+            setup = _connect(team, parameters, device, self._marks)
         self.parameters = parameters
         self.has_optimizer = team.has_optimizer
         self.method: Any = setup.method
@@ -196,28 +195,21 @@ class FlatEngine(Engine):
             "arrays": {name: torch.from_numpy(a) for name, a in saved["arrays"].items()},
             "given": [torch.from_numpy(g) for g in saved["given"]],
             "origin": self.origin,
-            "first_formulas": self._first_formulas,
-            "block_gains": self._block_gains,
+            **self._marks,
         }
 
     def close(self) -> None:
         self._release()
 
 
-def _connect(
-    team: Team, parameters: dict[str, Exchanged], device: str, first_formulas: bool, block_gains: bool
-) -> Setup:
+def _connect(team: Team, parameters: dict[str, Exchanged], device: str, marks: dict[str, bool]) -> Setup:
     """Connect the ranks that train the model, and return the method and this rank's neighborhood as a `Setup`.
 
     On a GPU, the kernels are checked first. The result has no gradient oracle yet, because `Rounds` takes that role.
     """
     connection = team.connect(parameters, device)
     shapes: Any = ParameterShapes(parameters)
-    method = connection.method
-    if first_formulas:
-        method = migration.with_first_formulas(method, team.experiment.algorithm, connection.facts)
-    if block_gains:
-        method = migration.with_block_gains(method, team.experiment.algorithm, connection.facts)
+    method = releases.with_formulas(marks, connection.method, team.experiment.algorithm, connection.facts)
     setup = Setup(method, connection.hood, oracle=None, problem=shapes)  # type: ignore[arg-type]
     if setup.hood.device is not None:
         from decentral.self_check import gpu_kernels  # only a GPU needs it

@@ -26,13 +26,13 @@ from decentral.logs import byte_text
 from decentral.torch import gpus, tensors
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer, Piece, divide
+from decentral.torch.loop.model.parameters import Exchanged, check_sizes, distinct
+from decentral.torch.loop.model.shadow import Shadow
 from decentral.torch.loop.optimizer.correction import Correction
 from decentral.torch.loop.optimizer.dual import SILENT, STOCK_RULES, Dual, Rule, shift
 from decentral.torch.loop.optimizer.measured_gain import MeasuredRule
 from decentral.torch.loop.optimizer.muon import MuonRule
-from decentral.torch.loop.parameters import Exchanged, check_sizes, distinct
-from decentral.torch.loop.shadow import Shadow
-from decentral.torch.loop.team import Team
+from decentral.torch.loop.ranks.team import Team
 
 
 @dataclass

@@ -27,7 +27,7 @@ from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
 from decentral.torch import tensors
 from decentral.torch.loop.engines.by_tensor import ByTensor
-from decentral.torch.loop.parameters import Exchanged, Span
+from decentral.torch.loop.model.parameters import Exchanged, Span
 
 BUCKET = 1 << 19
 """On a CPU, a bucket is filled until it holds at least this many entries."""

@@ -14,11 +14,11 @@ import torch
 
 from decentral.neighborhood.ranks import Ranks
 from decentral.torch import tensors
+from decentral.torch.loop.model.parameters import Exchanged
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.dual import Dual, Rule, shift
 from decentral.torch.loop.optimizer.optimizer_hooks import JOINED
 from decentral.torch.loop.optimizer.optimizers import Handle
-from decentral.torch.loop.parameters import Exchanged
 
 UNCLAIMED = ""
 """This label marks a dual variable from a checkpoint of format 2, which does not name its optimizer.

@@ -19,9 +19,9 @@ from decentral.kernels import primal_dual as passes
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
 from decentral.torch import gpus, tensors
+from decentral.torch.loop.model.parameters import Exchanged, Span
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.optimizers import Handle, Moments
-from decentral.torch.loop.parameters import Exchanged, Span
 
 SILENT, UNEVEN = -1, -2
 """These values replace a count of missing gradients.

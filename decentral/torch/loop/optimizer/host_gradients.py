@@ -15,7 +15,7 @@ import torch
 from torch import Tensor
 
 from decentral.torch import tensors
-from decentral.torch.loop.siblings import Siblings
+from decentral.torch.loop.ranks.siblings import Siblings
 
 BUCKET = 1 << 23
 """Gradients are copied together until they have this many entries. A larger one is averaged in place."""

@@ -19,9 +19,9 @@ import torch
 
 from decentral.kernels.primal_dual import BLOCK
 from decentral.torch import tensors
+from decentral.torch.loop.model.parameters import Exchanged, Span
 from decentral.torch.loop.optimizer.dual import Dual, Rule, add_to_gradients
 from decentral.torch.loop.optimizer.optimizers import Handle, finds_own_step_size
-from decentral.torch.loop.parameters import Exchanged, Span
 
 SAMPLES = 8
 STRIDE = 33

@@ -20,9 +20,9 @@ import torch
 
 from decentral.kernels.primal_dual import BLOCK
 from decentral.torch import tensors
+from decentral.torch.loop.model.parameters import Exchanged, Span
 from decentral.torch.loop.optimizer.dual import Dual, Rule
 from decentral.torch.loop.optimizer.optimizers import Handle, Moments
-from decentral.torch.loop.parameters import Exchanged, Span
 
 MEMORY = 0.95
 """The decay factor of the running means."""

@@ -18,8 +18,8 @@ from zlib import crc32
 import torch
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
+from decentral.torch.loop.model.parameters import ModelParameters
 from decentral.torch.loop.optimizer.optimizers import Handle, has_hooks, is_bare_wrapper, is_stock, unwrapped
-from decentral.torch.loop.parameters import ModelParameters
 
 JOINED = "joined"
 """This label identifies the optimizer that was passed to `join`, on all ranks and in checkpoints."""
@@ -77,7 +77,7 @@ class OptimizerHooks:
         self.handles: dict[str, Handle] = {}
         self.shifting: set[str] = set()
         self._parameters = parameters
-        self._listener = listener
+        self.listener = listener
         self._hooked = weakref.WeakKeyDictionary[Any, Handle]()
         self._foreign = weakref.WeakSet[Any]()
         self._stepping: Handle | None = None
@@ -97,12 +97,12 @@ class OptimizerHooks:
         names = [] if optimizer in self._foreign else self._parameters.names_in(optimizer)
         if not names:
             self._foreign.add(optimizer)
-            self._listener.foreign_step(optimizer)
+            self.listener.foreign_step(optimizer)
         elif self.current is None:
             self._hooked[optimizer] = Handle(optimizer, "", names)
-            self._listener.found(self._hooked[optimizer])
+            self.listener.found(self._hooked[optimizer])
         else:
-            self._listener.found(self._add(optimizer, self._label_for(optimizer, names)))
+            self.listener.found(self._add(optimizer, self._label_for(optimizer, names)))
 
     def label_of(self, optimizer: Any) -> str:
         """Return the label that identifies an optimizer across ranks, or an empty string if the optimizer is unknown."""
@@ -113,7 +113,7 @@ class OptimizerHooks:
         if not label or label in self.handles or not has_hooks(optimizer) or optimizer in self._hooked:
             return
         if self._parameters.names_in(optimizer):
-            self._listener.found(self._add(optimizer, label))
+            self.listener.found(self._add(optimizer, label))
 
     def _label_for(self, optimizer: Any, names: list[str]) -> str:
         """Return the label that identifies a new optimizer on all ranks.
@@ -142,8 +142,8 @@ class OptimizerHooks:
             ]
         if has_hooks(optimizer) and not is_bare_wrapper(optimizer):
             self._removers += [
-                optimizer.register_state_dict_pre_hook(lambda _: self._listener.before_state()),
-                optimizer.register_load_state_dict_pre_hook(lambda *_: self._listener.before_load()),
+                optimizer.register_state_dict_pre_hook(lambda _: self.listener.before_state()),
+                optimizer.register_load_state_dict_pre_hook(lambda *_: self.listener.before_load()),
             ]
         return handle
 
@@ -157,27 +157,27 @@ class OptimizerHooks:
         handle = self._hooked[optimizer]
         closure = named.get("closure") or next((one for one in arguments[1:2] if callable(one)), None)
         if closure is None:
-            self._listener.before_step(handle)
+            self.listener.before_step(handle)
             self._stepping = handle
             return None
         sample = None
         if handle.label in self.shifting:
-            self._listener.before_shift()
+            self.listener.before_shift()
         elif handle.steps.bit_count() <= 1 and not is_stock(optimizer):
-            sample = self._listener.weights()
+            sample = self.listener.weights()
         self._stepping = handle
         calls = count()
 
         def closure_then_notify() -> Any:
             self._stepping = None  # what follows may raise
             is_first = next(calls) == 0  # L-BFGS calls it several times
-            if is_first and sample is not None and sample != self._listener.weights():
+            if is_first and sample is not None and sample != self.listener.weights():
                 self.shifting.add(handle.label)
             loss = closure()
             if is_first:
-                self._listener.before_step(handle)
+                self.listener.before_step(handle)
             else:
-                self._listener.further_gradient(handle)
+                self.listener.further_gradient(handle)
             self._stepping = handle
             return loss
 
@@ -189,7 +189,7 @@ class OptimizerHooks:
         handle, self._stepping = self._stepping, None
         if handle is not None:
             handle.steps += 1
-            self._listener.after_step(handle)
+            self.listener.after_step(handle)
 
     def steps_of(self, optimizer: Any) -> int | None:
         """Return the number of an optimizer's steps, or None if they cause no exchanges of this model."""
@@ -200,7 +200,7 @@ class OptimizerHooks:
     def unscaling(self, optimizer: Any) -> AbstractContextManager[None]:
         if not self._parameters.names_in(optimizer):
             return nullcontext()
-        return self._listener.unscaling(optimizer)
+        return self.listener.unscaling(optimizer)
 
     def report_skipped_step(self, optimizer: Any) -> None:
         """Report a step that leaves the weights unchanged, as a fused optimizer makes one after an overflow."""

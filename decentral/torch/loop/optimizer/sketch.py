@@ -19,7 +19,7 @@ from torch import Tensor
 from decentral import kernels
 from decentral.state import Array
 from decentral.torch import sharding, tensors
-from decentral.torch.loop.job import CLIP_MESSAGE
+from decentral.torch.loop.ranks.job import CLIP_MESSAGE
 
 LENGTH = CLIP_MESSAGE - 2
 """The entries of a sketch. The norm has a standard error of 1/√(2 LENGTH). A prime spreads a matrix's column over all."""

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator
 import torch
 
 from decentral.torch import tensors
+from decentral.torch.loop.model.parameters import Exchanged, ModelParameters
 from decentral.torch.loop.optimizer.optimizers import Handle, is_stock
-from decentral.torch.loop.parameters import Exchanged, ModelParameters
 
 NEAR = 0.5
 """A tensor in an optimizer's state counts as a copy of the weights if its relative distance from them is below this value."""

@@ -3,9 +3,7 @@
 `Peers.state_dict` returns the state of one rank, with these keys:
 
     format, version, steps, ranks
-    method, displacement    the method's name, and whether it was chosen by `Defaults.V0_1`
-    inner_mixes             whether "lt-admm-cc-inner" mixes by default, which it did not up to `Defaults.V0_4`
-    entry_gains             whether it has gains by entry by default, which it had not up to `Defaults.V0_9`
+    method                  its name. `Release.marks` has three further keys, which tell its defaults
     parameters              the parameters that are exchanged with other ranks, by name
     requires_grad           the flags of the parameters that were frozen or unfrozen after `join`
     copies, found           the optimizers' copies of the weights; see `WeightCopies`
@@ -34,41 +32,31 @@ from __future__ import annotations
 import operator
 import os
 from copy import deepcopy
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import torch
 
-from decentral import formats, logs
+from decentral import formats
 from decentral.errors import ConfigError, DivergedError
 from decentral.torch import sharding, tensors
+from decentral.torch.loop.choice import releases
+from decentral.torch.loop.choice.options import INNER
+from decentral.torch.loop.core.monitor import Agenda
+from decentral.torch.loop.core.training import Attendance, Iteration, Training
 from decentral.torch.loop.engines.gossip import GossipEngine
-from decentral.torch.loop.monitor import Agenda
+from decentral.torch.loop.model.load_detection import Change
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.iterations import Order
 from decentral.torch.loop.optimizer.spikes import SpikeGuard
-from decentral.torch.loop.options import INNER, Defaults, method_name
 from decentral.torch.loop.saving import frozen, migration, model_state, storage
-from decentral.torch.loop.saving.load_detection import Change
 from decentral.torch.loop.saving.storage import KIND
-from decentral.torch.loop.training import Attendance, Iteration, Training
 
 FOREIGN = (
     "the state does not fit this training: call join with the model, the graph and the method that it was saved with"
 )
 UNFIT = "with a different memory format or device, so its dual variables are lost"
-
-
-class OtherDefaults(ConfigError):
-    """The error that is raised if a checkpoint uses the default method of a different release.
-
-    `Peers` catches the error, and restarts the training with the `defaults` of that release.
-    """
-
-    def __init__(self, defaults: Defaults):
-        super().__init__(FOREIGN)
-        self.defaults = defaults
 
 
 def state_of(training: Training) -> dict[str, Any]:
@@ -78,10 +66,8 @@ def state_of(training: Training) -> dict[str, Any]:
     state = formats.stamp(KIND) | {
         "steps": training.steps,
         "ranks": ranks.size,
-        "method": training.method_name,
-        "displacement": training.options.defaults is Defaults.V0_1,
-        "inner_mixes": training.options.defaults in (Defaults.CURRENT, Defaults.V0_9),
-        "entry_gains": training.options.defaults is Defaults.CURRENT,
+        "method": training.choice.method_name,
+        **releases.marks_of(training.choice),
         "parameters": {name: tensors.local(p).detach() for name, p in parameters.exchanged.items()},
         "requires_grad": {
             name: p.requires_grad for name, p in parameters.named.items() if p.requires_grad != (name in at_join)
@@ -94,7 +80,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "gap": training.gap,
         "attendance": asdict(training.attendance),
         "order": asdict(training.iterations.order),
-        "weight_change": training.weight_change().value,
+        "weight_change": training.start_check.detector.change().value,
         "iteration": training.iteration and training.iteration.resumes_at,
         "written": sorted(training.shadow.written()),
         "engine": None,
@@ -117,14 +103,14 @@ def state_of(training: Training) -> dict[str, Any]:
 def _keys_of_messages(training: Training) -> list[Any] | None:
     """Return the keys that must not change, if the state holds messages that are received but not applied."""
     table = training.team.experiment.algorithm
-    if training.method_name == INNER and (table.get("exchange") == "mean" or table["delay"] > 1):
+    if training.choice.method_name == INNER and (table.get("exchange") == "mean" or table["delay"] > 1):
         return [table.get(key) for key in ("exchange", "parts", "delay", "compressor", "gains")]
     return None
 
 
 def _division(training: Training) -> list[int] | None:
     team = training.team
-    if team.siblings.size == 1 or not issubclass(training.options.engine(team.experiment), GossipEngine):
+    if team.siblings.size == 1 or not issubclass(training.engine_type, GossipEngine):
         return None
     return [team.siblings.size, team.experiment.algorithm.get("parts", 1)]
 
@@ -181,7 +167,8 @@ def load(training: Training, state: Any, obstacle: str = "") -> None:
 
 def watch_weights(training: Training, state: dict[str, Any]) -> None:
     earlier = Change(state.get("weight_change", Change.NONE.value))
-    training.watch_weights(fresh=not training.steps, earlier=earlier)
+    training.started = False
+    training.start_check.watch_again(fresh=not training.steps, earlier=earlier)
     training.shadow.note_versions(state.get("written", ()))
     training.reloads.resume(state.get("before_load"))
 
@@ -189,40 +176,19 @@ def watch_weights(training: Training, state: dict[str, Any]) -> None:
 def check_method(training: Training, state: dict[str, Any]) -> None:
     """Check that all ranks load the same step, and that the state was saved with this training's method.
 
-    This call is COLLECTIVE. It raises OtherDefaults if the defaults of another release select the saved method, and
+    This call is COLLECTIVE. It raises OtherRelease if the defaults of another release select the saved method, and
     ConfigError for any other mismatch.
     """
-    every = training.ranks.all_gather((state["steps"], state.get("method"), bool(state["displacement"])))
-    steps, method, displacement = every[0]
+    own_marks = {mark: bool(state.get(mark)) for mark in releases.marks_of(training.choice)}
+    every = training.ranks.all_gather((state["steps"], state.get("method"), own_marks))
+    steps, method, _ = every[0]
     for rank, (its_steps, its_method, _) in enumerate(every):
         if (its_steps, its_method) != (steps, method):
             raise ConfigError(
                 f"rank {rank} loads a state from step {its_steps}, but rank 0 from step {steps}: load states from the same step"
             )
-    options = training.options
-    if displacement:
-        candidates = [Defaults.V0_1]
-    elif method == "lt-admm-cc" and not all(training.ranks.all_gather(state.get("entry_gains", False))):
-        candidates = [Defaults.V0_9, Defaults.V0_4, Defaults.V0_2]  # Form A had another recursion.
-    elif method != "lt-admm-cc-inner":
-        candidates = [Defaults.CURRENT, Defaults.V0_9, Defaults.V0_4, Defaults.V0_2]
-    elif all(training.ranks.all_gather(state.get("entry_gains", False))):
-        candidates = [Defaults.CURRENT]
-    elif all(training.ranks.all_gather(state.get("inner_mixes", False))):
-        candidates = [Defaults.V0_9]
-    else:
-        candidates = [Defaults.V0_4, Defaults.V0_2]
-    if options.defaults in candidates and method in (None, training.method_name):
-        return
-    for defaults in candidates:
-        with logs.listening(mute=True):
-            chosen = replace(options, defaults=defaults).experiment(training.team.experiment.graph.agents)
-        if method in (None, method_name(chosen)):
-            raise OtherDefaults(defaults)
-    raise ConfigError(
-        f'this state was saved with the method "{method}", but join has selected "{training.method_name}": '
-        "call join with the same arguments as when the state was saved"
-    )
+    marks = {mark: all(its_marks[mark] for _, _, its_marks in every) for mark in own_marks}
+    releases.check_saved(training.choice, method, marks)
 
 
 def _load_parameters(training: Training, state: dict[str, Any]) -> None:
@@ -271,7 +237,7 @@ def _continue(training: Training, state: dict[str, Any]) -> str:
     if any(ranks.all_gather(ranks.rank in connected and state.get("place", team.place()) != team.place())):
         return "by a different rank or on a different graph"
     if any(ranks.all_gather(not _load_method(training, state))):
-        if not training.options.inside(team.experiment):
+        if not training.choice.is_inside:
             training.close()
             raise ConfigError(FOREIGN)
         return UNFIT
@@ -287,7 +253,7 @@ def _load_method(training: Training, state: dict[str, Any]) -> bool:
     """
     fits = True
     try:
-        training.correction.load_state_dict(state["duals"], training.exchanged())
+        training.correction.load_state_dict(state["duals"], training.regrouping.exchanged())
     except (KeyError, ValueError, RuntimeError):
         fits = False
     if state["engine"] is None:

@@ -17,8 +17,8 @@ import torch
 
 from decentral import formats
 from decentral.torch import tensors
-from decentral.torch.loop.job import Job
-from decentral.torch.loop.parameters import ModelParameters
+from decentral.torch.loop.model.parameters import ModelParameters
+from decentral.torch.loop.ranks.job import Job
 from decentral.torch.loop.saving import storage
 
 

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from math import sqrt
 from typing import Any
 
 import torch
 
-from decentral.algorithms.base import compressor_of, contraction
-from decentral.algorithms.facts import Facts
-from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
 from decentral.errors import ConfigError
+from decentral.torch.loop.model.parameters import ModelParameters, named
 from decentral.torch.loop.optimizer.correction import UNCLAIMED, in_common_order
-from decentral.torch.loop.parameters import ModelParameters, named
 
 
 def upgraded(state: dict[str, Any], parameters: ModelParameters) -> dict[str, Any]:
@@ -27,43 +22,6 @@ def upgraded(state: dict[str, Any], parameters: ModelParameters) -> dict[str, An
     if state["format"] == 3:
         state = _from_format_3(state)
     return state
-
-
-def with_first_formulas(method: Any, table: dict[str, Any], facts: Facts) -> Any:
-    """Return the method with the values that releases up to 0.5 chose for the keys that are "auto" in its `table`.
-
-    A saved state does not record them, and its dual variables fit only these.
-    """
-    if method.name not in ("lt-admm", "lt-admm-cc", "lead", "cedas", "cold"):
-        return method
-    omega = compressor_of(method).omega(facts.d) or 0.0
-    if method.name.startswith("lt-admm"):
-        values = {
-            "dual_step": 2 * (0.9 / (1 + 8 * omega)) / (method.local_steps * method.penalty * facts.l_u),
-            "reference_step": 1.0,
-            "relaxation": 0.5,
-        }
-        if omega > 0.1:
-            values["reference_step"] = 1 / (1 + omega)
-            values["relaxation"] = min(0.5, 0.7 / sqrt(omega * (1 + omega)))
-    elif method.name == "cold":
-        values = {"mixing_step": min(1.0, 1.8 / facts.beta_w)}
-        if (delta := contraction(method.compressor, facts.d)) <= 0.9:
-            values["mixing_step"] *= delta**2
-    else:
-        mixing_step = min(1.8, 0.95 * 8 / (2 + method.dual_step)) / ((3 * omega + 1) * facts.beta_w)
-        if method.dual_step <= 1 or facts.published:
-            mixing_step = min(1.0, mixing_step)
-        values = {"mixing_step": mixing_step, "reference_step": min(0.5, 1 / (1 + omega))}
-    return replace(method, **{name: value for name, value in values.items() if table.get(name) == "auto"})
-
-
-def with_block_gains(method: Any, table: dict[str, Any], facts: Facts) -> Any:
-    """Return "lt-admm-cc-inner" as releases up to 0.8 ran it with this `table`. Any other method is returned as it is."""
-    if not isinstance(method, LTADMMCCInner):
-        return method
-    given = {name: table.get(name, getattr(type(method), name)) for name in ("mixing_step", "penalty")}
-    return replace(method, gains="block", **given).tuned(facts)
 
 
 def _with_first_replicas(state: dict[str, Any]) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from typing import Any
 import torch
 
 from decentral.torch import tensors
-from decentral.torch.loop.parameters import ModelParameters, named, plain_name
+from decentral.torch.loop.model.parameters import ModelParameters, named, plain_name
 
 
 def capture(parameters: ModelParameters, omitted: Collection[str] = ()) -> dict[str, Any]:

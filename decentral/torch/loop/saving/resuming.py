@@ -20,13 +20,13 @@ import torch
 
 from decentral.errors import ConfigError
 from decentral.torch import sharding, tensors
-from decentral.torch.loop.agents import Layout
-from decentral.torch.loop.job import Job
+from decentral.torch.loop.core.training import Training
 from decentral.torch.loop.optimizer import optimizers
+from decentral.torch.loop.ranks.agents import Layout
+from decentral.torch.loop.ranks.job import Job
+from decentral.torch.loop.ranks.sites import Sites
 from decentral.torch.loop.saving import checkpoint, frozen, migration, model_state, storage
 from decentral.torch.loop.saving.checkpoint import FOREIGN, checked
-from decentral.torch.loop.sites import Sites
-from decentral.torch.loop.training import Training
 
 Content = dict[str, Any]
 

@@ -31,13 +31,12 @@ from decentral.errors import ConfigError, RunWarning
 from decentral.neighborhood.ranks import Ranks
 from decentral.storage.folder import replaced
 from decentral.storage.newest import state_to_continue
+from decentral.torch.loop.ranks.sites import WITH_ALL
 from decentral.transport import collectives
 
 log = logs.Logger(__name__, stderr=True)
 
 KIND = "training state"
-WITH_ALL = "all-sites"
-"""The subfolder that keeps the last state before an absence."""
 _FROZEN = re.compile(r"\.?frozen-[0-9a-f]{16}\.pt(\.part\w*)?")
 _NAME = re.compile(r"(\d+)-(-?\d+)-(\d+)of(\d+)(?:\.(\d+))?\.pt")
 _TEMPORARY = re.compile(rf"\.{_NAME.pattern}\.part\w*")

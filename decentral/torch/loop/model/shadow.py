@@ -13,8 +13,8 @@ from typing import Any
 import torch
 
 from decentral.torch import tensors
-from decentral.torch.loop import sample
-from decentral.torch.loop.parameters import Exchanged
+from decentral.torch.loop.model import sample
+from decentral.torch.loop.model.parameters import Exchanged
 
 LastSent = Callable[[str], torch.Tensor]
 """A function of this type takes a parameter's name, and returns a new tensor with the value that the neighbors last received."""

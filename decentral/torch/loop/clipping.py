@@ -18,10 +18,10 @@ from torch import Tensor
 from decentral import logs
 from decentral.state import Array
 from decentral.torch import tensors
-from decentral.torch.loop.job import empty_message
+from decentral.torch.loop.core.training import Training
 from decentral.torch.loop.optimizer.sketch import LENGTH, sketch_of
-from decentral.torch.loop.relay import Relay
-from decentral.torch.loop.training import Training
+from decentral.torch.loop.ranks.job import empty_message
+from decentral.torch.loop.ranks.relay import Relay
 
 log = logs.Logger(__name__, stderr=True)
 

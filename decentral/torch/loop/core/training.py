@@ -7,7 +7,8 @@ in the exchange without a gradient, because it waits in a collective call or its
 from __future__ import annotations
 
 from collections import defaultdict
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,42 +20,35 @@ from decentral.algorithms.parts import parts_of
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.recovery import several
 from decentral.torch import tensors
-from decentral.torch.loop import agents
 from decentral.torch.loop.checks import arguments as checks
-from decentral.torch.loop.checks.identical_data import FirstBatch
-from decentral.torch.loop.checks.sharded_optimizers import FirstSteps
+from decentral.torch.loop.checks.first_step import StartCheck
 from decentral.torch.loop.checks.waiting import Advisor, latency_of
-from decentral.torch.loop.engines import Engine
-from decentral.torch.loop.job import Job
-from decentral.torch.loop.monitor import EXPLODED, NEVER, Monitor
+from decentral.torch.loop.choice.method import Choice
+from decentral.torch.loop.core.monitor import EXPLODED, NEVER, Monitor
+from decentral.torch.loop.core.regrouping import Regrouping
+from decentral.torch.loop.core.reloads import Loaded, Reloads
+from decentral.torch.loop.engines.base import Engine
+from decentral.torch.loop.model.load_detection import Change
+from decentral.torch.loop.model.overlap import Overlap, unguarded
+from decentral.torch.loop.model.parameters import ModelParameters
+from decentral.torch.loop.model.shadow import Shadow
 from decentral.torch.loop.optimizer.correction import Correction
 from decentral.torch.loop.optimizer.host_gradients import HostGradients
 from decentral.torch.loop.optimizer.iterations import Iterations
 from decentral.torch.loop.optimizer.measured_gain import MeasuredRule
-from decentral.torch.loop.optimizer.optimizer_hooks import OptimizerHooks
-from decentral.torch.loop.optimizer.optimizers import Handle, parameters_of
+from decentral.torch.loop.optimizer.optimizer_hooks import Listener, OptimizerHooks
 from decentral.torch.loop.optimizer.spikes import SpikeGuard
 from decentral.torch.loop.optimizer.weight_copies import WeightCopies
-from decentral.torch.loop.options import Options, method_name
-from decentral.torch.loop.overlap import Overlap, unguarded
-from decentral.torch.loop.parameters import Exchanged, ModelParameters, distinct
-from decentral.torch.loop.relay import Relay
-from decentral.torch.loop.reloads import Loaded, Reloads
-from decentral.torch.loop.saving.load_detection import Change, LoadDetector
-from decentral.torch.loop.saving.storage import WITH_ALL
-from decentral.torch.loop.shadow import Shadow
-from decentral.torch.loop.siblings import Siblings
-from decentral.torch.loop.sites import Sites
-from decentral.torch.loop.team import Team
+from decentral.torch.loop.ranks.job import Job
+from decentral.torch.loop.ranks.relay import Relay
+from decentral.torch.loop.ranks.siblings import Siblings
+from decentral.torch.loop.ranks.sites import WITH_ALL, Sites
+from decentral.torch.loop.ranks.team import Team
 from decentral.transport.progress import progress
 
 log = logs.Logger(__name__, stderr=True)
 
-PARTIAL_LOAD = (
-    "but not all ranks have, so the method does not restart from them. Load them on all ranks at the same step"
-)
 SHORT_GAP = 32
 """A rank that waits in a collective call stays among the active ranks for at least this many steps of the others."""
 
@@ -108,7 +102,7 @@ class Iteration:
 class Training:
     """The decentralized training of one model on this rank. All ranks must create it together.
 
-    It receives the optimizers' events as a `Listener`, and takes part in collective calls as a `Member` of the job.
+    It makes the model's steps: when its `TrainingListener` reports one, and as a `Member` of the job while this rank waits.
 
     Attributes:
         engine: The object that performs the exchanges. It is None while the others train without this rank, and from
@@ -139,9 +133,13 @@ class Training:
         number: int,
         parameters: ModelParameters,
         optimizer: Any,
-        options: Options,
-        experiment: Experiment,
+        choice: Choice,
+        engine_type: type[Engine],
+        listener_of: Callable[[Training], Listener],
     ):
+        options, experiment = choice.options, choice.experiment
+        self.choice = choice
+        self.engine_type = engine_type
         self.job = job
         self.ranks = job.ranks
         self.number = number
@@ -158,7 +156,7 @@ class Training:
         self.saved_at = -1
         self.sites = Sites.of_launcher()
         self.survives = experiment.transport.on_loss == "continue"
-        self.relays_sketches = options.hides_parts(experiment) and job.layout.lanes == job.siblings.size
+        self.relays_sketches = choice.hides_parts and job.layout.lanes == job.siblings.size
         self.team = self._make_team(experiment)
         self.team.model_size = sum(tensors.real(p).numel() for p in parameters.named.values())
         self.team.siblings = Siblings(job.siblings, next(iter(parameters.exchanged.values())).device)
@@ -171,23 +169,21 @@ class Training:
         self.correction = Correction()
         self.copies = WeightCopies(self.parameters)
         self.iterations = Iterations()
-        self._outsiders = checks.Outsiders(job, self.warning)
-        self._first_steps = FirstSteps(job.layout.lanes, self.warning)
-        self._overlap = Overlap(self.model, self._complete, lambda p: self.shadow.mark(p))
+        self.outsiders = checks.Outsiders(job, self.warning)
+        self.overlap = Overlap(self.model, self._complete, lambda p: self.shadow.mark(p))
         self._uncalled = 0  # This counts the iterations since the last call of `step`.
         self._checked: set[tuple[int, int]] = set()  # It holds the id and parameter count of checked optimizers.
-        self._refusal = ""
         self._warned: set[str] = set()
-        self.hooks = OptimizerHooks(optimizer, self.parameters, self)
-        self._first_batch = FirstBatch(self.model, self.ranks.size)
-        self._loads = LoadDetector(self.parameters, fresh=True, on_forward=self._first_batch.note)
+        self.hooks = OptimizerHooks(optimizer, parameters, listener_of(self))
+        handles = self.hooks.handles
+        self.regrouping = Regrouping(self.team, parameters, self.copies, self.correction, handles, self.warn_once)
+        self.start_check = StartCheck(job, parameters, options, self.warning)
         self.reloads = Reloads(job, number, self.model, self._trained, lambda: self.shadow.holds_trained_weights())
         try:
             self.connect()
         except BaseException:
             self._unhook()
             raise
-        self._introduce()
         if self.synchronous and getattr(self.team.hood, "remote", None):  # Within a host, parts cannot help.
             latency = latency_of(job.ranks)
             progress.suit_latency(latency)
@@ -210,26 +206,10 @@ class Training:
         if self.job.world.rank == 0:
             log.warning(message)
 
-    def _introduce(self) -> None:
-        if self.survives and not self.ranks.survive:
-            self.warning(
-                'on_loss="continue" needs Open MPI 5 and `mpirun --with-ft ulfm`: this job ends when a rank dies'
-            )
-        for handle in self.hooks.handles.values():
-            self.found(handle)
-        if self.ranks.size == 1:
-            return
-        if away := next((p.device for p in self.parameters.exchanged.values() if p.device != tensors.home(p)), None):
-            from decentral.kernels.devices import install_advice
-
-            self.warning(
-                f"the model is copied from {away} to the CPU in each step, with its gradients and the optimizer's moments, "
-                f"which is slow. A CUDA device needs CuPy: {install_advice()}"
-            )
-        if self.engine is not None and (description := self.engine.describe()):
-            if not self.options.is_sgd:
-                description = description.replace("with AdamW", f"with {type(self.hooks.current).__name__}", 1)
-            self.info(description)
+    def warn_once(self, warning: str) -> None:
+        if warning not in self._warned:
+            self._warned.add(warning)
+            self.warning(warning)
 
     def _advise_on_waiting(self, engine: Engine) -> None:
         if self._advisor is None:
@@ -240,20 +220,14 @@ class Training:
 
     # --- the engine ---
 
-    def exchanged(self) -> dict[str, Exchanged]:
-        """Return all tensors that are exchanged: parameters, and the optimizers' copies of them."""
-        orders = self.parameters.orders
-        parameters = {name: Exchanged(name, p, orders[name]) for name, p in self.parameters.exchanged.items()}
-        return parameters | self.copies.exchanged()
-
     def connect(self, saved: dict[str, Any] | None = None) -> None:
         """Create the engine that performs the exchanges, optionally from a saved state. All active ranks must call it.
 
         Without a saved state, all active ranks must have equal parameters.
         """
         self.disconnect()
-        exchanged = self.exchanged()
-        self.engine = self.options.engine(self.team.experiment)(self.team, exchanged, self.correction, saved)
+        exchanged = self.regrouping.exchanged()
+        self.engine = self.engine_type(self.team, exchanged, self.correction, saved)
         self.monitor = Monitor(self.team, exchanged, parts_of(self.engine.method))
         self.shadow = Shadow(exchanged)
         if self.relays_sketches and self.team.siblings.lane == 0:
@@ -269,82 +243,6 @@ class Training:
             self.relay = None
             self.shadow = Shadow({})
         self.team.disconnect()
-
-    @property
-    def method_name(self) -> str:
-        return method_name(self.team.experiment)
-
-    # --- as the listener of the optimizers ---
-
-    def found(self, handle: Handle) -> None:
-        if self.options.has_optimizer:
-            self.iterations.add(handle)
-        rule = self.correction.rule_for(handle.optimizer)
-        if self.ranks.size > 1 and (message := self.options.expectation(handle.optimizer, self.team.experiment, rule)):
-            self.warn_once(message)
-
-    def warn_once(self, warning: str) -> None:
-        if warning not in self._warned:
-            self._warned.add(warning)
-            self.warning(warning)
-
-    def foreign_step(self, optimizer: Any) -> None:
-        self._outsiders.note_step(optimizer, self.steps)
-
-    def unscaling(self, optimizer: Any) -> AbstractContextManager[None]:
-        self.has_scaler = True
-        return self.gradients.averaged(parameters_of(optimizer))
-
-    def before_shift(self) -> None:
-        self._begin_step()
-
-    def weights(self) -> bytes:
-        with unguarded():
-            return self.monitor.sample().tobytes()
-
-    def before_step(self, handle: Handle) -> None:
-        self.iterations.before_step(handle)
-        self.gradients.before_step(parameters_of(handle.optimizer))
-        self._prepare(handle.optimizer)
-        self.correction.before_step(handle)
-        self._first_steps.before_step(handle.optimizer)
-
-    def further_gradient(self, handle: Handle) -> None:
-        self.gradients.before_step(parameters_of(handle.optimizer))
-        self.correction.correct_gradients(handle)
-
-    def after_step(self, handle: Handle) -> None:
-        self._first_steps.after_step(handle.optimizer)
-        self.correction.after_step()
-        self.copies.follow([handle])
-        self.shadow.mark()
-        if self.ranks.size > 1:
-            self.copies.examine(handle)
-        if self._has_findings():
-            self.monitor.request_review()
-        ended = self.iterations.after_step(handle.label, self.hooks.handles.values())
-        if self.iterations.order.leader == handle.label:
-            self.hooks.current = handle.optimizer
-        for _ in range(ended):
-            self._uncalled += 1
-            if self._uncalled > self.gap:
-                self._advance(is_marked=ended == 1)
-
-    def _has_findings(self) -> bool:
-        """Return whether this rank has found a property of the optimizers that changes the exchange on all ranks.
-
-        That is a new copy of the weights in an optimizer's state, or a parameter that several optimizers update.
-        """
-        if self.copies.found or self.correction.has_outgrown_engine:
-            return True
-        return self.correction.is_shared and not self.team.rotates
-
-    def before_state(self) -> None:
-        self._overlap.finish()
-
-    def before_load(self) -> None:
-        with self.job.guarded():
-            self._finish_outside_step()
 
     # --- a step ---
 
@@ -365,12 +263,23 @@ class Training:
                 )
             self.gap = uncalled
             return
-        if self.options.hooked and not self.started and not self.steps and self._loads.change() is Change.NONE:
+        if (
+            self.options.hooked
+            and not self.started
+            and not self.steps
+            and self.start_check.detector.change() is Change.NONE
+        ):
             self.warning("the optimizer has not moved the parameters: call optimizer.step() before peers.step()")
-        self._prepare(None)
+        self.prepare(None)
         self._advance()
 
-    def _prepare(self, optimizer: Any) -> None:
+    def end_iteration(self, is_marked: bool) -> None:
+        """Count a step of the optimizers, unless a call of `step` will. See `_advance` for `is_marked`."""
+        self._uncalled += 1
+        if self._uncalled > self.gap:
+            self._advance(is_marked=is_marked)
+
+    def prepare(self, optimizer: Any) -> None:
         """Complete pending exchanges and check the parameters, after the backward pass and before the update.
 
         `optimizer` is the one that is about to step, or None in `Peers.step`.
@@ -379,16 +288,16 @@ class Training:
         self.copies.follow(self.hooks.handles.values())
         if self._advisor is not None:
             self._advisor.end_gradient(next(iter(self.parameters.exchanged.values())))
-        self._begin_step()
-        if self._refusal:
-            raise ConfigError(self._refusal)
+        self.begin_step()
+        if self.start_check.refusal:
+            raise ConfigError(self.start_check.refusal)
         self.attendance.note_step()
         if self.iteration is not None:
             self.iteration.stepped = True
         size = id(optimizer), sum(len(group["params"]) for group in getattr(optimizer, "param_groups", ()))
         if size not in self._checked:
             self.parameters.refuse_new()
-            self._outsiders.name(optimizer)
+            self.outsiders.name(optimizer)
             self._checked.add(size)
         if self.parameters.thawed():
             self.monitor.request_review()
@@ -399,11 +308,11 @@ class Training:
         if self.is_averaged:
             raise ConfigError(f"{call}() was called inside `with peers.averaged():`. Call it after that block")
 
-    def _begin_step(self) -> None:
+    def begin_step(self) -> None:
         loaded = self.reloads.take()
         ready = False
         while not ready:  # ranks may die meanwhile
-            self._overlap.finish()
+            self.overlap.finish()
             with self.job.guarded():
                 self.job.roll_call()
                 own, loaded = loaded, Loaded.NOTHING
@@ -418,7 +327,7 @@ class Training:
 
     def _restart_after(self, loaded: Loaded) -> None:
         """Restart the method from the mean of the loaded weights, if all ranks have loaded some since the last step."""
-        if loaded is Loaded.NOTHING or not self.steps or self._refusal or self.team.ranks.size == 1:
+        if loaded is Loaded.NOTHING or not self.steps or self.start_check.refusal or self.team.ranks.size == 1:
             return
         if loaded is Loaded.OWN_WEIGHTS and max(self.every, self.gap) > 1:  # No neighbor might be seen to go on.
             return
@@ -431,9 +340,8 @@ class Training:
             self.disconnect()
             self.correction.load_state_dict({}, {})
             self.regroup(self.team.ranks, stays=True, counts=True)
-        elif loaded is Loaded.OTHER_WEIGHTS and PARTIAL_LOAD not in self._warned:
-            self._warned.add(PARTIAL_LOAD)
-            log.warning(f"rank {self.job.world.rank} has loaded weights after step {self.steps}, {PARTIAL_LOAD}")
+        elif loaded is Loaded.OTHER_WEIGHTS:
+            self.reloads.warn_of_partial_load(self.steps)
 
     def skip_to(self, step: int, stop: int) -> int:
         """Return the step that `Peers.range` yields next. It is `step`, because synchronous training never skips steps."""
@@ -454,7 +362,7 @@ class Training:
         if self.steps % self.every:
             engine.count_step()
             return
-        self._overlap.finish()
+        self.overlap.finish()
         with nullcontext() if waiting else self.job.guarded():
             with engine.outside_step(self.shadow) if idle else nullcontext():
                 self._exchange(engine, idle)
@@ -483,7 +391,7 @@ class Training:
         if engine.delay:
             return
         if self.options.overlap and not idle and self.team.siblings.size == 1:
-            self._overlap.defer(engine.pending())
+            self.overlap.defer(engine.pending())
         else:
             engine.finish()
 
@@ -506,9 +414,13 @@ class Training:
             with self.job.guarded():
                 self.engine.finish(until)
 
+    def before_load(self) -> None:
+        with self.job.guarded():
+            self._finish_outside_step()
+
     def _finish_outside_step(self) -> None:
         """Complete the exchange in progress, without changing the weights that the training script sees."""
-        self._overlap.finish()
+        self.overlap.finish()
         if self.engine is not None and self.engine.pending():
             self.copies.follow(self.hooks.handles.values())
             with self.engine.outside_step(self.shadow):
@@ -523,19 +435,8 @@ class Training:
         """
         self.settle()
         self.monitor.agenda.review = NEVER
-        group = self.team.ranks
-        thawed = self.parameters.thawed()
-        reason = thawed or self.attendance.has_stopped or self._has_findings()
-        every = group.all_gather((bool(reason), set(thawed) if stays else None))
-        if not any(its_reason for its_reason, _ in every):
-            return
-        thawed_sets = [names for _, names in every if names is not None]
-        disputed = [name for names in thawed_sets for name in names if not all(name in other for other in thawed_sets)]
-        for name in sorted(disputed)[:1]:
-            self.warn_once(
-                f'"{name}" is trainable on some ranks only. It is exchanged between all: change requires_grad on all ranks'
-            )
-        self.regroup(group, stays, counts=stays)
+        if self.regrouping.is_needed(stays, self.attendance.has_stopped):
+            self.regroup(self.team.ranks, stays, counts=stays)
 
     def regroup(self, group: Ranks, stays: bool, counts: bool) -> None:
         """Select the ranks that take part in the exchanges (the active ranks), and restart the method from the mean model.
@@ -547,45 +448,23 @@ class Training:
             stays: Whether this rank will be active. If not, its weights are left unchanged.
             counts: Whether this rank's weights contribute to the mean.
         """
-        handles = self.hooks.handles.values()
-        self.copies.follow(handles)
+        self.copies.follow(self.hooks.handles.values())
         if stays:
             self.shadow.adopt()
             self._complete(None)
-        names = {*self.parameters.exchanged, *self.parameters.thawed()}
-        self.parameters.exchange_only(set().union(*group.all_gather(names)))
-        copies = self.copies.holders.keys() | self.copies.found
-        self.copies.exchange_only(set().union(*group.all_gather(copies)), handles)
         self.steps = max(group.all_gather(self.steps))
-        self.team.rotates = any(group.all_gather(self.team.rotates or self.correction.is_shared))
         self.disconnect()
-        exchanged = self.exchanged()
-        tensors.average([one.tensor for one in distinct(exchanged)], group, counts, write=stays)
-        self.correction.center(group, exchanged, self.hooks.handles, stays, self.team.is_member)
-        self.team.form(group, stays)
+        self.regrouping.form(group, stays, counts)
         if stays:
             self.connect()
-
-    def weight_change(self) -> Change:
-        """Return how the weights have changed since `join` or `resume`. A change makes the first step restart the method."""
-        return self._loads.change()
-
-    def watch_weights(self, fresh: bool, earlier: Change) -> None:
-        """Record a hash of the weights, so that the next step can detect whether the script has replaced them.
-
-        `fresh` is true if the training has made no step yet. `earlier` is the change that the loaded checkpoint has recorded.
-        """
-        self._loads.remove()
-        self._loads = LoadDetector(self.parameters, fresh, earlier, self._first_batch.note)
-        self.started = False
-        self._refusal = ""
 
     # --- as a member of the job ---
 
     def start(self, stepping: bool) -> None:
         self.started = True
-        self._check_data(stepping)
-        weights_changed = self._check_weights(stepping) and not self.steps  # `_restart_after` handles later loads.
+        self.start_check.check_data(stepping, self.steps)
+        # `_restart_after` handles later loads.
+        weights_changed = self.start_check.check_weights(stepping, self.steps) and not self.steps
         member = self.team.is_member
         someone_returns = any(self.ranks.all_gather(stepping and self.engine is None))
         if weights_changed or someone_returns:
@@ -593,56 +472,8 @@ class Training:
             members_step = any(self.ranks.all_gather(stepping and member))
             self.regroup(self.ranks, stepping, counts=member and (stepping or not members_step))
 
-    def _check_data(self, stepping: bool) -> None:
-        """Warn before the first step if two ranks train on identical data, or if DDP also wraps the model.
-
-        This call is COLLECTIVE.
-        """
-        is_first = not self.steps and (self.options.averages_gradients or not self.job.is_lane)
-        twins = self._first_batch.twins(self.ranks, stepping)
-        if is_first and agents.ddp_wrapper(self.parameters.exchanged.values()):
-            self.warning(
-                "DistributedDataParallel wraps this model too, so every step also pays for an all-reduce. Remove the wrapper, "
-                "which join replaces, or wrap the model on a subgroup before join. For Trainer, Accelerate and Lightning, "
-                "use decentral.integrations"
-            )
-        elif twins:
-            first, second = (self.job.layout.agents[agent][0] for agent in twins)
-            self.warning(
-                f"ranks {first} and {second} train on identical data: their first batches are the same, so one of them adds "
-                "nothing. Give each rank its share, as with DistributedSampler(data, num_replicas=peers.ranks, rank=peers.rank)"
-            )
-
-    def _check_weights(self, stepping: bool) -> bool:
-        """Return whether any rank's weights have changed since `join` or the last loaded checkpoint, so that the method must restart.
-
-        This call is COLLECTIVE.
-        """
-        every = self.ranks.all_gather((self._loads.change(), stepping))
-        changes = [change for change, _ in every]
-        if (Change.LOADED, True) not in every:  # a waiting rank may have swapped in other weights for an evaluation
-            changes = [Change.NONE if change is Change.LOADED else change for change in changes]
-        self._loads.remove()
-        loaded = [rank for rank, change in enumerate(changes) if change is Change.LOADED]
-        moved = any(change is not Change.NONE for change in changes)
-        if loaded and not self.options.has_optimizer and not self.steps:
-            self._refusal = (
-                "the parameters have moved since join, which was given no optimizer: load weights before join, and pass "
-                "any optimizer that updates them, as in join(model, optimizer)"
-            )
-        elif 0 < len(loaded) < self.ranks.size:
-            self._refusal = (
-                f"the weights were changed after join on {several('rank', loaded)} only: load them before join, which sends those of "
-                "rank 0 to all ranks, or load them on every rank"
-            )
-        elif loaded and len(set(self.ranks.all_gather(self._loads.fingerprint()))) > 1:
-            self.warning(
-                "the ranks loaded different weights after join, so training starts from their mean. Load weights before join"
-            )
-        return moved and not self._refusal
-
     def arrive(self) -> None:
-        self._overlap.finish()
+        self.overlap.finish()
         self.copies.follow(self.hooks.handles.values())
 
     def poll(self, serving: bool) -> None:
@@ -710,14 +541,14 @@ class Training:
         del self.job.members[self.number]
         self._unhook()
         self.disconnect()
-        self.correction = Correction()
+        self.correction = self.regrouping.correction = Correction()
 
     def owns(self, parameter: torch.Tensor) -> bool:
         return self.parameters.owns(parameter)
 
     def _unhook(self) -> None:
         self.hooks.remove()
-        self._loads.remove()
-        self._overlap.remove()
+        self.start_check.detector.remove()
+        self.overlap.remove()
         self.reloads.remove()
         self.team.siblings.close()

@@ -31,16 +31,16 @@ from decentral.kernels.primal_dual import BLOCK
 from decentral.logs import byte_text
 from decentral.state import Array
 from decentral.torch import gpus, tensors
-from decentral.torch.loop.engines import buckets, gains
 from decentral.torch.loop.engines.base import Engine
-from decentral.torch.loop.engines.buckets import Bucket, Differences
-from decentral.torch.loop.link import Link, Steps
+from decentral.torch.loop.model.parameters import Exchanged, check_sizes, distinct
+from decentral.torch.loop.model.shadow import Shadow
 from decentral.torch.loop.optimizer.correction import Correction
 from decentral.torch.loop.optimizer.dual import STOCK_RULES
 from decentral.torch.loop.optimizer.muon import MuonRule
-from decentral.torch.loop.parameters import Exchanged, check_sizes, distinct
-from decentral.torch.loop.shadow import Shadow
-from decentral.torch.loop.team import Team
+from decentral.torch.loop.pairs import buckets, gains
+from decentral.torch.loop.pairs.buckets import Bucket, Differences
+from decentral.torch.loop.ranks.link import Link, Steps
+from decentral.torch.loop.ranks.team import Team
 
 WINDOW = 4
 """At most this many buckets of parameters are processed concurrently in an exchange."""

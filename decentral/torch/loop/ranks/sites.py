@@ -7,6 +7,9 @@ from typing import Any
 
 from decentral.launcher import ListedSites, launched_rank
 
+WITH_ALL = "all-sites"
+"""The subfolder that keeps the last state before an absence."""
+
 
 @dataclass
 class Absence:

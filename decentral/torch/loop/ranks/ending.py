@@ -6,7 +6,7 @@ import time
 from typing import Any
 
 from decentral import launcher
-from decentral.torch.loop.elastic.roster import Roster
+from decentral.torch.loop.ranks.roster import Roster
 from decentral.transport.watchdog import watch
 
 WITHOUT_NEWS = 5.0

@@ -17,21 +17,20 @@ from decentral.algorithms.abilities import exchanges_mean
 from decentral.algorithms.delay import exchanges_in_flight
 from decentral.algorithms.parts import most_parts
 from decentral.experiment import Experiment
-from decentral.experiment.assembly import build_graph, build_mixing
+from decentral.experiment.assembly import build_graph, build_mixing, without
 from decentral.experiment.graphs import topologies
 from decentral.graph import Graph, MixingMatrix, mixing
 from decentral.graph.pairing import Pairing
 from decentral.launcher import survivable
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks
-from decentral.runner.recovery import without
 from decentral.state import Array
 from decentral.torch import tensors
-from decentral.torch.loop.connection import Connection, connect
-from decentral.torch.loop.job import Job
-from decentral.torch.loop.link import Link, Traffic
-from decentral.torch.loop.parameters import Exchanged
-from decentral.torch.loop.siblings import Siblings
+from decentral.torch.loop.model.parameters import Exchanged
+from decentral.torch.loop.ranks.connection import Connection, connect
+from decentral.torch.loop.ranks.job import Job
+from decentral.torch.loop.ranks.link import Link, Traffic
+from decentral.torch.loop.ranks.siblings import Siblings
 
 if TYPE_CHECKING:
     from decentral.transport.channel import Channel

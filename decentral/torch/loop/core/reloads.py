@@ -17,10 +17,13 @@ from typing import Any
 import numpy as np
 import torch
 
+from decentral import logs
 from decentral.torch import tensors
-from decentral.torch.loop.job import Job
+from decentral.torch.loop.ranks.job import Job
 from decentral.transport.progress import rest
 from decentral.transport.watchdog import watch
+
+log = logs.Logger(__name__, stderr=True)
 
 
 class Loaded(IntEnum):
@@ -75,6 +78,7 @@ class Reloads:
         self._trained = trained
         self._are_intact = are_intact
         self._resumes = 0  # After a resume, the numbers of the steps may repeat.
+        self._has_warned = False
         self._hooks = []
         for module in model.modules() if job.ranks.size > 1 else ():
             if not isinstance(module, torch.jit.ScriptModule) and module._parameters:
@@ -121,6 +125,14 @@ class Reloads:
                     if (answer := mailbox.take(name, topic)) is not None:
                         answers.append(Loaded(answer[0]))
         return Loaded.NOTHING not in answers and Loaded.OTHER_WEIGHTS in answers
+
+    def warn_of_partial_load(self, step: int) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                f"rank {self._job.world.rank} has loaded weights after step {step}, but not all ranks have, so the method "
+                "does not restart from them. Load them on all ranks at the same step"
+            )
 
     def decline(self) -> None:
         """Answer the ranks in `agree`, while this one waits for them in a collective call."""

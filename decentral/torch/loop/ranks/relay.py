@@ -18,7 +18,7 @@ import torch
 
 from decentral.graph import Graph
 from decentral.state import Array
-from decentral.torch.loop.team import Team
+from decentral.torch.loop.ranks.team import Team
 
 Terms = dict[int, Array]
 """Vectors of float32, by a number that says to which sum they belong. A negative one reaches only the neighbors."""

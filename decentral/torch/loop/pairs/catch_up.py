@@ -14,9 +14,9 @@ import numpy as np
 import torch
 
 from decentral.torch import tensors
-from decentral.torch.loop.link import Link, Steps
+from decentral.torch.loop.model.parameters import ModelParameters, named
 from decentral.torch.loop.optimizer.optimizers import Handle
-from decentral.torch.loop.parameters import ModelParameters, named
+from decentral.torch.loop.ranks.link import Link, Steps
 from decentral.transport import serialization
 
 LIST, WANTED, PIECE, TAKEN = "list", "wanted", "piece", "taken"

@@ -9,7 +9,7 @@ from operator import attrgetter
 import torch
 
 from decentral.torch import tensors
-from decentral.torch.loop.parameters import Exchanged
+from decentral.torch.loop.model.parameters import Exchanged
 
 RUNS, RUN = 16, 32
 """A sample of the weights has up to `RUNS` ranges of up to `RUN` consecutive entries, evenly spaced over the model."""

@@ -19,10 +19,10 @@ import torch
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.state import Array
-from decentral.torch.loop import sample
 from decentral.torch.loop.checks.waiting import WINDOW, Stopwatch
-from decentral.torch.loop.parameters import Exchanged
-from decentral.torch.loop.team import Team
+from decentral.torch.loop.model import sample
+from decentral.torch.loop.model.parameters import Exchanged
+from decentral.torch.loop.ranks.team import Team
 
 if TYPE_CHECKING:
     from decentral.transport.channel import Channel

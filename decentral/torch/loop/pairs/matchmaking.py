@@ -22,9 +22,9 @@ from contextlib import contextmanager
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
-from decentral.torch.loop.elastic.roster import LOST, Interrupted, Roster, Wait
-from decentral.torch.loop.link import Link, Traffic
-from decentral.torch.loop.team import Partners
+from decentral.torch.loop.ranks.link import Link, Traffic
+from decentral.torch.loop.ranks.roster import LOST, Interrupted, Roster, Wait
+from decentral.torch.loop.ranks.team import Partners
 
 EXCHANGE = "exchange"
 SLOW = 1.5

@@ -17,15 +17,15 @@ from typing import Any, NamedTuple
 from decentral import logs
 from decentral.experiment import Experiment
 from decentral.neighborhood.ranks import Ranks
-from decentral.torch.loop.connection import Connection
-from decentral.torch.loop.elastic import catch_up
-from decentral.torch.loop.elastic.matchmaking import Matchmaker, Position, State
-from decentral.torch.loop.elastic.roster import AWAY, CLOSED, COPY, LOADED, RESTING, SHARED, THAWED, Fact, Interrupted
-from decentral.torch.loop.engines.pairs import PairsEngine
-from decentral.torch.loop.parameters import Exchanged
-from decentral.torch.loop.reloads import Loaded
-from decentral.torch.loop.team import Team
-from decentral.torch.loop.training import SHORT_GAP, Training
+from decentral.torch.loop.core.reloads import Loaded
+from decentral.torch.loop.core.training import SHORT_GAP, Training
+from decentral.torch.loop.model.parameters import Exchanged
+from decentral.torch.loop.pairs import catch_up
+from decentral.torch.loop.pairs.engine import PairsEngine
+from decentral.torch.loop.pairs.matchmaking import Matchmaker, Position, State
+from decentral.torch.loop.ranks.connection import Connection
+from decentral.torch.loop.ranks.roster import AWAY, CLOSED, COPY, LOADED, RESTING, SHARED, THAWED, Fact, Interrupted
+from decentral.torch.loop.ranks.team import Team
 
 log = logs.Logger(__name__, stderr=True)
 
@@ -154,7 +154,7 @@ class ElasticTraining(Training):
 
     # --- a step ---
 
-    def _begin_step(self) -> None:
+    def begin_step(self) -> None:
         if self.reloads.take() is Loaded.OTHER_WEIGHTS and self.steps:
             self._restart_alone()
         self.roster.poll()
@@ -480,7 +480,7 @@ class ElasticTraining(Training):
             self.roster.declare({(RESTING, self.number, name): name not in self.team.names for name in present})
         if not attended:
             self.started = True
-            self._loads.remove()
+            self.start_check.detector.remove()
         self.follow_view()
         self._rebuild(self._members())
 

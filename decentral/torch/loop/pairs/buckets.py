@@ -20,10 +20,10 @@ from decentral.kernels import pairs as passes
 from decentral.kernels.primal_dual import BLOCK
 from decentral.state import Array
 from decentral.torch import gpus, tensors
-from decentral.torch.loop.engines.gains import Gains
-from decentral.torch.loop.link import Steps
+from decentral.torch.loop.model.parameters import Exchanged, Span
 from decentral.torch.loop.optimizer.correction import Correction
-from decentral.torch.loop.parameters import Exchanged, Span
+from decentral.torch.loop.pairs.gains import Gains
+from decentral.torch.loop.ranks.link import Steps
 
 BUCKET = 1 << 19
 """On a CPU, a bucket is filled until it holds at least this many parameter entries."""

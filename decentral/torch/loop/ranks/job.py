@@ -16,14 +16,13 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 import numpy as np
 
 from decentral import launcher, logs
-from decentral.errors import DecentralError, TransportError
+from decentral.errors import DecentralError, TransportError, several
 from decentral.neighborhood.ranks import Ranks, fail_together
-from decentral.runner.recovery import several
 from decentral.state import Array
-from decentral.torch.loop.agents import Layout
-from decentral.torch.loop.elastic import ending
-from decentral.torch.loop.elastic.calls import Calls
-from decentral.torch.loop.elastic.roster import Clock, Roster, Wait
+from decentral.torch.loop.ranks import ending
+from decentral.torch.loop.ranks.agents import Layout
+from decentral.torch.loop.ranks.calls import Calls
+from decentral.torch.loop.ranks.roster import Clock, Roster, Wait
 from decentral.transport import collectives
 from decentral.transport.progress import POLL
 from decentral.transport.rendezvous import Rendezvous

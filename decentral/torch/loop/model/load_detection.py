@@ -14,7 +14,7 @@ from typing import Any
 import torch
 
 from decentral.torch import tensors
-from decentral.torch.loop.parameters import ModelParameters
+from decentral.torch.loop.model.parameters import ModelParameters
 
 _DETECTORS: weakref.WeakKeyDictionary[torch.nn.Module, weakref.WeakSet[LoadDetector]] = weakref.WeakKeyDictionary()
 """This maps each module to the detectors that watch it.

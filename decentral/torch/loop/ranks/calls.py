@@ -10,14 +10,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 import numpy as np
 
 from decentral.errors import DecentralError
+from decentral.neighborhood.coded_mean import sum_by_columns
 from decentral.neighborhood.ranks import Ranks
 from decentral.state import Array
-from decentral.torch.loop.elastic.roster import AWAY, Clock, Commit, Interrupted, Roster, Wait
+from decentral.torch.loop.ranks.roster import AWAY, Clock, Commit, Interrupted, Roster, Wait
 from decentral.transport import serialization
 
 T = TypeVar("T")
@@ -77,18 +79,18 @@ class Group:
         every[...] = np.reshape(self.allgather(own), every.shape)
 
     def Allreduce(self, own: Array, total: Array) -> None:
-        """Write the sum of `own` over all ranks into `total`.
+        total[...] = sum_by_columns(own.copy()[None], self.size, self._reduce_and_share, partial(np.sum, axis=0))[0]
 
-        The array is split into one slice per rank. Each rank sums its slice in rank order, and sends the sum to the others.
-        """
-        parts = dict(zip(self.names, np.array_split(own.copy(), self.size), strict=True))
-        letters = self._swap({name: parts[name] for name in self._others}, self._others)
-        mine = parts[self._roster.name]
-        summed = np.sum([letters[name].view(own.dtype) if name in letters else mine for name in self.names], axis=0)
-        letters = self._swap(dict.fromkeys(self._others, summed), self._others)
-        total[...] = np.concatenate(
-            [letters[name].view(own.dtype) if name in letters else summed for name in self.names]
-        )
+    def _reduce_and_share(self, outgoing: list[Array], results: list[Array], reduce: Callable[[Array], Array]) -> None:
+        own = reduce(np.array(self._all_to_all([rows[0] for rows in outgoing])))
+        for result, arrived in zip(results, self._all_to_all([own] * self.size), strict=True):
+            result[...] = arrived
+
+    def _all_to_all(self, outgoing: list[Array]) -> list[Array]:
+        by_name = dict(zip(self.names, outgoing, strict=True))
+        own = by_name.pop(self._roster.name)
+        letters = self._swap(by_name, self._others)
+        return [letters.get(name, own).view(own.dtype) for name in self.names]
 
     def Bcast(self, buffer: Array, root: int) -> None:
         if self.rank == root:

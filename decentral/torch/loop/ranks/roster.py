@@ -25,8 +25,8 @@ from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from decentral import logs
-from decentral.runner.recovery import several
-from decentral.torch.loop.link import Timer
+from decentral.errors import several
+from decentral.torch.loop.ranks.link import Timer
 from decentral.transport.watchdog import Watchdog, watch
 
 if TYPE_CHECKING:

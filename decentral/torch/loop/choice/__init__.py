@@ -1,0 +1,1 @@
+"""Which method the arguments of `join` select. Start reading at `rules.RULES`."""

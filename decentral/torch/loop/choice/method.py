@@ -1,0 +1,162 @@
+"""The method and the graph of a training, with the defaults and the limits of the user's own loop."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from msgspec.structs import replace
+
+from decentral import algorithms, logs
+from decentral.errors import ConfigError
+from decentral.experiment import Experiment
+from decentral.experiment.graphs import topologies
+from decentral.problems import nonsmooth
+from decentral.torch.loop.choice.options import INNER, THEIR_KEYS, Options
+from decentral.torch.loop.choice.rules import PARTS, RULES, Rule, explain
+
+log = logs.Logger(__name__, stderr=True)
+
+STEP = 0.1
+"""This is the default `step_size` of a method that receives gradients, because `join` was given no optimizer."""
+CORRECTING_METHODS = ("pairs", "primal-dual", INNER)
+
+
+@dataclass(frozen=True)
+class Choice:
+    """The configuration that the arguments of `join` select. Only `releases` sets and reads `former_marks`."""
+
+    options: Options
+    experiment: Experiment
+    former_marks: dict[str, bool] | None = None
+
+    @property
+    def method_name(self) -> str:
+        return str(self.experiment.algorithm["name"]).rpartition(":")[2]
+
+    @property
+    def is_inside(self) -> bool:
+        """Return whether the method works inside the optimizer, by adding a dual variable in its step hooks."""
+        return self.experiment.algorithm["name"] in CORRECTING_METHODS and self.options.hooked
+
+    @property
+    def is_elastic(self) -> bool:
+        """Return whether the other ranks continue without one that is slow, hangs or has crashed."""
+        wanted = bool(self.experiment.transport.patience) or self.experiment.transport.on_loss == "continue"
+        return wanted and self.is_inside and self.method_name == "pairs"
+
+    @property
+    def has_parts(self) -> bool:
+        return self.is_inside and bool(self.options.key_of_parts)
+
+    @property
+    def hides_parts(self) -> bool:
+        """Return whether the user has asked for parts that travel beside the gradients."""
+        return self.has_parts and bool(self.experiment.algorithm["delay"])
+
+
+def choose(options: Options, agents: int, rules: Sequence[Rule] = RULES) -> Choice:
+    """Return the choice for this number of agents, or raise a DecentralError if the arguments are invalid."""
+    rule = next(rule for rule in rules if rule.applies(options))
+    if rule is PARTS and not options.hooked:
+        key = options.key_of_parts
+        raise ConfigError(f"{key} needs an optimizer with PyTorch's step hooks: call join(model, optimizer, {key}=...)")
+    e = rule.experiment(options)
+    explain(rule, options)
+    if e.algorithm["name"] == "pairs" and not options.names_graph(e):
+        e = replace(e, graph=replace(e.graph, topology="one-peer"))
+    choice = Choice(options, e)
+    _refuse_unsupported(choice)
+    if agents == 1:
+        topologies.refuse_unknown(e.graph.topology)
+        graph = replace(e.graph, topology="ring", agents=1, params={}, weights="metropolis")
+    elif e.graph.agents in (0, agents):
+        graph = replace(e.graph, agents=agents)
+    else:
+        unit = options.agent or "rank"
+        raise ConfigError(
+            f"graph.agents = {e.graph.agents} on {agents} {unit}s: join needs exactly one agent per {unit}"
+        )
+    return Choice(options, replace(e, graph=graph, algorithm=_with_defaults(choice)))
+
+
+def _refuse_unsupported(choice: Choice) -> None:
+    options, e = choice.options, choice.experiment
+    if e.algorithm.get("compressor", {}).get("name") == "auto":
+        raise ConfigError('join does not support compressor "auto": name a compressor, e.g. compressor="quantize"')
+    if e.network.burst or not e.network.is_reliable:
+        raise ConfigError(
+            "[network] simulates lost messages and sleeping agents in decentral.run, and join trains on the real "
+            'network: leave it out. For ranks that are slow or fail, give patience or on_loss="continue"'
+        )
+    if e.time.is_per_agent:
+        raise ConfigError("[time] models links and speeds, and join trains on the real network: leave it out")
+    if not e.schedule.is_constant:
+        raise ConfigError("[schedule] is for decentral.run: with join, use a scheduler of torch.optim.lr_scheduler")
+    for key in sorted(options.keys.keys() & nonsmooth.KEYS & e.problem.keys()):
+        raise ConfigError(f"{key} is for decentral.run: join minimizes the loss that your script computes")
+    if e.transport.patience:
+        _check_patience(choice)
+    if options.agent == "host" and not choice.is_inside:
+        raise ConfigError(
+            f'agent="host" needs a method that works inside your optimizer, but this training has "{choice.method_name}": '
+            'call join(model, optimizer, parts=8, agent="host")'
+        )
+
+
+def _check_patience(choice: Choice) -> None:
+    options, e = choice.options, choice.experiment
+    if e.algorithm["name"] in ("d-psgd", "atc-tracking"):  # They have a patience in configured runs.
+        log.warning(
+            f'patience has no effect with "{choice.method_name}" under join, so each step waits for all neighbors. '
+            'To skip slow ranks, call join(model, optimizer, algorithm="pairs", patience=...)'
+        )
+        return
+    if "parts" in options.given:
+        raise ConfigError(
+            "patience and parts exclude each other, because parts keep replicas that every message must reach. Leave "
+            "out patience for a narrow link. For slow ranks, call join(model, optimizer, patience=...) without parts"
+        )
+    if not choice.is_elastic:
+        raise ConfigError(
+            f'patience = {e.transport.patience:g} needs the method "pairs" and an optimizer, but this training has '
+            f'"{choice.method_name}": give algorithm="pairs", or leave patience out'
+        )
+    if e.algorithm["delay"]:
+        raise ConfigError("patience and delay exclude each other, because a delayed exchange must wait for its partner")
+
+
+def _with_defaults(choice: Choice) -> dict[str, Any]:
+    """Return the table [algorithm] with the defaults of a loop. Raise ConfigError if it conflicts with the optimizer."""
+    options = choice.options
+    method = dict(choice.experiment.algorithm)
+    # Only a method with a built-in optimizer has a usual step size.
+    own_step = getattr(algorithms.load(method["name"]), "usual_step", None)
+    if choice.is_inside:
+        if others := sorted(options.given & method.keys() - THEIR_KEYS):
+            raise ConfigError(
+                f'algorithm.{others[0]} is given, but "{method["name"]}" takes its steps from your optimizer: leave it out. '
+                "every=K exchanges after every K-th step"
+            )
+    elif options.has_optimizer and own_step:
+        raise ConfigError(
+            f'algorithm "{method["name"]}" has a built-in optimizer: leave the optimizer out of join(model, ...)'
+        )
+    elif options.has_optimizer and options.every is not None:
+        # The optimizer's `every` steps are the local steps, so by default the method adds none.
+        for key, value in (("local_steps", 1), ("probability", 1.0)):
+            if key in method and key not in options.given:
+                method[key] = value
+    if method.get("step_size") == "auto":  # The formulas need a smoothness constant, which is unknown.
+        method["step_size"] = 1.0 if options.has_optimizer else own_step or STEP
+    if method.get("delay") and not options.has_optimizer and method["name"] in CORRECTING_METHODS:
+        log.warning(
+            "without an optimizer, each step waits for its exchange in spite of delay=True. To overlap them, call "
+            "join(model, optimizer, delay=True)"
+        )
+    if method["name"] == INNER and options.has_optimizer and options.every:
+        method["local_steps"] = int(options.every)  # The default of mixing_step depends on them.
+    if method["name"] == INNER and options.is_sgd:
+        method["optimizer"] = "sgd"
+    return method

@@ -1,0 +1,139 @@
+"""The arguments of `join`, from its keywords or from a file."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from msgspec.structs import replace
+
+from decentral import logs
+from decentral.errors import ConfigError, nearest
+from decentral.experiment import Experiment, load
+from decentral.experiment.notebook import configure
+from decentral.experiment.parsing import read
+
+PATIENCE = 600.0
+"""This is the default of `transport.timeout` in seconds. It is long, because a rank may be busy with an evaluation."""
+THEIR_KEYS = {"name", "compressor", "dual_step", "mixing_momentum", "mixing_step", "penalty", "delay", "parts", "gains"}
+THEIR_KEYS |= {"exchange", "outer_momentum"}
+"""A method that works inside the optimizer accepts only these keys. The user's optimizer determines the others."""
+AGENTS = ("host", "rank")
+INNER = "lt-admm-cc-inner"
+PARTS_KEYS = {"parts", "exchange"}
+
+
+def names_timeout(arguments: dict[str, Any]) -> bool:
+    transport = arguments.get("transport")
+    if isinstance(transport, dict) and "timeout" in transport:
+        return True
+    return "timeout" in arguments or "transport.timeout" in arguments
+
+
+def checked_interval(every: Any, has_optimizer: bool) -> int:
+    """Return the number of steps between two exchanges, or raise ConfigError if `every` is invalid."""
+    if not hasattr(every, "real") or not every >= 1 or every % 1:
+        raise ConfigError(f"every = {every!r}: give an integer, at least 1")
+    if every > 1 and not has_optimizer:
+        raise ConfigError(
+            f"every = {every} counts the steps of an optimizer, but no optimizer was passed: call join(model, optimizer)"
+        )
+    return int(every)
+
+
+@dataclass(frozen=True)
+class Options:
+    """The arguments of `join`.
+
+    Attributes:
+        hooked: Whether the optimizer supports PyTorch's step hooks.
+        config: The path of a configuration file, or an empty string.
+        keys: The configuration keys that were passed as keyword arguments.
+        is_sgd: Whether the optimizer is SGD, for which LT-ADMM-CC has other defaults.
+        averages_gradients: Whether `join` must average them within a host, because neither DDP nor FSDP does.
+    """
+
+    has_optimizer: bool
+    hooked: bool
+    every: int | None
+    config: str
+    keys: dict[str, Any]
+    overlap: bool = False
+    is_sgd: bool = False
+    agent: str | None = None
+    averages_gradients: bool = False
+
+    def __post_init__(self) -> None:
+        checked_interval(1 if self.every is None else self.every, self.has_optimizer)
+        if self.overlap not in (True, False):
+            raise ConfigError(f"overlap = {self.overlap!r}: give True or False")
+        if self.agent not in (None, *AGENTS):
+            raise ConfigError(f'agent = {self.agent!r:.40}: give "host" or "rank"{nearest(str(self.agent), AGENTS)}')
+        if self.config and self.keys:
+            raise ConfigError(
+                f'{next(iter(self.keys))} cannot be given together with config = "{self.config}": set it in that file'
+            )
+
+    def names_graph(self, e: Experiment) -> bool:
+        """Return whether the user has named a topology, or changed any key of [graph] other than `agents`."""
+        arguments = self.arguments
+        table = arguments.get("graph", {})
+        named = not isinstance(table, dict) or "topology" in table or arguments.keys() & {"topology", "graph.topology"}
+        return bool(named) or replace(e.graph, agents=0) != type(e.graph)()
+
+    @cached_property
+    def arguments(self) -> dict[str, Any]:
+        if self.config:
+            return read(self.config)
+        return self.keys
+
+    def _refuse_misspelled_parts(self) -> None:
+        """`configure` cannot suggest the `PARTS_KEYS`, because the default methods lack them."""
+        if self.named_method is not None:
+            return
+        for key in self.keys.keys() - PARTS_KEYS:
+            if guess := nearest(key, sorted(PARTS_KEYS), cutoff=0.8):
+                raise ConfigError(f'unknown key "{key}"{guess}')
+
+    def parsed(self, default: str, method: dict[str, Any] | None = None) -> Experiment:
+        """Return the configuration from the file or the keyword arguments of `join`.
+
+        If the arguments name no method, `default` is used. The entries of `method` replace those of [algorithm].
+        """
+        arguments = self.arguments
+        method = method or {}
+        if self.config and method and isinstance(table := arguments.get("algorithm"), dict):
+            method = {"name": default, **table, **method}  # An override of the name drops the file's other keys.
+        overrides = {f"algorithm.{key}": value for key, value in method.items()}
+        if self.config:
+            with logs.listening(mute=True):  # `arguments` has warned of the file, and no key is really dropped.
+                e = load(self.config, list(overrides.items()))
+        else:
+            self._refuse_misspelled_parts()
+            e = configure(**{"algorithm": default, **self.keys, **overrides})
+        if names_timeout(arguments):
+            return e
+        return replace(e, transport=replace(e.transport, timeout=PATIENCE))
+
+    @cached_property
+    def given(self) -> set[str]:
+        """Return the names of all keyword arguments, and of the keys of [algorithm] that the user has given."""
+        table = self.arguments.get("algorithm")
+        dotted = {key.split(".")[1] for key in self.keys if key.startswith("algorithm.")}
+        return {*self.keys, *dotted, *(table if isinstance(table, dict) else ())}
+
+    @cached_property
+    def named_method(self) -> Any:
+        """Return the name of the method as the user has given it, or None."""
+        method = self.arguments.get("algorithm.name", self.arguments.get("algorithm"))
+        if isinstance(method, dict):
+            return method.get("name")
+        return method
+
+    @property
+    def key_of_parts(self) -> str:
+        return max(PARTS_KEYS & self.given, default="")
+
+    def not_given(self, defaults: dict[str, Any]) -> dict[str, Any]:
+        return {key: value for key, value in defaults.items() if key not in self.given}

@@ -1,0 +1,152 @@
+"""The defaults of older releases, so that a saved state resumes with the method that made it. A new training needs none."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from enum import IntEnum
+from functools import partial
+from math import sqrt
+from typing import Any
+
+from decentral import logs
+from decentral.algorithms.base import compressor_of, contraction
+from decentral.algorithms.facts import Facts
+from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
+from decentral.algorithms.replicas import suits
+from decentral.errors import ConfigError
+from decentral.torch.loop.choice import rules
+from decentral.torch.loop.choice.method import Choice, choose
+from decentral.torch.loop.choice.options import INNER, Options
+
+
+class Release(IntEnum):
+    """The last release that had some defaults. Each also has the differences of the later ones."""
+
+    V0_1 = 1
+    """The default was LEAD on the optimizer's displacement, and `every` did not change the local steps."""
+    V0_2 = 2
+    """The default was "primal-dual". Up to release 0.3, ``published=True`` did not select the paper's method."""
+    V0_4 = 4
+    """LT-ADMM-CC with AdamW had a mixing step of 0, and "lt-admm-cc" did not select it with `eden`."""
+    V0_9 = 9
+    """It had block gains, "lt-admm-cc" with `penalty` or `dual_step` was form E, and form A had another recursion."""
+    CURRENT = 10
+
+    @property
+    def marks(self) -> dict[str, bool]:
+        """Return the entries by which a saved state tells its defaults."""
+        return {
+            "displacement": self is Release.V0_1,
+            "inner_mixes": self > Release.V0_4,
+            "entry_gains": self > Release.V0_9,
+        }
+
+
+class OtherRelease(ConfigError):
+    """A state has other defaults than its training. `Peers` catches this error, and starts a training with those."""
+
+    def __init__(self, release: Release):
+        super().__init__(f"the state needs the defaults {release.name}")
+        self.release = release
+
+
+def choose_as(release: Release, options: Options, agents: int) -> Choice:
+    """Return what `choose` returned in this release."""
+    if release is Release.CURRENT:
+        return choose(options, agents)
+    table = [rules.PARTS, replace(rules.IN_OPTIMIZER, applies=partial(_ran_in_optimizer, release)), *rules.RULES[2:]]
+    if release is Release.V0_2:
+        table.remove(rules.PAIRS)
+    if release is Release.V0_1:
+        table = [rules.PARTS, replace(rules.NAMED, applies=rules.always)]
+    choice = choose(options, agents, table)
+    name = choice.experiment.algorithm["name"]
+    if release is Release.V0_1 or (release <= Release.V0_4 and name == INNER):
+        choice = choose(replace(options, every=None), agents, table)
+    former: dict[str, Any] = {}
+    if name == INNER and release <= Release.V0_4:
+        former["mixing_step"] = 0.0
+    if name == INNER and options.hooked:
+        former["gains"] = "block"
+    if name == "lt-admm-cc" and choice.experiment.algorithm.get("form") == "A":
+        former["edge_reference"] = "damped"
+    choice.experiment.algorithm.update(options.not_given(former))
+    return replace(choice, options=options, former_marks=release.marks)
+
+
+def _ran_in_optimizer(release: Release, options: Options) -> bool:
+    if options.given & {"penalty", "dual_step"} and not rules.has_inner_keys(options):
+        return False
+    if release is Release.V0_9:
+        return rules.fits_in_optimizer(options)
+    return rules.fits_in_optimizer(options, suits, heeds_published=release is Release.V0_4)
+
+
+def marks_of(choice: Choice) -> dict[str, bool]:
+    return choice.former_marks or Release.CURRENT.marks
+
+
+def check_saved(choice: Choice, method: str | None, marks: dict[str, bool]) -> None:
+    """Raise OtherRelease if only other defaults select a saved method, and ConfigError if none do."""
+    candidates = [Release.CURRENT, Release.V0_9, Release.V0_4, Release.V0_2]
+    if marks["displacement"]:
+        candidates = [Release.V0_1]
+    elif method == "lt-admm-cc" and not marks["entry_gains"]:
+        candidates.remove(Release.CURRENT)
+    elif method == INNER:
+        candidates = [release for release in candidates if release.marks == marks]
+    if method in (None, choice.method_name) and any(release.marks == marks_of(choice) for release in candidates):
+        return
+    for release in candidates:
+        with logs.listening(mute=True):
+            former = choose_as(release, choice.options, choice.experiment.graph.agents)
+        if method in (None, former.method_name):
+            raise OtherRelease(release)
+    raise ConfigError(
+        f'this state was saved with the method "{method}", but join has selected "{choice.method_name}": '
+        "call join with the same arguments as when the state was saved"
+    )
+
+
+def with_first_formulas(method: Any, table: dict[str, Any], facts: Facts) -> Any:
+    """Return the method with the values that releases up to 0.5 chose for the keys that are "auto" in its `table`.
+
+    A saved state does not record them, and its dual variables fit only these.
+    """
+    if method.name not in ("lt-admm", "lt-admm-cc", "lead", "cedas", "cold"):
+        return method
+    omega = compressor_of(method).omega(facts.d) or 0.0
+    if method.name.startswith("lt-admm"):
+        values = {
+            "dual_step": 2 * (0.9 / (1 + 8 * omega)) / (method.local_steps * method.penalty * facts.l_u),
+            "reference_step": 1.0,
+            "relaxation": 0.5,
+        }
+        if omega > 0.1:
+            values["reference_step"] = 1 / (1 + omega)
+            values["relaxation"] = min(0.5, 0.7 / sqrt(omega * (1 + omega)))
+    elif method.name == "cold":
+        values = {"mixing_step": min(1.0, 1.8 / facts.beta_w)}
+        if (delta := contraction(method.compressor, facts.d)) <= 0.9:
+            values["mixing_step"] *= delta**2
+    else:
+        mixing_step = min(1.8, 0.95 * 8 / (2 + method.dual_step)) / ((3 * omega + 1) * facts.beta_w)
+        if method.dual_step <= 1 or facts.published:
+            mixing_step = min(1.0, mixing_step)
+        values = {"mixing_step": mixing_step, "reference_step": min(0.5, 1 / (1 + omega))}
+    return replace(method, **{name: value for name, value in values.items() if table.get(name) == "auto"})
+
+
+def formula_marks(saved: dict[str, Any] | None) -> dict[str, bool]:
+    """Return the entries by which the state of a `FlatEngine` asks for former formulas."""
+    return {mark: bool(saved and saved.get(mark, True)) for mark in ("first_formulas", "block_gains")}
+
+
+def with_formulas(marks: dict[str, bool], method: Any, table: dict[str, Any], facts: Facts) -> Any:
+    """Return the method of a state with these marks. Up to release 0.8, "lt-admm-cc-inner" had block gains here."""
+    if marks["first_formulas"]:
+        method = with_first_formulas(method, table, facts)
+    if not marks["block_gains"] or not isinstance(method, LTADMMCCInner):
+        return method
+    given = {name: table.get(name, getattr(type(method), name)) for name in ("mixing_step", "penalty")}
+    return replace(method, gains="block", **given).tuned(facts)

@@ -1,0 +1,1 @@
+"""The steps of one model, for any method. Start reading at `training`."""

@@ -1,0 +1,1 @@
+"""The weights of the model on this rank. Nothing here communicates."""
