@@ -31,6 +31,8 @@ class Kind(IntEnum):
     TEXT = 8
 
 
+LONGEST_PIECE = 2**32 - 1
+"""MessagePack has no longer byte strings."""
 CONTAINERS = {Kind.LIST: list, Kind.TUPLE: tuple, Kind.SET: set, Kind.FROZENSET: frozenset}
 _KINDS: dict[type, Kind] = {container: kind for kind, container in CONTAINERS.items()}
 
@@ -72,7 +74,8 @@ def _flatten(value: Any) -> Any:
     if isinstance(value, np.ndarray):
         file = io.BytesIO()
         np.save(file, value, allow_pickle=False)
-        return [Kind.ARRAY, file.getvalue()]
+        content = memoryview(file.getvalue())
+        return [Kind.ARRAY, *(content[at : at + LONGEST_PIECE] for at in range(0, len(content), LONGEST_PIECE))]
     raise TypeError(f"a {type(value).__name__} cannot be sent to another rank: convert it to plain data")
 
 
@@ -82,8 +85,8 @@ def _restore(flat: Any) -> Any:
     match flat:
         case [Kind.DICT, *items]:
             return dict(map(_restore, items))
-        case [Kind.ARRAY, content]:
-            return np.lib.format.read_array(io.BytesIO(content), allow_pickle=False)
+        case [Kind.ARRAY, *pieces]:
+            return np.lib.format.read_array(io.BytesIO(b"".join(pieces)), allow_pickle=False)
         case [Kind.RECORD, module, name, *fields]:
             return _record(module, name, [_restore(field) for field in fields])
         case [Kind.LONG_INTEGER, digits]:

@@ -105,3 +105,10 @@ def test_runs_and_trainings_do_not_unpickle(unpickled, tmp_path):
         peers.resume(f"{folder}/state")
         peers.average()
     assert unpickled == [folder]
+
+
+def test_an_array_may_be_longer_than_a_byte_string(monkeypatch):
+    monkeypatch.setattr("decentral.transport.serialization.LONGEST_PIECE", 100)
+    message = encode(np.arange(99))
+    assert max(map(len, msgspec.msgpack.decode(message)[1:])) == 100
+    np.testing.assert_array_equal(decode(message), np.arange(99))
