@@ -67,6 +67,7 @@ exec_stage() { # a stage, then the arguments of this script; call it in a subshe
   [[ ! -s $records/$stage ]] || workers=0 # a few failed tests are not worth their start
   local record=$record_option=$records/$stage
   local pytest="python -m pytest -q --strict-skips $record"
+  [[ $mode != --all ]] || pytest="$pytest --durations=15"
   local in_parallel="$pytest -n $workers --dist worksteal"
   local mpirun="python launch/time_limit.py 3600 bash launch/mpirun.sh"
   local on_ranks="$pytest --color=no --with-mpi"
@@ -86,6 +87,18 @@ exec_stage() { # a stage, then the arguments of this script; call it in a subshe
   esac
 }
 
+note_time() { printf '%-10s %5d s\n' "$1" $SECONDS >>"$scratch/times"; }
+
+timed_stage() { # call it in the background
+  local status=0
+  SECONDS=0
+  exec_stage "$1" &
+  trap "kill $!" TERM
+  wait $! || status=$?
+  note_time "$1"
+  return $status
+}
+
 failed=
 passes() { rm -f "$records/$1"; }
 fails() { echo "FAILED: $1"; failed="$failed $1"; }
@@ -94,11 +107,13 @@ beside=
 for stage in $stages; do
   if [[ $mode == --all && ($stage == floors || $stage == slurm) ]]; then
     # These mostly wait, so they run beside the serial tests. Their failures appear at once, on stderr.
-    exec_stage $stage >"$scratch/$stage.log" &
+    timed_stage $stage >"$scratch/$stage.log" &
     beside="$beside $stage:$!"
   else
     echo; echo "== $stage"
+    SECONDS=0
     if (exec_stage $stage "$@"); then passes $stage; else fails $stage; fi
+    note_time $stage
   fi
 done
 for job in $beside; do
@@ -108,7 +123,7 @@ for job in $beside; do
   cat "$scratch/$stage.log"
 done
 
-echo
+echo; echo "Time of each stage:"; echo "$(<"$scratch/times")"; echo
 if [[ -n $failed ]]; then
   echo "FAILED:$failed"
   echo "To repeat only the failures: bash launch/test.sh --failed"

@@ -5,7 +5,8 @@ The fenced blocks of a page run in order, in one process and one namespace.
 - A block whose first line is ``# name.suffix``, or that follows ``<!-- file: name -->``, is first written to that file.
 - A ``python`` block is executed. On a page that calls ``join``, the names of `TRAINING` are predefined.
 - A ``toml`` block is loaded as a configuration or study. One without a file name also runs for two rounds.
-- A ``bash`` or ``console`` block is checked by ``bash -n``, and the files of the repository that it names must exist. Its
+- A ``console`` block runs as it is, with its launcher, and must print what it shows. See `check_output`.
+- A ``bash`` block is checked by ``bash -n``, and the files of the repository that it names must exist. Its
   ``decentral`` commands are parsed and run, without their launcher. So are ``python -c`` and scripts that the page wrote.
   Other programs, benchmarks, reports, the demo, and commands whose input is missing because of those are not run.
 - After a line ``<!-- not run: reason -->``, a block gets only the checks that do not run it.
@@ -14,13 +15,14 @@ A tutorial runs as its reader would run it, and so has other rules.
 
 - Each ``python``, ``bash`` or ``console`` block runs whole, in a process of its own.
 - The first block is a ``pip install`` command. It is not run, but the others can import only what it would install.
-- The output in a ``console`` block must be printed, apart from its numbers and the lines that are "…".
 """
 
 from __future__ import annotations
 
 import glob
 import itertools
+import math
+import os
 import re
 import runpy
 import shlex
@@ -47,11 +49,14 @@ FENCE = re.compile(
     r"^(?P<indent> *)```(?P<language>\w*)\n(?P<code>.*?)^(?P=indent)```$"
 )
 INSTALL = re.compile(r'pip install "decentral\[(?P<extras>[\w,]+)\] @ git\+URL"\n')
+NUMBER = r"-?\d+(?:,\d{3})*(?:\.\d+)?(?:e[-+]?\d+)?"
+TOLERANCE = 0.1
+ACCURACY_TOLERANCE = 0.02
 TRAINING = """
 import torch
 from torch.utils.data import DataLoader, DistributedSampler, TensorDataset
 
-model = torch.nn.Linear(4, 2)
+model = torch.nn.Linear(4, 512)
 optimizer = torch.optim.AdamW(model.parameters())
 schedule = torch.optim.lr_scheduler.StepLR(optimizer, 10)
 loss_fn = torch.nn.functional.cross_entropy
@@ -112,15 +117,51 @@ def downloads(experiment: decentral.Experiment) -> bool:
     return recipe is not None and not recipe.bundled
 
 
+def words_of(text: str) -> list[str]:
+    """Split a text into numbers and other words, without measured times, the digests of folders and rules."""
+    text = re.sub(rf"(measured|wall time) {NUMBER} \w+|-[0-9a-f]{{8}}\b|─+", " ", text)
+    return re.findall(rf"{NUMBER}|[^\W\d]\w*|\S", text)
+
+
+def agree(shown: list[str], printed: list[str]) -> bool:
+    """Whether the words are equal, and the numbers as close as other processors leave them."""
+    for name, word, other in zip(["", *shown], shown, printed, strict=False):
+        if word == other:
+            continue
+        if not re.fullmatch(NUMBER, word) or not re.fullmatch(NUMBER, other):
+            return False
+        tolerance = ACCURACY_TOLERANCE if name.endswith("accuracy") else TOLERANCE
+        if not math.isclose(float(word.replace(",", "")), float(other.replace(",", "")), rel_tol=tolerance):
+            return False
+    return True
+
+
 def check_output(block: Block, printed: str) -> None:
-    """Raise AssertionError if a block shows words that its commands did not print. Numbers may differ between processors."""
-
-    def words(text: str) -> str:
-        return " ".join(re.sub(r"[-–0-9a-f.,+]*\d[-–0-9a-f.,+]*|─+", " ", text).split())
-
+    """Raise AssertionError unless the commands printed what a block shows, in that order. "…" stands for any text."""
+    rest = words_of(printed)
     for line in block.code.splitlines():
-        if not line.startswith(("$ ", "…")):
-            assert words(line) in words(printed), f"The commands did not print: {line}"
+        if line.startswith("$ "):
+            continue
+        for shown in map(words_of, line.split("…")):
+            starts = [at for at in range(len(rest) - len(shown) + 1) if agree(shown, rest[at:])]
+            assert starts, f"{printed}\nThe commands did not print: {line}"
+            rest = rest[starts[0] + len(shown) :]
+
+
+def output_of(command: list[str], environment: dict[str, str] | None) -> str:
+    """Run a command that must succeed, and return what it printed."""
+    result = subprocess.run(
+        command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300
+    )
+    assert result.returncode == 0, result.stdout
+    print(result.stdout)
+    return result.stdout
+
+
+def run_in_shell(block: Block, environment: dict[str, str] | None) -> None:
+    printed = output_of(["bash", "-e", "-c", "\n".join(command_lines(block))], environment)
+    if block.language == "console":
+        check_output(block, printed)
 
 
 class Page:
@@ -139,6 +180,8 @@ class Page:
             self.python(block)
         elif block.language == "toml":
             self.toml(block)
+        elif block.language == "console" and block.run:
+            run_in_shell(block, os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"})
         elif block.language in ("bash", "console"):
             for words in commands(block):
                 self.shell(words, block.run)
@@ -239,22 +282,11 @@ class Tutorial:
         elif not block.run:
             Page(self.path).check(block)
         elif block.language == "python":
-            self.run([sys.executable, "-W", "error::DeprecationWarning:__main__", "-c", block.code])
+            output_of([sys.executable, "-W", "error::DeprecationWarning:__main__", "-c", block.code], self.environment)
         elif block.language in ("bash", "console"):
-            printed = self.run(["bash", "-e", "-c", "\n".join(command_lines(block))])
-            if block.language == "console":
-                check_output(block, printed)
+            run_in_shell(block, self.environment)
         else:
             assert block.file, "A tutorial names each file that its reader saves."
-
-    def run(self, command: list[str]) -> str:
-        """Run a command that must succeed, and return what it printed."""
-        result = subprocess.run(
-            command, env=self.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300
-        )
-        assert result.returncode == 0, result.stdout
-        print(result.stdout)
-        return result.stdout
 
 
 if __name__ == "__main__":

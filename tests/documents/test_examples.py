@@ -24,11 +24,17 @@ def test_examples_run(page: Path, tmp_path: Path) -> None:
     assert result.returncode == 0, result.stderr[-4000:]
 
 
-def test_a_tutorial_shows_only_what_is_printed() -> None:
-    block = examples.Block(1, "console", "$ decentral run a.toml\n…\noutcome   finished after 30 rounds\n", True, None)
-    examples.check_output(block, "folder results\noutcome finished after 31 rounds")
+@pytest.mark.parametrize(
+    ("right", "wrong"),
+    [("finished", "diverged"), ("0.97", "nan"), ("0.97", "0.90"), ("1,050", "2,050"), ("e-04", "e-03"), ("0.97", "")],
+)
+def test_a_page_shows_only_what_is_printed(right: str, wrong: str) -> None:
+    shown = "$ run\n…\nfinished after 1,000 rounds, measured 7 s\ngap 2.0e-04, … test accuracy 0.966\n"
+    block = examples.Block(1, "console", shown, True, None)
+    printed = "folder results\nfinished after 1,050 rounds, measured 90 s\ngap 2.1e-04, loss 3, test accuracy 0.97"
+    examples.check_output(block, printed)
     with pytest.raises(AssertionError, match="did not print"):
-        examples.check_output(block, "outcome   diverged after 30 rounds")
+        examples.check_output(block, printed.replace(right, wrong))
 
 
 @pytest.fixture(scope="module")

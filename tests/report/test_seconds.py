@@ -125,7 +125,7 @@ def test_figures_show_the_seconds_on_the_network(folder, traces, ends, tmp_path)
 
     page = report(folder, tmp_path, figure="gap:seconds", network=NETWORK, t_g=T_G).read_text(encoding="utf-8")
     assert "Optimality gap against modelled seconds." in page and "modelled<br>seconds" in page
-    assert "Fastest of all" in page and "paper&#39;s units" not in page
+    assert "Fastest of all" in page and "arbitrary units" not in page
 
 
 def test_a_configured_network_has_seconds_too(tmp_path, command: Command):

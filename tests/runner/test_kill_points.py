@@ -24,7 +24,7 @@ ENDINGS = {
 }
 
 
-def kill_everywhere(ending, folder, ranks, monkeypatch, stride=1):
+def kill_everywhere(ending, folder, ranks, monkeypatch):
     status, keys = ENDINGS[ending]
     problem = {"name": "quadratic", "d": 3, "mu": 0.3, "L": 1.0, "noise": 0.5, "samples": 4}
     table = {"graph": f"star:{max(ranks.size, 4)}", "problem": problem, "algorithm": NIDS, "out": str(folder / "out")}
@@ -45,13 +45,8 @@ def kill_everywhere(ending, folder, ranks, monkeypatch, stride=1):
         assert (len(expected.record["attempts"]) > 1) == (ending == "restarts")
         last = max(int(path.stem.removeprefix("round-")) for path in expected.folder.glob("checkpoint/*.npz"))
         assert (last > expected.rounds) == (ending == "reaches its target in a batch of rows")
-    for copy in copies[::-stride]:
+    for copy in reversed(copies):
         check_resume(copy, e, expected, ranks)
-
-
-@pytest.mark.parametrize("ending", ENDINGS)
-def test_a_sample_of_the_kills(ending, tmp_path, monkeypatch):
-    kill_everywhere(ending, tmp_path, Ranks(), monkeypatch, stride=5)
 
 
 @pytest.mark.parametrize("ending", ENDINGS)

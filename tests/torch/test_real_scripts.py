@@ -32,7 +32,8 @@ def rolled_back(keys, spike, loads_on=range(RANKS)):
     optimizer, peers = joined(model, **keys)
     with peers:
         train(model, optimizer, 4)
-        good = deepcopy([peers.average().state_dict(), optimizer.state_dict()])
+        moments = deepcopy(optimizer.state_dict())  # A delayed exchange may or may not end during the average.
+        good = peers.average().state_dict(), moments
         optimizer.param_groups[0]["lr"] = spike
         train(model, optimizer, 8, 4)
         if RANK in loads_on:
