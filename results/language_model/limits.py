@@ -3,7 +3,7 @@
 An exchange takes as many gradients as for the language model, and the budget is as many gradients too.
 """
 
-# It takes 15 seconds on two cores while limits.jsonl has all runs, and about 15 minutes without that file.
+# It takes 15 seconds on two cores while limits.jsonl has all runs, and about 20 minutes without that file.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
@@ -18,6 +18,8 @@ from results.language_model.search import Entry, Journal, Settings
 JOURNAL = Journal(Path(__file__).with_name("limits.jsonl"))
 IMAGES = Path(__file__).with_name("images.py")
 BATCH = 16
+LATENCY_MS = 2
+"""These sites are near each other, so a delay of one step hides a message."""
 AXES = (search.BETA2, search.STEP_SIZE)
 METHODS = (*modelled.METHODS, methods.DELAYED_ALL_REDUCE, methods.FREE_ALL_REDUCE)
 
@@ -29,7 +31,7 @@ class Case:
     split: dict[str, Any]
 
     def train(self, method: Method, settings: Settings, seed: int) -> Entry:
-        keys = replace(method, sites=self.sites).configuration(settings, BATCH)
+        keys = replace(method, sites=self.sites, latency_ms=LATENCY_MS).configuration(settings, BATCH)
         source = "for_testing"
         if seed == setting.TUNING_SEED:
             source = "for_tuning"

@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 import time
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import torch
-from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
 from torch.distributed.algorithms.ddp_comm_hooks.powerSGD_hook import PowerSGDState, powerSGD_hook
 from torch.utils.data import DataLoader, RandomSampler
 
@@ -18,10 +18,10 @@ from decentral.runner.progress import Warner
 from results.language_model import setting, task
 from results.language_model.search import Settings
 
-JOIN = "LT-ADMM-CC, own loop with join"
-DDP = "DDP, 16 bits"
+JOIN = "join"
 POWER_SGD = "DDP with PowerSGD"
 COMPRESS = "DDP with compress"
+JOIN_KEYS = ("exchange", "parts", "delay", "compressor", "dual_step", "outer_momentum")
 FIRST_STEPS = 2
 """PyTorch's PowerSGD needs so many uncompressed steps."""
 
@@ -55,10 +55,8 @@ class UnderDDP:
             state = PowerSGDState(None, settings["rank"], start_powerSGD_iter=FIRST_STEPS)
             self.module.register_comm_hook(state, powerSGD_hook)
             self.hook_state = [state.error_dict, state.q_memory_dict]
-        elif hook == COMPRESS:
-            decentral.torch.compress(self.module, bits=settings["bits"])
         else:
-            self.module.register_comm_hook(None, fp16_compress_hook)
+            decentral.torch.compress(self.module, bits=settings["bits"])
 
     def mean_model(self) -> torch.nn.Module:
         return self.module.module
@@ -68,24 +66,19 @@ class UnderDDP:
         torch.save([*states, *self.hook_state], path)
 
     def close(self) -> None:
-        """DDP has no message in flight."""
+        """All ranks have the final model already."""
 
 
 class Joined:
-    """A model whose optimizer exchanges with the neighbors."""
+    """A model whose optimizer exchanges with the other ranks. `settings` is the table [algorithm] of a Task."""
 
     def __init__(self, model: torch.nn.Module, optimizer: torch.optim.Optimizer, settings: Settings) -> None:
         self.module = model
-        peers = decentral.torch.join(
-            model,
-            optimizer,
-            parts=settings["parts"],
-            compressor=f"eden:{settings['bits']}",
-            dual_step=settings["dual_step"],
-        )
+        keys = {key: settings[key] for key in JOIN_KEYS if key in settings}
+        peers = decentral.torch.join(model, optimizer, algorithm="lt-admm-cc", **keys)
         self.mean_model = peers.average
         self.save = peers.save
-        self.close = peers.close
+        self.close = partial(peers.close, average=True)
 
 
 @dataclass(frozen=True)
@@ -124,6 +117,8 @@ class Loop:
             loss = task.next_token_loss(model, torch.stack(problem.test(site)))
             torch.distributed.all_reduce(loss)
             clock.progress(step, {"round": step, "test_loss": loss.item() / setting.SITES})
+            if folder and step:
+                torch.save(model.state_dict(), folder / "model.pt")
 
         evaluate(problem.model, 0)
         for step, ids in enumerate(loader, 1):
@@ -134,12 +129,12 @@ class Loop:
             scheduler.step()
             clock.step_seconds.append(clock.now() - began)
             is_due = step % math.ceil(self.steps / setting.EVALUATIONS) == 0
-            if step == self.steps or (folder and is_due):
-                mean_model = distributed.mean_model()
-                evaluate(mean_model, step)
-                if folder:
-                    distributed.save(folder / "checkpoint", optimizer, scheduler)
-                    torch.save(mean_model.state_dict(), folder / "model.pt")
+            is_last = step == self.steps
+            if folder and (is_due or is_last):
+                distributed.save(folder / "checkpoint", optimizer, scheduler)
+            if folder and is_due and not is_last:
+                evaluate(distributed.mean_model(), step)
         distributed.close()
+        evaluate(problem.model, self.steps)
         _, loss = clock.curve[self.steps]
         return loss

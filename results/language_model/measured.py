@@ -27,10 +27,8 @@ from results.language_model.loops import Loop
 from results.language_model.methods import Method
 from results.language_model.search import Axis, Entry, Settings
 
-TASK = "LT-ADMM-CC, Task"
-DILOCO = "DiLoCo, Task"
 PILOT_STEPS = 200
-LONGER = 1.5
+DDP_PILOT_STEPS = 16
 
 
 def on_hosts(jobs: list[Entry]) -> list[Entry]:
@@ -69,39 +67,36 @@ def timed_runs(method: Method) -> list[Entry]:
     return on_all_seeds(keys=keys | {"rounds": rounds})
 
 
-def timed_join() -> list[Entry]:
-    settings = modelled.tuned(methods.OURS_PARTS)
-    counts = methods.OURS_PARTS.counts(settings)
-    loop = Loop(loops.JOIN, settings | counts, PILOT_STEPS, counts["batches"])
+def timed_join(method: Method, settings: Settings) -> list[Entry]:
+    loop = Loop(loops.JOIN, method.algorithm(settings), PILOT_STEPS, batches=1)
     steps = steps_that_fit(loop=asdict(loop))
     return on_all_seeds(loop=asdict(replace(loop, steps=steps)))
 
 
 @dataclass(frozen=True)
 class Rival:
-    """A hook of DDP, the levels of its compression, and the length of a pilot job."""
+    """A hook of DDP, and the levels of its compression."""
 
     label: str
     levels: Axis
-    pilot_steps: int
 
     def pilots(self) -> dict[float, Entry]:
         """Return for each level a timed job with one batch in a step."""
         jobs = []
         for level in self.levels.values:
             settings = search.start_of("transformer", self.label) | {self.levels.name: level}
-            jobs.append(pilot(loop=asdict(Loop(self.label, settings, self.pilot_steps, batches=1))))
+            jobs.append(pilot(loop=asdict(Loop(self.label, settings, DDP_PILOT_STEPS, batches=1))))
         return dict(zip(self.levels.values, on_hosts(jobs), strict=True))
 
-    def loop(self, settings: Settings, seconds: float = setting.JOB_SECONDS) -> Loop:
-        """Return the loop whose whole job takes so many seconds."""
+    def loop(self, settings: Settings) -> Loop:
+        """Return the loop whose whole job takes the budget."""
         entry = self.pilots()[settings[self.levels.name]]
         later_steps = entry["training_seconds"] - entry["first_steps_seconds"]
-        pilot_step = later_steps / (self.pilot_steps - loops.FIRST_STEPS)
-        fixed_seconds = entry["seconds"] - self.pilot_steps * pilot_step
+        pilot_step = later_steps / (DDP_PILOT_STEPS - loops.FIRST_STEPS)
+        fixed_seconds = entry["seconds"] - DDP_PILOT_STEPS * pilot_step
         exchange = pilot_step - setting.GRADIENT_SECONDS
         batches = math.ceil(settings["period"] * exchange / setting.GRADIENT_SECONDS)
-        steps = round((seconds - fixed_seconds) / (batches * setting.GRADIENT_SECONDS + exchange))
+        steps = round((setting.JOB_SECONDS - fixed_seconds) / (batches * setting.GRADIENT_SECONDS + exchange))
         return Loop(self.label, settings, steps, batches)
 
     def tuned(self, loss_of: Callable[[Loop], float]) -> Settings:
@@ -109,16 +104,11 @@ class Rival:
         axes = (*search.ADAMW, self.levels, search.PERIOD)
         return search.search(lambda settings: loss_of(self.loop(settings)), start, axes)
 
-    def timed(self, seconds: float = setting.JOB_SECONDS) -> list[Entry]:
-        return on_all_seeds(loop=asdict(self.loop(self.tuned(stored_loss), seconds)))
+    def timed(self) -> list[Entry]:
+        return on_all_seeds(loop=asdict(self.loop(self.tuned(stored_loss))))
 
 
-COMPRESS = Rival(loops.COMPRESS, Axis("bits", (1, 2)), pilot_steps=24)
-RIVALS = (
-    COMPRESS,
-    Rival(loops.POWER_SGD, Axis("rank", (1, 2, 4, 8)), pilot_steps=24),
-    Rival(loops.DDP, Axis("bits", (16,)), pilot_steps=4),
-)
+RIVALS = (Rival(loops.COMPRESS, Axis("bits", (1, 2))), Rival(loops.POWER_SGD, Axis("rank", (4, 8, 16, 32))))
 
 
 def trial_key(loop: Loop) -> Entry:
@@ -151,14 +141,12 @@ def tune_rivals() -> None:
 
 def equal_jobs() -> dict[str, list[Entry]]:
     """Return the jobs of each method that take the budget."""
-    jobs = {TASK: timed_runs(methods.OURS_PARTS), loops.JOIN: timed_join(), DILOCO: timed_runs(methods.DILOCO_PARTS)}
+    jobs = {method.label: timed_join(method, modelled.tuned(method)) for method in (methods.COMMON, methods.RING)}
+    jobs[modelled.UNTUNED] = timed_join(methods.COMMON, modelled.untuned())
+    jobs[methods.DILOCO.label] = timed_runs(methods.DILOCO)
     for rival in RIVALS:
         jobs[rival.label] = rival.timed()
     return jobs
-
-
-def longer_jobs() -> list[Entry]:
-    return COMPRESS.timed(LONGER * setting.JOB_SECONDS)
 
 
 def main() -> None:
@@ -167,7 +155,6 @@ def main() -> None:
     this_module = [sys.executable, "-m", "results.language_model.measured"]
     subprocess.run(["bash", "launch/mpirun.sh", "-n", str(setting.SITES), *this_module], check=True)
     equal_jobs()
-    longer_jobs()
 
 
 if __name__ == "__main__":

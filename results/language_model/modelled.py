@@ -1,6 +1,6 @@
 """Tune each method for equal modelled seconds, and run its best settings on other seeds. Write modelled.jsonl."""
 
-# It takes 15 seconds on two cores while modelled.jsonl has all runs, and about 45 minutes without that file.
+# It takes 15 seconds on two cores while modelled.jsonl has all runs, and about an hour without that file.
 from __future__ import annotations
 
 import math
@@ -19,7 +19,8 @@ from results.language_model.search import Entry, Journal, Settings
 
 JOURNAL = Journal(Path(__file__).with_name("modelled.jsonl"))
 WORKERS = 2
-METHODS = (methods.OURS_PARTS, methods.DILOCO_PARTS, methods.ALL_REDUCE)
+METHODS = (methods.COMMON, methods.RING, methods.DILOCO, methods.ALL_REDUCE)
+UNTUNED = f"{methods.COMMON.label}, not tuned"
 
 
 def final_row(keys: dict[str, Any], metrics: list[str]) -> Entry:
@@ -35,14 +36,18 @@ def final_row(keys: dict[str, Any], metrics: list[str]) -> Entry:
     return outcome.row
 
 
-def train(method: Method, settings: Settings, seed: int) -> Entry:
-    links: dict[str, Any] = {"t_g": setting.GRADIENT_SECONDS / setting.BATCH, "bandwidth_unit": "mbit"}
-    links |= {"agent_bandwidth": setting.MEGABITS, "latency": setting.LATENCY_MS / 1000}
-    if "slow_share" in settings:
-        links["speed"] = [1 / setting.SLOWDOWN] + [1] * (setting.SITES - 1)
-    keys = method.configuration(settings) | {"task": task.make(seed), "time": links, "seed": seed}
+def train(problem: decentral.torch.Task, method: Method, settings: Settings, seed: int, batch: int) -> Entry:
+    """Train for the method's budget. The bandwidth grows with the model, so that an exchange always takes equally long."""
+    trained = sum(parameter.numel() for parameter in problem.model.parameters() if parameter.requires_grad)
+    links = {
+        "t_g": setting.GRADIENT_SECONDS / batch,
+        "agent_bandwidth": setting.MEGABITS * trained / setting.PARAMETERS,
+        "bandwidth_unit": "mbit",
+        "latency": method.latency_ms / 1000,
+    }
+    keys = method.configuration(settings, batch) | {"task": problem, "time": links, "seed": seed}
     row = final_row(keys, ["test_loss"])
-    budget = setting.BUDGET_SECONDS
+    budget = method.budget_seconds
     rounding = max(0.01, 1 / keys["rounds"])
     seconds = row["modelled_seconds"]
     if math.isfinite(row["test_loss"]) and not math.isclose(seconds, budget, rel_tol=rounding):
@@ -51,26 +56,35 @@ def train(method: Method, settings: Settings, seed: int) -> Entry:
 
 
 def loss_of(method: Method, settings: Settings, seed: int = setting.TUNING_SEED) -> float:
-    entry = JOURNAL.once(lambda: train(method, settings, seed), method=method.label, seed=seed, settings=settings)
-    return entry["loss"]
+    def run() -> Entry:
+        return train(task.make(seed), method, settings, seed, setting.BATCH)
+
+    return JOURNAL.once(run, method=method.label, seed=seed, settings=settings)["loss"]
 
 
 def tuned(method: Method) -> Settings:
-    start = search.start_of("transformer", method.label)
-    return search.search(partial(loss_of, method), start, method.axes)
+    axes = (method.delays, *search.ADAMW, *method.own_axes)
+    return search.search(partial(loss_of, method), search.start_of("transformer", method.label), axes)
 
 
-def tuned_for_slow_site(method: Method) -> Settings:
-    start = tuned(method) | {"slow_share": 1 / setting.SLOWDOWN}
-    return search.search(partial(loss_of, method), start, (search.SLOW_SHARE, search.STEP_SIZE))
+def untuned() -> Settings:
+    """Return settings for the common model that need no search of their own.
+
+    AdamW's are those of all-reduce. The parts and the delay follow from the link, and all other keys have their defaults.
+    """
+    settings = search.start_of("transformer", UNTUNED)
+    of_all_reduce = tuned(methods.ALL_REDUCE)
+    for axis in search.ADAMW:
+        settings[axis.name] = of_all_reduce[axis.name]
+    return settings
 
 
 def seed_losses(method: Method) -> list[float]:
     return [loss_of(method, tuned(method), seed) for seed in setting.SEEDS]
 
 
-def slow_site_losses(method: Method) -> list[float]:
-    return [loss_of(method, tuned_for_slow_site(method), seed) for seed in setting.SEEDS]
+def untuned_loss(seed: int) -> float:
+    return loss_of(methods.COMMON, untuned(), seed)
 
 
 def workers() -> ProcessPoolExecutor:
@@ -80,4 +94,4 @@ def workers() -> ProcessPoolExecutor:
 if __name__ == "__main__":
     with workers() as pool:
         list(pool.map(seed_losses, METHODS))
-        list(pool.map(slow_site_losses, METHODS))
+        list(pool.map(untuned_loss, setting.SEEDS))

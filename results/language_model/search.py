@@ -29,22 +29,17 @@ BETA1 = Axis("beta1", (0.0, 0.3, 0.6, 0.8, 0.9, 0.95, 0.98))
 BETA2 = Axis("beta2", (0.6, 0.8, 0.9, 0.95, 0.99, 0.999, 0.9999))
 OUTER_MOMENTUM = Axis("outer_momentum", BETA1.values)
 OUTER_STEP = Axis("outer_step", (0.2, 0.4, 0.7, 1.0, 1.4, 2.0))
-DUAL_STEP = Axis("dual_step", (0.001, 0.004, 0.016, 0.06, 0.25, 0.5, 0.9))
+DUAL_STEP = Axis("dual_step", (0.004, 0.008, 0.016, 0.03, 0.06, 0.125, 0.25, 0.5, 0.9))
+DELAY = Axis("delay", range(7))
 PERIOD = Axis("period", [2.0**power for power in range(-8, 5)])
 """The time of a site's gradients for each whole exchange, as a multiple of that exchange's time."""
-SLOW_SHARE = Axis("slow_share", (0.25, 0.5, 1.0))
-"""The batch of the slow site, as a fraction of the others' batch."""
 ADAMW = (BETA2, STEP_SIZE, BETA1)
-FIRST_BETA2 = 0.99
 
 
 def start_of(case: str, method: str) -> Settings:
-    """Return the settings with which a method's search begins.
-
-    They are the winners of a search at beta2 = 0.95, which also varied the bits, the period and the batches.
-    """
+    """Return the settings with which a method's search begins."""
     starts = json.loads(Path(__file__).with_name("starts.json").read_text())
-    return starts[case][method] | {"beta2": FIRST_BETA2}
+    return starts[case][method]
 
 
 def search(loss_of: Callable[[Settings], float], start: Settings, axes: Sequence[Axis]) -> Settings:

@@ -1,18 +1,19 @@
-"""The tables and the figure, from the three journals."""
+"""The tables and the figure, from the journals."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import numpy as np
 from matplotlib.figure import Figure
 
 from results.build import band, markdown, median, median_curve, save
-from results.language_model import limits, loops, measured, methods, modelled, setting
+from results.language_model import fine_tuning, limits, measured, methods, modelled, setting
+from results.language_model.methods import Method
 from results.language_model.search import Entry, Settings
 
-COLORS = ("#0072b2", "#56b4e9", "#cc79a7", "#009e73", "#d55e00", "#777777")
-MARKERS = "oPDs^v"
+COLORS = ("#0072b2", "#56b4e9", "#332288", "#cc79a7", "#009e73", "#d55e00")
+MARKERS = "oPXDs^"
 
 
 def against(values: Sequence[float], ours: Sequence[float]) -> str:
@@ -28,31 +29,33 @@ def against(values: Sequence[float], ours: Sequence[float]) -> str:
 
 
 def equal_seconds() -> str:
-    rows = []
-    for case, losses_of in (("equal sites", modelled.seed_losses), ("one slow site", modelled.slow_site_losses)):
-        ours = losses_of(methods.OURS_PARTS)
-        row = [case]
-        for method in modelled.METHODS:
-            losses = losses_of(method)
-            row.append(f"{band(losses, '.2f')} {against(losses, ours)}".strip())
-        rows.append(row)
-    return markdown(["test loss", *(method.label for method in modelled.METHODS)], rows)
+    runs = {method.label: (method, modelled.tuned(method)) for method in modelled.METHODS}
+    runs[modelled.UNTUNED] = methods.COMMON, modelled.untuned()
+    return modelled_table(runs, modelled.loss_of)
 
 
-def tuned_settings() -> str:
+def short_fine_tuning() -> str:
+    runs = {method.label: (method, fine_tuning.tuned(method)) for method in fine_tuning.METHODS}
+    return modelled_table(runs, fine_tuning.loss_of)
+
+
+def modelled_table(runs: dict[str, tuple[Method, Settings]], loss_of: Callable[[Method, Settings, int], float]) -> str:
+    losses = {label: [loss_of(*run, seed) for seed in setting.SEEDS] for label, run in runs.items()}
     rows = []
-    for method in modelled.METHODS:
-        best = modelled.tuned(method)
-        counts = {key: count for key, count in method.counts(best).items() if count > 1}
-        slow = modelled.tuned_for_slow_site(method)
-        changes = {key: value for key, value in slow.items() if value != best.get(key)}
-        trials = modelled.JOURNAL.entries(method=method.label, seed=setting.TUNING_SEED)
-        rows.append([method.label, listed(best | counts), listed(changes), len(trials)])
+    for label, (method, settings) in runs.items():
+        verdict = against(losses[label], losses[methods.COMMON.label])
+        counts = {key: count for key, count in method.counts(settings).items() if count > 1}
+        shown = listed(settings | counts | {"delay": method.delay(settings)})
+        rows.append([label, shown, band(losses[label], ".2f"), verdict, method.rounds(settings)])
+    return markdown(["method", "settings", "test loss", "against the first row", "steps"], rows, text_columns=2)
+
+
+def ddp_settings() -> str:
+    rows = []
     for rival in measured.RIVALS:
         loop = rival.loop(rival.tuned(measured.stored_loss))
-        trials = measured.JOURNAL.entries(method=rival.label, role="trial")
-        rows.append([rival.label, listed(loop.settings | {"batches": loop.batches}), "", len(trials)])
-    return markdown(["method", "settings", "with a slow site", "trials"], rows, text_columns=3)
+        rows.append([rival.label, listed(loop.settings | {"batches": loop.batches})])
+    return markdown(["method", "settings"], rows, text_columns=2)
 
 
 def listed(settings: Settings) -> str:
@@ -71,8 +74,7 @@ def steps_of(entry: Entry) -> int:
 
 def measured_jobs() -> str:
     jobs = measured.equal_jobs()
-    jobs[f"{loops.COMPRESS}, {measured.LONGER} times as long"] = measured.longer_jobs()
-    ours = final_losses(jobs[measured.TASK])
+    ours = final_losses(jobs[methods.COMMON.label])
     rows = []
     for label, entries in jobs.items():
         losses = final_losses(entries)
@@ -89,7 +91,7 @@ def other_cases() -> str:
         row = [method.label]
         for case in limits.CASES:
             errors = case.errors(method)
-            verdict = against(errors, case.errors(methods.OURS_PARTS))
+            verdict = against(errors, case.errors(methods.COMMON))
             row.append(f"{band([100 * error for error in errors], '.1f')} {verdict}".strip())
         rows.append(row)
     return markdown(["test error, %", *(case.label for case in limits.CASES)], rows)
@@ -113,6 +115,6 @@ def figures() -> None:
     axes.set(xlabel="measured seconds, with evaluations and checkpoints", ylabel="test loss", xlim=0, ylim=(3, 5.2))
     axes.spines[["top", "right"]].set_visible(False)
     axes.legend(reverse=True, frameon=False, loc="center left", bbox_to_anchor=(1, 0.4))
-    hosts = f"{setting.SITES} emulated hosts at {setting.MEGABITS} Mbit/s"
+    hosts = f"{setting.SITES} emulated hosts at {setting.MEGABITS} Mbit/s, {setting.LATENCY_MS} ms apart"
     figure.suptitle(f"A GPT-2 of {setting.PARAMETERS:,} parameters on {hosts}")
     save(figure, "language_model/loss.png")

@@ -28,13 +28,20 @@ TEST_ROWS = slice(150, 300)
 TRAINING_ROWS = slice(300, None)
 
 
+def source_of(package: str) -> str:
+    """Return the source code of a package of the standard library."""
+    texts = []
+    for file in sorted(Path(sysconfig.get_path("stdlib"), package).rglob("*.py")):
+        if "test" not in file.parts[-3:]:  # Only some distributions install these.
+            texts.append(file.read_text(encoding="utf-8"))
+    return "\n".join(texts)
+
+
 def tokens_of(packages: tuple[str, ...]) -> list[str]:
     """Return the first words and punctuation marks of some packages."""
     tokens = []
     for package in packages:
-        for file in sorted(Path(sysconfig.get_path("stdlib"), package).rglob("*.py")):
-            if "test" not in file.parts[-3:]:  # Only some distributions install these.
-                tokens += re.findall(r"[a-z]+|\S", file.read_text(encoding="utf-8").lower())
+        tokens += re.findall(r"[a-z]+|\S", source_of(package).lower())
     return tokens[: ROWS_PER_SITE * LENGTH]
 
 
