@@ -97,6 +97,7 @@ nav:
       - Configuration: configuration.md
       - Command line: cli.md
       - Methods: [All methods: methods/index.md] # docs/hooks.py adds the others
+      - join-methods.md
       - Python API:
           - All names: python-api.md
           - Running experiments: api/running.md

@@ -127,7 +127,6 @@ setup(
         for name in ("dense", "sparse", "training", "pairs", "eden")
     ],
     classifiers=[
-        "License :: OSI Approved :: Apache Software License",
         "Programming Language :: Python :: 3",
         "Programming Language :: C",
         "Topic :: Scientific/Engineering :: Artificial Intelligence",

@@ -85,10 +85,10 @@ def test_pages_named_in_the_source_exist() -> None:
         assert not anchor or anchor in anchors(ROOT / page), f"{page} has no heading #{anchor}."
 
 
-def test_readme_shows_the_file_that_its_first_run_reads() -> None:
-    example = "launch/examples/ring.toml"
-    assert f"```toml\n{read(example)}```" in read("README.md")
-    assert f"decentral run {example}" in read("README.md")
+def test_readme_runs_the_study_whose_figure_and_numbers_the_tutorial_checks() -> None:
+    example = "launch/examples/graphs.toml"
+    assert f"# graphs.toml\n{read(example)}```" in read("docs/tutorials/topology.md")
+    assert f"decentral study {example}" in read("README.md")
 
 
 def test_table_of_contents_has_every_page() -> None:

@@ -51,9 +51,8 @@ def join(
     This call is COLLECTIVE. All ranks start with the parameters and buffers of rank 0. Without a launcher this is plain
     training. The ranks that share a model through `fully_shard`, or through DDP on a subgroup, are one agent.
 
-    The default method is "pairs". With `parts=K` it is LT-ADMM-CC, which sends one of K parts of the model beside each
-    gradient. `exchange="mean"` gives it a common model, and `delay=D` gives each part D gradients to arrive.
-    With a static graph or a compressor it is "primal-dual", and without an optimizer "lead".
+    On a slow link, start with `algorithm="lt-admm-cc", compressor="eden:2", exchange="mean", parts=6, delay=2`.
+    Without `algorithm`, the other arguments select the method: see docs/join-methods.md.
 
     Args:
         model: The model of this rank. All ranks must have the same architecture.
