@@ -115,16 +115,16 @@ class Searches:
             def losses(agents: Array, every: int) -> Problem:
                 return mapped.losses(agents, every) if every == 1 else self.losses(agents, every)
 
-            return mapped.run(lambda _: {"found": search(losses)})["found"]
+            return mapped.run(lambda _: search(losses))
         if self.setup.data is None or self.setup.data.shares is None:
-            return self.ranks.share(lambda: {"found": search(self.losses)})["found"]
+            return self.ranks.share(lambda: search(self.losses))
         if self.ranks.size > 1 and self.facts.stochastic and self.goal is None:
             log.warning(
                 f"the step-size search sends minibatch gradients (batch = {self.facts.batch}) to rank 0, and they can "
                 'reveal samples: to avoid this, set the step sizes to numbers in place of "auto"'
             )
         service = Service(self.setup, self.ranks, self.losses, gradient_counts)
-        return service.run(lambda losses: {"found": search(losses)})["found"]
+        return service.run(search)
 
     def _is_mapped_and_large(self) -> bool:
         """Whether rank 0 should read only the subsample for the surrogate. The proximal search cannot be served."""

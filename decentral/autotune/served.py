@@ -57,10 +57,10 @@ class Service:
         self.oracles: dict[int, tuple[Oracle, Any]] = {}
         self.handles = 0
 
-    def run(self, search: Callable[[Losses], dict[str, Any]]) -> dict[str, Any]:
+    def run(self, search: Callable[[Losses], Any]) -> Any:
         """Call `search` on rank 0 while the other ranks serve it, and return its result on every rank. COLLECTIVE."""
 
-        def lead() -> dict[str, Any]:
+        def lead() -> Any:
             try:
                 found = search(self.losses)
             except DecentralError:

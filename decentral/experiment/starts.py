@@ -104,20 +104,19 @@ def _cells(line: str) -> list[str]:
     return [cell.strip('"') for cell in re.split(r"\s*[,;]\s*|\s+", line)]
 
 
-def check_text(x0: Any) -> dict[str, Any]:
-    """Refuse or warn of a text file that may have decimal commas, a header or an index. It suits `Ranks.share`."""
+def check_text(x0: Any) -> None:
+    """Refuse or warn of a text file that may have decimal commas, a header or an index."""
     path = Path(x0)
     try:
         lines = [] if path.suffix.lower() in BINARY else _lines(path)
     except Exception:  # `given_rows` reports a file that cannot be read.
-        return {}
+        return
     for line in lines:
         has_other_separator = re.search(r'[\d"](\s*;|\s+[^\s,])', line)
         if re.search(r'"-?\d+,\d+"', line) or (has_other_separator and re.search(r"\d,\d", line)):
             raise ConfigError(f'x0 = "{path}" seems to have decimal commas in "{line:.40}": write decimal points')
     if len(lines) > 1:
         _check_numbering([_cells(line) for line in lines], path)
-    return {}
 
 
 def _check_numbering(rows: list[list[str]], path: Path) -> None:

@@ -95,20 +95,21 @@ class Ranks:
             _warn_once(mpi.without_threads())
         return ranks
 
-    def share(self, make: Callable[[], dict[str, Any]]) -> dict[str, Any]:
-        """Call `make` on rank 0, and broadcast its dictionary of arrays and plain data. This call is COLLECTIVE.
+    def share(self, make: Callable[[], T]) -> T:
+        """Call `make` on rank 0, and broadcast its result, which `serialization` must support. This call is COLLECTIVE.
 
         A DecentralError from `make` is raised on all ranks.
         """
         if self.comm is None:
             return make()
-        content: dict[str, Any] = {}
+        content: Any = None
+        failure = None
         if self.rank == 0:
             try:
                 content = make()
             except DecentralError as error:
-                content = {"error": [type(error).__name__, str(error)]}
-        data = serialization.encode(content)
+                failure = type(error).__name__, str(error)
+        data = serialization.encode((content, failure))
         head = np.zeros(8 + HEAD, np.uint8)
         size = head[:8].view(np.int64)
         size[0] = len(data)
@@ -119,9 +120,9 @@ class Ranks:
             data[:HEAD] = head[8 : 8 + len(data)]
         collectives.broadcast(self.comm, data[HEAD:])
         if self.rank:
-            content = serialization.decode(data.data)
-        if "error" in content:
-            raise _error(*content["error"])
+            content, failure = serialization.decode(data.data)
+        if failure:
+            raise _error(*failure)
         return content
 
     def gather(self, make: Callable[[], dict[int, T]]) -> list[T]:

@@ -53,7 +53,7 @@ def of_all_ranks(problem: TaskProblem, own: Predictions, ranks: Ranks) -> dict[s
     if problem.task.has_site_tests:
         return _weighted_means(ranks.gather(lambda: _of_sites(problem, own)))
     batches = ranks.gather(lambda: own.get(TEST, {}))
-    return dict(ranks.share(lambda: {"scores": of_batches(problem, batches)})["scores"])
+    return ranks.share(lambda: of_batches(problem, batches))
 
 
 def _of_sites(problem: TaskProblem, own: Predictions) -> dict[int, dict[str, Any]]:

@@ -76,7 +76,7 @@ def _see_same_files(e: Experiment, ranks: Ranks) -> bool:
     for key in FILE_KEYS:
         with suppress(KeyError, TypeError, ValueError, OSError):  # The key names no file here.
             stamps.append(_stamp(Path(e.data[key]).expanduser()))
-    differs = stamps != ranks.share(lambda: {"stamps": stamps})["stamps"]
+    differs = stamps != ranks.share(lambda: stamps)
     return not ranks.sum(np.array([float(differs)]))[0]
 
 

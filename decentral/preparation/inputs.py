@@ -139,7 +139,7 @@ def changed(e: Experiment, record: RunRecord, ranks: Ranks | None = None) -> str
     Each function of the user is called where a run calls it: a rank that loads alone may look dead to the others.
     """
     ranks = ranks or Ranks()
-    code = ranks.share(lambda: {"what": changed_code(e, record)})["what"]
+    code = ranks.share(lambda: changed_code(e, record))
     if code or not record.inputs:
         return next(iter(code), "")
 
@@ -147,8 +147,8 @@ def changed(e: Experiment, record: RunRecord, ranks: Ranks | None = None) -> str
         with logs.listening(mute=True):
             return next(_differences(digests, record.inputs.digests), "")
 
-    if data := ranks.share(lambda: {"what": first_difference(_data_digests(e))})["what"]:
-        return str(data)
+    if data := ranks.share(lambda: first_difference(_data_digests(e))):
+        return data
     sites = sites_of(record)
     if ranks.size > 1:
         own = []

@@ -67,8 +67,8 @@ def graph_and_weights(
         return graph, build_mixing(e, graph)
     graph = Graph(shared["agents"], shared["tail"], shared["head"], shared["name"])
     graph.ids, graph.reading, graph.order = shared["ids"], shared["reading"], shared["order"]
-    graph.names = tuple(shared["names"]) if shared["names"] else None
-    graph.left_out = tuple(shared["left out"])
+    graph.names = shared["names"]
+    graph.left_out = shared["left out"]
     return graph, MixingMatrix(graph, shared["weights"], shared["mixing"], shared["masses"])
 
 

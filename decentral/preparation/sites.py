@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -44,22 +43,21 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
     if not sites.is_per_agent(e.data):
         if ("path" in e.data or starts.is_file(e.x0)) and ranks.size > 1:
             with suppress(ConfigError):  # Whatever needs the file reports it.
-                adopt_essence(e, ranks.share(lambda: {"essence": e.essence})["essence"])
+                adopt_essence(e, ranks.share(lambda: e.essence))
         return e
 
-    def nodes() -> dict[str, Any]:
+    def nodes() -> tuple[Array, Array, list[str]]:
         sites.check(e.data)
         if size := topologies.size(e.graph.topology, e.graph.agents, e.graph.params):
             memory.check_graph(*size)
         graph = build_graph(e)
         placement = place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
-        return {"agents": graph.ids, "ranks": placement, "names": names_of(graph.names, graph.ids)}
+        return graph.ids, placement, names_of(graph.names, graph.ids)
 
-    shared = ranks.share(nodes)
-    own = np.flatnonzero(shared["ranks"] == ranks.rank).tolist()
-    names = shared["names"]
+    agents, placement, names = ranks.share(nodes)
+    own = np.flatnonzero(placement == ranks.rank).tolist()
     digests = ranks.gather(lambda: {i: site_digests(e.data, names[i], names) for i in own})
-    table = SiteTable(e.data, combined(one["all"] for one in digests), shared["agents"], shared["ranks"])
+    table = SiteTable(e.data, combined(one["all"] for one in digests), agents, placement)
     table.by_agent = dict(zip(table.agents.tolist(), digests, strict=True))
     found = replace(e, data=table)
     ranks.together(lambda: copy_digest(found, e))
@@ -120,9 +118,9 @@ def _check_moved(table: SiteTable, moved: list[int], names: dict[int, str], host
 
 def _notes_on_files(e: Experiment, ranks: Ranks, names: list[str]) -> list[str]:
     """A warning if any host has files that fit data.path and belong to no node. COLLECTIVE."""
-    hosts = ranks.gather(lambda: {ranks.rank: {"files": unclaimed(e.data, names)}})
+    hosts = ranks.gather(lambda: {ranks.rank: unclaimed(e.data, names)})
     graph = Path(e.graph.topology.removeprefix("file:")).resolve()
-    files = sorted({file for host in hosts for file in host["files"] if Path(file).resolve() != graph})
+    files = sorted({file for host in hosts for file in host if Path(file).resolve() != graph})
     if not files:
         return []
     return [f"these files match data.path but are not read, as no agent has their name: {listed(files)}"]

@@ -102,7 +102,7 @@ def _given(e: Experiment, setup: Setup, ranks: Ranks) -> Array:
     x: Any = None
     statistics: Any = None
 
-    def read() -> dict[str, bool]:
+    def read() -> bool:
         nonlocal x, statistics
         if starts.has_named_weights(e.x0):
             row = kind_of(problem).read_weights(problem, Path(str(e.x0)))
@@ -112,10 +112,11 @@ def _given(e: Experiment, setup: Setup, ranks: Ranks) -> Array:
             x = starts.given_rows(e.x0, agents, problem.d)
         if len(x) > 1 and setup.method.common:
             x = _mean(x.__getitem__, setup)
-        return {"has_statistics": statistics is not None and statistics.size > 0}
+        return statistics is not None and statistics.size > 0
 
     own_statistics = setup.oracle.statistics
-    if ranks.share(read)["has_statistics"] and own_statistics is not None:
+    has_statistics = ranks.share(read)
+    if has_statistics and own_statistics is not None:
         own_statistics[...] = _distributed(statistics, own_statistics.shape[1], setup, ranks)
     return _distributed(x, problem.d, setup, ranks)
 
@@ -143,14 +144,8 @@ def _stored_statistics(e: Experiment, setup: Setup, agents: int) -> Array | None
 
 def _distributed(given: Any, width: int, setup: Setup, ranks: Ranks) -> Array:
     """Return the one row that rank 0 has, or else its rows of this rank's agents. COLLECTIVE."""
-
-    def common_row() -> dict[str, Array]:
-        if len(given) == 1:
-            return {"row": np.asarray(given)}
-        return {}
-
-    if common := ranks.share(common_row):
-        return np.asarray(common["row"])
+    if ranks.share(lambda: len(given)) == 1:
+        return ranks.share(lambda: np.asarray(given))
     rows = np.empty((setup.hood.n, width))
     unfilled = iter(rows)
     for agent, rank in zip(setup.graph.ids, setup.hood.placement.tolist(), strict=True):

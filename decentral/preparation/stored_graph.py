@@ -48,20 +48,20 @@ class StoredGraph:
     def read(cls, e: Experiment, ranks: Ranks, checkpoint: Checkpoint | None) -> StoredGraph:
         """Read the record of the run of `checkpoint`, or else that in the folder of `e`. COLLECTIVE."""
 
-        def read_entries() -> dict[str, Any]:
+        def read_entries() -> tuple[str, dict[str, Any], list[int]]:
             folder = checkpoint.path.parents[1] if checkpoint else e.folder
             record = read_run_record(folder)
-            return {"folder": str(folder), "graph": record.graph.content, "lost": record.lost_agents}
+            return str(folder), record.graph.content, record.lost_agents
 
-        entries = ranks.share(read_entries)
-        facts = GraphFacts.of(entries["graph"])
+        folder, graph, lost = ranks.share(read_entries)
+        facts = GraphFacts.of(graph)
         version = checkpoint and (checkpoint.begun_by or checkpoint.version)
         is_first_version = facts.read is None if facts else version == "0.1.0"
         if is_first_version:
             facts.order = "text"
         lost_later = checkpoint.lost_agents if checkpoint else []
         never_there = [agent for agent in e.gone if agent not in lost_later]
-        return cls(Path(entries["folder"]), facts, never_there + entries["lost"])
+        return cls(Path(folder), facts, never_there + lost)
 
     def with_order(self, e: Experiment) -> Experiment:
         """Return the experiment with the recorded numbering. Version 0.1.0 sorted the names of nodes as text."""

@@ -113,15 +113,15 @@ class Choice:
         self._lacks_parts = False
         self.ranks.share(self._list_candidates)
 
-    def _list_candidates(self) -> dict[str, Any]:
+    def _list_candidates(self) -> None:
         e, request = self.e, self.request
         self.own = StoredRun(e.folder, e)
         record = self.own.record  # A newer format is refused even with --force.
         if request.force:
-            return {}
+            return
         ended_on_fallback_data = record.status in DONE and not self.has_result
         if ended_on_fallback_data:
-            return {}
+            return
         if checkpoints(e.folder) and not request.resume and not self.has_result:
             raise ConfigError(
                 f"{e.folder} was stopped before its end: continue with --resume, or start over with --force"
@@ -136,7 +136,6 @@ class Choice:
             with suppress(FormatError):
                 self._add(StoredRun(folder, e))
         self._open.sort(key=Candidate.order)
-        return {}
 
     def _add(self, stored: StoredRun) -> None:
         """Add the checkpoints of a run, unless it is another run whatever its data and length are."""
@@ -204,22 +203,22 @@ class Choice:
             ConfigError: If the run should have been continued, and the user must say what to do.
         """
 
-        def next_path() -> dict[str, Any]:
+        def next_path() -> str:
             while self._open and not self._is_allowed(self._open[0]):
                 del self._open[0]
             if self._open:
-                return {"path": str(self._open[0].checkpoint.path)}
+                return str(self._open[0].checkpoint.path)
             self._explain_new_start()
-            return {}
+            return ""
 
         ranks = self.ranks
         proposal = ranks.share(next_path)
         if not proposal:
             return None
-        path, content = self.disks.local(Path(proposal["path"])), None
+        path, content = self.disks.local(Path(proposal)), None
         # A private disk may have a stale file of that name, and a client of a shared one may not see it yet.
         if not self._all_have(path):
-            content = ranks.share(lambda: {"file": np.fromfile(path, np.uint8)})["file"].tobytes()
+            content = ranks.share(lambda: np.fromfile(path, np.uint8)).tobytes()
         return ranks.together(lambda: Checkpoint.load(path, check=False, content=content))
 
     def _all_have(self, path: Path) -> bool:
@@ -233,7 +232,7 @@ class Choice:
         """Whether the run continues from the proposed checkpoint. If so, that learns of the changes. COLLECTIVE."""
         resolved = loaded.resolved(kept_parameters(self.e, loaded.setup.method, start))
         has_other_steps = False
-        if self.ranks.share(lambda: {"needed": self._open[0].needs_search(resolved)})["needed"]:
+        if self.ranks.share(lambda: self._open[0].needs_search(resolved)):
             has_other_steps = complete(loaded, restart=start.restart).parameters != start.parameters
 
         def judge(verify: Verify) -> dict[str, Any]:

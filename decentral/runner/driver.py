@@ -327,9 +327,8 @@ class Driver:
         if start is not None:
             self.restart, self.history = start.restart, start.attempts
         elif self.request.resume and not self.request.force:
-            earlier = ranks.share(lambda: earlier_restarts(e))
-            self.restart = earlier["restart"]
-            self.history = [AttemptEntry.of(entry) for entry in earlier["history"]]
+            self.restart, history = ranks.share(lambda: earlier_restarts(e))
+            self.history = [AttemptEntry.of(entry) for entry in history]
         return loaded, start
 
     def _begin(self, loaded: Loaded, start: Checkpoint | None, copies: Copies) -> Attempt:
@@ -375,7 +374,7 @@ class Driver:
         elif restart and not number:
             return ending
         record = output.recorder.record.content if output.recorder else {}
-        folder = Path(self.ranks.share(lambda: {"folder": str(self.experiment.folder)})["folder"])
+        folder = Path(self.ranks.share(lambda: str(self.experiment.folder)))
         outcome = Outcome(
             folder, status, why, ending.round, attempt.last_row, output.x, record, False, number, expected
         )

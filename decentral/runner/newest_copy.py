@@ -7,7 +7,7 @@ a disk with a newer checkpoint has. Nothing is written unless that checkpoint is
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -46,12 +46,12 @@ class Index:
         return self.restart, self.round
 
 
-@dataclass
+@dataclass(frozen=True)
 class Inventory:
     """What one disk has in the run folder: run.json, the checkpoints, and the size of each file."""
 
     record: dict[str, Any] = field(default_factory=dict)
-    indexes: list[dict[str, Any]] = field(default_factory=list)
+    indexes: list[Index] = field(default_factory=list)
     sizes: dict[str, int] = field(default_factory=dict)
 
 
@@ -60,10 +60,10 @@ def follow_newest(e: Experiment, disks: Disks, request: Request) -> None:
     if disks.is_shared and not request.resume:
         return
     own = disks.ranks.together(lambda: _inventory(disks))
-    every = [Inventory(**content) for content in disks.ranks.all_gather(asdict(own))]
+    every = disks.ranks.all_gather(own)
     records = [RunRecord.of(inventory.record) for inventory in every]
     restart = next_restart(records[0])
-    known = [[Index(**index) for index in inventory.indexes if index["restart"] >= restart] for inventory in every]
+    known = [[index for index in inventory.indexes if index.restart >= restart] for inventory in every]
     present = {Path(name).name for inventory in every for name in inventory.sizes}
     while True:
         chosen, missing = state_to_continue(known, present)
@@ -112,7 +112,7 @@ def _changed(e: Experiment, disks: Disks, newer: RunRecord, first: RunRecord) ->
     return changed
 
 
-def _keep_other_work(folder: Path, records: list[RunRecord]) -> dict[str, Any]:
+def _keep_other_work(folder: Path, records: list[RunRecord]) -> None:
     """Move rank 0's results to unused/ if another disk has had other inputs, because it does not continue them."""
     if any(_differing_inputs(records[0], other) for other in records):
         files = [path for path in map(folder.joinpath, (*FILES, "final.npz")) if path.exists()]
@@ -120,7 +120,6 @@ def _keep_other_work(folder: Path, records: list[RunRecord]) -> dict[str, Any]:
             log.info(f"the first host's results from other inputs are now in {move_to_unused(folder, files)}")
         except OSError as error:
             raise unwritable(folder, error) from None
-    return {}
 
 
 def _lacks(e: Experiment, disks: Disks, index: Index, missing: list[str], every: list[Inventory]) -> str:
@@ -162,7 +161,7 @@ def _inventory(disks: Disks) -> Inventory:
             index = Index(
                 disks.ranks.rank, path.name, checkpoint.restart, checkpoint.round, parts, agents, list(checkpoint.kinds)
             )
-            inventory.indexes.append(asdict(index))
+            inventory.indexes.append(index)
     return inventory
 
 
@@ -181,13 +180,12 @@ def _take_over(disks: Disks, chosen: Index, inventory: Inventory, indexes: list[
             _fetch(disks, index.rank, name, inventory.sizes[name])
 
 
-def _store(folder: Path, record: RunRecord) -> dict[str, Any]:
+def _store(folder: Path, record: RunRecord) -> None:
     try:
         (folder / "checkpoint").mkdir(exist_ok=True)
         write_record(folder, record)
     except OSError as error:
         raise unwritable(folder, error) from None
-    return {}
 
 
 def _fetch(disks: Disks, sender: int, name: str, size: int) -> None:

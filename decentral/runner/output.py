@@ -226,8 +226,8 @@ class Output:
         in_parts = not disks.is_shared or (ranks.size > 1 and hood.sum(np.array([shared], np.float64))[0] >= LARGE)
         token, failures = "", []
         if tables:
-            token = ranks.share(lambda: {"token": site_tables.new_token()})["token"]
-            failures = ranks.gather(lambda: {ranks.rank: {"why": site_tables.save(e.folder, setup, k, token, tables)}})
+            token = ranks.share(site_tables.new_token)
+            failures = ranks.gather(lambda: {ranks.rank: site_tables.save(e.folder, setup, k, token, tables)})
         kinds = {name: kind for name, kind, _ in rows(state)}
         arrays = self._arrays(state, dict.fromkeys(tables, np.array(token)), in_parts)
         part = failure = ""
@@ -244,7 +244,7 @@ class Output:
         sizes = hood.collect("agents", np.asarray(setup.problem.sizes, np.int64))
         traffic = self.traffic()
 
-        def write() -> dict[str, Any]:
+        def write() -> str:
             assert self.recorder is not None and evaluations is not None and sizes is not None
             checkpoint = Checkpoint(
                 round=k, kinds=kinds, arrays=arrays, parts=parts, hosts=hosts, evaluations=evaluations,
@@ -257,13 +257,13 @@ class Output:
                 restart=self.attempts[-1].restart, **traffic._asdict(), **facts,
             )  # fmt: skip
             errors = [(rank, why) for rank, (_, why) in enumerate(reports) if why]
-            errors += [(rank, one["why"]) for rank, one in enumerate(failures) if one["why"]]
+            errors += [(rank, why) for rank, why in enumerate(failures) if why]
             trouble = next((f"{disks.hosts[rank]}, rank {rank}: {why}" for rank, why in errors), "")
             self.recorder.checkpoint(checkpoint, trouble)
-            return {"failed": bool(self.recorder.trouble)}
+            return self.recorder.trouble
 
         # The other ranks wait in `share`, where a slow disk is not mistaken for a lost rank.
-        if ranks.share(write)["failed"]:
+        if ranks.share(write):
             if part:
                 with suppress(OSError):  # rank 0 cannot remove it from another host's disk
                     (e.folder / "checkpoint" / part).unlink()
@@ -386,13 +386,13 @@ class Output:
                 for _ in stream.pieces:  # The other ranks send here, and rank 0 discards what it could not write.
                     pass
         # The copies come first, because a run that rank 0 has recorded as finished is never resumed.
-        if not self.ranks.share(lambda: {"failed": bool(trouble)})["failed"]:
+        if not self.ranks.share(lambda: trouble):
             ended = RunRecord.of(self._record.content | totals.content)
             ended.end = now()
             trouble = self.copies.finish(ended, mean, self._beside_mean)
         if self.recorder:
             self.recorder.finish(totals, trouble)
-        return str(self.ranks.share(lambda: {"why": self.recorder.trouble if self.recorder else ""})["why"])
+        return self.ranks.share(lambda: self.recorder.trouble if self.recorder else "")
 
     def _beside_mean(self) -> dict[str, Array]:
         """Return the other arrays of a final.npz that has only the mean model, computed as an export on rank 0 does."""

@@ -113,16 +113,16 @@ def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start
         return past
     past.changes = [change.copy() for change in start.changes]
 
-    def read() -> dict[str, Any]:
+    def read() -> Row:
         last = start.round  # The attempt evaluates the row of this round again,
         if not start.kinds:  # unless agents were lost in it.
             last += 1
         past.rows = list(stored_rows(start, last, setup.resolved.every).values())
         if e.record.best:
             past.best_model = _best_model(start)
-        return {"first_row": next(iter(past.rows), {})}
+        return next(iter(past.rows), {})
 
-    past.first_row = ranks.share(read)["first_row"]
+    past.first_row = ranks.share(read)
     if past.changes and past.first_row.get("round") == 0:
         again = metrics.of_model(metrics.mean_model(setup.start))
         past.first_row = past.first_row | {name: again[name] for name in again if name in past.first_row}
@@ -134,7 +134,7 @@ def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start
     return past
 
 
-def _keep_own_row(past: Past, start: Checkpoint, setup: Setup) -> dict[str, Any]:
+def _keep_own_row(past: Past, start: Checkpoint, setup: Setup) -> None:
     """Keep the stored row of the checkpoint's round in the trace. Evaluated again, it may differ in its last digits."""
     k = start.round
     is_recorded = k % setup.resolved.every == 0 or k == setup.first + setup.resolved.rounds
@@ -142,7 +142,6 @@ def _keep_own_row(past: Past, start: Checkpoint, setup: Setup) -> dict[str, Any]
         rows = stored_rows(start, k + 1, every=1)
         if k in rows:
             past.rows.append(rows[k])
-    return {}
 
 
 def _best_model(start: Checkpoint) -> dict[str, Array]:

@@ -89,17 +89,17 @@ def _models(e: Experiment, record: RunRecord) -> Any:
     return read_with_mean(path)["x"].astype(next(final_rows(path, "x")).dtype)
 
 
-def earlier_restarts(e: Experiment) -> dict[str, Any]:
+def earlier_restarts(e: Experiment) -> tuple[int, list[dict[str, Any]]]:
     """Return the number and the history of the restarts of a run that was stopped without a usable checkpoint."""
     record = read_run_record(e.folder)
     restart = next_restart(record)
     if not restart or record.other_version or inputs.changed_code(e, record):
-        return {"restart": 0, "history": []}
-    return {"restart": restart, "history": [entry.content for entry in record.attempts if entry.restart < restart]}
+        return 0, []
+    return restart, [entry.content for entry in record.attempts if entry.restart < restart]
 
 
-def take(lock: Lock) -> dict[str, Any]:
-    """Lock the run folder, or raise ConfigError. The result is empty; it suits `Ranks.share`."""
+def take(lock: Lock) -> None:
+    """Lock the run folder, or raise ConfigError."""
     try:
         # `decentral launch` restarts as soon as mpirun has ended, and ranks may outlive it by some seconds.
         lock.take(30.0 if "DECENTRAL_RESTARTS" in os.environ else LOCK_TIMEOUT)
@@ -107,7 +107,6 @@ def take(lock: Lock) -> dict[str, Any]:
         raise ConfigError(f"{unwritable(lock.folder, error)}. Set out to a writable folder") from None
     if lock.trouble:
         log.warning(lock.trouble)
-    return {}
 
 
 def set_aside_if_changed(e: Experiment) -> None:
@@ -132,8 +131,8 @@ def _changed_since(e: Experiment, record: RunRecord, ranks: Ranks) -> str:
     return inputs.changed(e, record, ranks)
 
 
-def move_outdated(e: Experiment, lock: Lock, why: str) -> dict[str, Any]:
-    """Move the run's locked folder into `OUTDATED`, and lock a new one. The result is empty; it suits `Ranks.share`."""
+def move_outdated(e: Experiment, lock: Lock, why: str) -> None:
+    """Move the run's locked folder into `OUTDATED`, and lock a new one."""
     place = e.folder.parent / OUTDATED / e.folder.name
     try:
         place.mkdir(parents=True, exist_ok=True)
@@ -142,7 +141,7 @@ def move_outdated(e: Experiment, lock: Lock, why: str) -> dict[str, Any]:
     except OSError as error:
         raise ConfigError(f"{why}, and {e.folder} cannot be moved ({error}): {RERUN}") from None
     log.warning(f"{why}, so it runs again. The earlier result is now in {place}")
-    return take(lock)
+    take(lock)
 
 
 def done(e: Experiment) -> RunRecord:

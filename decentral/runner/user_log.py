@@ -92,14 +92,13 @@ class UserLog:
         self._failure = ""
         self._has_warned = False
 
-    def load(self) -> dict[str, Any]:
-        """Import the function, unless that is done. The result is for `Ranks.share`. Raises ConfigError."""
+    def load(self) -> None:
+        """Import the function, unless that is done. Raises ConfigError."""
         if self._tracker is None:
             e = self._experiment
             run = LoggedRun(e.folder.name, e.folder, deepcopy(dict(e.settings)))
             self._tracker = Tracker(own_function(e.record.log, self._what), run)
             threading.Thread(target=self._serve, name="record.log", daemon=True).start()
-        return {}
 
     def __call__(self, row: Row) -> None:
         if self._tracker is None:

@@ -45,12 +45,12 @@ class Disks:
         if ranks.size == 1:
             return cls(ranks, folder, [0], hosts)
 
-        def claim_first() -> dict[str, str]:
+        def claim_first() -> str:
             name = f".disk.part{os.urandom(4).hex()}"  # After a kill, `remove_parts` deletes it.
             _claim(folder / name)
-            return {"name": name}
+            return name
 
-        mark = folder / ranks.share(claim_first)["name"]
+        mark = folder / ranks.share(claim_first)
         is_keeper = ranks.rank == 0
         trouble = ""
         try:

@@ -20,21 +20,20 @@ def share_verifying(disks: Disks, make: Callable[[Verify], dict[str, Any]]) -> d
     def verify(files: list[Path], names: list[str]) -> bool:
         if len(files) == 1:
             return intact(files, names)
-        ranks.share(lambda: {"verify": True})
-        return _verify_own({"files": list(map(str, files)), "names": names}, disks)
+        job = ranks.share(lambda: {"verify": list(map(str, files)), "names": names})
+        return _verify_own(job, disks)
 
     if ranks.rank == 0:
         return ranks.share(lambda: make(verify))
-    while "verify" in (message := ranks.share(dict)):
-        _verify_own({}, disks)
+    while "verify" in (message := ranks.share(dict[str, Any])):
+        _verify_own(message, disks)
     return message
 
 
 def _verify_own(job: dict[str, Any], disks: Disks) -> bool:
     """Verify this rank's files, which it will read if the layout is unchanged. Return the verdict on rank 0."""
     ranks = disks.ranks
-    job = ranks.all_gather(job)[0]
-    files = [disks.local(Path(file)) for file in job["files"]]
+    files = [disks.local(Path(file)) for file in job["verify"]]
     if not disks.is_shared:
         return _verify_by_disk(files, job["names"], disks)
     failed = np.zeros(ranks.size, np.uint8)

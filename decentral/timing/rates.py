@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 
@@ -27,20 +26,13 @@ class Rates:
     def read(cls, e: Experiment, graph: Graph, ranks: Ranks) -> Rates:
         """Evaluate [time] on the graph of rank 0, which alone has the attributes. COLLECTIVE."""
         time = e.time
-
-        def values() -> dict[str, Any]:
-            bandwidth = _of_arcs(graph, time.bandwidth or np.inf, "time.bandwidth")
-            latency = _of_arcs(graph, time.latency or 0.0, "time.latency")
-            return {
-                "bandwidth": bandwidth * BYTES_PER_SECOND[time.bandwidth_unit],
-                "latency": latency * SECONDS[time.latency_unit],
-                "speed": _speeds(e, graph),
-            }
-
-        shared = ranks.share(values)
+        bandwidth = ranks.share(lambda: _of_arcs(graph, time.bandwidth or np.inf, "time.bandwidth"))
+        latency = ranks.share(lambda: _of_arcs(graph, time.latency or 0.0, "time.latency"))
+        bandwidth = bandwidth * BYTES_PER_SECOND[time.bandwidth_unit]
+        latency = latency * SECONDS[time.latency_unit]
         agent_bandwidth = (time.agent_bandwidth or np.inf) * BYTES_PER_SECOND[time.bandwidth_unit]
-        links = Map(graph, shared["bandwidth"], shared["latency"], np.arange(graph.n_agents), agent_bandwidth)
-        return cls(links, shared["speed"])
+        links = Map(graph, bandwidth, latency, np.arange(graph.n_agents), agent_bandwidth)
+        return cls(links, ranks.share(lambda: _speeds(e, graph)))
 
 
 def _of_arcs(graph: Graph, given: float | str, key: str) -> Array:

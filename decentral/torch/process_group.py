@@ -25,7 +25,7 @@ def export_variables() -> None:
         return
     ranks = the_job().ranks
     variables = launcher.torch_variables(ranks.hosts(), ranks.rank)
-    address, port = ranks.all_gather(_meeting_point(variables["MASTER_ADDR"]) if ranks.rank == 0 else ("", ""))[0]
+    address, port = ranks.share(lambda: _meeting_point(variables["MASTER_ADDR"]))
     os.environ.update(variables, MASTER_ADDR=address, MASTER_PORT=port, DECENTRAL_EXPORTED="1")
     if ranks.size > 1:
         visible = torch.cuda.device_count()

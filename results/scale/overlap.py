@@ -60,7 +60,7 @@ def main() -> None:
     logging.disable(logging.WARNING)
     ranks = Ranks.start()
     with tempfile.TemporaryDirectory(dir=".") as folder:
-        out = ranks.share(lambda: {"out": folder})["out"]
+        out = ranks.share(lambda: folder)
         for method in METHODS:
             steady, jittery = (ratio(method, jitter, out) for jitter in (0.0, 0.5))
             if RANK == 0:

@@ -112,7 +112,7 @@ def test_an_agent_does_not_move_to_another_file():
 @pytest.mark.mpi
 def test_shared_messages_arrive_on_both_sides_of_the_head():
     ranks = Ranks.start()
-    for length in range(HEAD - 160, HEAD - 130):  # The encoding adds about 150 bytes.
+    for length in range(HEAD - 30, HEAD):  # The encoding adds a few bytes.
         content = {"text": "x" * length}
         assert ranks.share(content.copy) == content
 

@@ -81,7 +81,7 @@ def check(ranks: Ranks, config: Path | None, overrides: list[str], graph: str | 
         links.idle_barrier(ranks)
         _self_test(report, ranks, hosts)
     report.end()
-    return bool(ranks.share(lambda: {"passed": not report.errors})["passed"])
+    return ranks.share(lambda: not report.errors)
 
 
 def check_gpus(ranks: Ranks) -> bool:

@@ -82,4 +82,4 @@ def _set_up(ranks: Ranks, experiment: Experiment, links: Sequence[Link] = ()) ->
             with ranks.aborting(ProblemError):
                 step_lines = step.lines(prepared, links, ranks.hosts())
     prepared.close()
-    return prepared.problem.d, ranks.share(lambda: {"lines": prepared.compressor_report})["lines"], step_lines
+    return prepared.problem.d, ranks.share(lambda: prepared.compressor_report), step_lines

@@ -44,7 +44,7 @@ def report_folders(report: Report, ranks: Ranks, folders: Sequence[Folder]) -> N
     """Test the folders, and leave nothing in them. COLLECTIVE."""
     paths, hosts = [Path(os.path.abspath(folder.path)) for folder in folders], ranks.hosts()
     with _exit_on_sigterm(), ExitStack() as cleanup:
-        marks = ranks.share(lambda: {"marks": [_mark(path, cleanup) for path in paths]})["marks"]
+        marks = ranks.share(lambda: [_mark(path, cleanup) for path in paths])
         unseen, end = np.zeros((len(paths), ranks.size + 1)), time.monotonic() + PATIENCE
         while True:
             unseen[:, ranks.rank] = [not _sees(path, mark) for path, mark in zip(paths, marks, strict=True)]

@@ -60,7 +60,7 @@ def schedule(pairs: Iterable[Pair], hosts: Sequence[str]) -> list[list[Pair]]:
 
 def measure(ranks: Ranks, pairs: Sequence[Pair], hosts: Sequence[str]) -> list[Link]:
     """Measure as many of rank 0's pairs as `schedule` takes. COLLECTIVE."""
-    turns = ranks.share(lambda: {"turns": schedule(pairs, hosts)})["turns"]
+    turns = ranks.share(lambda: schedule(pairs, hosts))
     own = []
     for turn in turns:
         for a, b in turn:

@@ -72,24 +72,23 @@ def same_model(model: torch.nn.Module, ranks: Ranks) -> dict[str, tensors.Order]
     own = parameters | named(model.named_buffers())
     forms = [f"{name} {tuple(t.shape)} of {t.dtype}{' on a GPU' if t.is_cuda else ''}" for name, t in own.items()]
     frozen = [name for name, p in parameters.items() if not p.requires_grad]
-    first = ranks.share(
-        lambda: {"forms": forms, "frozen": frozen, "orders": [*map(tensors.memory_order, parameters.values())]}
-    )
+    orders = {name: tensors.memory_order(p) for name, p in parameters.items()}
+    first_forms, first_frozen, first_orders = ranks.share(lambda: (forms, frozen, orders))
 
     def compare() -> None:
-        for mine, other in zip([*forms, "no further tensor"], [*first["forms"], "no further tensor"], strict=False):
+        for mine, other in zip([*forms, "no further tensor"], [*first_forms, "no further tensor"], strict=False):
             if mine != other:
                 raise ConfigError(
                     f"the model has {mine}, where that of rank 0 has {other}: give all ranks the same model"
                 )
-        for name in sorted({*frozen} ^ {*first["frozen"]}):
+        for name in sorted({*frozen} ^ {*first_frozen}):
             raise ConfigError(
                 f'"{name}" has a different requires_grad than on rank 0: freeze the same layers on all ranks'
             )
 
     ranks.together(compare)
     tensors.broadcast(own.values(), ranks)
-    return {name: order and tuple(order) for name, order in zip(parameters, first["orders"], strict=True)}
+    return first_orders
 
 
 def same_arguments(own: dict[str, Any], ranks: Ranks) -> None:
