@@ -52,6 +52,7 @@ MOVED = {
     "pruning": "torch.pruning",
     "recorder": "storage.recorder storage.records",
     "report.clock": "report.modelled_time",
+    "report.extras": "errors",
     "report.holdings": "report.setting_plots",
     "report.live": "report.page_data",
     "report.properties": "report.cost_plots",

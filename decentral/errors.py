@@ -7,8 +7,10 @@ import shlex
 import sys
 import traceback
 from collections.abc import Collection, Iterable, Sequence
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Any
 
 BEGAN_AGAIN = 'the steps on "auto" did not hold, and the run began again'
 """The warning that marks a restart in files of releases without "attempts". Only readers of such files use it."""
@@ -27,6 +29,8 @@ TOP_LEVEL_KEYS = (
     "graph", "problem", "data", "algorithm", "record", "transport", "time", "network", "schedule",
 )  # fmt: skip
 """The keys that TOML puts into the last table if they are appended to a file."""
+PACKAGES = {"matplotlib": "matplotlib jinja2", "PIL": "pillow", "sklearn": "scikit-learn"}
+"""What to install for a missing module, if that is not its own name. A report needs both of its packages."""
 
 
 class DecentralError(Exception):
@@ -217,6 +221,18 @@ def install_command(*packages: str) -> str:
     if shutil.which("uv"):
         return f"uv pip install --python {python} {names}"
     return f"{python} -m ensurepip && {python} -m pip install {names}"
+
+
+def need(module: str, purpose: str, *, instead: str = "", error: type[DecentralError] = ConfigError) -> Any:
+    """Import an optional module, or raise an `error` that says how to install it, and what to do `instead`."""
+    package = module.partition(".")[0]
+    try:
+        return import_module(module)
+    except ImportError as cause:
+        remedy = install_command(*PACKAGES.get(package, package).split())
+        if instead:
+            remedy += f"; or {instead}"
+        raise error(f"{purpose} needs {package}, which cannot be imported ({cause}). Install it: {remedy}") from None
 
 
 def rebuild_mpi4py() -> str:

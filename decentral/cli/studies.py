@@ -11,13 +11,12 @@ from typing import TYPE_CHECKING, Any
 from decentral import host
 from decentral.cli import status, tables
 from decentral.cli.printing import Printer
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, need
 from decentral.experiment.notebook import graph_table, tables_of
 from decentral.experiment.parsing import as_plain_data
 from decentral.experiment.schema import Top
 from decentral.launcher import launched, launched_rank
 from decentral.report.budget import Budget
-from decentral.report.extras import need
 from decentral.report.tidy import results
 from decentral.storage.recorder import unwritable
 from decentral.study import grid
@@ -67,7 +66,7 @@ def run_study(
         >>> frame["reached"].all().item()
         True
     """
-    need("pandas", "decentral.run_study", "")
+    need("pandas", "decentral.run_study")
     if launched() > 1:
         raise ConfigError("run_study starts its own processes: on MPI ranks, use decentral launch study FILE")
     if at is not None:

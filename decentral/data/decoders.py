@@ -19,7 +19,7 @@ from decentral.data.download import download
 from decentral.data.files import parse_libsvm
 from decentral.data.registry import RECIPES
 from decentral.data.text import CODE
-from decentral.errors import DataError, install_command
+from decentral.errors import DataError, need
 from decentral.state import Array
 
 
@@ -160,12 +160,7 @@ def fashion_mnist(archive: Path) -> tuple[Array, Array]:
 
 def cifar_10(archive: Path) -> tuple[Array, Array]:
     """X (60000, 3072) pixels 0 to 255, train then test, with the color channel first; labels are object classes."""
-    try:
-        from PIL import Image
-    except ImportError as error:
-        raise DataError(
-            f"this data is read with Pillow, which is not installed: {install_command('pillow')}"
-        ) from error
+    Image = need("PIL.Image", "this data set", error=DataError)
     X = np.empty((6, 10000, 3, 1024), np.uint8)
     with tarfile.open(archive) as tar:
         for part, name in enumerate([*(f"data_batch_{k}" for k in range(1, 6)), "test_batch"]):
@@ -196,12 +191,7 @@ def shakespeare(archive: Path) -> tuple[Array, Array]:
 
 def bundled(function: str) -> tuple[Array, Array]:
     """What ``sklearn.datasets.load_<function>`` returns; diabetes unscaled, digits as bytes."""
-    try:
-        from sklearn import datasets
-    except ImportError as error:
-        raise DataError(
-            "this data comes with scikit-learn, which is not installed: pip install scikit-learn"
-        ) from error
+    datasets = need("sklearn.datasets", "this data set", error=DataError)
     options = {"scaled": False} if function == "diabetes" else {}
     X, labels = getattr(datasets, f"load_{function}")(return_X_y=True, **options)
     if function == "digits":

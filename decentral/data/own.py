@@ -23,7 +23,7 @@ import numpy as np
 from decentral import logs
 from decentral.data import lazy, limits, pixels, scratch, sparse
 from decentral.data.dataset import USE_TASK, Raw
-from decentral.errors import DataError, install_command
+from decentral.errors import DataError, need
 from decentral.registry import own_function
 from decentral.registry.seeding import call_seeded
 from decentral.state import Array
@@ -183,10 +183,7 @@ def _pair(data: Any, i: int) -> tuple[Array, Array]:
 
 def pictures(folder: Path, size: int = 32, on_demand: bool = False) -> Raw:
     """Read a subfolder of images for each class, resized to shape (3, size, size) and flattened. Raises DataError."""
-    try:
-        from PIL import Image
-    except ImportError as error:
-        raise DataError(f"images are read with Pillow, which is not installed: {install_command('pillow')}") from error
+    Image = need("PIL.Image", "a folder of images", error=DataError)
     if isinstance(size, bool) or not isinstance(size, int) or size < 1:
         raise DataError(f"data.size = {size!r}: give the side length in pixels, such as 32")
     files = [file for file in sorted(folder.glob("*/*")) if file.suffix.lower() in Image.registered_extensions()]

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral import logs
-from decentral.errors import GraphError, install_command, nearest, unknown
+from decentral.errors import GraphError, nearest, need, unknown
 from decentral.graph.effective import effective_neighbors
 from decentral.graph.spectrum import extremes, rounded, sums
 
@@ -258,10 +258,7 @@ def fastest(graph: Graph, nonnegative: bool = True) -> MixingMatrix:
         raise GraphError(f'mixing matrix "fastest" supports at most {FASTEST} agents, not {n}; {instead}')
     if n == 1:
         return MixingMatrix(graph, [], "fastest")
-    try:
-        import cvxpy as cp
-    except ImportError:
-        raise GraphError(f'mixing matrix "fastest" needs cvxpy: {install_command("cvxpy")}; or {instead}') from None
+    cp = need("cvxpy", 'mixing matrix "fastest"', instead=instead, error=GraphError)
     incidence = np.zeros((n, len(edges)))
     incidence[edges[:, 0], np.arange(len(edges))] = 1.0
     incidence[edges[:, 1], np.arange(len(edges))] = -1.0

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral import logs
-from decentral.errors import ConfigError, install_command
+from decentral.errors import ConfigError, need
 from decentral.kernels import gpu
 from decentral.state import Array
 
@@ -29,13 +29,7 @@ _own_precision: tuple[str, ...] = ()
 
 def import_torch() -> Any:
     """Import and return PyTorch. Raise ConfigError if it is not installed."""
-    try:
-        import torch
-    except ImportError as error:
-        raise ConfigError(
-            f'problem "torch" needs PyTorch, which is not installed ({error}): {install_command("torch")}'
-        ) from None
-    return torch
+    return need("torch", 'problem "torch"')
 
 
 def tensor_of(a: Array) -> Tensor:

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.errors import ConfigError, install_command, nearest
+from decentral.errors import ConfigError, nearest, need
 from decentral.networks.tensors import import_torch, tensor_of
 from decentral.problems.network import Network
 from decentral.state import Array
@@ -134,8 +134,5 @@ def _row(file: Any, what: str, layout: Layout, state: dict[str, Any]) -> Array:
 
 def _import_safetensors() -> Any:
     import_torch()
-    try:
-        import safetensors.torch
-    except ImportError:
-        raise ConfigError(f"weights need the package safetensors: {install_command('safetensors')}") from None
-    return safetensors
+    need("safetensors.torch", "a file of weights")
+    return need("safetensors", "a file of weights")

@@ -7,12 +7,11 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-from decentral.errors import ConfigError, unknown
+from decentral.errors import ConfigError, need, unknown
 from decentral.report import figures, html, paper, plots
 from decentral.report.choice import Plot, Scales, compared_for_figures
 from decentral.report.compare import Row, show, summary, table
 from decentral.report.comparison import priced
-from decentral.report.extras import need
 from decentral.report.folder import PAGE, safe_name, write_report
 from decentral.report.groups import Group, groups
 from decentral.report.heat_maps import heat_map

@@ -6,10 +6,10 @@ import itertools
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from decentral.errors import need
 from decentral.logs import byte_text, number
 from decentral.report.columns import TERMINAL, WIDE_ONLY, Column
 from decentral.report.comparison import Comparison, Kind, Note, of_rows
-from decentral.report.extras import need
 from decentral.report.graph_verdict import graph_verdict
 from decentral.report.notes import tuned_values
 from decentral.report.rows import SORTS, Row, table

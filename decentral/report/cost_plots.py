@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.errors import listed
+from decentral.errors import listed, need
 from decentral.experiment import marks
 from decentral.report.escaping import for_matplotlib, wrapped
-from decentral.report.extras import need
 from decentral.report.figures import (
     COLUMN,
     PAGE,

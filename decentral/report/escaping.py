@@ -11,8 +11,7 @@ from collections.abc import Iterable
 from functools import cache
 from typing import TYPE_CHECKING
 
-from decentral.errors import ConfigError
-from decentral.report.extras import need
+from decentral.errors import ConfigError, need
 
 if TYPE_CHECKING:
     from decentral.report.runs import Run

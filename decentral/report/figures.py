@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from decentral.errors import need
 from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
-from decentral.report.extras import need
 from decentral.report.groups import Group, method_titles
 from decentral.report.modelled_time import in_words
 from decentral.report.palette import PALETTE, hues_of

@@ -9,13 +9,12 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.errors import ConfigError, unknown
+from decentral.errors import ConfigError, need, unknown
 from decentral.experiment import marks
 from decentral.report import cost_plots
 from decentral.report.choice import caption_notes, compared_for_figures
 from decentral.report.comparison import Comparison, priced
 from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
-from decentral.report.extras import need
 from decentral.report.figures import PAGE, Picture, add_footnotes, blank, cost_label, metric_label, styled, words_above
 from decentral.report.groups import SETTING, medians
 from decentral.report.rows import DIVERGED, OWN_TARGET, Row

@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from decentral import errors
+from decentral.errors import need
 from decentral.experiment import marks, shell
 from decentral.logs import number
 from decentral.report import notes, page_data
 from decentral.report.columns import MAIN
 from decentral.report.comparison import Comparison
-from decentral.report.extras import need
 from decentral.report.figures import COLORS, MARK, looks_of
 from decentral.report.graph_verdict import graph_verdict
 from decentral.report.groups import Group, listed, method_titles, problem_text, quoted, value_in_words

@@ -10,12 +10,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, need
 from decentral.report import cost_plots, heat_maps, plots
 from decentral.report.choice import Plot, Scales, caption_notes, shown_rows
 from decentral.report.comparison import Comparison
 from decentral.report.escaping import for_latex
-from decentral.report.extras import need
 from decentral.report.figures import MARK, Picture, blank, legend, styled, words_above
 from decentral.report.folder import safe_name
 from decentral.report.latex import WIDTHS, latex_table, points_of, tuned_latex

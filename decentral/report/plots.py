@@ -13,12 +13,11 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from decentral.errors import ConfigError, unknown
+from decentral.errors import ConfigError, need, unknown
 from decentral.metrics.names import WORST
 from decentral.report import cost_plots, heat_maps, setting_plots, size_plots, training_plots
 from decentral.report.choice import AUTOMATIC, Plot, Scales, caption_notes, compared_for_figures, shown_rows
 from decentral.report.comparison import Comparison, Kind
-from decentral.report.extras import need
 from decentral.report.figures import (
     AXES,
     COLUMN,

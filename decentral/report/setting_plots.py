@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, need
 from decentral.report.escaping import for_matplotlib, without_formulas
-from decentral.report.extras import need
 from decentral.report.figures import COLUMN, blank, styled
 from decentral.report.runs import FloatArray, Run
 

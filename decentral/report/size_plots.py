@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from decentral.errors import need
 from decentral.report import cost_plots
 from decentral.report.escaping import for_matplotlib
-from decentral.report.extras import need
 from decentral.report.figures import (
     DASHES,
     LINEWIDTH,

@@ -9,7 +9,7 @@ import warnings
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from decentral.errors import ConfigError, RunWarning
+from decentral.errors import RunWarning, need
 from decentral.report.comparison import Comparison, Kind, compared, priced
 from decentral.report.escaping import for_spreadsheet
 from decentral.report.keys import varying
@@ -181,13 +181,10 @@ def frame_of(
     runs: Sequence[Run], to: Mapping[str, float] | None = None, at: str | None = None, metrics: Sequence[str] = ()
 ) -> DataFrame:
     """Return the frame of `results` for these runs, and warn of the numbers that may not be what they seem."""
-    try:
-        from pandas import DataFrame
-    except ImportError:
-        raise ConfigError("decentral.results requires pandas: pip install pandas, or read study.csv instead") from None
+    pandas = need("pandas", "decentral.results", instead="read study.csv")
     comparison = compared(runs, to, at, metrics)
     for doubt in [*other_versions(runs), *(note.text for note in comparison.notes_of(Kind.DOUBT))]:
         warnings.warn(doubt, RunWarning, stacklevel=3)
-    frame = DataFrame(by_run(comparison))
+    frame = pandas.DataFrame(by_run(comparison))
     frame.attrs["notes"] = [note.line for note in comparison.notes]
     return frame

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from decentral.errors import ConfigError, install_command
+from decentral.errors import need
 from decentral.storage.records import TRAINING, read_rows
 
 FOLDER = "tensorboard"
@@ -15,11 +15,7 @@ FOLDER = "tensorboard"
 
 def import_writer() -> Any:
     """Return TensorBoard's writer of event files. Raises ConfigError."""
-    try:
-        from tensorboard.summary.writer.event_file_writer import EventFileWriter
-    except ImportError:
-        raise ConfigError(f"record.tensorboard needs TensorBoard: {install_command('tensorboard')}") from None
-    return EventFileWriter
+    return need("tensorboard.summary.writer.event_file_writer", "record.tensorboard").EventFileWriter
 
 
 class Events:

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from decentral import formats
 from decentral.algorithms.base import freedoms
 from decentral.autotune.step_sizes import SINGLE
-from decentral.errors import ConfigError, DecentralError, FormatError
+from decentral.errors import ConfigError, DecentralError, FormatError, need
 from decentral.experiment import Experiment, parse
 from decentral.experiment.parsing import value_of
 from decentral.experiment.published import ceilings, is_bound
@@ -37,7 +37,6 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
 from decentral.preparation.prepare import setup
 from decentral.report.comparison import priced
-from decentral.report.extras import need
 from decentral.report.runs import Run, cost_named, flat
 from decentral.report.targets import DEFAULT_TARGET, finite, first_row, is_linear, stays
 from decentral.report.tuned import COST_GOALS
@@ -191,7 +190,7 @@ class Tuning:
 
     def open(self) -> None:
         """Open the journal. The first process to do so records the keys to tune and their ranges."""
-        self.optuna = need("optuna", "decentral tune", "tune")
+        self.optuna = need("optuna", "decentral tune")
         self.optuna.logging.set_verbosity(self.optuna.logging.ERROR)
         identity: list[object] = [self.base.digest, self.cost, self.varied, *self.options]
         paths = map(Path, self.networks[0].removeprefix("file:").split(","))

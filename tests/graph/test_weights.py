@@ -278,7 +278,7 @@ def test_the_fastest_markov_chain_has_its_published_rate():
 @pytest.mark.core
 def test_fastest_says_what_it_needs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "cvxpy", None)  # as if it were not installed
-    with pytest.raises(GraphError, match=r'needs cvxpy: .*pip install cvxpy; or use "best-constant"'):
+    with pytest.raises(GraphError, match=r'needs cvxpy, .*pip install cvxpy; or use "best-constant"'):
         mixing(topologies.build("ring:4"), "fastest")
     with pytest.raises(GraphError, match="supports at most 100 agents, not 101"):
         mixing(topologies.build("ring:101"), "fastest")

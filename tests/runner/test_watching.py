@@ -56,6 +56,6 @@ def test_a_stored_run_gets_its_events_later(tmp_path):
 @pytest.mark.core
 def test_a_missing_library_is_named_before_the_run(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "tensorboard.summary.writer.event_file_writer", None)
-    with pytest.raises(decentral.DecentralError, match="needs TensorBoard.*install tensorboard"):
+    with pytest.raises(decentral.DecentralError, match="needs tensorboard.*install tensorboard"):
         decentral.run(configured(tmp_path, tensorboard=True))
     assert not list(tmp_path.iterdir())
