@@ -32,7 +32,7 @@ from typing import Annotated, ClassVar
 import numpy as np
 
 from decentral.algorithms.base import AUTO, PLAIN, Codec, Count, Number
-from decentral.algorithms.checks import check_decay, warn_unbiased
+from decentral.algorithms.checks import check_non_negative, warn_unbiased
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lead import LeadFamily, MomentumState, State
 from decentral.estimators import Oracle
@@ -61,7 +61,7 @@ class CEDAS(LeadFamily):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        check_decay(self)
+        check_non_negative(self, "decay")
 
     def check(self, facts: Facts) -> list[str]:
         return warn_unbiased(self, facts.d)

@@ -74,11 +74,6 @@ def check_non_negative(method: Any, *names: str) -> None:
             raise ConfigError(f"algorithm.{name} = {value}: give a finite number, at least 0")
 
 
-def check_decay(method: Any) -> None:
-    """Raise ConfigError unless decay is at least 0 and finite."""
-    check_non_negative(method, "decay")
-
-
 def check_scale(method: Any) -> None:
     """Raise ConfigError unless scale is positive and scale_decay between 0 and 1."""
     check_positive(method, "scale")

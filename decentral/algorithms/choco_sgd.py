@@ -36,7 +36,7 @@ from decentral.algorithms.base import (
     departure_in,
     first_references,
 )
-from decentral.algorithms.checks import check_decay, check_positive, warn_contractive
+from decentral.algorithms.checks import check_non_negative, check_positive, warn_contractive
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -68,7 +68,7 @@ class ChocoSGD(Algorithm):
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
-        check_decay(self)
+        check_non_negative(self, "decay")
 
     def tuned(self, facts: Facts) -> ChocoSGD:
         return replace(

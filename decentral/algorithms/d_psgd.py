@@ -25,7 +25,7 @@ from typing import Annotated, ClassVar
 
 from decentral.algorithms.abilities import proximal_step
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departure_in, scaled
-from decentral.algorithms.checks import check_decay, check_positive, warn_mixing_step
+from decentral.algorithms.checks import check_non_negative, check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -59,7 +59,7 @@ class DPSGD(Algorithm):
 
     def __post_init__(self) -> None:
         check_positive(self, "step_size", "mixing_step")
-        check_decay(self)
+        check_non_negative(self, "decay")
 
     def tuned(self, facts: Facts) -> DPSGD:
         stable = 0.9 * (1 + facts.lambda_min) / facts.L

@@ -20,7 +20,7 @@ from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
 from decentral.data.sparse import checked as checked_sparse
 from decentral.data.sparse import is_sparse, stacked
-from decentral.data.table import Table
+from decentral.data.table import Table, as_list
 from decentral.errors import DataError, nearest
 from decentral.state import Array
 
@@ -98,7 +98,7 @@ def read_file(
     _check_keys(missing, regression, header, sheet, reader)
     if size is not None and not paths[0].is_dir():
         raise DataError(f"{paths[0]}: data.size is for a folder of images, and this is a file")
-    keys = _TableKeys(label, group, _as_list(drop), _as_list(categorical), header, missing, sheet, reader)
+    keys = _TableKeys(label, group, as_list(drop), as_list(categorical), header, missing, sheet, reader)
     files = _Files(paths, keys, on_demand)
     try:
         kinds = files.kinds()
@@ -255,12 +255,6 @@ class _Files:
             raw = npz.read_pair(path, labels, self.on_demand) if labels else npz.read(path, self.on_demand)
             parts.append(checked(raw, path))
         return _joined(parts, self.paths)
-
-
-def _as_list(columns: list[str | int] | str | int | None) -> list[str | int]:
-    if columns is None:
-        return []
-    return columns if isinstance(columns, list) else [columns]
 
 
 def _is_tabular(kind: str) -> bool:

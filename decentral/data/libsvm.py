@@ -29,8 +29,6 @@ class Entries(NamedTuple):
     features: int
     labels: Array
     rows: list[int]
-    first_index: int
-    """The index, 0 or 1, that column 0 has in the text."""
 
     @property
     def suits_dense(self) -> bool:
@@ -102,9 +100,7 @@ def read(
     first_index = int(not from_zero and column.min(initial=1) > 0)
     column -= first_index
     width = max(int(column.max(initial=0)) + 1, features)
-    return Entries(
-        values.array(np.float64), column, np.append(0, np.cumsum(lengths)), width, np.array(labels), rows, first_index
-    )
+    return Entries(values.array(np.float64), column, np.append(0, np.cumsum(lengths)), width, np.array(labels), rows)
 
 
 def _chunks(text: Iterable[str]) -> Iterator[tuple[list[int], list[str]]]:

@@ -21,7 +21,7 @@ from decentral.data.dataset import SCALES, Dataset, Raw, _encode, _held_out, _sc
 from decentral.data.nodes import Nodes, plain
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, spellings
 from decentral.data.site_summaries import Gather, InBatches, Summarize, without_repeats
-from decentral.data.table import folded
+from decentral.data.table import as_list, folded
 from decentral.errors import DataError, listed, unknown, unknown_key
 from decentral.logs import byte_text
 from decentral.state import Array
@@ -253,10 +253,6 @@ def _finished(X: Any, scale: str, shift: Array | None, size: Array | None, inter
     return with_ones(X) if intercept else X
 
 
-def _as_list(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else [value]
-
-
 class Site:
     """The files of one agent. `load` calls the methods in the order below, and shares their summaries with all ranks."""
 
@@ -306,7 +302,7 @@ class Site:
         """Return whether data.categorical names this column, or gives any column by number."""
         return any(
             not isinstance(one, str) or folded(one) == folded(column["name"])
-            for one in _as_list(self.table.get("categorical", []))
+            for one in as_list(self.table.get("categorical"))
         )
 
     def describe(self) -> Summary:

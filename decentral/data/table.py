@@ -40,6 +40,12 @@ def as_float(cell: str) -> float:
     return float(cell.replace(",", ".").replace("−", "-"))
 
 
+def as_list(columns: list[str | int] | str | int | None) -> list[str | int]:
+    if columns is None:
+        return []
+    return columns if isinstance(columns, list) else [columns]
+
+
 def folded(name: str) -> str:
     """The name of a column without differences of case and Unicode form."""
     return unicodedata.normalize("NFKC", name).casefold()

@@ -8,13 +8,13 @@ renamed to `COMMITTED` inside it and its entries are moved up, which the next sa
 from __future__ import annotations
 
 import shutil
-import zipfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from decentral import logs
 from decentral.errors import ConfigError
+from decentral.storage import npz
 from decentral.storage.folder import sync
 from decentral.torch.loop.ranks.job import the_job
 
@@ -109,10 +109,9 @@ def has_own_states(folder: Path) -> bool:
 def _checksums(folder: Path) -> str:
     """Return the checksums that PyTorch has stored in the framework's files of the optimizers."""
     checksums = []
-    for path in sorted(filter(zipfile.is_zipfile, folder.glob("optimizer*"))):
+    for path in sorted(folder.glob("optimizer*")):
         if path.suffix in (".pt", ".bin"):
-            with zipfile.ZipFile(path) as archive:
-                checksums += [f"{member.CRC:08x}" for member in archive.infolist()]
+            checksums += [f"{checksum:08x}" for checksum in npz.checksums(path)]
     return " ".join(checksums)
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from decentral.report.groups import Group, listed, settings_text, value_in_words
-from decentral.report.keys import role_of
+from decentral.report.keys import ROLES
 from decentral.report.note import Kind, Note
 from decentral.report.runs import STUDY, Run
 from decentral.roles import Role
@@ -72,7 +72,7 @@ def _ignores_weights(group: Group) -> bool:
 
 
 def _may_change_curves(key: str) -> bool:
-    return role_of(key) not in (Role.STOPPING, Role.EXECUTION)
+    return ROLES.of(key) not in (Role.STOPPING, Role.EXECUTION)
 
 
 def _equal_curves(own: Sequence[Group], explained: tuple[str, ...]) -> Iterator[str]:

@@ -16,11 +16,6 @@ from decentral.roles import Hashed, Role, Roles, declared, flat
 ROLES = Roles({**declared(Experiment), **declared(TaskKeys, "problem.")})
 
 
-def role_of(key: str) -> Role | None:
-    """Return the role of a key in a stored configuration, or None for an unknown key."""
-    return ROLES.of(key)
-
-
 @cache
 def _defaults() -> dict[str, Any]:
     """Return the values of the keys that a stored configuration leaves out at their defaults.
@@ -34,7 +29,7 @@ def _defaults() -> dict[str, Any]:
 
 def _only_shapes_the_files(key: str) -> bool:
     """Whether a key decides what a run writes, but not what it computes. A graph's label also names its rows."""
-    return key == "record.metrics" or (role_of(key) is Role.OUTPUT and key != "graph.label")
+    return key == "record.metrics" or (ROLES.of(key) is Role.OUTPUT and key != "graph.label")
 
 
 def varying(runs: Sequence[Run]) -> dict[str, list[Any]]:

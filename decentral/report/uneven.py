@@ -14,7 +14,7 @@ from decentral.algorithms.parts import WITH_PARTS
 from decentral.metrics.names import WORST
 from decentral.report import remedies
 from decentral.report.groups import SETTING, Group, listed
-from decentral.report.keys import role_of
+from decentral.report.keys import ROLES
 from decentral.report.note import Kind, Note
 from decentral.report.remedies import DUAL_STEP, STEP, Remedies
 from decentral.report.runs import COMPRESSOR, Run
@@ -168,7 +168,7 @@ def _conditions(methods: Methods) -> Iterator[tuple[str, Note]]:
 
 def _is_condition(key: str) -> bool:
     """Whether a key decides the results from the start, and no other check in this module covers it."""
-    return role_of(key) is Role.FROM_THE_START and key.partition(".")[0] not in (*SETTING, *CHECKED_APART)
+    return ROLES.of(key) is Role.FROM_THE_START and key.partition(".")[0] not in (*SETTING, *CHECKED_APART)
 
 
 def _conditions_under(top_key: str, run: Run) -> str:

@@ -60,17 +60,6 @@ def on_two_threads(body: Callable[[], Any]) -> Callable[[], Any]:
     return run
 
 
-class numpy_only:
-    """A context in which the NumPy versions of the kernels run."""
-
-    def __enter__(self) -> None:
-        self.kept = kernels.c, kernels.sparse, kernels.eden
-        kernels.c = kernels.sparse = kernels.eden = None
-
-    def __exit__(self, *exc: object) -> None:
-        kernels.c, kernels.sparse, kernels.eden = self.kept
-
-
 class Timings:
     """The rows of the table, and the array and key on which all are timed."""
 
@@ -103,9 +92,13 @@ class Timings:
 
 
 def plain(body: Callable[[], Any]) -> Callable[[], Any]:
-    def run() -> Any:
-        with numpy_only():
-            return body()
+    """Return a call of `body` in which the NumPy versions of the kernels run."""
+
+    def run() -> None:
+        compiled = kernels.c, kernels.sparse, kernels.eden
+        kernels.c = kernels.sparse = kernels.eden = None
+        body()
+        kernels.c, kernels.sparse, kernels.eden = compiled
 
     return run
 

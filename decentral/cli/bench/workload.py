@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+import topologies
 from decentral.estimators import Oracle
 from decentral.graph import Graph
 from decentral.problems import Logistic
@@ -30,9 +31,7 @@ def workload(own: Array, d: int = 100, samples: int = 1000, seed: int = 1, dtype
 
 def ring(agents: int) -> Graph:
     """A ring; two agents are a pair."""
-    edges = sorted({tuple(sorted((i, (i + 1) % agents))) for i in range(agents)})
-    arcs = np.array(sorted([*edges, *((j, i) for i, j in edges)]))
-    return Graph(agents, arcs[:, 0], arcs[:, 1], f"ring:{agents}")
+    return topologies.build("ring", agents)
 
 
 class TimedOracle(Oracle):

@@ -40,6 +40,7 @@ class Engine(Protocol):
 
     def describe(self) -> str:
         """Return the summary of traffic and extra memory that `join` logs, or an empty string."""
+        return ""
 
     def exchange(self, step: int, idle: bool) -> None:
         """Start the exchange of a step by sending this rank's messages.
@@ -60,12 +61,14 @@ class Engine(Protocol):
 
     def pending(self) -> list[torch.Tensor]:
         """Return the parameters that must be updated before the next step, in the order of their updates."""
+        return []
 
     def finish(self, until: torch.Tensor | None = None) -> None:
         """Wait for the neighbors' messages and update the parameters.
 
         If `until` is given, the engine may return as soon as that parameter has been updated.
         """
+        return
 
     def outside_step(self, shadow: Shadow) -> AbstractContextManager[None]:
         """Return a context in which `exchange` and `finish` do not change the weights that the training script sees.
@@ -78,6 +81,7 @@ class Engine(Protocol):
 
         It is called while this rank waits for something else. `shadow` tells whether the script has replaced the weights.
         """
+        return
 
     def state_dict(self) -> dict[str, Any]:
         """Return the method's communication state between two exchanges, without copying its tensors."""

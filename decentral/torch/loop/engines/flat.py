@@ -107,9 +107,6 @@ class FlatEngine(Engine):
         if not self.has_optimizer and not saved:
             self._write_parameters()
 
-    def describe(self) -> str:
-        return ""
-
     def _parts(self, vector: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Yield each parameter together with a view of its entries in `vector`, which has shape (1, d)."""
         check_sizes(self.parameters.values())
@@ -161,17 +158,8 @@ class FlatEngine(Engine):
             self.rounds.give(tensors.as_array(g) if self.hood.device else g.numpy())
         self._write_parameters()
 
-    def pending(self) -> list[torch.Tensor]:
-        return []
-
-    def finish(self, until: torch.Tensor | None = None) -> None:
-        """Do nothing, because no exchange is ever pending."""
-
     def outside_step(self, shadow: Shadow) -> AbstractContextManager[None]:
         return shadow.in_place(self._last_sent)
-
-    def poll(self, shadow: Shadow) -> None:
-        """Do nothing, because no neighbor ever waits for a reply."""
 
     def _last_sent(self, name: str) -> torch.Tensor:
         """Return a new tensor with the method's current value of the parameter `name`."""
