@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any, TypeVar, TypeVarTuple
 
 import numpy as np
 
@@ -22,6 +22,7 @@ from decentral.errors import ConfigError, nearest
 
 P = TypeVar("P")
 T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
 c: Any = None
 sparse: Any = None
 training: Any = None
@@ -122,6 +123,20 @@ def training_of(v: Any, *others: Any) -> Any:
 def exchange_of(v: Any, *others: Any) -> Any:
     """Like `training_of`, for the kernels of `pairs`, which are in `exchange`."""
     return _if_aligned(exchange, v, *others)
+
+
+def fused(
+    provider_of: Callable[..., Any], name: str, plain: Callable[[*Arguments], None]
+) -> Callable[[*Arguments], None]:
+    """Return a function that calls the C or CUDA kernel `name` for its arguments, or `plain` if there is none."""
+
+    def call(*arguments: *Arguments) -> None:
+        if provider := provider_of(*arguments):
+            getattr(provider, name)(*arguments)
+        else:
+            plain(*arguments)
+
+    return call
 
 
 def _if_aligned(compiled: Any, *arrays: Any) -> Any:

@@ -74,12 +74,6 @@ def to_float(bits: Array) -> Array:
     return (bits.astype(np.uint32) << 16).view(np.float32)
 
 
-def propose(x: Array, reach: Array, unit: Array) -> None:
-    """See `plain_propose`."""
-    fused = kernels.exchange_of(x, reach, unit)
-    (fused.pairs_propose if fused else plain_propose)(x, reach, unit)
-
-
 def plain_propose(x: Array, reach: Array, unit: Array) -> None:
     """Write this partner's Δ to `unit`."""
     largest = np.abs(_blocks(x)).max(axis=1)
@@ -93,12 +87,6 @@ def plain_propose(x: Array, reach: Array, unit: Array) -> None:
     unit[...] = np.where(valid, rounded_up | 1, INVALID)
 
 
-def encode(x: Array, unit: Array, dither: Array, codes: Array, sums: Array) -> None:
-    """Quantize x to integers on the grid `unit`. Write their four lowest bits to `codes`, and each block's checksum to `sums`."""
-    fused = kernels.exchange_of(x, unit, dither, codes, sums)
-    (fused.pairs_encode if fused else plain_encode)(x, unit, dither, codes, sums)
-
-
 def plain_encode(x: Array, unit: Array, dither: Array, codes: Array, sums: Array) -> None:
     """Write `codes` and `sums`. Both are zero for a block that is left out."""
     a = _integers(x, slice(None), unit, dither)
@@ -107,44 +95,15 @@ def plain_encode(x: Array, unit: Array, dither: Array, codes: Array, sums: Array
     sums[...] = _checksums(a)
 
 
-def verify(codes: Array, sums: Array, other_codes: Array, other_sums: Array, failed: Array) -> None:
-    """See `plain_verify`."""
-    fused = kernels.exchange_of(codes, sums, other_codes, other_sums, failed)
-    (fused.pairs_verify if fused else plain_verify)(codes, sums, other_codes, other_sums, failed)
-
-
 def plain_verify(codes: Array, sums: Array, other_codes: Array, other_sums: Array, failed: Array) -> None:
     """Write 1 to `failed` (blocks,) uint8 for each block that needs a repair, and 0 for the others."""
     steps = _wrapped(_nibbles(codes) - _nibbles(other_codes), 8)
     failed[...] = _contradicted(steps, 8, sums - other_sums)
 
 
-def integers(x: Array, chosen: Array, unit: Array, dither: Array, out: Array) -> None:
-    """See `plain_integers`."""
-    fused = kernels.exchange_of(x, chosen, unit, dither, out)
-    (fused.pairs_integers if fused else plain_integers)(x, chosen, unit, dither, out)
-
-
 def plain_integers(x: Array, chosen: Array, unit: Array, dither: Array, out: Array) -> None:
     """Write a of the chosen blocks to `out` (m, BLOCK) int32. A repair sends `(a >> 4) & 255`, and if that fails, a."""
     out[...] = _integers(x, chosen, unit, dither)
-
-
-def widen(
-    chosen: Array,
-    high: Array,
-    codes: Array,
-    sums: Array,
-    other_high: Array,
-    other_codes: Array,
-    other_sums: Array,
-    steps: Array,
-    failed: Array,
-) -> None:
-    """See `plain_widen`."""
-    arrays = chosen, high, codes, sums, other_high, other_codes, other_sums, steps, failed
-    fused = kernels.exchange_of(*arrays)
-    (fused.pairs_widen if fused else plain_widen)(*arrays)
 
 
 def plain_widen(
@@ -169,26 +128,6 @@ def plain_widen(
     other = other_high.astype(np.int32) << 4 | _nibbles(other_codes[chosen])
     steps[...] = _wrapped(own - other, 2048)
     failed[...] = _contradicted(steps, 2048, sums[chosen] - other_sums[chosen])
-
-
-def apply(
-    codes: Array,
-    other_codes: Array,
-    rows: Array,
-    repaired: Array,
-    unit: Array,
-    gain: Array,
-    x: Array | None,
-    reach: Array | None,
-    dual: Array | None,
-    moment: Array | None,
-    weight: float,
-    carry: float,
-) -> None:
-    """See `plain_apply`."""
-    arrays = codes, other_codes, rows, repaired, unit, gain, x, reach, dual, moment
-    fused = kernels.exchange_of(*arrays)
-    (fused.pairs_apply if fused else plain_apply)(*arrays, weight, carry)
 
 
 def plain_apply(
@@ -229,6 +168,14 @@ def plain_apply(
         dual += change
         if moment is not None:
             moment += moment.dtype.type(carry) * change
+
+
+propose = kernels.fused(kernels.exchange_of, "pairs_propose", plain_propose)
+encode = kernels.fused(kernels.exchange_of, "pairs_encode", plain_encode)
+verify = kernels.fused(kernels.exchange_of, "pairs_verify", plain_verify)
+integers = kernels.fused(kernels.exchange_of, "pairs_integers", plain_integers)
+widen = kernels.fused(kernels.exchange_of, "pairs_widen", plain_widen)
+apply = kernels.fused(kernels.exchange_of, "pairs_apply", plain_apply)
 
 
 def _blocks(x: Array) -> Array:

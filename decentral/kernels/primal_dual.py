@@ -19,7 +19,7 @@ Array = Any  # of NumPy or CuPy
 BLOCK = 256
 
 
-def correct(
+def plain_correct(
     g: Array,
     x: Array,
     dual: Array,
@@ -41,8 +41,15 @@ def correct(
         shrink: 1/√N for N agents.
         sign, decay: Adam will use sign · g + decay · x as its gradient. `x` is not read if `decay` is 0.
     """
-    fused = kernels.training_of(g, x, dual, moment, raw)
-    (fused.correct if fused else plain_correct)(g, x, dual, moment, raw, beta1, beta2, unbias, shrink, sign, decay)
+    own = sign * g + decay * x if decay else sign * g
+    raw[...] = beta2 * raw + (1 - beta2) * _block_means(own * own)
+    own += dual
+    h = own
+    if moment is not None:
+        m = (beta1 * moment + (1 - beta1) * own) / unbias
+        h = m + shrink * (own - m)
+        moment += (own - h) * ((1 - beta1) / beta1)
+    g[...] = sign * (h - decay * x) if decay else sign * h
 
 
 class Numbers(NamedTuple):
@@ -77,29 +84,13 @@ def plain_correct_all(numbers: Numbers, *arrays: Array) -> None:
         plain_correct(g, x, dual, moment, raw, *numbers)
 
 
-def plain_correct(g: Array, x: Array, dual: Array, moment: Array | None, raw: Array, *numbers: float) -> None:
-    """Implement `correct` with array operations of NumPy or CuPy."""
-    beta1, beta2, unbias, shrink, sign, decay = numbers
-    own = sign * g + decay * x if decay else sign * g
-    raw[...] = beta2 * raw + (1 - beta2) * _block_means(own * own)
-    own += dual
-    h = own
-    if moment is not None:
-        m = (beta1 * moment + (1 - beta1) * own) / unbias
-        h = m + shrink * (own - m)
-        moment += (own - h) * ((1 - beta1) / beta1)
-    g[...] = sign * (h - decay * x) if decay else sign * h
-
-
-def gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:
-    """Compute (4) for each block: out = min(a · mean of √second, b · √raw), as float32 of shape (blocks,)."""
-    fused = kernels.training_of(second, raw, out)
-    (fused.gain if fused else plain_gain)(second, raw, out, a, b)
-
-
 def plain_gain(second: Array, raw: Array, out: Array, a: float, b: float) -> None:
-    """Implement `gain` with array operations of NumPy or CuPy."""
+    """Compute (4) for each block: out = min(a · mean of √second, b · √raw), as float32 of shape (blocks,)."""
     out[...] = np.minimum(a * _block_means(np.sqrt(second)), b * np.sqrt(raw))
+
+
+correct = kernels.fused(kernels.training_of, "correct", plain_correct)
+gain = kernels.fused(kernels.training_of, "gain", plain_gain)
 
 
 def _block_means(v: Array) -> Array:
