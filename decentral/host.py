@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import ctypes
+import math
 import os
 import sys
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
-import numpy as np
-
+K = TypeVar("K", bound=Hashable)
 GROUP, LIMITS = Path("/proc/self/cgroup"), Path("/sys/fs/cgroup")
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_MMAP_MAX = -1, -3, -4  # of glibc's malloc.h
 LARGE_MODEL = 8 << 20
@@ -54,7 +54,7 @@ def quota() -> float:
 
 def _tightest() -> tuple[float, int]:
     """Return the smallest CPU quota, and the inode of its control group, which identifies the group even inside containers."""
-    least = np.inf, 0
+    least = math.inf, 0
     for is_v1, group in groups("cpu"):
         try:
             if is_v1:
@@ -80,7 +80,7 @@ class Seat(NamedTuple):
 
     host: str
     cores: tuple[int, ...]
-    quota: float = np.inf
+    quota: float = math.inf
     group: int = 0
 
 
@@ -165,3 +165,11 @@ def torch_threads(count: int | None = None) -> Iterator[None]:
         yield
     finally:
         torch.set_num_threads(before)
+
+
+def ranks_by(values: Iterable[K]) -> dict[K, list[int]]:
+    """Group the ranks by a value of each, such as the name of its host, in the order of first appearance."""
+    groups: dict[K, list[int]] = {}
+    for rank, value in enumerate(values):
+        groups.setdefault(value, []).append(rank)
+    return groups

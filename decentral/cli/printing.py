@@ -10,6 +10,7 @@ from typing import Any
 
 from decentral import logs
 from decentral.cli.status import Event, Status, report
+from decentral.errors import counted
 from decentral.experiment import Experiment, marks, shell
 from decentral.launcher import launched
 from decentral.runner import Outcome, recipe
@@ -169,8 +170,7 @@ def _backend(record: RunRecord) -> str:
     """The device, or the kernels and threads."""
     if record.device != "cpu":
         return record.device
-    threads = "threads" if record.threads > 1 else "thread"
-    return f"{record.kernels.split()[0]} kernels, {record.threads} {threads}"
+    return f"{record.kernels.split()[0]} kernels, {counted(record.threads, 'thread')}"
 
 
 def parameters(table: dict[str, Any]) -> list[str]:
@@ -199,7 +199,7 @@ def outcome_text(outcome: Outcome, chosen: Experiment) -> str:
     if outcome.status == "finished" and chosen.target:
         text += ", target not reached"
     if lost := len(outcome.run_record.lost_agents):
-        text += ", 1 agent lost" if lost == 1 else f", {lost} agents lost"
+        text += f", {counted(lost, 'agent')} lost"
     return text
 
 

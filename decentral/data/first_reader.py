@@ -14,6 +14,7 @@ import numpy as np
 
 from decentral.data import files
 from decentral.data.dataset import Raw
+from decentral.data.table import as_list
 from decentral.state import Array
 
 MISSING = ("", "na", "n/a", "nan", "null", "?")
@@ -33,11 +34,7 @@ def read_file(
     path = Path(path).expanduser()
     if path.is_dir() or path.suffix.lower() not in (".csv", ".tsv"):
         return files.read_file(path, regression=regression, size=size, sparse=False)
-    if drop is None:
-        drop = []
-    elif not isinstance(drop, list):
-        drop = [drop]
-    raw = _read_table(path, "label" if label is None else label, group, drop, missing == "drop")
+    raw = _read_table(path, "label" if label is None else label, group, as_list(drop), missing == "drop")
     if regression:
         raw.labels = raw.labels.astype(np.float64)
     raw = files.checked(raw, path)

@@ -22,7 +22,7 @@ from decentral.experiment import starts
 from decentral.experiment.graphs import topologies
 from decentral.experiment.network_tables import NetworkTable as NetworkTable
 from decentral.experiment.network_tables import TimeTable as TimeTable
-from decentral.experiment.site_files import SiteTable, combined, site_digest
+from decentral.experiment.site_files import SiteTable, combined, file_digest, site_digests
 from decentral.first_keys import drop_new_defaults
 from decentral.metrics import own_metrics
 from decentral.metrics.names import METRICS, TEST_GROUPS
@@ -361,14 +361,14 @@ class Experiment(Top, frozen=True, dict=True):
                 continue
             table["data"][key] = _data_content(key, Path(str(table["data"][key])))
         if starts.is_file(self.x0):
-            table["x0"] = _content(table["x0"])
+            table["x0"] = file_digest(table["x0"])
         table["record"]["metrics"] = [_by_content(metric) for metric in self.record.metrics]
         topology = table["graph"]["topology"]
         if topology.startswith("file:"):
-            table["graph"]["topology"] = _content(str(topologies.from_file.find(topology.removeprefix("file:"))))
+            table["graph"]["topology"] = file_digest(str(topologies.from_file.find(topology.removeprefix("file:"))))
         weights = table["graph"]["weights"]
         if isinstance(weights, dict) and isinstance(weights.get("matrix"), str):
-            weights["matrix"] = _content(weights["matrix"])
+            weights["matrix"] = file_digest(weights["matrix"])
         for section in ("algorithm", "problem", "data"):
             if section in table:
                 table[section] = _by_content(table[section])
@@ -384,7 +384,7 @@ class Experiment(Top, frozen=True, dict=True):
         graph = topologies.build(table.topology, table.agents or None, seed, **table.params)
         agents = (graph.without(self.gone) if self.gone else graph).ids
         names = site_paths.names_of(graph.names, agents)
-        return combined(site_digest(self.data, name, names) for name in names)
+        return combined(site_digests(self.data, name, names)["all"] for name in names)
 
     @property
     def files(self) -> dict[str, str]:
@@ -469,7 +469,7 @@ def _by_content(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: _by_content(inner) for key, inner in value.items()}
     path, colon, attribute = value.rpartition(":") if isinstance(value, str) else ("", "", "")
-    return _content(path) + colon + attribute if path.endswith(".py") else value
+    return file_digest(path) + colon + attribute if path.endswith(".py") else value
 
 
 def _data_content(key: str, path: Path) -> str:
@@ -483,20 +483,8 @@ def _data_content(key: str, path: Path) -> str:
             f'cannot read "{path}": {why}. Give one file, a folder with a folder of images for each '
             f'class, or one file per agent, as in data.{key} = "clients/{site_paths.AGENT}.csv"'
         )
-    listing = "".join(f"{file.relative_to(path)} {_content(str(file))}\n" for file in images)
-    return _sha256(listing.encode()) if images else _content(str(path))
-
-
-def _content(path: str) -> str:
-    if Path(path).exists() and not Path(path).is_file():
-        raise ConfigError(f'cannot read "{path}": it is not a regular file')
-    try:
-        with Path(path).open("rb") as file:
-            return hashlib.file_digest(file, "sha256").hexdigest()
-    except FileNotFoundError:
-        raise ConfigError(f'there is no file "{path}"{from_here(path)}') from None
-    except (OSError, ValueError) as error:
-        raise ConfigError(f'cannot read "{path}": {getattr(error, "strerror", None) or error}') from None
+    listing = "".join(f"{file.relative_to(path)} {file_digest(file)}\n" for file in images)
+    return _sha256(listing.encode()) if images else file_digest(path)
 
 
 def _sha256(data: bytes) -> str:

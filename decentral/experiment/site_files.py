@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Mapping, Sequence
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -33,37 +35,18 @@ class SiteTable(dict[str, Any]):
         self.loaded: Any = None
 
 
-def site_digest(table: Mapping[str, Any], node: str, nodes: Sequence[str]) -> str:
-    """The digest of the name and files of one of the `nodes`. Raises ConfigError."""
-    return site_digests(table, node, nodes)["all"]
-
-
 def site_digests(table: Mapping[str, Any], node: str, nodes: Sequence[str]) -> dict[str, str]:
-    """The `site_digest` as "all", and as "training" one that covers neither the name nor the test files."""
+    """The digest of a node's name and files as "all", and of its training files as "training". Raises ConfigError."""
     by_key: dict[str, list[str]] = {key: [] for key in FILE_KEYS}
     for key, parts in by_key.items():
-        if isinstance(table.get(key), str):
-            path = file_of(table[key], node)
-            try:
-                if path.is_dir():
-                    parts += [
-                        f"{one.relative_to(path)} {_content(one)}" for one in sorted(path.glob("*/*")) if one.is_file()
-                    ]
-                elif path.exists() and not path.is_file():
-                    raise ConfigError(f'cannot read "{path}": it is not a regular file')
-                else:
-                    parts.append(_content(path))
-            except FileNotFoundError:
-                why = f"{AGENT} stands for the name of each node" if is_pattern(table[key]) else "every host needs it"
-                if key == "path" and (others := unclaimed(table, nodes)):
-                    why += f". These files have no node: {listed(others, 5)}"
-                    if node == "0":
-                        why += ". If they count from 1, write {agent+1}; for leading zeros, {agent:02d}"
-                raise ConfigError(
-                    f'there is no file "{path}"{from_here(str(path))} for agent {node}; in data.{key}, {why}'
-                ) from None
-            except (OSError, ValueError) as error:
-                raise ConfigError(f'cannot read "{path}": {getattr(error, "strerror", None) or error}') from None
+        if not isinstance(table.get(key), str):
+            continue
+        path = file_of(table[key], node)
+        if os.path.isdir(path):
+            images = filter(os.path.isfile, sorted(path.glob("*/*")))
+            parts += [f"{one.relative_to(path)} {file_digest(one)}" for one in images]
+        else:
+            parts.append(file_digest(path, partial(_if_missing, table, key, node, nodes)))
     return {"all": combined(chain([node], *by_key.values())), "training": combined(by_key["path"] + by_key["labels"])}
 
 
@@ -71,6 +54,23 @@ def combined(parts: Iterable[str]) -> str:
     return hashlib.sha256(json.dumps([*parts]).encode()).hexdigest()
 
 
-def _content(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
+def _if_missing(table: Mapping[str, Any], key: str, node: str, nodes: Sequence[str]) -> str:
+    why = f"{AGENT} stands for the name of each node" if is_pattern(table[key]) else "every host needs it"
+    if key == "path" and (others := unclaimed(table, nodes)):
+        why += f". These files have no node: {listed(others, 5)}"
+        if node == "0":
+            why += ". If they count from 1, write {agent+1}; for leading zeros, {agent:02d}"
+    return f" for agent {node}; in data.{key}, {why}"
+
+
+def file_digest(path: str | Path, if_missing: Callable[[], str] = lambda: "") -> str:
+    """Return the SHA-256 of a user's file, or raise ConfigError. `if_missing` ends the message for a missing one."""
+    try:
+        if Path(path).exists() and not Path(path).is_file():
+            raise ConfigError(f'cannot read "{path}": it is not a regular file')
+        with Path(path).open("rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest()
+    except FileNotFoundError:
+        raise ConfigError(f'there is no file "{path}"{from_here(str(path))}{if_missing()}') from None
+    except (OSError, ValueError) as error:
+        raise ConfigError(f'cannot read "{path}": {getattr(error, "strerror", None) or error}') from None

@@ -14,14 +14,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum, auto
-from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from decentral.algorithms.abilities import evaluates_common, has_one_model
 from decentral.algorithms.base import compressor_of
-from decentral.neighborhood.coded_mean import CodedMean, encodable, rounded_mean
+from decentral.neighborhood.coded_mean import CodedMean, column_ranges, encodable, rounded_mean
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -164,7 +163,7 @@ class Averaging:
 def _pieces(d: int) -> list[slice]:
     """Divide the columns evenly. That keeps the temporary arrays small."""
     count = min(max(d // COLUMNS // 8, 1), MOST_PIECES)
-    return [slice(first, end) for first, end in pairwise(d * number // count for number in range(count + 1))]
+    return column_ranges(d, 1, count)
 
 
 def squared_distances(x: Agents, point: Array) -> float:

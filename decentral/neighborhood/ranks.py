@@ -23,6 +23,7 @@ from decentral.launcher import launched_rank, survivable
 from decentral.neighborhood import InProcess, Neighborhood, launched
 from decentral.state import Array
 from decentral.transport import collectives, serialization
+from decentral.transport.watchdog import watch
 
 if TYPE_CHECKING:
     from decentral.graph import Graph
@@ -164,9 +165,7 @@ class Ranks:
             yield
         except kinds as error:
             if self.size > 1:
-                from decentral.transport import mpi
-
-                mpi.abort(f"decentral: rank {self.rank}: {error}")
+                watch.end(f"decentral: rank {self.rank}: {error}")
             raise
 
     def sum(self, values: Array) -> Array:
@@ -306,10 +305,7 @@ class Ranks:
 
     def by_host(self) -> dict[str, list[int]]:
         """Return the ranks of each host. This call is COLLECTIVE."""
-        found: dict[str, list[int]] = {}
-        for rank, name in enumerate(self.hosts()):
-            found.setdefault(name, []).append(rank)
-        return found
+        return host.ranks_by(self.hosts())
 
     def turns(self) -> str:
         """Return a note if this host has more ranks than cores, and otherwise an empty string. This call is COLLECTIVE."""
@@ -374,18 +370,16 @@ def fail_together() -> None:
     before = sys.excepthook
 
     def end(kind: type[BaseException], error: BaseException, trace: Any) -> None:
-        from decentral.transport import mpi
-
         if isinstance(sys.stderr, io.StringIO):  # The hook of torch.distributed would print it only after this returns.
             sys.stderr = sys.__stderr__
         if launched_rank():
             time.sleep(1)
         if issubclass(kind, (errors.ConfigError, errors.GraphError, errors.ProblemError, errors.DataError)):
-            mpi.abort(f"decentral: {error}", status=2)
+            watch.end(f"decentral: {error}", status=2)
         if issubclass(kind, DecentralError):
-            mpi.abort(f"decentral: {error}")
+            watch.end(f"decentral: {error}")
         before(kind, error, trace)
-        mpi.abort(f"decentral: rank {launched_rank()} failed, which ends all ranks")
+        watch.end(f"decentral: rank {launched_rank()} failed, which ends all ranks")
 
     sys.excepthook = end
 

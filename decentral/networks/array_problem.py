@@ -48,7 +48,7 @@ from decentral.networks.tensors import import_torch, is_on_gpu, layers_of, parts
 from decentral.problems.base import OwnData, samples_of, sizes_of
 from decentral.problems.network import Network
 from decentral.random import Key, minibatches, sample_batches
-from decentral.registry.seeding import call_seeded
+from decentral.registry.seeding import call_seeded, torch_seeded
 from decentral.registry.sources import is_reference
 from decentral.state import ALIGNMENT, Agents, Array, Samples
 
@@ -304,8 +304,6 @@ class TorchModule(Network):
         self, i: int, x: Agents, batch: Array, words: Array, statistics: Agents | None
     ) -> Iterator[tuple[Tensor, Tensor, Tensor]]:
         """Prepare the module for a step of local agent i, and give that agent's row, inputs and targets."""
-        from decentral.networks.training_mode import seeded
-
         mode = self.training_mode
         assert mode is not None
         row = tensor_of(x)[i]
@@ -319,7 +317,7 @@ class TorchModule(Network):
         mode.prepare(self.module, own, train=True)
         if row.data_ptr() % ALIGNMENT or not row.is_contiguous():  # Rounding may depend on the alignment.
             row = row.clone()
-        with seeded(int(words[0]), row.device):
+        with torch_seeded(int(words[0]), row.device):
             yield row, X, y
         if own is not None:
             own.copy_(mode.statistics(self.module))

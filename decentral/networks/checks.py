@@ -16,7 +16,8 @@ from decentral.errors import ProblemError
 from decentral.networks.array_model import ArrayModel, Weights, each_gradient
 from decentral.networks.keys import CONVENTION, in_words
 from decentral.networks.losses import cross_entropy
-from decentral.networks.training_mode import TrainingMode, is_random, seeded
+from decentral.networks.training_mode import TrainingMode, is_random
+from decentral.registry.seeding import torch_seeded
 
 log = logs.Logger(__name__)
 NOT_REPEATABLE = (
@@ -41,7 +42,7 @@ def needs_training_mode(mode: TrainingMode, model: ArrayModel, X: Tensor, y: Ten
         if not mode.reason and not is_random(loss, start):
             return False
         for _ in range(2):
-            with seeded(0, start.device):
+            with torch_seeded(0, start.device):
                 losses.append(loss(start))
     except Exception as error:  # User code may raise anything.
         if not mode.reason:  # A later check reports the error.

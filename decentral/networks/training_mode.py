@@ -7,8 +7,7 @@ layers, then their running variances, then the number of batches that each layer
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
 import numpy as np
 import torch
@@ -16,6 +15,7 @@ from torch import Tensor, nn
 
 from decentral.errors import ConfigError, ProblemError
 from decentral.networks.models import image
+from decentral.registry.seeding import torch_seeded
 from decentral.state import Array
 
 BUFFERS = ("running_mean", "running_var", "num_batches_tracked")
@@ -106,21 +106,10 @@ def _check_images(X: Array, crop: int, key: str) -> None:
         raise ConfigError(f"problem.crop = {crop}: give the pixels of padding around the image, from 0 to {side - 1}")
 
 
-@contextmanager
-def seeded(seed: int, device: torch.device) -> Iterator[None]:
-    """Seed PyTorch's generators of the CPU and of this device, and restore them afterwards."""
-    gpus = [device.index] if device.type == "cuda" else []
-    with torch.random.fork_rng(devices=gpus):
-        torch.default_generator.manual_seed(seed)
-        for index in gpus:
-            torch.cuda.default_generators[index].manual_seed(seed)
-        yield
-
-
 @torch.no_grad()
 def is_random(loss: Callable[[Tensor], Tensor], start: Tensor) -> bool:
     """Whether a loss depends on PyTorch's generator, as with the dropout inside an LSTM or an attention layer."""
-    with seeded(0, start.device):
+    with torch_seeded(0, start.device):
         point = torch.randn_like(start).mul_(0.01).add_(start)  # A layer of zeros would hide the noise before it.
         before = torch.get_rng_state()
         first = loss(point)

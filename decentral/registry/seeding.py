@@ -21,12 +21,20 @@ def seeded(seed: int, device: Any = None) -> Iterator[None]:
         restore.callback(np.random.set_state, np.random.get_state())  # noqa: NPY002
         random.seed(seed)
         np.random.seed([seed % 2**32, 1])  # noqa: NPY002  With the plain seed, it would have PyTorch's stream.
-        if torch := sys.modules.get("torch"):
-            gpus = [device.index] if device is not None and device.type == "cuda" else []
-            restore.enter_context(torch.random.fork_rng(devices=gpus))
-            torch.default_generator.manual_seed(seed % 2**64)  # torch.manual_seed would reseed all GPUs.
-            for index in gpus:
-                torch.cuda.default_generators[index].manual_seed(seed % 2**64)
+        if sys.modules.get("torch"):
+            restore.enter_context(torch_seeded(seed % 2**64, device))
+        yield
+
+
+@contextmanager
+def torch_seeded(seed: int, device: Any) -> Iterator[None]:
+    """Seed only PyTorch, which must be imported, on the CPU and on this device. Restore it afterwards."""
+    torch = sys.modules["torch"]
+    gpus = [device.index] if device is not None and device.type == "cuda" else []
+    with torch.random.fork_rng(devices=gpus):
+        torch.default_generator.manual_seed(seed)  # torch.manual_seed would reseed all GPUs.
+        for index in gpus:
+            torch.cuda.default_generators[index].manual_seed(seed)
         yield
 
 

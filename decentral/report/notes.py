@@ -10,6 +10,7 @@ from typing import NamedTuple
 import numpy as np
 
 from decentral.algorithms.floors import WEIGHT_DECAY_FLOOR
+from decentral.errors import counted
 from decentral.experiment import marks
 from decentral.report import remedies
 from decentral.report.groups import NAMED_VARIANTS, Group, in_words, listed, quoted
@@ -314,7 +315,7 @@ def _misses(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
             )
         if others:
             places = [quoted(other.group.where) for other in others]
-            named = "in 1 more row" if len(places) == 1 else f"in {len(places)} more rows"
+            named = f"in {counted(len(places), 'more row')}"
             if all(places) and len(places) < 3:
                 named = f"on {' and on '.join(places)}"
             text += f"; some seeds also missed it {named}" if partly else f"; also missed {named}"
@@ -351,8 +352,7 @@ def _after_the_target(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[
 
 def _restarts(rows: Sequence[Row]) -> Iterator[Note]:
     if restarted := [row.group.label for row in rows for run in row.group.runs if run.began_again]:
-        count = "1 run" if len(restarted) == 1 else f"{len(restarted)} runs"
-        finding = f"restarted with other step sizes in {count}; costs count from the restart"
+        finding = f"restarted with other step sizes in {counted(len(restarted), 'run')}; costs count from the restart"
         yield Note(listed(restarted), finding, kind=Kind.OUTCOME)
 
 
@@ -365,8 +365,7 @@ def _other_targets(rows: Sequence[Row], to: Mapping[str, float]) -> Iterator[Not
 def _lost_agents(rows: Sequence[Row]) -> Iterator[Note]:
     for row in rows:
         if lost := max(len(run.run_record.lost_agents) for run in row.group.runs):
-            agents = "1 agent" if lost == 1 else f"{lost} agents"
-            finding = f"lost {agents}, and continued towards the optimum of the remaining agents"
+            finding = f"lost {counted(lost, 'agent')}, and continued towards the optimum of the remaining agents"
             yield Note(row.group.located, finding, kind=Kind.OUTCOME)
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.errors import ConfigError, need
+from decentral.errors import ConfigError, counted, need
 from decentral.report.escaping import for_matplotlib, without_formulas
 from decentral.report.figures import COLUMN, blank, styled
 from decentral.report.runs import FloatArray, Run
@@ -134,7 +134,7 @@ def has_partition(run: Run) -> bool:
 
 def graph_caption(run: Run) -> str:
     graph = run.run_record.graph
-    facts = [f"{graph.agents} agents", "1 edge" if graph.edges == 1 else f"{graph.edges} edges"]
+    facts = [f"{graph.agents} agents", counted(graph.edges or 0, "edge")]
     if graph.diameter is not None:
         facts.append(f"diameter {graph.diameter}")
     name = run.graph_name.removesuffix(f":{graph.agents}")

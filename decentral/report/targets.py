@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.errors import ConfigError, unknown
+from decentral.errors import ConfigError, counted, unknown
 from decentral.metrics.names import METRICS, WORST
 from decentral.report.note import Kind, Note
 from decentral.report.runs import COSTS, FloatArray, Run, is_of_task, maximized
@@ -260,7 +260,7 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
     last = np.median([finite(other, worst)[-1] for other in alike])
     best = f"{worst} ends at {last:.{digits}g}" if named else f"best {median_best(runs, worst):.{digits}g}"
     count = round(np.median([other.rounds for other in alike]))
-    rounds = "1 round" if count == 1 else f"{count:,} rounds"
+    rounds = counted(count, "round")
     match run.status:
         case "diverged" | "failed":
             why = run.run_record.why or best

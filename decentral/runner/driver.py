@@ -15,7 +15,7 @@ import sys
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -246,7 +246,8 @@ class Driver:
                     raise
                 if not ours:
                     sys.excepthook(type(error), error, error.__traceback__)
-                _abort(f"decentral: rank {ranks.rank}: {why}")
+                watchdog.watch.end(f"decentral: rank {ranks.rank}: {why}")
+                raise SystemExit(1) from None
             finally:
                 kernels.use_threads(threads)  # the set-up changes them
 
@@ -408,10 +409,3 @@ class Driver:
             lost = several("rank", ranks.before[2], "was", "were")
             log.info(f"{lost} lost in set-up; {ranks.size} continue, and no agent is lost")
         self.experiment = replace(e, transport=replace(e.transport, placement="block"))
-
-
-def _abort(message: str) -> NoReturn:
-    from decentral.transport import mpi  # needs mpi4py
-
-    mpi.abort(message)
-    raise SystemExit(1)

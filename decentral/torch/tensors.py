@@ -68,11 +68,6 @@ def as_array(t: torch.Tensor) -> Array:
         return gpu.cupy().from_dlpack(t)  # type: ignore[no-any-return]
 
 
-def as_tensor(a: Array) -> torch.Tensor:
-    """Return a tensor that shares the memory of a NumPy or CuPy array."""
-    return torch.from_numpy(a) if isinstance(a, np.ndarray) else torch.from_dlpack(a)
-
-
 def local(t: torch.Tensor) -> torch.Tensor:
     """Return this rank's shard of a DTensor, or any other tensor itself."""
     return getattr(t, "_local_tensor", t)

@@ -68,11 +68,6 @@ class Channel:
         parcel = self._courier.receive(rank, buffer, False, len(self._expected), self.tag)
         self._expected[rank].append((buffer, parcel))
 
-    @property
-    def expected(self) -> int:
-        """Return how many messages per neighbor were passed to `expect` and not yet returned by `receive`."""
-        return len(self._expected[self.neighbors[0]])
-
     def receive(self, where: str, meanwhile: Callable[[], None] = lambda: None) -> list[Array]:
         """Wait for the oldest expected message of each neighbor, and return these byte arrays in the order of `neighbors`.
 

@@ -37,7 +37,6 @@ SURVIVES = survivable()
 """Whether the job can continue after ranks die."""
 in_flight: set[Any] = set()
 """The transfers whose buffers MPI may write to. Each has a method `abandon`. After a failure they stay here."""
-abort = watch.end
 LEVELS = {
     "single": MPI.THREAD_SINGLE, "funneled": MPI.THREAD_FUNNELED, "serialized": MPI.THREAD_SERIALIZED,
     "multiple": MPI.THREAD_MULTIPLE,
@@ -151,8 +150,8 @@ class Watched:
                 overhead.count(self.comm, name, arguments[0])
             with watch(self.where()):
                 result = found(*arguments, **named)
-            if SURVIVES and name not in AFTER and self.comm.Is_revoked():  # The result may be invalid.
-                raise MPI.Exception(MPI.ERR_REVOKED)
+            if name not in AFTER:
+                raise_if_revoked(self.comm)
             return Watched(result, self.where) if isinstance(result, MPI.Comm) else result
 
         return call

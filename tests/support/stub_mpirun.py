@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from decentral.cli.launch import mpirun
+from decentral import host
 
 BEGUN, ENDED = (f"""printf '\\036decentral-status {{"event": "{event}"}}\\n'""" for event in ("begun", "ended"))
 """Shell commands that report a status as a run does."""
@@ -25,6 +25,8 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(os, "environ", {"PATH": f"{tmp_path}:/usr/bin:/bin"})
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: range(8), raising=False)
-    monkeypatch.setattr(mpirun, "CPU_LIMIT", tmp_path / "cpu.max")
+    (tmp_path / "cgroup").write_text("0::/")
+    monkeypatch.setattr(host, "GROUP", tmp_path / "cgroup")
+    monkeypatch.setattr(host, "LIMITS", tmp_path)
     monkeypatch.setattr("decentral.cli.launch.search_path", lambda _: os.environ["PATH"])
     return tmp_path

@@ -38,7 +38,7 @@ from decentral.cli.bench.trainers import (
     model_bytes,
     process_group,
 )
-from decentral.host import keep_freed_memory
+from decentral.host import M_MMAP_THRESHOLD, keep_freed_memory
 from decentral.transport.collectives import all_gather_values
 
 LARGE, SMALL = (4, 512), (1, 128)
@@ -46,7 +46,6 @@ LARGE, SMALL = (4, 512), (1, 128)
 VOCABULARY, BATCH = 81, (2, 64)
 WARM_UP = UNCOMPRESSED + 2
 """Steps until every variant has allocated its state and repeats the same work."""
-M_MMAP_THRESHOLD = -3  # of glibc's malloc.h
 
 
 def rows(steps: int, small: bool) -> list[dict[str, Any]]:

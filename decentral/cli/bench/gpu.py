@@ -21,11 +21,10 @@ COPY, TOP_K, TORCH_TOP_K = "copy on the device", "top-k, 1 %: encode", "torch.to
 
 def milliseconds(device: Device, body: Body, seconds: float) -> float:
     """The fastest call, from an idle device until it is idle again. A first call, which compiles, is not timed."""
-    wait = device.namespace.cuda.get_current_stream().synchronize
 
     def finished() -> None:
         body()
-        wait()
+        device.wait()
 
     finished()
     return 1e3 * best_of(seconds, {"body": finished})["body"]

@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any
 
 import numpy as np
-from threadpoolctl import threadpool_limits
 
 from decentral import loop
 from decentral.algorithms import load
@@ -21,7 +20,6 @@ from decentral.cli.bench.workload import TimedOracle, ring
 from decentral.compressors import Quantize
 from decentral.estimators import SAGA, Estimator, Full, Oracle
 from decentral.graph.weights import mixing
-from decentral.host import keep_freed_memory
 from decentral.loop import Setup
 from decentral.neighborhood import InProcess
 from decentral.problems import Logistic
@@ -184,20 +182,18 @@ class AgentByAgent:
 def rows(seconds: float) -> list[dict[str, Any]]:
     """The rows of the table."""
     table = []
-    keep_freed_memory()  # as a run does
-    with threadpool_limits(1):
-        for agents, d in SIZES:
-            graph = ring(agents)
-            hood = InProcess(graph, mixing(graph))
-            problem = problem_of(hood.agents, d, 100 if d <= 100 else 20)
-            for name in METHODS:
-                method, estimator = bench_method(name)
-                under_way = loop.rounds(Setup(method, hood, Oracle(problem, estimator, hood.agents)))
-                rate, plain = race([partial(next, under_way), AgentByAgent(method, estimator, problem)], seconds)
-                row: dict[str, Any] = {"method": method.label, "agents": agents, "d": d, "rounds/s": rate}
-                row["x loop over agents"] = rate / plain
-                row.update(shares(method, estimator, problem, seconds))
-                table.append(row)
+    for agents, d in SIZES:
+        graph = ring(agents)
+        hood = InProcess(graph, mixing(graph))
+        problem = problem_of(hood.agents, d, 100 if d <= 100 else 20)
+        for name in METHODS:
+            method, estimator = bench_method(name)
+            under_way = loop.rounds(Setup(method, hood, Oracle(problem, estimator, hood.agents)))
+            rate, plain = race([partial(next, under_way), AgentByAgent(method, estimator, problem)], seconds)
+            row: dict[str, Any] = {"method": method.label, "agents": agents, "d": d, "rounds/s": rate}
+            row["x loop over agents"] = rate / plain
+            row.update(shares(method, estimator, problem, seconds))
+            table.append(row)
     return table
 
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-import topologies
 from decentral.estimators import Oracle
+from decentral.experiment.graphs import topologies
 from decentral.graph import Graph
 from decentral.problems import Logistic
 from decentral.state import Agents, Array

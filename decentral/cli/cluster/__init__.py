@@ -57,7 +57,7 @@ def check(ranks: Ranks, config: Path | None, overrides: list[str], graph: str | 
     report, hosts, timeout = Report(prints=ranks.rank == 0), ranks.hosts(), watch.limit
     with logs.listening(mute=True):
         experiment = ranks.together(lambda: load(config, overrides)) if config else None
-    neighbors = ranks.share(lambda: _neighbors(ranks.size, experiment, graph))
+    graph_name, pairs = ranks.share(lambda: _neighbors(ranks.size, experiment, graph))
     threads = kernel_threads(experiment.transport.threads if experiment else 0, ranks)
     processes = ranks.comm.allgather(machines.this_process(threads, mpi.library(), mpi.THREAD_LEVEL))
     if ranks.rank == 0:
@@ -68,9 +68,9 @@ def check(ranks: Ranks, config: Path | None, overrides: list[str], graph: str | 
     report_folders(report, ranks, _folders(experiment))
     if len(set(hosts)) > 1 and (carrier := transport.name()):
         report.line("transport", f"{carrier} between hosts")
-    measured = links.measure(ranks, neighbors["pairs"].tolist() if ranks.rank == 0 else [], hosts)
+    measured = links.measure(ranks, pairs.tolist() if ranks.rank == 0 else [], hosts)
     if measured:
-        links.report_links(report, measured, hosts, neighbors["name"], len(neighbors["pairs"]))
+        links.report_links(report, measured, hosts, graph_name, len(pairs))
         transport.report_restarts(report, measured, hosts, ranks.all_gather(transport.restarts_after_pauses()))
     with host.single_threaded():
         if experiment is not None:
@@ -105,7 +105,7 @@ def check_gpus(ranks: Ranks) -> bool:
     return passed
 
 
-def _neighbors(size: int, experiment: Experiment | None, spec: str | None) -> dict[str, object]:
+def _neighbors(size: int, experiment: Experiment | None, spec: str | None) -> tuple[str, Array]:
     """The name of the graph, and the pairs of ranks that its edges join."""
     if spec is not None:
         graph = topologies.build(spec, None if ":" in spec or topologies.from_file.is_graph_file(spec) else size)
@@ -115,9 +115,9 @@ def _neighbors(size: int, experiment: Experiment | None, spec: str | None) -> di
         placement = place(graph.n_agents, size, experiment.transport.placement, experiment.seed)
     else:
         ring = np.column_stack([np.arange(size), (np.arange(size) + 1) % size])
-        return {"name": "ring of the ranks", "pairs": np.unique(np.sort(ring), axis=0)}
+        return "ring of the ranks", np.unique(np.sort(ring), axis=0)
     pairs = np.column_stack([placement[graph.tail], placement[graph.head]])
-    return {"name": graph.name, "pairs": np.unique(pairs[pairs[:, 0] < pairs[:, 1]], axis=0)}
+    return graph.name, np.unique(pairs[pairs[:, 0] < pairs[:, 1]], axis=0)
 
 
 def _folders(experiment: Experiment | None) -> list[Folder]:

@@ -11,7 +11,7 @@ import numpy as np
 
 from decentral import host, kernels
 from decentral._version import __version__
-from decentral.cli.cluster.report import Report, grouped, some, span
+from decentral.cli.cluster.report import Report, some, span
 from decentral.errors import counted
 
 MUST_AGREE = {
@@ -48,7 +48,7 @@ def this_process(threads: int, library: str, thread_level: str) -> Process:
 def report_hosts(report: Report, processes: Sequence[Process], launcher: str) -> None:
     """Hosts, binding and threads."""
     seats = [process.seat for process in processes]
-    hosts = grouped(seat.host for seat in seats)
+    hosts = host.ranks_by(seat.host for seat in seats)
     report.line("ranks", f"{len(seats):,}, started by {launcher}")
     report.line("hosts", f"{len(hosts):,} with {span([*map(len, hosts.values())], 'rank')} each: {some(hosts)}")
     bound = [len(process.seat.cores) for process in processes if len(process.seat.cores) < process.online]
@@ -74,7 +74,7 @@ def report_hosts(report: Report, processes: Sequence[Process], launcher: str) ->
 def report_software(report: Report, processes: Sequence[Process]) -> None:
     """The software of rank 0, and the hosts that have another."""
     first = processes[0].software
-    variants = {name: grouped(process.software.get(name) for process in processes) for name in first}
+    variants = {name: host.ranks_by(process.software.get(name) for process in processes) for name in first}
     differing = [name for name in first if len(variants[name]) > 1]
     report.line("MPI", f"{first['MPI']}, thread level {first['thread level']}")
     versions = ", ".join(f"{name} {first[name]}" for name in ("decentral", "Python", "NumPy", "kernels"))

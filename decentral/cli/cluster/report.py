@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
-from typing import TypeVar
+from collections.abc import Iterable, Sequence
 
 from decentral.errors import counted, listed
 
-K = TypeVar("K", bound=Hashable)
 NAMED = 4
 """Hosts, ranks or variants that a line names at most."""
 
@@ -48,11 +46,3 @@ def some(items: Iterable[object], between: str = ", ") -> str:
 def span(values: Sequence[int], noun: str) -> str:
     """Such as "1 core" or "2 to 4 cores"."""
     return (f"{min(values):,} to " if min(values) < max(values) else "") + counted(max(values), noun)
-
-
-def grouped(values: Iterable[K]) -> dict[K, list[int]]:
-    """The positions of each value, in the order of first appearance."""
-    groups: dict[K, list[int]] = {}
-    for i, value in enumerate(values):
-        groups.setdefault(value, []).append(i)
-    return groups

@@ -21,8 +21,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 
+from decentral import host
 from decentral.cli.launch import across_hosts, slurm
-from decentral.cli.launch.mpirun import SCHEDULERS, Mpirun, Stop, cannot_start, cores, find, rank_variables
+from decentral.cli.launch.mpirun import SCHEDULERS, Mpirun, Stop, cannot_start, find, rank_variables
 from decentral.cli.launch.parameters import given_parameters, name_of
 from decentral.cli.launch.program import continues_after_loss, may_send_gpu_memory, transport_timeout
 from decentral.cli.launch.request import Request
@@ -132,13 +133,14 @@ def _open_mpi(found: Installation, request: Request, variables: dict[str, str]) 
         if "with-ft" not in given:
             flags += ["--with-ft", "ulfm"]
     unbound = across_hosts.binding_flags(request, given, parameters)
-    may_lack_slots = bool(unbound) or request.ranks > cores()  # Otherwise the flag would only undo the user's binding.
+    # With enough slots, the flag would only undo the user's binding.
+    may_lack_slots = bool(unbound) or request.ranks > host.count()
     if is_local and may_lack_slots and "oversubscribe" not in given:
         flags += ["--oversubscribe"]
     # Shared memory suffices, and looking for networks takes time. GPU memory needs smcuda or UCX.
     if is_local and found.open_mpi_version >= 5 and not may_send_gpu_memory(request.command):
         defaults |= {"OMPI_MCA_pml": "ob1", "OMPI_MCA_btl": "self,sm"}
-    if is_local and request.ranks >= cores():  # a waiting rank gives its core to a working one
+    if is_local and request.ranks >= host.count():  # a waiting rank gives its core to a working one
         defaults["OMPI_MCA_mpi_yield_when_idle"] = "1"
     if names_hosts:
         flags += across_hosts.spreading_flags(request, given, parameters)

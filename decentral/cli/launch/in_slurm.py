@@ -12,6 +12,7 @@ from decentral.cli.launch.program import subcommand
 from decentral.cli.launch.request import Request
 from decentral.cli.launch.supervisor import exit_status, needs_supervision, supervise
 from decentral.cli.launch.time_limit import JobSignals, wait_for_preemption
+from decentral.errors import counted
 
 WITHOUT_MPI = ("study", "tune")
 """Commands whose ranks share only files."""
@@ -59,8 +60,7 @@ def launcher(request: Request, path: str) -> Mpirun:
 def run(chosen: Mpirun, request: Request, shares_folder: bool) -> int:
     """Run the ranks until they end or the time limit is near. Returns the exit status."""
     stop = JobSignals(chosen.stop)
-    ranks = "1 rank" if request.ranks == 1 else f"{request.ranks} ranks"
-    say(f"job {slurm.job_id()} starts {ranks} with {' '.join([chosen.name, *chosen.flags])}")
+    say(f"job {slurm.job_id()} starts {counted(request.ranks, 'rank')} with {' '.join([chosen.name, *chosen.flags])}")
     # mpirun with ULFM reports 0 for stopped ranks, and a script may catch SIGTERM and exit with 0.
     hides_stop = chosen.survives or "--with-ft" in request.options or not subcommand(request.command)
     if needs_supervision(chosen, request):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ctypes
-import math
 import os
 import shutil
 import signal
@@ -18,7 +17,6 @@ from typing import Any, NamedTuple, NoReturn
 
 from decentral.errors import ConfigError
 
-CPU_LIMIT = Path("/sys/fs/cgroup/cpu.max")
 ONE_THREAD = dict.fromkeys(
     ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "VECLIB_MAXIMUM_THREADS"), "1"
 )
@@ -114,15 +112,6 @@ def search_path(venv: Path | None = None) -> str:
 def find(path: str) -> str | None:
     """The file of mpirun, if `path` has one."""
     return shutil.which("mpirun", path=path) or shutil.which("mpiexec", path=path)
-
-
-def cores() -> int:
-    """The cores of this process, within the limit of its container."""
-    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    with suppress(OSError, ValueError):  # no file, or "max"
-        quota, period = map(int, CPU_LIMIT.read_text().split())
-        count = min(count, math.ceil(quota / period))
-    return count
 
 
 def say(message: str) -> None:

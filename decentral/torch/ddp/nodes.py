@@ -20,6 +20,8 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from decentral.host import ranks_by
+
 Transfer = Generator[None, None, Tensor]
 """A generator that yields while a collective call is in flight, and returns what has arrived."""
 _recent_calls: deque[Any] = deque(maxlen=8)
@@ -47,9 +49,7 @@ class Nodes:
         self.ranks = dist.get_world_size(group)
         # Containers on different machines can have one host name, but torchrun numbers them.
         name = f"{socket.gethostname()} {os.environ.get('GROUP_RANK')}"
-        by_name: dict[int, list[int]] = {}
-        for rank, hashed in enumerate(gather(hash_of(name), group, device)):
-            by_name.setdefault(hashed, []).append(rank)
+        by_name = ranks_by(gather(hash_of(name), group, device))
         nodes = list(by_name.values())
         if len(nodes) == 1:
             nodes = [[rank] for rank in range(self.ranks)]

@@ -9,7 +9,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import kernels
-from decentral.compressors import Compressor
+from decentral.compressors.row_by_row import RowByRow
 from decentral.random import Key
 from decentral.state import Array
 
@@ -17,22 +17,16 @@ ALIGNMENT = 8
 """The payload of each range begins at a multiple of this many bytes."""
 
 
-@dataclass(frozen=True)
-class ByTensor:
+@dataclass(frozen=True, kw_only=True)
+class ByTensor(RowByRow):
     """No scale is shared by two tensors, and the padding between them is not sent.
 
     Attributes:
-        message: A number that distinguishes the messages that are in flight at the same time.
         ranges: The columns of each range, by the number that selects its random numbers.
     """
 
-    compressor: Compressor
-    message: int
     ranges: dict[int, slice] = field(compare=False, repr=False)
     _known_places: dict[Any, list[slice]] = field(default_factory=dict, compare=False, repr=False)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.compressor, name)
 
     def _places(self, dtype: Any) -> list[slice]:
         """Return the bytes of each range in a payload."""
@@ -62,9 +56,6 @@ class ByTensor:
         return payload
 
     def advance(self, payload: Array, u: Array, step: float) -> Array:
-        """Update the reference u and return it. The kernels get one row at a time, which is contiguous."""
         for columns, place in zip(self.ranges.values(), self._places(u.dtype), strict=True):
-            for i in range(len(u)):
-                row = slice(i, i + 1)
-                self.compressor.advance(payload[row, place], u[row, columns], step)
+            super().advance(payload[:, place], u[:, columns], step)
         return u

@@ -97,7 +97,7 @@ class CommonModelEngine(GossipEngine):
                 with bucket.row(tensor_of, write=True) as row:
                     row.copy_(bucket.replicas)
                     if is_final:
-                        row.add_(tensors.as_tensor(self.hood.finish_mean(means.pop(0))))
+                        row.add_(tensor_of(self.hood.finish_mean(means.pop(0))))
         if self.siblings.size > 1:
             for bucket in chain(*self.whole_parts):
                 with bucket.row(tensor_of, write=True) as row:

@@ -19,7 +19,7 @@ from decentral import logs
 from decentral.errors import DivergedError
 from decentral.host import keep_freed_memory
 from decentral.loop import Setup
-from decentral.networks.tensors import layers_of
+from decentral.networks.tensors import layers_of, tensor_of
 from decentral.state import Array
 from decentral.torch import gpus, tensors
 from decentral.torch.loop.choice import releases
@@ -122,7 +122,7 @@ class FlatEngine(Engine):
     def _point(self) -> torch.Tensor:
         """Return the method's current iterate without copying it. Adding `origin` to it gives the model's parameters."""
         with gpus.using(self._gpu):
-            return tensors.as_tensor(self.rounds.at)
+            return tensor_of(self.rounds.at)
 
     def _write_parameters(self) -> None:
         for p, part in self._parts(self._model()):

@@ -161,7 +161,7 @@ class Bucket:
             state["b"] = self.zeros(1, self.width)
         if gossip.has_exponents:
             state["exponents"] = self.zeros(rows, WORDS * self.blocks, torch.int32).fill_(NEUTRAL_WORD)
-        codec = cast(Codec, ByTensor(cast(Any, gossip.codec), message, ranges))
+        codec = cast(Codec, ByTensor(cast(Any, gossip.codec), message, ranges=ranges))
         self.layers.append(Layer(replace(gossip, codec=codec, parts=1), state))
 
     def state(self, layer: Layer) -> Any:

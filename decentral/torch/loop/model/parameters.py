@@ -80,10 +80,6 @@ class Exchanged:
         with torch.inference_mode(False):
             return torch.zeros(size, dtype=dtype or self.dtype, device=self.home)
 
-    def single_zeros(self, size: int) -> torch.Tensor:
-        """Return a vector of float32 zeros on the device of the method's state."""
-        return self.zeros(size, torch.float32)
-
     def whole_array(self, tensor: torch.Tensor) -> Array | None:
         """Return all of a tensor that has this parameter's shape as one array for the kernels, or None if that needs a copy."""
         vector = tensors.flat(tensor, self.order, self.dtype, self.home)

@@ -76,7 +76,7 @@ class Dual:
         self.value = parameter.zeros(parameter.size)
         self.mean_square = parameter.zeros(parameter.blocks)
         self.statistics: dict[str, torch.Tensor] = {}
-        self.gain = parameter.single_zeros(parameter.blocks)
+        self.gain = parameter.zeros(parameter.blocks, torch.float32)
         self.factor = 0.0
         self.progress = Progress()
         self.reported = SILENT

@@ -209,7 +209,7 @@ class Segment:
         first = groups[0][0][0]
         tensors.select_device(first.tensor)
         sizes = [sum(span.block_count for _, span in spans) for spans in groups]
-        self._reaches = first.single_zeros(slots * sum(sizes)).view(slots, sum(sizes))
+        self._reaches = first.zeros(slots * sum(sizes), torch.float32).view(slots, sum(sizes))
         self._bounds = list(pairwise(accumulate(sizes, initial=0)))
         self.buckets = [
             Bucket(spans, self._reaches[:, begin:end]) for spans, (begin, end) in zip(groups, self._bounds, strict=True)

@@ -29,6 +29,7 @@ from decentral.errors import DivergedError
 from decentral.kernels import pairs as passes
 from decentral.kernels.primal_dual import BLOCK
 from decentral.logs import byte_text
+from decentral.networks.tensors import tensor_of
 from decentral.state import Array
 from decentral.torch import gpus, tensors
 from decentral.torch.loop.engines.base import Engine
@@ -280,7 +281,7 @@ class PairsEngine(Engine):
             found = own.pop(number, None) or bucket.empty_differences(repairs[number])
             with gpus.using(bucket.gpu):
                 for array in vars(found).values():
-                    siblings.broadcast(tensors.as_tensor(array.view(np.uint8)), self._lane(number, agreement))
+                    siblings.broadcast(tensor_of(array.view(np.uint8)), self._lane(number, agreement))
             self._apply(number, found, agreement)
 
     def _apply(self, number: int, found: Differences, agreement: Agreement) -> None:
