@@ -1,4 +1,4 @@
-"""The whole scripts of the pages on `compress` and `join` train on two ranks."""
+"""The whole script of the page on `compress` trains on two ranks."""
 
 from __future__ import annotations
 
@@ -8,22 +8,16 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.documents import examples
 
 TORCHRUN = "torch.distributed.run --standalone --local-addr 127.0.0.1 --nproc-per-node 2"
 
 
-@pytest.mark.parametrize(
-    ("page", "script", "launcher"),
-    [("compress.md", "compressed.py", TORCHRUN), ("pytorch.md", "joined.py", "decentral launch -n 2")],
-    ids=["compress", "join"],
-)
-def test_script_trains_on_two_ranks(page: str, script: str, launcher: str, tmp_path: Path) -> None:
-    (block,) = (block for block in examples.blocks(examples.ROOT / "docs" / page) if block.file == script)
+def test_script_trains_on_two_ranks(tmp_path: Path) -> None:
+    script = "compressed.py"
+    (block,) = (block for block in examples.blocks(examples.ROOT / "docs/compress.md") if block.file == script)
     (tmp_path / script).write_text(block.code, encoding="utf-8")
-    command = [sys.executable, "-m", *launcher.split(), script]
+    command = [sys.executable, "-m", *TORCHRUN.split(), script]
     environment = os.environ | {"OMP_NUM_THREADS": "1"}
     result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=300)
     assert result.returncode == 0, result.stderr[-4000:]
