@@ -11,28 +11,35 @@ from tests.support.mpirun import MPIRUN, mpirun
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 HERE = Path(__file__).parent
-
-
-@pytest.fixture(
-    params=["793cd3e", "054a11c", "8c025a1", "0359691", "f23449f2", "c1652cce", "1a41a84a", "6d70ddb2", "78b93930"]
-)
-def release(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    shutil.copytree(HERE / request.param / "states", tmp_path / "states")
-    monkeypatch.chdir(tmp_path)
-    return request.param
+RELEASES = ["793cd3e", "054a11c", "8c025a1", "0359691", "f23449f2", "c1652cce", "1a41a84a", "6d70ddb2", "78b93930"]
+CHECK_ALL = """
+import contextlib, sys
+from tests.compat.released_training import main
+for release in sys.argv[2:]:
+    print("release", release, file=sys.stderr, flush=True)
+    with contextlib.chdir(release):
+        main("check", release, int(sys.argv[1]))
+"""
 
 
 @pytest.mark.core
-def test_states_resume_on_one_rank(release: str) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_states_resume_on_one_rank(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from tests.compat.released_training import main
 
+    shutil.copytree(HERE / release / "states", tmp_path / "states")
+    monkeypatch.chdir(tmp_path)
     main("check", release, 1)
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 @pytest.mark.parametrize("ranks", [2, 3])
-def test_states_resume_on_several_ranks(release: str, ranks: int) -> None:
-    status, _, err = mpirun(ranks, str(HERE / "released_training.py"), "check", release, str(ranks), seconds=180)
+def test_states_resume_on_several_ranks(ranks: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One job checks all releases, because its start takes longer than the check of one."""
+    for release in RELEASES:
+        shutil.copytree(HERE / release / "states", tmp_path / release / "states")
+    monkeypatch.chdir(tmp_path)
+    status, _, err = mpirun(ranks, "-c", CHECK_ALL, str(ranks), *RELEASES, seconds=400)
     assert status == 0, err
 
 
