@@ -17,12 +17,14 @@ from decentral.launcher import launched, launched_rank
 from decentral.random import Key, Purpose
 from tests import offline
 from tests.skips import StrictSkips
+from tests.waiting import SLEEPING_RANKS
 
 pytest_plugins = ["tests.commands", "tests.failures", "tests.hangs", "tests.selection", "tests.thresholds"]
 pytest_plugins += ["tests.support.hosts", "tests.support.stub_mpirun"]
 pytest.register_assert_rewrite("tests.support")
 offline.install()
 os.environ["DECENTRAL_ADVICE_SECONDS"] = "0"  # many tests diverge on purpose; those of the advice allow its trials
+os.environ.update(SLEEPING_RANKS)
 gc.disable()  # until all tests are collected: looking for garbage among them takes half of the time
 
 SIZE = launched()

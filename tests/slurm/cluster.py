@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
+from tests.waiting import SLEEPING_RANKS
+
 T = TypeVar("T")
 PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
 PROGRAMS = ("slurmctld", "slurmd", "sbatch", "munged", "ip", "unshare", "nsenter")
@@ -96,7 +98,7 @@ class Cluster:
             "TMPDIR": str(folder / "tmp"),
             "SLURM_CONF": str(folder / "slurm.conf"),
             "DECENTRAL_VENV": sys.prefix,
-            "OMPI_MCA_mpi_yield_when_idle": "1",  # the nodes claim more cores than there are
+            **SLEEPING_RANKS,  # the nodes claim more cores than there are
         }
         with (folder / "log").open("w") as log:
             self._process = subprocess.Popen(

@@ -12,6 +12,7 @@ import pytest
 
 from tests.commands import TEXT
 from tests.support.mpirun import MPIRUN, environment
+from tests.waiting import SLEEPING_RANKS
 
 SCRIPT = Path(__file__).parents[2] / "launch" / "lab.sh"
 NAME = f"test{os.getpid()}-"
@@ -19,7 +20,7 @@ NAME = f"test{os.getpid()}-"
 
 def variables() -> dict[str, str]:
     kept = {k: v for k, v in environment().items() if not k.startswith(("PRTE_", "OMPI_MCA"))}
-    return {**kept, "LAB": NAME, "DECENTRAL_VENV": str(Path(sys.executable).parents[1])}
+    return {**kept, **SLEEPING_RANKS, "LAB": NAME, "DECENTRAL_VENV": str(Path(sys.executable).parents[1])}
 
 
 def start(*arguments: str, new_session: bool = False, **others: str) -> subprocess.Popen[str]:

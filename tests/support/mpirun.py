@@ -18,7 +18,7 @@ pytestmark = pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs 
 
 def environment() -> dict[str, str]:
     root = {"OMPI_ALLOW_RUN_AS_ROOT": "1", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1"} if os.geteuid() == 0 else {}
-    calm = {"OMPI_MCA_mpi_yield_when_idle": "1", "OMPI_MCA_rmaps_base_oversubscribe": "1", "OMP_NUM_THREADS": "1"}
+    calm = {"OMPI_MCA_rmaps_base_oversubscribe": "1", "OMP_NUM_THREADS": "1"}
     path = os.pathsep.join(p for p in (str(Path(__file__).parents[2]), os.environ.get("PYTHONPATH", "")) if p)
     return {**os.environ, **root, **calm, "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe", "PYTHONPATH": path}
 
