@@ -164,7 +164,7 @@ def test_synthetic_labels_follow_the_logistic_model() -> None:
 
 def test_second_load_needs_no_scikit_learn_and_shares_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     fetch("digits")
-    monkeypatch.setitem(sys.modules, "sklearn", None)
+    monkeypatch.setitem(sys.modules, "sklearn.datasets", None)
     X = load("digits").X
     base: object = X
     while isinstance(base, np.ndarray):
@@ -174,8 +174,8 @@ def test_second_load_needs_no_scikit_learn_and_shares_memory(monkeypatch: pytest
 
 def test_absent_scikit_learn_is_reported(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("DECENTRAL_DATA", str(tmp_path))
-    monkeypatch.setitem(sys.modules, "sklearn", None)
-    with pytest.raises(DataError, match="scikit-learn, which is not installed"):
+    monkeypatch.setitem(sys.modules, "sklearn.datasets", None)
+    with pytest.raises(DataError, match="cannot be imported .* install scikit-learn"):
         load("iris")
 
 

@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import shutil
@@ -133,14 +134,15 @@ def _open_mpi(found: Installation, request: Request, variables: dict[str, str]) 
         if "with-ft" not in given:
             flags += ["--with-ft", "ulfm"]
     unbound = across_hosts.binding_flags(request, given, parameters)
+    cores = math.ceil(min(host.quota(), len(host.own_cores())))
     # With enough slots, the flag would only undo the user's binding.
-    may_lack_slots = bool(unbound) or request.ranks > host.count()
+    may_lack_slots = bool(unbound) or request.ranks > cores
     if is_local and may_lack_slots and "oversubscribe" not in given:
         flags += ["--oversubscribe"]
     # Shared memory suffices, and looking for networks takes time. GPU memory needs smcuda or UCX.
     if is_local and found.open_mpi_version >= 5 and not may_send_gpu_memory(request.command):
         defaults |= {"OMPI_MCA_pml": "ob1", "OMPI_MCA_btl": "self,sm"}
-    if is_local and request.ranks >= host.count():  # a waiting rank gives its core to a working one
+    if is_local and request.ranks >= cores:  # a waiting rank gives its core to a working one
         defaults["OMPI_MCA_mpi_yield_when_idle"] = "1"
     if names_hosts:
         flags += across_hosts.spreading_flags(request, given, parameters)

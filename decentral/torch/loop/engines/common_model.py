@@ -14,6 +14,7 @@ import torch
 from decentral.algorithms.common_model import CommonState
 from decentral.logs import byte_text
 from decentral.neighborhood import Neighborhood
+from decentral.networks.tensors import tensor_of
 from decentral.torch import gpus, tensors
 from decentral.torch.loop.engines.gossip import GossipEngine
 from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer
@@ -78,7 +79,7 @@ class CommonModelEngine(GossipEngine):
         """Return the number of exchanges that the common model includes."""
         return self.round - len(self._in_flight)
 
-    def write_common(self, tensor_of: Callable[[Exchanged], torch.Tensor | None], is_final: bool) -> None:
+    def write_common(self, target_of: Callable[[Exchanged], torch.Tensor | None], is_final: bool) -> None:
         """Write the common model to these tensors.
 
         With `is_final`, it gets the compressed mean of the ranks' steps that it lacks. That call is COLLECTIVE.
@@ -94,13 +95,13 @@ class CommonModelEngine(GossipEngine):
                     self.hood.start_mean(self.hood.to_neighbors(compressor, steps, number, 2), back=compressor)
                 )
             for bucket in buckets:
-                with bucket.row(tensor_of, write=True) as row:
+                with bucket.row(target_of, write=True) as row:
                     row.copy_(bucket.replicas)
                     if is_final:
                         row.add_(tensor_of(self.hood.finish_mean(means.pop(0))))
         if self.siblings.size > 1:
             for bucket in chain(*self.whole_parts):
-                with bucket.row(tensor_of, write=True) as row:
+                with bucket.row(target_of, write=True) as row:
                     self.siblings.broadcast(row, bucket.lane)
 
     def _arrays(self) -> dict[str, Any]:
