@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
 from collections.abc import Iterator, Mapping
 from functools import cache
 from typing import TYPE_CHECKING, Any
@@ -29,7 +30,7 @@ _own_precision: tuple[str, ...] = ()
 
 def import_torch() -> Any:
     """Import and return PyTorch. Raise ConfigError if it is not installed."""
-    return need("torch", 'problem "torch"')
+    return sys.modules.get("torch") or need("torch", 'problem "torch"')  # A step calls this many times.
 
 
 def tensor_of(a: Array) -> Tensor:
