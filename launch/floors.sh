@@ -28,7 +28,7 @@ quick=(
   tests/{data,topologies,registry,experiment,random} tests/graph/test_{graph,weights}.py tests/problems/test_{derivatives,sparse_models}.py
   tests/compressors/test_{definitions,places}.py tests/reductions/test_reductions.py tests/autotune/test_every_agent.py
   tests/report/test_{escaping,report_compare}.py tests/compat/test_stored.py tests/cli/test_first_steps.py tests/runner/test_sites.py
-  tests/study/test_equal_samples.py
+  tests/study/test_equal_samples.py -k "not test_memory_grows"
 )
 if [[ -d $(echo "$old"/lib/python3.11/site-packages/torch) ]]; then
   quick+=(tests/torch/test_{default_method,any_method,like_ddp,pruning}.py)

@@ -21,7 +21,7 @@ record_option=--record-failures
 case $mode in
   "") stages="style format core core-ranks" ;;
   --quick) stages="style format core" ;;
-  --all) stages="style format types manual ranks layout floors slurm serial" ;;
+  --all) stages="style format floors types manual ranks layout slurm serial" ;;
   --stage)
     shift
     stages=${*:-}
@@ -106,7 +106,7 @@ fails() { echo "FAILED: $1"; failed="$failed $1"; }
 beside=
 for stage in $stages; do
   if [[ $mode == --all && ($stage == floors || $stage == slurm) ]]; then
-    # These mostly wait, so they run beside the serial tests. Their failures appear at once, on stderr.
+    # These leave a core free, so they run beside the next stages. Their failures appear at once, on stderr.
     timed_stage $stage >"$scratch/$stage.log" &
     beside="$beside $stage:$!"
   else
