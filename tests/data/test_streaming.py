@@ -81,6 +81,7 @@ def test_the_bits_are_those_of_arrays_in_memory(source, scale, monkeypatch):
 
 
 @pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.sweep(every=3)
 def test_memory_grows_with_the_share(source):
     """One agent of four takes its share, and rank 0 takes all samples for a search."""
     sizes = []

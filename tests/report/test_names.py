@@ -101,6 +101,7 @@ def test_the_notes_of_draw_say_what_is_uneven():
 
 
 @pytest.mark.parametrize(("width", "points", "star"), [("column", 229, ""), ("page", 465, "*")])
+@pytest.mark.sweep(every=2)
 def test_figures_for_a_paper_fit_and_are_legible(width, points, star, monkeypatch):
     steps = {"ring:6": 0.5, "star:6": 0.6, "complete:6": 0.7}
     runs = [run(graph, method, step) for graph, step in steps.items() for method in ("nids", "extra", "atc-tracking")]

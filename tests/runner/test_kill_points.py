@@ -57,6 +57,7 @@ def test_in_one_process(ending, tmp_path, monkeypatch):
 @pytest.mark.mpi
 @pytest.mark.time_limit(300)
 @pytest.mark.parametrize("ending", ENDINGS)
+@pytest.mark.sweep(every=3)
 def test_with_checkpoints_in_parts(ending, tmp_path, monkeypatch):
     ranks = Ranks.start()
     monkeypatch.setattr(output, "LARGE", 0)

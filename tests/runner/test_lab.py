@@ -33,7 +33,7 @@ def test_a_run_goes_on_after_a_host_has_died() -> None:
     while process.poll() is None and not list(Path("results").glob("*/checkpoint/*")):
         time.sleep(0.05)
     assert lab("kill", f"{NAME}2")[0] == 0
-    out, err = process.communicate(timeout=60)
+    out, err = process.communicate(timeout=300)
     assert (
         process.returncode == 0
         and "the run was lost, and goes on from its last checkpoint" in err

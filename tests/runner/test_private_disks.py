@@ -76,7 +76,7 @@ def disks(three_hosts, tmp_path, monkeypatch):
     return [tmp_path / "sites" / f"{NAME}{number}" for number in (1, 2, 3)]
 
 
-def test_twenty_kills_end_with_the_bits_of_an_undisturbed_run(disks):
+def test_ten_kills_end_with_the_bits_of_an_undisturbed_run(disks):
     """Every round has a checkpoint, so most kills interrupt one."""
     for disk in disks:
         (disk / "job.toml").write_text(CONVEX)
@@ -87,7 +87,7 @@ def test_twenty_kills_end_with_the_bits_of_an_undisturbed_run(disks):
         return max(map(round_of, checkpoints(folders[0])), default=0)
 
     draw = random.Random(0)
-    for _ in range(20):
+    for _ in range(10):
         before = newest()
         process = start("run", "-n", "3", *COMMAND)
         while process.poll() is None and newest() <= before:

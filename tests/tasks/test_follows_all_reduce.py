@@ -1,14 +1,21 @@
 """By default, LT-ADMM-CC with AdamW ends near the loss of all-reduce, at equal step sizes and with two bits."""
 
 import json
-import os
+from functools import cache
 from pathlib import Path
 from statistics import mean
 
 import pytest
 
 from tests.support.mpirun import MPIRUN, mpirun
+from tests.sweeps import ALL_CASES
 from tests.tasks.hard_models import MODELS, RECIPE, final_loss
+
+NEED_GAINS_BY_ENTRY = ["own words", "large feature"]
+IN_A_TASK = NEED_GAINS_BY_ENTRY
+IN_A_LOOP = ["own words"]
+if ALL_CASES:
+    IN_A_TASK = IN_A_LOOP = list(MODELS)
 
 
 def mean_loss(model, method, **setting):
@@ -17,15 +24,16 @@ def mean_loss(model, method, **setting):
     return loss
 
 
+@cache
 def allowed_loss(model, **setting):
     return 1.2 * mean_loss(model, {"name": "all-reduce"}, **setting) + 0.02
 
 
-@pytest.mark.parametrize("model", MODELS)
+@pytest.mark.parametrize("model", IN_A_TASK)
 def test_on_a_ring_and_with_a_common_model(model):
     allowed = allowed_loss(model)
     assert mean_loss(model, RECIPE) <= allowed
-    if model in ("own words", "large feature"):
+    if model in NEED_GAINS_BY_ENTRY:
         assert mean_loss(model, RECIPE | {"gains": "block"}) > allowed
     if model == "own words":
         allowed = 1.5 * (allowed - 0.02) / 1.2
@@ -40,10 +48,8 @@ def test_gains_are_relayed_on_other_graphs(graph, sites):
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 def test_in_a_plain_loop():
-    """DECENTRAL_ALL_MODELS=1 takes all models, which needs minutes. These two fail with block gains."""
-    models = list(MODELS) if os.environ.get("DECENTRAL_ALL_MODELS") else ["own words", "large feature"]
-    status, _, err = mpirun(8, "-m", "tests.tasks.in_a_plain_loop", *models, seconds=1200)
+    status, _, err = mpirun(8, "-m", "tests.tasks.in_a_plain_loop", *IN_A_LOOP, seconds=1200)
     assert status == 0, err
     losses = json.loads(Path("losses.json").read_text())
-    print({model: f"{mean(losses[model]):.2f}" for model in models})
-    assert [model for model in models if not mean(losses[model]) <= allowed_loss(model)] == []
+    print({model: f"{mean(losses[model]):.2f}" for model in IN_A_LOOP})
+    assert [model for model in IN_A_LOOP if not mean(losses[model]) <= allowed_loss(model)] == []

@@ -75,6 +75,8 @@ def pooled_minimizer(weighting):
 def test_the_optimum_is_that_of_a_pooled_loop(method, estimator, weighting, step_size):
     """Weighting the sites by their batches would move it by more than 1."""
     keys = {"data": {"weighting": weighting}, "rounds": 800, "schedule": {"cosine": "100%"}}
+    if method == "exact-diffusion":  # Its steps are less noisy than AdamW's.
+        keys["rounds"] = 300
     outcome = decentral.run(configured(estimator, method, step_size=step_size, **keys), try_remedies=False)
     assert np.abs(outcome.x.mean(axis=0) - pooled_minimizer(weighting)).max() < 0.1
 

@@ -10,8 +10,13 @@ from decentral.algorithms.lt_admm import LTADMM
 from decentral.errors import ConfigError
 from decentral.testing import ContractError, check_properties
 from decentral.testing.properties import EXCEPTIONS, PROPERTIES
+from tests.sweeps import ALL_CASES
 
 WITHOUT_NETWORK = {"network": "it is tested with the defaults"}
+WITH_NETWORK = "lt-admm-cc lt-admm lt-admm-cc-inner lead cedas cold choco-sgd pairs beer d-psgd fedavg ef21".split()
+"""A search and a training take seconds, so these methods stand for their families."""
+if ALL_CASES:
+    WITH_NETWORK = algorithms.NAMES
 
 
 def violated(method, exceptions, **parameters):
@@ -28,7 +33,7 @@ def test_a_method_lacks_exactly_the_listed_properties(name):
     assert violated(name, WITHOUT_NETWORK) == set(EXCEPTIONS.get(name, ()))
 
 
-@pytest.mark.parametrize("name", algorithms.NAMES)
+@pytest.mark.parametrize("name", WITH_NETWORK)
 def test_a_method_trains_a_network_with_its_defaults(name):
     assert violated(name, dict.fromkeys(["rest", "shift", "renumbering"], "they are tested above")) == set()
 

@@ -84,6 +84,7 @@ UNEVEN = {"momentum-tracking", "pairs", "proxskip"}
 
 
 @pytest.mark.parametrize("method", sorted(set(algorithms.NAMES) - UNEVEN - {"kta", "relay-sgd"}))
+@pytest.mark.sweep(every=4)
 def test_configured_links_and_a_priced_run_have_the_same_seconds(method, tmp_path):
     _, network = random_map(tmp_path, 1)
     links = {"bandwidth": "rate", "bandwidth_unit": "kbit", "latency": "delay", "latency_unit": "ms"}
