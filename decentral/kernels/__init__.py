@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from importlib import import_module
-from typing import Any, TypeVar, TypeVarTuple
+from inspect import signature
+from typing import Any, TypeVar
 
 import numpy as np
 
@@ -22,7 +23,6 @@ from decentral.errors import ConfigError, nearest
 
 P = TypeVar("P")
 T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 c: Any = None
 sparse: Any = None
 training: Any = None
@@ -125,12 +125,12 @@ def exchange_of(v: Any, *others: Any) -> Any:
     return _if_aligned(exchange, v, *others)
 
 
-def fused(
-    provider_of: Callable[..., Any], name: str, plain: Callable[[*Arguments], None]
-) -> Callable[[*Arguments], None]:
+def fused(provider_of: Callable[..., Any], name: str, plain: Callable[..., None]) -> Callable[..., None]:
     """Return a function that calls the C or CUDA kernel `name` for its arguments, or `plain` if there is none."""
 
-    def call(*arguments: *Arguments) -> None:
+    def call(*arguments: Any, **named: Any) -> None:
+        if named:  # The kernels take their arguments by position.
+            arguments = signature(plain).bind(*arguments, **named).args
         if provider := provider_of(*arguments):
             getattr(provider, name)(*arguments)
         else:
