@@ -29,12 +29,7 @@ TOP_LEVEL_KEYS = (
     "graph", "problem", "data", "algorithm", "record", "transport", "time", "network", "schedule",
 )  # fmt: skip
 """The keys that TOML puts into the last table if they are appended to a file."""
-PACKAGES = {
-    "matplotlib": "matplotlib jinja2",
-    "jinja2": "matplotlib jinja2",
-    "PIL": "pillow",
-    "sklearn": "scikit-learn",
-}
+PACKAGES = {"PIL": "pillow", "sklearn": "scikit-learn"} | dict.fromkeys(("matplotlib", "jinja2"), "matplotlib jinja2")
 """What to install for a missing module, if that is not its own name. A report needs both of its packages."""
 
 
