@@ -71,6 +71,7 @@ METHODS = [
 
 @pytest.mark.parametrize("compressor", ["quantize:4", "eden:2", "eden:1"])
 @pytest.mark.parametrize(("name", "keys"), METHODS, ids=str)
+@pytest.mark.sweep(every=2)
 def test_defaults_are_stable_on_a_flat_loss(name, keys, compressor):
     for label, (graph, weights) in GRAPHS.items():
         hood = hood_of(graph, weights)
@@ -145,6 +146,7 @@ def test_the_search_does_not_over_relax_into_a_slow_mode(tmp_path):
     assert rounds() <= 1.5 * rounds(relaxation=0.5) < 1000
 
 
+@pytest.mark.long
 def test_the_search_backs_off_from_the_limit_of_the_mixing(tmp_path):
     """Short trials choose a dual step near its limit here. With a smaller step size as the remedy, one seed needs 878 rounds."""
 

@@ -45,6 +45,7 @@ def rounds_to(prepared: Setup, digits: float = 8) -> float:
     return crossing(trace, 10**-digits)
 
 
+@pytest.mark.long
 def test_quantiles_of_the_rounds_to_the_target() -> None:
     """Rounding may send the search another way in any one case, so only quantiles are bounded. A miss counts as inf."""
     ratios = {number: rounds_to_target(number) / rounds for number, rounds in REFERENCE.items()}

@@ -119,6 +119,7 @@ def test_a_matching_costs_one_message_an_agent() -> None:
 @pytest.mark.parametrize(
     "name", [name for name in algorithms.NAMES if getattr(algorithms.load(name), "changing", False)]
 )
+@pytest.mark.sweep(every=3)
 def test_methods_on_graphs_that_change(name: str) -> None:
     """Their state has no rows per neighbor or arc, and they converge as on a static graph."""
     method = algorithms.load(name)()

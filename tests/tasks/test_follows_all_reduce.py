@@ -11,11 +11,9 @@ from tests.support.mpirun import MPIRUN, mpirun
 from tests.sweeps import ALL_CASES
 from tests.tasks.hard_models import MODELS, RECIPE, final_loss
 
-NEED_GAINS_BY_ENTRY = ["own words", "large feature"]
-IN_A_TASK = NEED_GAINS_BY_ENTRY
-IN_A_LOOP = ["own words"]
+TESTED = ["own words"]
 if ALL_CASES:
-    IN_A_TASK = IN_A_LOOP = list(MODELS)
+    TESTED = list(MODELS)
 
 
 def mean_loss(model, method, **setting):
@@ -29,11 +27,11 @@ def allowed_loss(model, **setting):
     return 1.2 * mean_loss(model, {"name": "all-reduce"}, **setting) + 0.02
 
 
-@pytest.mark.parametrize("model", IN_A_TASK)
+@pytest.mark.parametrize("model", TESTED)
 def test_on_a_ring_and_with_a_common_model(model):
     allowed = allowed_loss(model)
     assert mean_loss(model, RECIPE) <= allowed
-    if model in NEED_GAINS_BY_ENTRY:
+    if model in ("own words", "large feature"):
         assert mean_loss(model, RECIPE | {"gains": "block"}) > allowed
     if model == "own words":
         allowed = 1.5 * (allowed - 0.02) / 1.2
@@ -41,6 +39,7 @@ def test_on_a_ring_and_with_a_common_model(model):
 
 
 @pytest.mark.parametrize(("graph", "sites"), [("star:8", 8), ("complete:8", 8), ("torus:3x4", 12)])
+@pytest.mark.sweep(every=3)
 def test_gains_are_relayed_on_other_graphs(graph, sites):
     setting = {"graph": graph, "sites": sites}
     assert mean_loss("own words", RECIPE, **setting) <= allowed_loss("own words", **setting)
@@ -48,8 +47,8 @@ def test_gains_are_relayed_on_other_graphs(graph, sites):
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 def test_in_a_plain_loop():
-    status, _, err = mpirun(8, "-m", "tests.tasks.in_a_plain_loop", *IN_A_LOOP, seconds=1200)
+    status, _, err = mpirun(8, "-m", "tests.tasks.in_a_plain_loop", *TESTED, seconds=1200)
     assert status == 0, err
     losses = json.loads(Path("losses.json").read_text())
-    print({model: f"{mean(losses[model]):.2f}" for model in IN_A_LOOP})
-    assert [model for model in IN_A_LOOP if not mean(losses[model]) <= allowed_loss(model)] == []
+    print({model: f"{mean(losses[model]):.2f}" for model in TESTED})
+    assert [model for model in TESTED if not mean(losses[model]) <= allowed_loss(model)] == []

@@ -72,6 +72,7 @@ def pooled_minimizer(weighting):
     ],
     ids=str,
 )
+@pytest.mark.sweep(every=2)
 def test_the_optimum_is_that_of_a_pooled_loop(method, estimator, weighting, step_size):
     """Weighting the sites by their batches would move it by more than 1."""
     keys = {"data": {"weighting": weighting}, "rounds": 800, "schedule": {"cosine": "100%"}}

@@ -254,6 +254,7 @@ step()
     assert status != 0 and any("every = 0" in line for line in err)
 
 
+@pytest.mark.long
 def test_a_model_above_2_gib():
     """One frozen tensor has more than 2^31 bytes."""
     script = """

@@ -84,6 +84,7 @@ def assert_same_result(on_gpu, on_cpu):
 
 
 @pytest.mark.parametrize("case", CASES)
+@pytest.mark.sweep(every=2)
 def test_a_task_trains_as_on_the_cpu(gpu, case):
     job, overrides, keys = CASES[case]
     keys = keys | {"graph": "path:2"}
