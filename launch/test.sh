@@ -4,7 +4,7 @@
 #
 #   bash launch/test.sh                      # the tests marked `core`, in one process and on 3 ranks
 #   bash launch/test.sh --quick              # the same without the pass on 3 ranks
-#   bash launch/test.sh --all                # types, the manual, all tests, 8 ranks, Slurm, and the oldest versions
+#   bash launch/test.sh --all                # types, the manual, the tests of CI, 8 ranks, Slurm, and the oldest versions
 #   bash launch/test.sh --stage types ranks  # only these stages; CONTRIBUTING.md lists them
 #   bash launch/test.sh --failed             # only what failed when its stage last ran
 #   bash launch/test.sh tests/graph          # types, the manual, and all serial tests of these paths
