@@ -496,6 +496,7 @@ def launch_command_lines():
     for flag in ("-n", "-np", "--n", "--np", "--ranks"):
         yield ["launch", "--dry-run", flag, "1", "check"]
     yield ["launch", "--dry-run", "--restarts", "1", "-n", "1", "run", "CONFIG"]
+    yield ["launch", "--dry-run", "--restarts", "1", "--min-hosts", "1", "--host", "localhost", "true"]
 
 
 def command_lines(start, parser):

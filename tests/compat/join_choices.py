@@ -35,9 +35,9 @@ def all_keys():
             yield keys | ({"algorithm": name} if name else {})
 
 
-def summary(e):
+def summary(e, later_keys=LATER_KEYS):
     """Return the method's name, and a digest of its keys, the graph and the timeout."""
-    table = {key: value for key, value in e.algorithm.items() if key not in LATER_KEYS}
+    table = {key: value for key, value in e.algorithm.items() if key not in later_keys}
     content = json.dumps([table, e.graph.topology, e.transport.timeout], sort_keys=True)
     return f"{table['name']} {crc32(content.encode()):08x}"
 

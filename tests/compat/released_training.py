@@ -3,10 +3,12 @@
     released_training.py ACTION RELEASE RANKS
 
 "check" resumes each state half way, and compares the end with that of the run that was not stopped.
-"write" made the states and the ends, with the code of the release, on 1, 2 and 3 ranks. "write-resized" then made the
+"write" made the states and the ends, with the code of the release, on 4, 3, 2 and 1 ranks. "write-resized" then made the
 ends of the states that continue on another number of ranks. Never write them with later code.
+Four ranks are two hosts of two ranks.
 """
 
+import shutil
 import sys
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,6 +18,7 @@ import numpy as np
 import torch
 
 import decentral
+from decentral.neighborhood.ranks import Ranks
 
 SAVED_AFTER = 7
 STEPS = 14
@@ -162,6 +165,21 @@ CASES_78B93930 = {
     "gradients-parts": Case((2,), "none", RECIPE | TWO_PARTS | {"step_size": 0.01, "cosine": 10}, width=33),
     "gradients-form-A": Case((2,), "none", ADMM | {"form": "A", "reference_step": 0.6}),
 }
+LATE_PARTS = {"algorithm": "lt-admm-cc", "compressor": "eden:2", "parts": 3, "delay": 2}
+"""A state holds two messages that are received but not applied."""
+MEAN = LATE_PARTS | {"exchange": "mean"}
+CASES_CEDCBCEC = {
+    "mean": Case((1, 2, 3), keys=MEAN, width=65),
+    "mean-clipped": Case((3,), keys=MEAN | {"outer_momentum": 0.5}, max_norm=0.1, width=65),
+    "mean-sgd": Case((2,), "sgd", MEAN, width=65),
+    "late-parts": Case((3,), keys=LATE_PARTS | {"graph": "path"}, width=65),
+    "nadam": Case((2,), "nadam", TWO_PARTS, width=33),
+    "shared": Case((2,), "shared", MEAN, width=65),
+    "state-dict": Case((2,), keys=MEAN, max_norm=0.1, width=65),
+    "absent-site": Case((2,), keys=MEAN, saved_after=10, width=65),  # It continues "mean" without its third site.
+    "hosts": Case((4,), keys=MEAN | {"agent": "host"}, max_norm=0.1, width=130),  # Each rank has a share of a part.
+    "hosts-pairs": Case((4,), keys={"algorithm": "pairs", "agent": "host"}, width=65),
+}
 CASES = {
     "793cd3e": CASES_793CD3E,
     "054a11c": CASES_054A11C,
@@ -172,17 +190,14 @@ CASES = {
     "1a41a84a": CASES_1A41A84A,
     "6d70ddb2": CASES_6D70DDB2,
     "78b93930": CASES_78B93930,
+    "cedcbcec": CASES_CEDCBCEC,
 }
 RESIZED = {
     "793cd3e": {1: [("adamw", 2)], 2: [("adamw", 3), ("sgd", 1)], 3: [("adamw", 2), ("lead", 2)]},
     "054a11c": {1: [("adamw", 2)], 2: [("elastic", 3), ("path", 3)], 3: [("sgd", 2), ("admm-published", 2)]},
-    "8c025a1": {1: [], 2: [], 3: []},
-    "0359691": {1: [], 2: [], 3: []},
-    "f23449f2": {1: [], 2: [], 3: []},
-    "c1652cce": {1: [], 2: [], 3: []},
-    "1a41a84a": {1: [], 2: [], 3: []},
-    "6d70ddb2": {1: [], 2: [], 3: [("recipe-every", 2)]},
+    "6d70ddb2": {3: [("recipe-every", 2)]},
     "78b93930": {1: [("parts", 2)], 2: [("parts-clipped", 3)], 3: [("parts", 2), ("parts-rmsprop", 2)]},
+    "cedcbcec": {1: [("mean", 2)], 2: [("mean-clipped", 3)], 3: [("absent-site", 2)]},
 }
 """For each release and number of ranks, the states of another number that it continues."""
 
@@ -210,6 +225,8 @@ def make_optimizers(kind: str, model: torch.nn.Sequential) -> list[torch.optim.O
         return [torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.9)]
     if kind == "rmsprop":
         return [torch.optim.RMSprop(model.parameters(), lr=0.01, eps=1e-3)]
+    if kind == "nadam":
+        return [torch.optim.NAdam(model.parameters(), lr=0.05, eps=1e-3)]
     if kind == "shared":
         head = torch.optim.SGD(model[3].parameters(), lr=0.05, momentum=0.9)
         return [head, torch.optim.AdamW(model.parameters(), lr=0.05, eps=1e-3)]
@@ -301,9 +318,19 @@ def folder_of(name: str, ranks: int) -> Path:
 
 def uninterrupted_end(release: str, name: str, ranks: int) -> np.ndarray:
     script = Script(release, name, seed=0)
-    script.train(0, script.saved_after)
+    first = 0
+    if name == "absent-site":
+        first = resume_without_third_site(script, folder_of(name, ranks))
+    script.train(first, script.saved_after)
     script.save(folder_of(name, ranks))
     return script.finish()
+
+
+def resume_without_third_site(script: Script, folder: Path) -> int:
+    if script.peers.rank == 0:
+        shutil.copytree(folder_of("mean", 3), folder, ignore=shutil.ignore_patterns("*2of3*", "end-*"))
+    script.peers.mean(0)  # Wait for the copy.
+    return script.peers.resume(folder, *script.others, allow_missing=True)
 
 
 def resumed_end(release: str, name: str, saved_ranks: int) -> np.ndarray:
@@ -326,14 +353,17 @@ def check(release: str, states: list[tuple[str, int]], ranks: int) -> list[str]:
 
 def main(action: str, release: str, ranks: int) -> None:
     own = [(name, ranks) for name, case in CASES[release].items() if ranks in case.ranks]
+    resized = RESIZED.get(release, {}).get(ranks, [])
+    if ranks == 4:
+        Ranks.hosts = lambda group: group.all_gather(f"host{decentral.launcher.launched_rank() // 2}")
     if action == "check":
-        failures = check(release, own + RESIZED[release][ranks], ranks)
+        failures = check(release, own + resized, ranks)
         assert not failures, "\n".join(failures)
         return
     if action == "write":
         states, compute_end = own, uninterrupted_end
     else:
-        states, compute_end = RESIZED[release][ranks], resumed_end
+        states, compute_end = resized, resumed_end
     for name, saved_ranks in states:
         end = compute_end(release, name, saved_ranks)
         np.savetxt(folder_of(name, saved_ranks) / f"end-on-{ranks}.txt", end)  # all ranks write the same

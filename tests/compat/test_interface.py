@@ -42,6 +42,7 @@ LISTS = {
         "1a41a84a",
         "6d70ddb2",
         "78b93930",
+        "cedcbcec",
     )
 }
 FRAMEWORKS = {"accelerate": "accelerate", "lightning": "pytorch_lightning", "transformers": "transformers"}
@@ -94,6 +95,8 @@ MUTATIONS = [
     ("command report FOLDERS --width WIDTH", "--width", "--breadth"),
     ('config schedule.linear="10%"', "%", " percent"),
     ('config graph.label=""', "label", "tag"),
+    ("command launch --dry-run --restarts 1 --min-hosts 1 --host localhost true", "min-hosts", "min-sites"),
+    ("attribute decentral.torch:Peers.site", "site", "place"),
 ]
 
 

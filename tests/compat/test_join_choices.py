@@ -1,11 +1,12 @@
-"""Each recorded call of `join` selects the method and the keys that it selected in release 0.10.0."""
+"""Each recorded call of `join` selects the method and the keys that it selected in its release."""
 
 import json
 
 from decentral import logs
 from decentral.torch.loop.choice.options import Options
 from decentral.torch.loop.choice.releases import Release, choose_as
-from tests.compat.join_choices import CASES, RECORD, summary
+from tests.compat import join_choices_cedcbcec
+from tests.compat.join_choices import CASES, LOOPS, RECORD, summary
 
 
 def test_released_calls_keep_their_method():
@@ -19,3 +20,10 @@ def test_released_calls_keep_their_method():
             if summary(choice.experiment) != expected:
                 changed.append((keys, loop, release, expected, choice.experiment.algorithm))
     assert changed == []
+
+
+def test_the_calls_of_0_11_keep_their_method():
+    for keys, recorded in json.loads(join_choices_cedcbcec.RECORD.read_text()):
+        for loop, expected in zip(LOOPS, recorded, strict=True):
+            if expected is not None:
+                assert join_choices_cedcbcec.chosen(keys, loop) == expected, (keys, loop)

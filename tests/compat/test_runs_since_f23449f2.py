@@ -26,7 +26,7 @@ pytest.importorskip("torch", reason="PyTorch is not installed")
 
 EXAMPLES = {
     release: Path(__file__).parent / release / "runs"
-    for release in ("f23449f2", "c1652cce", "1a41a84a", "6d70ddb2", "78b93930")
+    for release in ("f23449f2", "c1652cce", "1a41a84a", "6d70ddb2", "78b93930", "cedcbcec")
 }
 EXPECTED = {release: json.loads((folder / "expected.json").read_text()) for release, folder in EXAMPLES.items()}
 NETWORKS = {
@@ -35,6 +35,7 @@ NETWORKS = {
     "1a41a84a": ["recipe", "all-reduce", "diloco"],
     "6d70ddb2": ["recipe", "best", "diloco-parts", "all-reduce-delay"],
     "78b93930": ["recipe", "diloco-parts"],
+    "cedcbcec": ["mean", "best"],
 }
 METHODS = [
     "admm-A", "admm-B", "admm-C", "admm-D", "admm-E", "lt-admm", "inner-delay", "primal-dual", "primal-dual-delay",
@@ -45,12 +46,14 @@ METHODS_OF_0_8 = [
 ]  # fmt: skip
 METHODS_OF_0_9 = ["inner-falling", "primal-dual-falling", "pairs-falling", "diloco-delay", "admm-A"]
 METHODS_OF_0_10 = [*METHODS_OF_0_9, "recipe-clock", "diloco-parts-clock", "batch-list", "batch-proportional"]
+METHODS_OF_0_11 = ["mean-clock", "late-parts", "late-diloco", "alone", "top-k-auto"]
 NAMES = {
     "f23449f2": [*NETWORKS["f23449f2"], "uniform"],
     "c1652cce": [*NETWORKS["c1652cce"], "changed", *METHODS],
     "1a41a84a": [*NETWORKS["1a41a84a"], *METHODS_OF_0_8],
     "6d70ddb2": [*NETWORKS["6d70ddb2"], *METHODS_OF_0_9],
     "78b93930": [*NETWORKS["78b93930"], *METHODS_OF_0_10],
+    "cedcbcec": [*NETWORKS["cedcbcec"], *METHODS_OF_0_11],
 }
 WRONG_STATISTICS = ("f23449f2", "sites")
 """See `pooled_by_samples`."""
