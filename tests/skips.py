@@ -49,11 +49,11 @@ ALLOWED: dict[str, Callable[[], bool]] = {
     # The test does not apply to this way of running the suite.
     r"root may write everywhere": lambda: os.geteuid() == 0,
     r"DECENTRAL_KERNELS=numpy": lambda: os.environ.get("DECENTRAL_KERNELS") == "numpy",
+    r"warm starts are off": lambda: platform.system() != "Linux" or os.environ.get("DECENTRAL_COLD") == "1",
     r"four agents": lambda: launched() > 4,  # the test runs in the pass on 3 ranks
-    # The test runs on request only, because it needs a download or takes very long.
+    # The test runs on request only, because it needs a download.
     r"fetches from the internet": lambda: True,
     r"\S+ is not on this machine: decentral data fetch": lambda: True,
-    r"needs mpirun, and DECENTRAL_LOSSES": lambda: "DECENTRAL_LOSSES" not in os.environ,
 }
 """A pattern for the start of a skip's reason, and the condition under which that skip is allowed."""
 

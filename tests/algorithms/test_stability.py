@@ -16,6 +16,7 @@ from decentral.autotune.surrogate import ExactOracle
 from decentral.errors import NonFiniteError
 from decentral.preparation.network import graph_facts
 from decentral.random import Key, Purpose
+from tests.all_cases import covering
 from tests.cases import hood_of
 
 D = 512
@@ -69,18 +70,24 @@ METHODS = [
 ]
 
 
-@pytest.mark.parametrize("compressor", ["quantize:4", "eden:2", "eden:1"])
-@pytest.mark.parametrize(("name", "keys"), METHODS, ids=str)
-@pytest.mark.sweep(every=2)
-def test_defaults_are_stable_on_a_flat_loss(name, keys, compressor):
+@pytest.mark.parametrize(("method", "compressor"), covering(METHODS, ["eden:1", "quantize:4", "eden:2"]), ids=str)
+def test_defaults_are_stable_on_a_flat_loss(method, compressor):
+    name, keys = method
     for label, (graph, weights) in GRAPHS.items():
         hood = hood_of(graph, weights)
         assert shrinkage(hood, tuned(hood, name, compressor, **keys), 500) < 0.3, label
 
 
-@pytest.mark.parametrize("compressor", ["quantize:2", {"name": "rand-k", "fraction": 0.25}], ids=str)
-@pytest.mark.parametrize(("name", "keys"), [("lt-admm-cc", {}), ("lt-admm-cc", {"form": "D"}), ("lead", {})], ids=str)
-def test_defaults_are_stable_with_a_variance_above_one(name, keys, compressor):
+@pytest.mark.parametrize(
+    ("method", "compressor"),
+    covering(
+        [("lt-admm-cc", {}), ("lt-admm-cc", {"form": "D"}), ("lead", {})],
+        [{"name": "rand-k", "fraction": 0.25}, "quantize:2"],
+    ),
+    ids=str,
+)
+def test_defaults_are_stable_with_a_variance_above_one(method, compressor):
+    name, keys = method
     for label in ("pair", "clique", "star with masses"):
         hood = hood_of(*GRAPHS[label])
         assert shrinkage(hood, tuned(hood, name, compressor, **keys), 1500) < 0.1, label

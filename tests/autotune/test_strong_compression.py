@@ -6,6 +6,7 @@ import pytest
 
 import decentral
 from decentral.autotune import restarts, step_sizes
+from tests.all_cases import long
 from tests.autotune import against_grid
 
 WIDE = Path(__file__).parents[2] / "results/paper/wide.toml"
@@ -22,7 +23,7 @@ TALL = {
 
 @pytest.mark.parametrize(
     ("name", "compressor", "seed"),
-    [("lt-admm-cc", "quantize:2", 0), ("lt-admm-cc", "rand-k:375", 0), ("cold", "quantize:2", 5)],
+    [("lt-admm-cc", "quantize:2", 0), long("lt-admm-cc", "rand-k:375", 0), long("cold", "quantize:2", 5)],
 )
 def test_auto_reaches_the_target_on_wide_data(name, compressor, seed, tmp_path):
     algorithm = {"name": name, "compressor": compressor, "estimator": {"name": "saga", "batch": 1}}
@@ -30,13 +31,13 @@ def test_auto_reaches_the_target_on_wide_data(name, compressor, seed, tmp_path):
     assert decentral.run(decentral.load(WIDE, keys.items()), try_remedies=False).status == "target"
 
 
+@pytest.mark.long
 def test_auto_finds_the_narrow_range_of_form_a_on_tall_data():
     _, outcome = against_grid.cost_of_auto(TALL | {"algorithm": {"name": "lt-admm-cc", "compressor": "rand-k:10"}})
     assert outcome.status == "target"
 
 
-@pytest.mark.parametrize("seed", [0, 1, 20, 27, 34, 41])
-@pytest.mark.sweep(every=2)
+@pytest.mark.parametrize("seed", [0, *map(long, [1, 20, 27, 34, 41])])
 def test_auto_does_not_lose_to_the_grid(seed):
     keys = against_grid.case(seed)
     assert (

@@ -103,7 +103,7 @@ def test_the_command_says_it_once(file: Path, command: Command) -> None:
 
 
 @pytest.mark.parametrize("method", [name for name in ANYWHERE if name != "sparseloco"])  # it compresses its own steps
-@pytest.mark.sweep(every=3)
+@pytest.mark.usefixtures("short_search")
 def test_one_agent_is_plain_training(method: str, tmp_path: Path) -> None:
     """It has no neighbors, and every method finds the optimum of its loss; the proof is for all "auto" steps."""
     # steps of AdamW do not shrink with the gradient

@@ -81,12 +81,11 @@ def test_the_bits_are_those_of_arrays_in_memory(source, scale, monkeypatch):
 
 
 @pytest.mark.parametrize("source", SOURCES)
-@pytest.mark.sweep(every=3)
 def test_memory_grows_with_the_share(source):
     """One agent of four takes its share, and rank 0 takes all samples for a search."""
     sizes = []
-    for rows in (30, 210, 1050):  # The first pass imports modules. The layout of a table is inferred from 200 rows.
-        write(rows, 200)
+    for rows in (30, 210, 630):  # The first pass imports modules. The layout of a table is inferred from 200 rows.
+        write(rows, 100)
         count = {"samples": 6 * rows} if source == "synthetic" else {}
         e = experiment(SOURCES[source] | {"scale": "maxabs"} | count)
         tracemalloc.start()

@@ -59,11 +59,11 @@ def environment_with(extras: list[str]) -> dict[str, str]:
     for module, distributions in metadata.packages_distributions().items():
         if installed.isdisjoint(canonicalize_name(name) for name in distributions):
             hidden.append(module)
-    python_path = [str(Path(__file__).with_name("hiding"))]
+    python_path = [str(ROOT / "tests" / "startup")]
     if "PYTHONPATH" in os.environ:
         python_path.append(os.environ["PYTHONPATH"])
     return os.environ | {
-        "HIDDEN_MODULES": " ".join(hidden),
+        "TESTS_HIDDEN_MODULES": " ".join(hidden),
         "PYTHONPATH": os.pathsep.join(python_path),
         "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]]),
     }

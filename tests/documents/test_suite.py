@@ -1,11 +1,15 @@
-"""A test that hangs on ranks ends its job, and a selection by marker imports no other files."""
+"""The plugins of the suite: time limits, the selection of files and cases, processor times and warm starts."""
 
 from __future__ import annotations
 
+import subprocess
+import sys
+from itertools import combinations
 from pathlib import Path
 
 import pytest
 
+from tests import all_cases, times, warm_starts
 from tests.support.mpirun import MPIRUN
 from tests.support.nested_pytest import run_pytest
 
@@ -31,6 +35,11 @@ import pytest
 @pytest.mark.core
 def test_marked(): pass
 def test_unmarked(): pass
+"""
+BUSY_CHILD = """
+import subprocess, sys
+def test_child():
+    subprocess.run([sys.executable, "-c", "import time\\nwhile time.process_time() < 0.3: pass"])
 """
 LENIENT = "-W", "ignore::pytest.PytestUnknownMarkWarning"
 
@@ -66,3 +75,48 @@ def test_a_slow_test_leaves_only_the_core(tmp_path: Path, expression: str, summa
     module = SELECTED + "@pytest.mark.core\n@pytest.mark.slow\ndef test_slow(): pass"
     _, out = run_pytest(tmp_path, module, "-m", expression, *LENIENT)
     assert summary in out, out
+
+
+def test_the_summary_has_the_time_of_each_folder_and_of_its_slowest_tests(tmp_path: Path) -> None:
+    run_pytest(tmp_path, BUSY_CHILD, "--record-times=times")
+    seconds, name = (tmp_path / "times").read_text().split()
+    assert float(seconds) >= 0.28 and name == "test_sample.py::test_child"
+
+    lines = ["2 tests/a/x.py::slow[1]", "3 tests/a/x.py::slow[2]", "0.4 tests/a/x.py::fast", "9 tests/b/c/y.py::other"]
+    shown = [" ".join(line.split()) for line in times.summary(lines)]
+    assert shown == [
+        "Processor time of the tests: 14 s",
+        "9 s tests/b",
+        "9 s c/y.py::other",
+        "5 s tests/a",
+        "5 s x.py::slow",
+    ]
+
+
+def test_covering_cases_have_every_value_of_two_axes_and_every_pair_of_three(monkeypatch) -> None:
+    monkeypatch.setattr(all_cases, "ALL_CASES", False)
+    assert all_cases.covering("abc", "xy") == [("a", "x"), ("b", "y"), ("c", "x")]
+    cases = all_cases.covering("abc", "xy", "12")
+    assert len(cases) < 12 and len({pair for case in cases for pair in combinations(case, 2)}) == 6 + 6 + 4
+    monkeypatch.setattr(all_cases, "ALL_CASES", True)
+    assert len(set(all_cases.covering("abc", "xy", "12"))) == 12
+
+
+FRESH = """
+import os, sys
+assert "torch" not in sys.modules
+import torch
+print(os.getcwd(), "torch._dynamo" in sys.modules, torch.initial_seed(), flush=True)
+sys.exit(3)
+"""
+
+
+@pytest.mark.warm
+@pytest.mark.skipif(not warm_starts.is_possible(), reason="warm starts are off")
+def test_a_warm_process_has_its_own_folder_seed_and_status(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", FRESH]
+    first, second = (
+        subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60) for _ in range(2)
+    )
+    assert first.returncode == 3 and first.stdout.startswith(f"{tmp_path} True "), first.stderr
+    assert first.stdout != second.stdout

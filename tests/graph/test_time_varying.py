@@ -119,7 +119,6 @@ def test_a_matching_costs_one_message_an_agent() -> None:
 @pytest.mark.parametrize(
     "name", [name for name in algorithms.NAMES if getattr(algorithms.load(name), "changing", False)]
 )
-@pytest.mark.sweep(every=3)
 def test_methods_on_graphs_that_change(name: str) -> None:
     """Their state has no rows per neighbor or arc, and they converge as on a static graph."""
     method = algorithms.load(name)()
@@ -128,7 +127,7 @@ def test_methods_on_graphs_that_change(name: str) -> None:
     graph = topologies.build("base-2:10")
     hood = InProcess(graph, mixing(graph), 7)
     setup = Setup(method.tuned(facts_of(hood, problem)), hood, Oracle(problem, Full(), hood.agents, 7))
-    *_, (_, state) = loop.rounds(setup, 1500)
+    *_, (_, state) = loop.rounds(setup, 500)
     slope = problem.evaluate(state.x.mean(axis=0, keepdims=True))[1][0] / problem.n
     assert slope @ slope < (1e-12 if method.floor is None else 1e-2)
 

@@ -118,7 +118,6 @@ def test_three_ranks_have_the_bits_of_one_process(shell, one_process):
 
 
 @pytest.mark.parametrize(("event", "options"), [("SIGTERM", ()), ("Ctrl-C", ()), ("Ctrl-C", ("--restarts", "1"))])
-@pytest.mark.sweep(every=2)
 def test_a_stopped_run_resumes(event, options, shell, one_process):
     with shell.held_run(*options) as (launcher, terminal):
         if event == "SIGTERM":

@@ -21,8 +21,9 @@ from decentral.report.notes import notes_on
 from decentral.report.rows import table
 from decentral.report.targets import chosen
 from decentral.runner import advice
+from tests.all_cases import covering, repetitions
 
-COUNT, FIRST_SEED = map(int, os.environ.get("DECENTRAL_REMEDIES", "8:0").split(":"))
+COUNT, FIRST_SEED = map(int, os.environ.get("DECENTRAL_REMEDIES", f"{repetitions(4, 8)}:0").split(":"))
 SAGA = {"name": "saga", "batch": 2}
 RIVALS = [{"name": "nids"}, {"name": "extra"}, {"name": "cold"}, {"name": "atc-tracking"}, {"name": "lt-admm-cc"}]
 FAVORED = [
@@ -183,8 +184,7 @@ PLAIN_SGD = {"optimizer": "sgd", "beta1": 0, "weight_decay": 0, "step_size": 0.0
 STREAMING = PLAIN_SGD | {"local_steps": 1, "parts": 2, "delay": True}
 
 
-@pytest.mark.parametrize("is_study", [True, False])
-@pytest.mark.parametrize("name", WITH_PARTS)
+@pytest.mark.parametrize(("is_study", "name"), covering([True, False], WITH_PARTS))
 def test_delay_and_parts_of_only_one_method_are_uneven(command, name, is_study):
     methods = [{"name": "all-reduce"} | PLAIN_SGD, {"name": name} | STREAMING]
     printed = " ".join(follow_each_remedy(command, Comparison(WIDE, methods, is_study)))

@@ -64,6 +64,17 @@ def copies_before_each_change(out, place):
         _listeners.clear()
 
 
+def without_repeats(copies):
+    """Return one copy for each state, since many changes leave the files as they are. Temporary files count by their names."""
+    by_state = {}
+    for copy in copies:
+        paths = sorted(Path(copy).rglob("*"))
+        names = tuple(path.relative_to(copy) for path in paths)
+        contents = tuple(path.read_bytes() for path in paths if path.is_file() and not path.name.startswith("."))
+        by_state[names, contents] = copy
+    return list(by_state.values())
+
+
 def last_checkpoint(folder):
     return max((Checkpoint.load(path, check=False).round for path in checkpoints(folder)), default=0)
 

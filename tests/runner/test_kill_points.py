@@ -10,7 +10,7 @@ from decentral.metrics import rows
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import cache
 from decentral.runner import output
-from tests.runner.kill_points import check_resume, copies_before_each_change
+from tests.runner.kill_points import check_resume, copies_before_each_change, without_repeats
 
 NIDS = {"name": "nids", "step_size": 0.5}
 NOISY = {"name": "d-psgd", "step_size": 0.6, "estimator": {"name": "sgd", "batch": 1}}
@@ -45,7 +45,8 @@ def kill_everywhere(ending, folder, ranks, monkeypatch):
         assert (len(expected.record["attempts"]) > 1) == (ending == "restarts")
         last = max(int(path.stem.removeprefix("round-")) for path in expected.folder.glob("checkpoint/*.npz"))
         assert (last > expected.rounds) == (ending == "reaches its target in a batch of rows")
-    for copy in reversed(copies):
+    distinct = ranks.share(lambda: {"copies": without_repeats(copies)})["copies"]
+    for copy in reversed(distinct):
         check_resume(copy, e, expected, ranks)
 
 
@@ -57,7 +58,6 @@ def test_in_one_process(ending, tmp_path, monkeypatch):
 @pytest.mark.mpi
 @pytest.mark.time_limit(300)
 @pytest.mark.parametrize("ending", ENDINGS)
-@pytest.mark.sweep(every=3)
 def test_with_checkpoints_in_parts(ending, tmp_path, monkeypatch):
     ranks = Ranks.start()
     monkeypatch.setattr(output, "LARGE", 0)

@@ -373,6 +373,7 @@ def test_the_search_plans_for_the_rounds_that_the_epochs_take():
 @pytest.mark.parametrize(
     "method", [{"name": "lt-admm-cc", "local_steps": "auto"}, {"name": "scaffnew", "fixed_steps": True}]
 )
+@pytest.mark.usefixtures("short_search")
 def test_epochs_count_the_local_steps_that_auto_chooses(method):
     table = {"graph": "star:4", "data": "job.py:data", "algorithm": method, "epochs": 60, "time": {"t_c": 1e-3}}
     setup = decentral.setup(decentral.parse(table))

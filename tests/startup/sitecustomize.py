@@ -1,10 +1,10 @@
-"""Shorten the start and the exit of the Python processes that tests launch. `conftest.py` puts this folder on their path.
+"""Prepare the Python processes that tests start. `conftest.py` puts this folder on their path.
 
 The garbage collector takes a third of the time of `import torch`, most of it to visit the same modules again and again.
 So the objects that survive a collection are exempted from later ones, until MPI is loaded. Whatever a training creates after
 that is collected as usual, also at exit.
 
-If the test has the fixture `low_thresholds`, this also lowers the thresholds of each module as soon as it is imported.
+If the test has the marker `warm`, a server may run the program in the place of this process.
 """
 
 import gc
@@ -19,10 +19,23 @@ def _freeze_survivors(phase, details):
         gc.freeze()
 
 
+def apply_variables():
+    """Lower the thresholds for the fixture `low_thresholds`, and hide the packages that a tutorial has not installed."""
+    if "TESTS_LOW_THRESHOLDS" in os.environ:
+        import lowering
+
+        lowering.install(os.environ["TESTS_LOW_THRESHOLDS"])
+    if "TESTS_HIDDEN_MODULES" in os.environ:
+        import hiding
+
+        hiding.install(os.environ["TESTS_HIDDEN_MODULES"].split())
+
+
+if "TESTS_WARM_FOLDER" in os.environ:
+    import warm_client
+
+    warm_client.hand_over()
+
 gc.set_threshold(20_000)
 gc.callbacks.append(_freeze_survivors)
-
-if "TESTS_LOW_THRESHOLDS" in os.environ:
-    import lowering
-
-    lowering.install(os.environ["TESTS_LOW_THRESHOLDS"])
+apply_variables()

@@ -5,7 +5,9 @@ import os
 import numpy as np
 from hypothesis import HealthCheck, settings
 
-COUNT, SEED = map(int, os.environ.get("DECENTRAL_HISTORIES", "12:0").split(":"))
+from tests.all_cases import repetitions
+
+COUNT, SEED = map(int, os.environ.get("DECENTRAL_HISTORIES", f"{repetitions(8, 12)}:0").split(":"))
 SETTINGS = settings(database=None, deadline=None, suppress_health_check=list(HealthCheck))
 
 

@@ -7,8 +7,8 @@ from statistics import mean
 
 import pytest
 
+from tests.all_cases import ALL_CASES
 from tests.support.mpirun import MPIRUN, mpirun
-from tests.sweeps import ALL_CASES
 from tests.tasks.hard_models import MODELS, RECIPE, final_loss
 
 TESTED = ["own words"]
@@ -39,13 +39,15 @@ def test_on_a_ring_and_with_a_common_model(model):
 
 
 @pytest.mark.parametrize(("graph", "sites"), [("star:8", 8), ("complete:8", 8), ("torus:3x4", 12)])
-@pytest.mark.sweep(every=3)
+@pytest.mark.long
 def test_gains_are_relayed_on_other_graphs(graph, sites):
     setting = {"graph": graph, "sites": sites}
     assert mean_loss("own words", RECIPE, **setting) <= allowed_loss("own words", **setting)
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
+@pytest.mark.warm
+@pytest.mark.long
 def test_in_a_plain_loop():
     status, _, err = mpirun(8, "-m", "tests.tasks.in_a_plain_loop", *TESTED, seconds=1200)
     assert status == 0, err

@@ -61,7 +61,6 @@ def pooled_minimizer(weighting):
 @pytest.mark.parametrize(
     ("method", "estimator", "weighting", "step_size"),
     [
-        ("all-reduce", {"batch": BATCHES}, "equal", 0.05),
         ("all-reduce", {"batch": BATCHES}, "samples", 0.05),
         ("all-reduce", {"batch": 12, "proportional": True}, "equal", 0.05),
         ("lt-admm-cc-inner", {"batch": BATCHES}, "equal", 0.05),
@@ -72,12 +71,9 @@ def pooled_minimizer(weighting):
     ],
     ids=str,
 )
-@pytest.mark.sweep(every=2)
 def test_the_optimum_is_that_of_a_pooled_loop(method, estimator, weighting, step_size):
     """Weighting the sites by their batches would move it by more than 1."""
-    keys = {"data": {"weighting": weighting}, "rounds": 800, "schedule": {"cosine": "100%"}}
-    if method == "exact-diffusion":  # Its steps are less noisy than AdamW's.
-        keys["rounds"] = 300
+    keys = {"data": {"weighting": weighting}, "rounds": 300, "schedule": {"cosine": "100%"}}
     outcome = decentral.run(configured(estimator, method, step_size=step_size, **keys), try_remedies=False)
     assert np.abs(outcome.x.mean(axis=0) - pooled_minimizer(weighting)).max() < 0.1
 

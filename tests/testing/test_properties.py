@@ -10,10 +10,10 @@ from decentral.algorithms.lt_admm import LTADMM
 from decentral.errors import ConfigError
 from decentral.testing import ContractError, check_properties
 from decentral.testing.properties import EXCEPTIONS, PROPERTIES
-from tests.sweeps import ALL_CASES
+from tests.all_cases import ALL_CASES
 
 WITHOUT_NETWORK = {"network": "it is tested with the defaults"}
-WITH_NETWORK = "lt-admm-cc lt-admm lt-admm-cc-inner lead cedas cold choco-sgd pairs beer d-psgd fedavg ef21".split()
+WITH_NETWORK = ["lt-admm-cc", "lead", "fedavg"]
 """A search and a training take seconds, so these methods stand for their families."""
 if ALL_CASES:
     WITH_NETWORK = algorithms.NAMES

@@ -65,6 +65,7 @@ def plain_loop(sites, graph, size, rounds, local_steps, overlaps):
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.usefixtures("no_search")
 def test_a_stored_run_is_routed_over_a_map_with_more_sites(seed, tmp_path):
     sites, network = random_map(tmp_path, seed, sites=9)
     names = random.Random(seed).sample(sorted(sites), 6)
@@ -84,7 +85,7 @@ UNEVEN = {"momentum-tracking", "pairs", "proxskip"}
 
 
 @pytest.mark.parametrize("method", sorted(set(algorithms.NAMES) - UNEVEN - {"kta", "relay-sgd"}))
-@pytest.mark.sweep(every=4)
+@pytest.mark.usefixtures("no_search")
 def test_configured_links_and_a_priced_run_have_the_same_seconds(method, tmp_path):
     _, network = random_map(tmp_path, 1)
     links = {"bandwidth": "rate", "bandwidth_unit": "kbit", "latency": "delay", "latency_unit": "ms"}
@@ -105,6 +106,7 @@ def test_configured_links_and_a_priced_run_have_the_same_seconds(method, tmp_pat
         ({"name": "all-reduce"}, 1),
     ],
 )
+@pytest.mark.usefixtures("no_search")
 def test_each_message_that_waits_for_another_costs_a_latency(method, latencies, tmp_path):
     times = seconds(stored(tmp_path, method), "50ms", t_g=0)
     assert (times[-1] - times[-2]) / 3 == pytest.approx(0.05 * latencies)
@@ -172,6 +174,7 @@ def test_all_reduce_waits_for_its_slowest_agent_and_the_mean(tmp_path):
 
 
 @pytest.mark.parametrize("method", ["lt-admm-cc", "lead", "fedavg", "all-reduce"])
+@pytest.mark.usefixtures("no_search")
 def test_show_predicts_the_seconds_of_the_run(method, tmp_path):
     _, network = random_map(tmp_path, 2)
     named = {"graph": str(tmp_path / "map.gml"), "rounds": 300}

@@ -48,7 +48,7 @@ def test_the_norm_is_that_of_the_mean_gradient(pattern, dtype):
     ids=["waiting", "patience", "parts", "mean"],
 )
 @pytest.mark.time_limit(300)
-@pytest.mark.sweep(every=3)
+@pytest.mark.long
 def test_a_rare_label_keeps_its_rate(keys):
     """The features say nothing, and 10 % of the labels are positive."""
     torch.manual_seed(0)

@@ -180,7 +180,6 @@ def test_a_step_has_few_launches_and_waits(on_gpu, monkeypatch):
 
 @pytest.mark.parametrize("keys", [{"graph": "ring"}, {"exchange": "mean", "graph": "complete"}], ids=str)
 @pytest.mark.time_limit(300)
-@pytest.mark.sweep(every=2)
 def test_each_clipped_step_with_the_tensors_of_gpt2_has_few_launches_and_waits(on_gpu, monkeypatch, keys):
     model = step_costs.scaled_gpt2(monkeypatch)
     costs = step_costs.Costs(monkeypatch)

@@ -11,6 +11,7 @@ import pytest
 import decentral
 from decentral.cli.preview import preview
 from decentral.errors import RunWarning
+from decentral.launcher import launched
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 from decentral.networks.task_buffers import Buffers  # noqa: E402
@@ -84,7 +85,7 @@ def assert_same_result(on_gpu, on_cpu):
 
 
 @pytest.mark.parametrize("case", CASES)
-@pytest.mark.sweep(every=2)
+@pytest.mark.usefixtures("short_search")
 def test_a_task_trains_as_on_the_cpu(gpu, case):
     job, overrides, keys = CASES[case]
     keys = keys | {"graph": "path:2"}
@@ -99,7 +100,10 @@ def test_a_task_trains_as_on_the_cpu(gpu, case):
 def wide_run(overrides=(), resume=False, **keys):
     keys = method("lt-admm-cc-inner", step_size=1e-4, parts=3, delay=True, compressor="eden:2") | keys
     problem = {"task": f"{__file__}:wide"}
-    return jobs.run("noisy", overrides, graph="path:3", device="cuda:1", problem=problem, resume=resume, **keys)
+    graph = "path:3"
+    if launched() > 1:
+        graph = f"path:{launched()}"
+    return jobs.run("noisy", overrides, graph=graph, device="cuda:1", problem=problem, resume=resume, **keys)
 
 
 def test_no_step_reduces_a_model_along_an_axis(gpu):
@@ -125,7 +129,7 @@ def test_a_parameter_has_the_same_alignment_in_every_training_pass(gpu, monkeypa
 
 @pytest.mark.mpi
 def test_ranks_return_a_diverged_run_and_resume_the_next_in_pieces(gpu, monkeypatch):
-    """Each rank has its own working folder, and so its own disk."""
+    """Each rank has its own working folder, and so its own disk. It copies only the start of its one agent whole."""
     monkeypatch.setattr("decentral.storage.npz.PIECE", 4096)
     with gpu(), warnings.catch_warnings(action="ignore"):
         assert wide_run(["algorithm.step_size=1e30"]).status == "diverged"

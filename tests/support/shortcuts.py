@@ -1,0 +1,30 @@
+"""Fixtures that leave out slow work where it is not the subject: the search for step sizes, and the pixels of figures."""
+
+import pytest
+
+
+@pytest.fixture
+def no_search(monkeypatch):
+    """Give every "auto" of a convex run the value of its formula."""
+    monkeypatch.setattr("decentral.autotune.restarts.Searches.first", lambda self: None)
+
+
+@pytest.fixture
+def short_search(monkeypatch):
+    """Search with an eighth of the budget, and with trials of a few steps on a network."""
+    from decentral.autotune import constants
+
+    monkeypatch.setattr(constants, "SEARCH_SECONDS", constants.SEARCH_SECONDS / 8)
+    monkeypatch.setattr("decentral.autotune.learning_rate.RATE_GRADIENTS", (3, 6))
+    monkeypatch.setattr("decentral.autotune.learning_rate.RATE_ROUNDS", 2)
+
+
+@pytest.fixture
+def blank_figures(monkeypatch):
+    """A report builds its figures as usual, but their files show nothing."""
+    from matplotlib.figure import Figure
+
+    from decentral.report import figures
+
+    render = figures.render
+    monkeypatch.setattr(figures, "render", lambda _, format="png": render(Figure((1, 1)), format))
