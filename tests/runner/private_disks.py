@@ -24,6 +24,7 @@ from decentral.runner.progress import Silent
 from decentral.storage import npz
 from decentral.storage.models import latest_models
 from decentral.storage.records import read_arrays, read_run_record
+from tests.all_cases import repetitions
 
 ranks = Ranks.start()
 ROOT = Path.cwd()
@@ -194,11 +195,6 @@ def snapshots():
 
 def kill_points():
     """Resume from every state that two disks go through, in a forced run that replaces a stopped one."""
-    global ranks
-    is_member = ranks.rank < 2
-    ranks = ranks.subset(is_member)
-    if not is_member:
-        return
 
     def restore():
         for disk, state in latest.items():
@@ -261,7 +257,7 @@ def keys_folder(keys):
 def histories():
     """Hosts change their order, return with old copies, and are left out while the others go on."""
     keys = KEYS | {"rounds": 60}
-    count, seed = map(int, os.environ.get("DECENTRAL_DISK_HISTORIES", "6:0").split(":"))
+    count, seed = map(int, os.environ.get("DECENTRAL_DISK_HISTORIES", f"{repetitions(3, 6)}:0").split(":"))
     outcomes = []
 
     def replace(target, source):
@@ -301,5 +297,5 @@ def histories():
 
 if __name__ == "__main__":
     warnings.simplefilter("ignore")
-    with patch.object(ranks, "hosts", lambda: [f"host{rank}" for rank in range(4)]):
+    with patch.object(ranks, "hosts", lambda: [f"host{rank}" for rank in range(ranks.size)]):
         globals()[sys.argv[1]]()

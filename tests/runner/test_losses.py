@@ -22,13 +22,13 @@ import pytest
 
 import decentral
 from decentral import algorithms, experiment, runner
-from decentral.autotune import step_sizes
 from decentral.experiment.parsing import Override
 from decentral.problems.reference import optimum
 from decentral.state import Array
 from decentral.storage.recorder import write_record
 from decentral.storage.records import read_final, read_record
 from decentral.storage.run_record import RunRecord
+from tests.all_cases import repetitions
 from tests.cases import ANYWHERE
 from tests.commands import TEXT
 from tests.support import hosts as emulated
@@ -36,7 +36,7 @@ from tests.support.mpirun import MPIRUN, RUN, environment, mpirun
 from tests.support.processes import family
 from tests.support.watching import Watch, fail
 
-LOSSES = int(os.environ.get("DECENTRAL_LOSSES", "0"))
+LOSSES = int(os.environ.get("DECENTRAL_LOSSES", repetitions(2, 6)))
 SETS = [
     "rounds=600",
     "graph.topology=exponential",
@@ -66,11 +66,8 @@ EASY = ["problem.l2=1.0", "graph.topology=ring", "graph.agents=7", "record.every
 
 
 @pytest.mark.parametrize("name", ANYWHERE)
-def test_every_method_goes_on_to_the_optimum_of_those_who_are_left(
-    name: str, here: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_every_method_goes_on_to_the_optimum_of_those_who_are_left(name: str, here: Path, no_search: None) -> None:
     """Or, where it has a floor, to where it goes without the others from the start."""
-    monkeypatch.setattr(step_sizes, "why_not", lambda *_: "the formulas do")
     sets: list[Override] = [*EASY, f"algorithm.name={name}", f"rounds={600 if algorithms.load(name).floor else 300}"]
     if name == "relay-sgd":
         sets += ["graph.topology=path"]  # it needs a tree, and gets one
@@ -123,6 +120,7 @@ def test_the_others_take_over_the_data(here: Path) -> None:
     assert np.abs(outcome.x - solution([5], sets[:-1])).max() > 1e-3
 
 
+@pytest.mark.usefixtures("no_search")
 def test_a_run_that_lost_agents_resumes_to_the_same_bits(here: Path) -> None:
     """Before and after the loss."""
     sets: list[Any] = [
@@ -280,10 +278,7 @@ def _ranks(process: int) -> list[int]:
     found = []
     for child in family(process):
         with suppress(OSError):  # it has ended
-            if (
-                b"python" in (words := Path(f"/proc/{child}/cmdline").read_bytes().split(b"\0"))[0]
-                and b"decentral" in words
-            ):
+            if b"OMPI_COMM_WORLD_RANK=" in Path(f"/proc/{child}/environ").read_bytes():
                 found.append(child)
     return found
 
@@ -299,13 +294,13 @@ def _moment(folder: Path) -> str:
     return "checkpoint" if list(folder.rglob(".*.part*")) else "rounds"
 
 
-@pytest.mark.skipif(MPIRUN is None or not LOSSES, reason="needs mpirun, and DECENTRAL_LOSSES=100")
+@pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 def test_random_losses(here: Path) -> None:
     """One to three of eight ranks are killed, at random moments: each run ends, at the optimum of the agents that are left."""
     _lose([str(MPIRUN), "--with-ft", "ulfm", "-n", "8"], environment(), hosts=0)
 
 
-@pytest.mark.skipif(MPIRUN is None or not LOSSES, reason="needs mpirun, and DECENTRAL_LOSSES=100")
+@pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
 @pytest.mark.usefixtures("three_hosts")
 def test_random_losses_on_hosts(here: Path) -> None:
     """Or one of three hosts, with all that runs there: then the run begins again at its last checkpoint."""
@@ -327,9 +322,12 @@ def _lose(launcher: list[str], variables: dict[str, str], hosts: int) -> None:
         )
         begun, killed = time.monotonic(), list[int]()
         awaited = draw.choice(["", ".lock", "trace.csv", "trace.csv", "checkpoint/round-580.npz", "final.npz"])
-        while awaited and process.poll() is None and not (folder / awaited).exists():
+        delay = draw.uniform(0, 0.1 if awaited.endswith(".npz") else 2)
+        if number == 0:  # On any machine, this run is disturbed in its rounds.
+            awaited, delay = "checkpoint/round-*.npz", 0
+        while awaited and process.poll() is None and not any(folder.glob(awaited)):
             time.sleep(0.002)
-        time.sleep(draw.uniform(0, 0.1 if awaited.endswith(".npz") else 2))
+        time.sleep(delay)
         moment = _moment(folder)
         if hosts and draw.random() < 0.2:
             moment += ", a host"
@@ -353,6 +351,7 @@ def _lose(launcher: list[str], variables: dict[str, str], hosts: int) -> None:
         folder.with_name("out.txt").write_text(out)
         record = read_record(folder) or {"status": "nothing", "lost": []}
         lost = [agent for loss in record.get("lost", []) for agent in loss["agents"]]
+        assert number or lost or "goes on from its last checkpoint" in out, out
         error = np.inf
         if record["status"] == "finished":
             error = float(np.abs(read_final(folder / "final.npz") - solution(lost, SETS)).max())

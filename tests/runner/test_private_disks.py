@@ -65,7 +65,8 @@ def task():
 )
 def test_scenario(name, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    status, _, err = mpirun(4, "-m", "mpi4py", "-m", "tests.runner.private_disks", name, seconds=300)
+    ranks = 2 if name == "kill_points" else 4
+    status, _, err = mpirun(ranks, "-m", "mpi4py", "-m", "tests.runner.private_disks", name, seconds=300)
     assert status == 0, err
 
 
@@ -76,7 +77,7 @@ def disks(three_hosts, tmp_path, monkeypatch):
     return [tmp_path / "sites" / f"{NAME}{number}" for number in (1, 2, 3)]
 
 
-def test_ten_kills_end_with_the_bits_of_an_undisturbed_run(disks):
+def test_twenty_kills_end_with_the_bits_of_an_undisturbed_run(disks):
     """Every round has a checkpoint, so most kills interrupt one."""
     for disk in disks:
         (disk / "job.toml").write_text(CONVEX)
@@ -87,7 +88,7 @@ def test_ten_kills_end_with_the_bits_of_an_undisturbed_run(disks):
         return max(map(round_of, checkpoints(folders[0])), default=0)
 
     draw = random.Random(0)
-    for _ in range(10):
+    for _ in range(20):
         before = newest()
         process = start("run", "-n", "3", *COMMAND)
         while process.poll() is None and newest() <= before:
@@ -166,6 +167,7 @@ def on_sites(names, *arguments):
     return subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=200)
 
 
+@pytest.mark.warm
 def test_the_survivors_follow_the_commands_of_the_refusal(tmp_path, monkeypatch):
     pytest.importorskip("torch")
     from safetensors.numpy import load_file
@@ -189,6 +191,7 @@ def test_the_survivors_follow_the_commands_of_the_refusal(tmp_path, monkeypatch)
     assert (record.remaining_agents, record.rounds_run) == ([2, 3, 4, 5], 4)
 
 
+@pytest.mark.warm
 def test_a_result_from_other_data_on_another_host_is_neither_loaded_nor_continued(tmp_path, monkeypatch):
     pytest.importorskip("torch")
     monkeypatch.chdir(tmp_path)
