@@ -7,8 +7,11 @@ import pytest
 
 import decentral
 from decentral import algorithms
+from decentral.algorithms.base import PLAIN
+from decentral.algorithms.common_model import Averager, Ranges
 from decentral.compressors import Identity
 from decentral.errors import ConfigError
+from decentral.kernels.entry_gains import WITHDRAWN
 
 pytestmark = pytest.mark.core
 AGENTS, D, RATE = 3, 1400, 0.01
@@ -165,3 +168,13 @@ def test_neighbors_apply_an_exchange_after_so_many_steps(delay):
     setup = set_up({"exchange": "neighbors", "parts": 3, "delay": delay}, topology="path")
     applied = [sum(s.dual[:, part].any() for part in PARTS[3]) for _, s in decentral.rounds(setup, 6)]
     assert applied == np.clip(np.arange(7) - delay, 0, 3).tolist()
+
+
+def test_a_withdrawn_gain_of_one_agent_is_a_common_gain_of_zero():
+    hood = set_up({}).hood
+    ranges = Ranges(PLAIN, 2 * 256 * AGENTS, hood)
+    gains = np.ones((AGENTS, 1, 2), np.float32)
+    gains[1, 0, 0] = WITHDRAWN
+    payloads = PLAIN.encode(np.ones((AGENTS, ranges.width)), None).reshape(AGENTS, 1, -1)
+    _, common = Averager(ranges, None, 0, np.zeros((1, ranges.width))).reply(payloads, gains)
+    assert common.tolist() == [[0, 1]]

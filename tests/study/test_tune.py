@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 import time
@@ -306,7 +307,8 @@ def test_processes_share_the_trials(config: Path) -> None:
     both = [subprocess.Popen([*command, "--workers", n], stdout=subprocess.PIPE, text=True) for n in ("1", "2")]
     first, second = (process.communicate(timeout=120)[0] for process in both)
     assert [process.returncode for process in both] == [0, 0]
-    assert "extra" in first and first.splitlines()[1] == second.splitlines()[1]
+    (row,), (other_row,) = (re.findall(r"(?m)^extra .*", out) for out in (first, second))  # Progress may come first.
+    assert row == other_row
     (tuning,) = decentral.tune(decentral.load(config), trials=6, workers=1)
     assert len({trial["folder"] for trial in tuning.done().values()}) == 6
 
@@ -340,6 +342,7 @@ def test_the_workers_of_a_killed_process_end(config: Path) -> None:
     assert killed.returncode == -9 and len(tuning.done()) < 20
 
 
+@pytest.mark.usefixtures("short_search")
 def test_other_keys(config: Path) -> None:
     """Half of the trials vary them, the others the steps of the best. A method without the key has its steps tuned alone."""
     vary = ["algorithm.local_steps=1,2", "algorithm.relaxation=0.6..0.9"]

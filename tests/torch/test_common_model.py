@@ -127,3 +127,14 @@ def test_noisy_steps_are_no_drift_and_a_load_on_one_rank_is(capfd):
         model.weight.data += RANK
         train(model, optimizer, 8, loss=loss)
     assert RANK or "drifted" in capfd.readouterr().err
+
+
+def test_the_padding_between_small_tensors_stays_zero_in_the_common_model():
+    """Eden spreads its error over the padding too, and what remained there would be sent again in every exchange."""
+    model = seeded(lambda: nn.Sequential(nn.Linear(4, 5), nn.Linear(5, 3)))
+    optimizer, peers = joined(model, **MEAN | {"parts": 1})
+    with peers:
+        train(model, optimizer, 4)
+        (bucket,) = peers._training.engine._buckets()
+        assert bucket.width > len(row(model))
+        assert bucket.replicas.count_nonzero() == len(row(model))

@@ -11,6 +11,10 @@ from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from tests.torch.models import RANK, RANKS, batch, duals, joined, nn, row, seeded, torch, train
 
+# isort: split
+# The import above skips this file if PyTorch is missing.
+from decentral.torch.loop.ranks.roster import LOADED
+
 pytestmark = pytest.mark.mpi
 MEAN = {"parts": 3, "delay": 2, "exchange": "mean", "graph": "complete"}
 METHODS = [
@@ -18,6 +22,7 @@ METHODS = [
     MEAN,
     {"algorithm": "pairs"},
     {"algorithm": "pairs", "delay": True},
+    {"algorithm": "pairs", "on_loss": "continue"},
     {"every": 2},
     {"algorithm": "lead"},
 ]
@@ -25,6 +30,16 @@ METHODS = [
 
 def said(capfd):
     return "".join(Ranks.start().all_gather(capfd.readouterr().err))
+
+
+def hear_of_all_loads(peers):
+    """Return a hook for the optimizer that waits until this rank knows that every rank has loaded weights."""
+
+    def wait(*_):
+        while len(peers._training._facts(LOADED)) < RANKS:
+            peers._training.roster.poll()
+
+    return wait
 
 
 def rolled_back(keys, spike, loads_on=range(RANKS)):
@@ -39,6 +54,8 @@ def rolled_back(keys, spike, loads_on=range(RANKS)):
         if RANK in loads_on:
             model.load_state_dict(good[0])
         optimizer.load_state_dict(good[1])
+        if "on_loss" in keys:  # Each piece of that news resets the dual variables, in whichever step it arrives.
+            optimizer.register_step_pre_hook(hear_of_all_loads(peers))
         train(model, optimizer, 14, 8)
     return row(model)
 
@@ -46,13 +63,6 @@ def rolled_back(keys, spike, loads_on=range(RANKS)):
 @pytest.mark.parametrize("keys", METHODS, ids=str)
 def test_a_rollback_leaves_no_trace_of_the_spike(keys):
     assert torch.equal(rolled_back(keys, spike=30.0), rolled_back(keys, spike=0.001))
-
-
-def test_an_elastic_training_forgets_the_spike_too():
-    """The news of each load arrives at no fixed step, so paths may differ. The spike's duals would lead 40 times as far."""
-    keys = {"algorithm": "pairs", "on_loss": "continue"}
-    found, expected = (rolled_back(keys, spike) for spike in (30.0, 0.001))
-    assert found.dist(row(seeded())) < 2 * expected.dist(row(seeded()))
 
 
 def test_a_load_on_one_rank_is_named_and_nobody_waits_for_it(capfd):
