@@ -4,7 +4,7 @@
 #
 #   bash launch/test.sh                      # the tests marked `core`, in one process and on 3 ranks
 #   bash launch/test.sh --quick              # the same without the pass on 3 ranks
-#   bash launch/test.sh --all                # types, the manual, the tests of CI, 8 ranks, Slurm, and the oldest versions
+#   bash launch/test.sh --all                # types, the manual, the tests of CI, 8 ranks, Slurm, other MPIs and the oldest versions
 #   bash launch/test.sh --stage types ranks  # only these stages; CONTRIBUTING.md lists them
 #   bash launch/test.sh --failed             # only what failed when its stage last ran
 #   bash launch/test.sh tests/graph          # types, the manual, and all serial tests of these paths
@@ -12,7 +12,7 @@
 # This script must work on macOS, with bash 3.2 and without GNU's programs.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-known="style format core core-ranks types manual ranks layout floors slurm serial"
+known="style format core core-ranks types manual ranks layout floors mpis slurm serial"
 records=.pytest_cache/stages # has a file for each stage that has not passed, with its failed tests
 refuse() { echo "test.sh: $1: give one or more of $known" >&2; exit 2; }
 
@@ -21,7 +21,7 @@ record_option=--record-failures
 case $mode in
   "") stages="style format core core-ranks" ;;
   --quick) stages="style format core" ;;
-  --all) stages="style format floors types manual ranks layout slurm serial" ;;
+  --all) stages="style format floors mpis types manual ranks layout slurm serial" ;;
   --stage)
     shift
     stages=${*:-}
@@ -66,8 +66,7 @@ exec_stage() { # a stage, then the arguments of this script; call it in a subshe
   [[ $stage != serial ]] || workers=$((cores < 4 ? cores + 1 : 4)) # some of these tests wait
   [[ ! -s $records/$stage ]] || workers=0 # a few failed tests are not worth their start
   local record=$record_option=$records/$stage
-  local pytest="python -m pytest -q --strict-skips $record"
-  [[ $mode != --all ]] || pytest="$pytest --durations=15"
+  local pytest="python -m pytest -q --strict-skips $record --record-times=$scratch/tests"
   local in_parallel="$pytest -n $workers --dist worksteal"
   local mpirun="python launch/time_limit.py 3600 bash launch/mpirun.sh"
   local on_ranks="$pytest --color=no --with-mpi"
@@ -76,11 +75,12 @@ exec_stage() { # a stage, then the arguments of this script; call it in a subshe
     format) exec ruff format --check --quiet --output-format concise . ;;
     core) exec $in_parallel -m "core and not mpi" ;;
     core-ranks) exec $mpirun -n 3 $on_ranks -m "core and mpi" ;;
-    types) exec mypy --num-workers 2 ;;
+    types) exec mypy ;;
     manual) exec mkdocs build --strict --site-dir "$scratch/site" ;;
     ranks) exec $mpirun -n 3 $on_ranks -m mpi ;;
     layout) exec $mpirun -n 8 $on_ranks -m mpi tests/layout ;;
     floors) exec bash launch/floors.sh "$record" ;;
+    mpis) exec bash tests/mpis/environments.sh ;;
     slurm) exec $pytest -p no:cacheprovider tests/slurm -m slurm ;;
     serial) exec $in_parallel -m "not mpi and not slurm" ;;
     paths) exec $pytest -m "not mpi" "$@" ;;
@@ -104,8 +104,22 @@ passes() { rm -f "$records/$1"; }
 fails() { echo "FAILED: $1"; failed="$failed $1"; }
 
 beside=
+wait_for_those_beside() {
+  local job stage
+  for job in $beside; do
+    stage=${job%:*}
+    echo; echo "== $stage"
+    if wait "${job#*:}"; then passes $stage; else fails $stage; fi
+    cat "$scratch/$stage.log"
+  done
+  beside=
+}
+
 for stage in $stages; do
-  if [[ $mode == --all && ($stage == floors || $stage == slurm) ]]; then
+  # Otherwise all ranks, and then all workers, would compile the same modules at the same time. The stages report any error.
+  [[ $mode != --all || $stage != ranks ]] || python -m pytest --strict-skips --collect-only >/dev/null || true
+  [[ $stage != slurm ]] || wait_for_those_beside # from here on, tests need the other MPIs
+  if [[ $mode == --all && " floors mpis slurm " == *" $stage "* ]]; then
     # These leave a core free, so they run beside the next stages. Their failures appear at once, on stderr.
     timed_stage $stage >"$scratch/$stage.log" &
     beside="$beside $stage:$!"
@@ -116,14 +130,10 @@ for stage in $stages; do
     note_time $stage
   fi
 done
-for job in $beside; do
-  stage=${job%:*}
-  echo; echo "== $stage"
-  if wait "${job#*:}"; then passes $stage; else fails $stage; fi
-  cat "$scratch/$stage.log"
-done
+wait_for_those_beside
 
 echo; echo "Time of each stage:"; echo "$(<"$scratch/times")"; echo
+[[ ! -s $scratch/tests ]] || { python -m tests.times "$scratch/tests"; echo; }
 if [[ -n $failed ]]; then
   echo "FAILED:$failed"
   echo "To repeat only the failures: bash launch/test.sh --failed"

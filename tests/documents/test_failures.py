@@ -69,11 +69,11 @@ def test_the_time_limit(seconds, code, status):
 @pytest.fixture
 def script(tmp_path):
     """Run launch/test.sh with stand-ins, and without GNU's own programs. Return its status and its stages."""
-    for folder in "launch", ".venv/bin", ".pytest_cache/stages", "bin":
+    for folder in "launch", "tests/mpis", ".venv/bin", ".pytest_cache/stages", "bin":
         (tmp_path / folder).mkdir(parents=True)
     shutil.copy(ROOT / "launch/test.sh", tmp_path / "launch")
     tools = [f".venv/bin/{name}" for name in ("python", "ruff", "mypy", "mkdocs")]
-    for name in "launch/setup.sh", "launch/floors.sh", *tools:
+    for name in "launch/setup.sh", "launch/floors.sh", "tests/mpis/environments.sh", *tools:
         (tmp_path / name).write_text(STAND_IN)
         (tmp_path / name).chmod(0o755)
     for name in "bash", "dirname", "mktemp", "rm", "cat":
@@ -97,8 +97,30 @@ def test_stages_run_alone(script):
 
 @pytest.mark.parametrize("broken, stage", [("mypy", "types"), ("-n 8", "layout"), ("floors.sh", "floors")])
 def test_only_the_failed_stage_is_repeated(script, broken, stage):
-    stages = ["style", "format", "types", "manual", "ranks", "layout", "serial", "floors", "slurm"]
+    stages = ["style", "format", "types", "manual", "ranks", "layout", "floors", "mpis", "serial", "slurm"]
     assert script("--all", broken=broken) == (1, stages)
     assert script("--failed", broken=broken) == (1, [stage])
     assert script("--failed") == (0, [stage])
     assert script("--failed") == (0, [])
+
+
+@pytest.mark.parametrize("broken", ["-m venv", "-m pip", "import torch", "-m pytest"])
+def test_the_floors_fail_unless_their_tests_have_run_with_pytorch(tmp_path, broken):
+    """Stand-ins take the place of a micromamba that fails, and of every Python."""
+    (tmp_path / "launch").mkdir()
+    for name in "floors.sh", "requirements-test.txt":
+        shutil.copy(ROOT / "launch" / name, tmp_path / "launch")
+    programs = tmp_path / ".venv" / "bin"
+    programs.mkdir(parents=True)
+    python = (
+        STAND_IN
+        + 'case "$*" in *floors.py*) echo numpy==1; echo torch==2 ;; "-m venv"*) mkdir -p $3/bin; cp $0 $3/bin/python ;; esac'
+    )
+    for name, text in {"python": python, "python3.11": python, "micromamba": "#!/bin/sh\nexit 1"}.items():
+        (programs / name).write_text(text)
+        (programs / name).chmod(0o755)
+    variables = {"PATH": f"{programs}:{os.defpath}", "BROKEN": broken}
+    assert subprocess.run(["bash", "launch/floors.sh"], cwd=tmp_path, env=variables, timeout=60).returncode != 0
+    calls = (tmp_path / "calls").read_text().splitlines()
+    assert broken in calls[-1]
+    assert all("torch==2" in call for call in calls if "-m pip" in call)
