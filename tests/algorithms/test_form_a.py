@@ -14,6 +14,7 @@ def top_two(v):
 
 
 @pytest.mark.parametrize(("keys", "gain"), [({}, 1), ({"edge_reference": "damped"}, ETA)])
+@pytest.mark.usefixtures("no_search")
 def test_the_references_have_their_gains(keys, gain):
     method = {"name": "lt-admm-cc", "form": "A", "local_steps": TAU, "step_size": GAMMA, "dual_step": BETA}
     method |= {"penalty": RHO, "reference_step": ETA, "compressor": "top-k:2"}

@@ -80,6 +80,7 @@ def test_adamw_reaches_the_optimum_and_keeps_the_sum_of_the_duals(tmp_path):
         ("metropolis", {}, False),
     ],
 )
+@pytest.mark.usefixtures("no_search")
 def test_adamw_warns_that_it_may_stall_with_full_gradients(weights, keys, warns, tmp_path):
     algorithm = {"name": "lt-admm-cc-inner", "step_size": 0.01, **keys}
     outcome = decentral.run(configured(tmp_path, algorithm, rounds=1, **{"graph.weights": weights}))

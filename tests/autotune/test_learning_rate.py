@@ -10,6 +10,7 @@ from decentral.autotune import learning_rate
 from decentral.autotune.resolve import resolve
 from decentral.autotune.restarts import Searches
 from decentral.neighborhood.ranks import Ranks
+from tests.all_cases import long
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 
@@ -28,7 +29,7 @@ def deep_network(**algorithm):
     )
 
 
-@pytest.mark.parametrize("algorithm", [{}, {"estimator": {"name": "sgd", "batch": 16}}], ids=["defaults", "sgd"])
+@pytest.mark.parametrize("algorithm", [{}, long({"estimator": {"name": "sgd", "batch": 16}})], ids=["defaults", "sgd"])
 def test_lt_admm_cc_leaves_the_plateau(algorithm):
     setup = decentral.setup(deep_network(**algorithm))
     *_, (_, state) = decentral.rounds(setup)

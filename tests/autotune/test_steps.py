@@ -208,6 +208,7 @@ def test_other_step_sizes_are_searched_for_a_given_reference_step() -> None:
     assert prepared.expected is not None and rounds_to(prepared) < 3000
 
 
+@pytest.mark.long
 def test_local_steps_suit_what_gradients_and_messages_cost(tmp_path) -> None:
     """Expensive gradients get few local steps, and expensive messages many. Both beat the default in modelled time."""
 
@@ -224,7 +225,6 @@ def test_local_steps_suit_what_gradients_and_messages_cost(tmp_path) -> None:
     assert chosen[0] < 5 < chosen[1] and outcome.record["parameters"]["form"] == "E"
 
 
-@pytest.mark.core
 def test_local_steps_that_cannot_be_tried_are_the_default() -> None:
     messages: list[str] = []
     e = parsed(algorithm={"name": "scaffold", "local_steps": "auto", "estimator": "sgd"}, **LOGISTIC)

@@ -71,6 +71,7 @@ def test_a_study_continues_and_is_compared(release: str, capsys: pytest.CaptureF
     assert capsys.readouterr().out.count(",finished,") == 2
 
 
+@pytest.mark.usefixtures("blank_figures")
 def test_a_report_is_drawn() -> None:
     folder = decentral.load("finished.toml").folder
     assert main(["report", str(folder)]) == 0

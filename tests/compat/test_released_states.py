@@ -11,7 +11,7 @@ from tests.support.mpirun import MPIRUN, mpirun
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 HERE = Path(__file__).parent
-RELEASES = ["793cd3e", "054a11c", "8c025a1", "0359691", "f23449f2", "c1652cce", "1a41a84a", "6d70ddb2", "78b93930"]
+RELEASES = "793cd3e 054a11c 8c025a1 0359691 f23449f2 c1652cce 1a41a84a 6d70ddb2 78b93930 cedcbcec".split()
 CHECK_ALL = """
 import contextlib, sys
 from tests.compat.released_training import main
@@ -33,7 +33,8 @@ def test_states_resume_on_one_rank(release: str, tmp_path: Path, monkeypatch: py
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
-@pytest.mark.parametrize("ranks", [2, 3])
+@pytest.mark.parametrize("ranks", [2, 3, 4])
+@pytest.mark.warm
 def test_states_resume_on_several_ranks(ranks: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One job checks all releases, because its start takes longer than the check of one."""
     for release in RELEASES:
@@ -41,6 +42,8 @@ def test_states_resume_on_several_ranks(ranks: int, tmp_path: Path, monkeypatch:
     monkeypatch.chdir(tmp_path)
     status, _, err = mpirun(ranks, "-c", CHECK_ALL, str(ranks), *RELEASES, seconds=400)
     assert status == 0, err
+    if ranks == 2:  # The state "absent-site" remembers who was away.
+        assert "missed steps 8 to 14, and did not return" in err, err
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
@@ -48,6 +51,7 @@ def test_states_resume_on_several_ranks(ranks: int, tmp_path: Path, monkeypatch:
 @pytest.mark.skipif(
     not find_spec("transformers") or not find_spec("accelerate"), reason="Transformers is not installed"
 )
+@pytest.mark.warm
 def test_checkpoints_of_the_integrations_resume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(shutil.copytree(HERE / "054a11c" / "frameworks", tmp_path / "work"))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")

@@ -79,6 +79,7 @@ def test_the_runs_are_compared(out, status, command):
     assert result.out.count(f",{status},") == len(NAMES)
 
 
+@pytest.mark.usefixtures("blank_figures")
 def test_a_report_shows_a_metric_of_the_task(command):
     folder = stored_folder("straight", "task-admm")
     result = command("report", folder)

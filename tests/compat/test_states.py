@@ -29,6 +29,7 @@ def test_a_state_of_one_rank_resumes(name, capfd):
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
+@pytest.mark.warm
 def test_states_of_two_ranks_resume():
     status, _, err = mpirun(2, str(HERE / "training.py"), "check", seconds=180)
     assert status == 0, err

@@ -16,6 +16,7 @@ PAGES = [page for page in [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md")
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
+@pytest.mark.warm
 def test_examples_run(page: Path, tmp_path: Path) -> None:
     # Commands install signal handlers and `join` installs hooks, so each page gets a process.
     command = [sys.executable, examples.__file__, str(page)]
@@ -51,6 +52,7 @@ def test_the_blocks_of_a_tutorial_share_no_names(tutorial: examples.Tutorial) ->
         tutorial.check(examples.Block(2, "python", "make", True, None))
 
 
+@pytest.mark.warm
 def test_a_tutorial_can_import_only_what_it_installs(tutorial: examples.Tutorial) -> None:
     tutorial.check(examples.Block(1, "python", "import jinja2, markupsafe", True, None))
     with pytest.raises(AssertionError, match="No module named 'pytest'"):

@@ -16,6 +16,7 @@ TINY_NETWORK += ["algorithm.estimator.step_size=0.02", "schedule.warm_up=5", "sc
 
 
 @pytest.mark.parametrize("recipe", RECIPES.values(), ids=RECIPES)
+@pytest.mark.usefixtures("short_search")
 def test_a_recipe_runs(recipe, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert sum(not line.startswith("#") for line in recipe.splitlines()) <= 15

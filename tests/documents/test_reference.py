@@ -53,6 +53,7 @@ def test_every_argument_is_described():
     assert not missing
 
 
+@pytest.mark.warm
 def test_the_examples_run(tmp_path):
     command = [sys.executable, "-c", DOCTEST, *WITH_EXAMPLES]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=600)

@@ -8,11 +8,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.documents import examples
 
 TORCHRUN = "torch.distributed.run --standalone --local-addr 127.0.0.1 --nproc-per-node 2"
 
 
+@pytest.mark.warm
 def test_script_trains_on_two_ranks(tmp_path: Path) -> None:
     script = "compressed.py"
     (block,) = (block for block in examples.blocks(examples.ROOT / "docs/compress.md") if block.file == script)

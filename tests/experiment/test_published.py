@@ -9,7 +9,6 @@ import pytest
 
 import decentral
 from decentral import algorithms
-from decentral.autotune import constants
 from decentral.errors import ConfigError
 from decentral.experiment import parse
 from decentral.experiment.samples import open_freedoms
@@ -39,8 +38,7 @@ def all_on_auto(name):
 
 
 @pytest.mark.parametrize("name", WITH_PAPER)
-def test_no_method_departs_from_its_paper(name, monkeypatch):
-    monkeypatch.setattr(constants, "SEARCH_SECONDS", constants.SEARCH_SECONDS / 8)
+def test_no_method_departs_from_its_paper(name, short_search):
     assert published(name).method()[0].departure == ""
     keys = {"graph": "complete:4"} if algorithms.load(name).common or name in ("diloco", "sparseloco") else {}
     if name == "relay-sgd":

@@ -15,7 +15,10 @@ accelerate = pytest.importorskip("accelerate", reason="Accelerate is not install
 
 from tests.integrations.hugging_face import METRICS, Jobs, weights  # noqa: E402
 
-pytestmark = pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun")
+pytestmark = [
+    pytest.mark.warm,
+    pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun"),
+]
 
 
 @pytest.fixture(scope="module")

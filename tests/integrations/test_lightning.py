@@ -18,6 +18,7 @@ from tests.support.mpirun import MPIRUN, environment, mpirun, ours
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 pytestmark = [
+    pytest.mark.warm,
     pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun"),
     pytest.mark.skipif(not find_spec("pytorch_lightning"), reason="Lightning is not installed"),
 ]

@@ -17,7 +17,10 @@ torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
 from tests.integrations.hugging_face import METRICS, Jobs, weights  # noqa: E402
 
-pytestmark = pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun")
+pytestmark = [
+    pytest.mark.warm,
+    pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun"),
+]
 
 
 @pytest.fixture(scope="module")

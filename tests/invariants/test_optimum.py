@@ -15,9 +15,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 import decentral
+from tests.all_cases import covering, repetitions
 
 pytestmark = pytest.mark.core
-COUNT = int(os.environ.get("DECENTRAL_OPTIMA", 30))
+COUNT = int(os.environ.get("DECENTRAL_OPTIMA", repetitions(15, 30)))
 DRAWS = settings(max_examples=COUNT, derandomize=True, deadline=None, database=None)
 SIZES = [30, 4, 6, 12, 8]
 KITE = nx.Graph([(0, 1), (0, 2), (0, 3), (0, 4), (1, 2)])
@@ -110,9 +111,10 @@ def test_consensus_keeps_the_mean_of_the_starts_or_says_that_it_does_not(folder,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("weighting", [{}, {"data.weighting": "samples"}], ids=["equal", "samples"])
-@pytest.mark.parametrize("clients", [1, 3, 0])
-@pytest.mark.parametrize("method", ["fedavg", "fedprox", "ef", "scaffold"])
+@pytest.mark.parametrize(
+    ("weighting", "clients", "method"),
+    covering([{}, {"data.weighting": "samples"}], [1, 3, 0], ["fedavg", "fedprox", "ef", "scaffold"]),
+)
 def test_sampled_clients_circle_the_optimum(folder, method, clients, weighting):
     """The two objectives have optima 2.3 apart. The mean of these rounds has a standard deviation below 0.1."""
     algorithm = {"name": method, "clients": clients, "local_steps": 1, "step_size": 0.05}

@@ -11,6 +11,7 @@ from decentral.errors import ConfigError, DecentralError, NonFiniteError
 from decentral.neighborhood.ranks import Ranks, kernel_threads
 from decentral.problems import Logistic, Softmax
 from decentral.random import Key
+from tests.all_cases import covering
 
 pytestmark = pytest.mark.skipif(kernels.c is None, reason=kernels.why)
 SHAPES = [(1, 3_200_001), (40, 85_013), (8, 400_007), (33_000, 97)]
@@ -119,11 +120,9 @@ def test_sums_over_a_neighborhood(d, dtype):
 
 
 @pytest.mark.parametrize(
-    "sizes", [(27_000,), (35_001, 2_000), (30,) * 900], ids=["one agent", "two agents", "many agents"]
+    ("sizes", "dtype", "batched", "classes"),
+    covering([(27_000,), (35_001, 2_000), (30,) * 900], [np.float32, np.float64], [False, True], [1, 3]),
 )
-@pytest.mark.parametrize("dtype", [np.float32, np.float64])
-@pytest.mark.parametrize("batched", [False, True])
-@pytest.mark.parametrize("classes", [1, 3], ids=["logistic", "softmax"])
 def test_gradients_of_linear_models(sizes, dtype, batched, classes):
     """Threads share the agents; where these are much fewer, the samples of each, and then its columns."""
     ptr, p, n, rng = np.concatenate(([0], np.cumsum(sizes))), 101, len(sizes), np.random.default_rng(3)
@@ -267,9 +266,12 @@ def test_a_wrong_number_is_refused(count):
 
 
 @pytest.mark.parametrize(
-    "compressor", [Identity(), Quantize(bits=4), Quantize(bits=3, block=0), Quantize(bits=5, block=96)], ids=str
+    ("compressor", "dtype"),
+    covering(
+        [Identity(), Quantize(bits=4), Quantize(bits=3, block=0), Quantize(bits=5, block=96)], [np.float32, np.float64]
+    ),
+    ids=str,
 )
-@pytest.mark.parametrize("dtype", [np.float32, np.float64])
 def test_received_rows_that_are_mixed_as_they_are_decoded(compressor, dtype):
     """Three rows of which one is own, in two places; the plain composition."""
     d = 1_200_001

@@ -11,6 +11,7 @@ import pytest
 from decentral import compressors
 from decentral.graph import Graph, mixing
 from decentral.neighborhood import InProcess, launched
+from tests.all_cases import long
 
 CODECS = {
     "eden": {"name": "eden", "bits": 2},
@@ -74,7 +75,7 @@ def check_bytes():
 
 
 @pytest.mark.skipif(launched() > 1, reason="needs mpirun, outside of mpirun")
-@pytest.mark.parametrize("ranks", [4, 16])
+@pytest.mark.parametrize("ranks", [16, long(4)])
 def test_the_bytes_are_those_of_the_modelled_time(ranks):
     root = Path(__file__).parents[2]
     program = [sys.executable, "-m", "mpi4py", "-c", f"from {__name__} import check_bytes; check_bytes()"]

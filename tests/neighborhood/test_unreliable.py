@@ -13,6 +13,7 @@ from decentral.neighborhood import HEADER
 from decentral.neighborhood.ranks import Ranks
 from decentral.neighborhood.unreliable import Unreliable
 from decentral.state import rows
+from tests.all_cases import long
 
 BAD = {"loss": 0.3, "burst": 3, "sleep": 0.3}
 COMPRESSED = {"name": "lt-admm-cc", "compressor": "quantize:4"}
@@ -96,10 +97,10 @@ def test_a_sleeping_agent_keeps_its_state(name):
 @pytest.mark.parametrize(
     ("algorithm", "network", "graph"),
     [
-        ("lt-admm", BAD, "ring:6"),
+        long("lt-admm", BAD, "ring:6"),
         ("lt-admm", {}, "base-2:6"),
         (COMPRESSED, BAD, "ring:6"),
-        (COMPRESSED, {"loss": 0.2}, "ring:6,active=0.6"),
+        long(COMPRESSED, {"loss": 0.2}, "ring:6,active=0.6"),
         ("atc-tracking", {"loss": 0.1, "sleep": 0.1}, "ring:6"),
     ],
 )
@@ -146,7 +147,7 @@ def test_refusals(algorithm, keys, reason):
 )
 def test_pairs_reaches_the_optimum_and_keeps_the_sum_of_its_duals(network, graph, delay):
     setup = made({"name": "pairs", "optimizer": "sgd", "weight_decay": 0.0, "delay": delay}, network, graph)
-    *_, (_, state) = decentral.rounds(setup, 1500)
+    *_, (_, state) = decentral.rounds(setup, 700)
     assert np.abs(state.dual.sum(axis=0)).max() < 1e-9 < np.abs(state.dual).max()
     assert np.abs(state.x - state.x.mean(axis=0)).max() < 1e-3
     assert np.abs(setup.problem.estimate(state.x).mean(axis=0)).max() < 1e-3

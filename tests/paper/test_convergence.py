@@ -14,6 +14,7 @@ from decentral.estimators import SAGA, SGD, SVRG, Full, LooplessSVRG, Oracle
 from decentral.graph import Graph, mixing
 from decentral.neighborhood import InProcess
 from decentral.problems import LeastSquares, NonconvexLogistic, Quadratic, Softmax
+from tests.all_cases import covering
 from tests.cases import Lossy, facts_of, hood_of, p100, run
 
 LT = {"local_steps": 5, "step_size": 0.1, "dual_step": 0.09, "reference_step": 1.0, "relaxation": 0.5}
@@ -124,8 +125,7 @@ def test_a_lost_payload_spoils_lead_and_hardly_lt_admm_cc() -> None:
     assert floor("lt-admm-cc", 1000, compressor=q(8), **LT) < 1e-25 < spoiled
 
 
-@pytest.mark.parametrize("name", ["dyna-cold", "dpdc3"])
-@pytest.mark.parametrize("bits", [1, 2])
+@pytest.mark.parametrize(("name", "bits"), covering(["dyna-cold", "dpdc3"], [1, 2]))
 def test_a_shrinking_scale_makes_absolute_quantizers_exact(name: str, bits: int) -> None:
     """With s_k just above the linear rate one bit an entry reaches the optimum; at a fixed scale nothing does."""
     c = compressor({"name": "absolute", "bits": bits})

@@ -20,6 +20,7 @@ from decentral.compressors import build as compressor
 from decentral.estimators import Full, Memory, Oracle
 from decentral.loop import Setup, rounds
 from decentral.state import Agents
+from tests.all_cases import repetitions
 from tests.cases import hood_of, measure, p100
 
 Q8 = compressor({"name": "quantize", "bits": 8})
@@ -149,13 +150,14 @@ INCREMENTAL = {
 def test_difference_forms_keep_their_floor(name: str) -> None:
     """The table has 4e-16 to 1e-14 from round 1000 on; the floor is a matter of the instance, its constancy not.
 
-    A drift would grow by a factor of 100 from round 1000 to 10,000, and end above 1e-8. Rounding moves a floor by a factor of up to 4.
+    A drift would be above 1e-8 in round 3000. Rounding moves a floor by a factor of up to 4.
     """
-    after = typical_floors(DIFFERENCES[name], 3)[1:]
+    after = typical_floors(DIFFERENCES[name], 3, MARKS[: repetitions(3, 4)])[1:]
     assert max(after) < 1e-12 and after[-1] < 10 * after[0]
 
 
 @pytest.mark.parametrize("name", INCREMENTAL)
+@pytest.mark.long
 def test_incremental_forms_drift(name: str) -> None:
     """The table has growth by a factor of 100 and more from round 300 to 3000: LEAD 5e-10 to 2e-7, ED 4e-10 to 4e-8.
 

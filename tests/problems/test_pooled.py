@@ -10,6 +10,7 @@ from sklearn.linear_model import LogisticRegression, Ridge
 import decentral
 from decentral import algorithms
 from decentral.errors import ConfigError
+from tests.all_cases import covering
 
 RNG = np.random.default_rng(0)
 OWNER = np.repeat(np.arange(5), [180, 10, 25, 5, 20])
@@ -39,6 +40,7 @@ EXACT = [
 
 
 @pytest.mark.parametrize("name", EXACT)
+@pytest.mark.usefixtures("short_search")
 def test_every_exact_method_reaches_the_pooled_optimum(name, tmp_path):
     outcome = decentral.run(
         configured(tmp_path, name, target={"gap_worst": 1e-12}, record={"every": 50}, rounds=20_000)
@@ -69,6 +71,7 @@ def test_equal_weights_give_another_optimum_and_the_digest_of_no_key(tmp_path):
     ],
     ids=str,
 )
+@pytest.mark.usefixtures("short_search")
 def test_estimators_cohorts_and_optimizers(algorithm, tmp_path):
     assert abs(decentral.run(configured(tmp_path, algorithm, rounds=2500)).x - RIDGE).max() < 1e-6
 
@@ -96,8 +99,8 @@ def test_the_metrics_and_constants_follow(tmp_path):
     assert decentral.setup(experiment).facts.L == pytest.approx(largest)
 
 
-@pytest.mark.parametrize("is_sparse", [False, True])
-@pytest.mark.parametrize("problem", ["logistic", "softmax"])
+@pytest.mark.parametrize(("is_sparse", "problem"), covering([False, True], ["logistic", "softmax"]))
+@pytest.mark.usefixtures("short_search")
 def test_classifiers_with_masses(problem, is_sparse, tmp_path):
     labels = np.digitize(Y, {"logistic": [0], "softmax": [-1, 1]}[problem])
     peer = LogisticRegression(C=1 / (L2 * 240), fit_intercept=False, tol=1e-12, max_iter=1000).fit(X, labels)
@@ -140,8 +143,7 @@ def task(path):
 """
 
 
-@pytest.mark.parametrize("weights", ["metropolis", "uniform"])
-@pytest.mark.parametrize("kind", ["model", "task"])
+@pytest.mark.parametrize(("weights", "kind"), covering(["metropolis", "uniform"], ["model", "task"]))
 def test_networks_and_tasks(kind, weights, tmp_path):
     pytest.importorskip("torch")
     (tmp_path / "own.py").write_text(MODEL)

@@ -24,6 +24,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.networks import array_problem
 from decentral.problems import Softmax, gradient
 from decentral.problems.base import softmax
+from tests.all_cases import covering
 from tests.cases import facts_of, hood_of
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -82,8 +83,9 @@ def test_linear_with_cross_entropy_is_softmax() -> None:
     np.testing.assert_allclose(problem.distill(x, *taught), formula.distill(x, *taught), **tolerance)
 
 
-@pytest.mark.parametrize("name", ["lt-admm-cc", "lead", "choco-sgd"])
-@pytest.mark.parametrize("e", ["full", "sgd", "saga", "svrg", "l-svrg"])
+@pytest.mark.parametrize(
+    ("name", "e"), covering(["lt-admm-cc", "lead", "choco-sgd"], ["full", "sgd", "saga", "svrg", "l-svrg"])
+)
 def test_runs_are_those_of_softmax(name: str, e: str) -> None:
     """40 rounds with 4 bits: x to 1e-10. A difference of rounding flips a code with a probability of about 1e-13 an entry."""
     hood = hood_of(nx.cycle_graph(4))
@@ -406,6 +408,7 @@ def test_the_digest_is_that_of_the_source(config: Path) -> None:
     assert experiment.load(config, ["problem.model=elsewhere.py:net"]).digest != digest
 
 
+@pytest.mark.usefixtures("blank_figures")
 def test_show_and_own_parts(config: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert main(["show", str(config), "--set", "problem.params={hidden=3}"]) == 0
     assert (
@@ -447,6 +450,7 @@ def test_bad_values(
 
 
 @pytest.mark.parametrize("seconds", [60.0, 0.0])
+@pytest.mark.usefixtures("short_search")
 def test_auto_measures_a_module(
     config: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, seconds: float
 ) -> None:
@@ -479,9 +483,12 @@ def test_another_problem_has_no_start_of_a_model(config: Path) -> None:
 
 @pytest.mark.mpi
 @pytest.mark.parametrize(
-    "e", [{"name": "full"}, {"name": "sgd", "batch": 4}, {"name": "svrg", "batch": 2}], ids=lambda e: e["name"]
+    ("e", "name"),
+    covering(
+        [{"name": "full"}, {"name": "sgd", "batch": 4}, {"name": "svrg", "batch": 2}],
+        ["lt-admm-cc", "lead", "choco-sgd"],
+    ),
 )
-@pytest.mark.parametrize("name", ["lt-admm-cc", "lead", "choco-sgd"])
 def test_ranks_compute_what_one_process_does(name: str, e: dict[str, Any]) -> None:
     """To 1e-10 after 15 rounds with 6 bits; a rounding difference flips a code with a probability of about 1e-12 an entry."""
     from mpi4py import MPI

@@ -23,9 +23,11 @@ from decentral.kernels import columns
 from decentral.neighborhood import HEADER
 from decentral.problems import Logistic, Problem, gradient
 from decentral.testing import check_algorithm
+from tests.all_cases import covering
 from tests.cases import facts_of, hood_of, p100, run
 
-both = pytest.mark.parametrize("name", ["primal-dual", "lt-admm-cc-inner"])
+NAMES = ["primal-dual", "lt-admm-cc-inner"]
+both = pytest.mark.parametrize("name", NAMES)
 optimizers = pytest.mark.parametrize("optimizer", ["adamw", "sgd"])
 delays = pytest.mark.parametrize("delay", [False, True], ids=["blocking", "delayed"])
 GRAPHS = {
@@ -204,10 +206,9 @@ FAMILIES = {
 }
 
 
-@pytest.mark.parametrize("compressor", [Eden(2), FOUR_BITS], ids=["eden", "default"])
-@pytest.mark.parametrize("parts", [1, 2])
-@pytest.mark.parametrize("agents", [4, 32])
-@pytest.mark.parametrize("family", FAMILIES)
+@pytest.mark.parametrize(
+    ("compressor", "parts", "agents", "family"), covering([Eden(2), FOUR_BITS], [1, 2], [4, 32], FAMILIES)
+)
 def test_the_default_mixing_is_stable_with_delay_and_parts(family, agents, parts, compressor):
     method = LTADMMCCInner(compressor=compressor, parts=parts, **LINEAR)
     graph = FAMILIES[family](agents)
@@ -274,16 +275,13 @@ def test_one_agent_is_the_optimizer_of_pytorch(name: str, delay: bool, optimizer
     )
 
 
-@both
-@delays
-@pytest.mark.parametrize("graph", GRAPHS)
+@pytest.mark.parametrize(("name", "delay", "graph"), covering(NAMES, [False, True], GRAPHS))
 def test_sgd_reaches_the_optimum(name: str, delay: bool, graph: str) -> None:
     method = make(name, step_size=0.02, optimizer="sgd", beta1=0.5, weight_decay=0.0, delay=delay)
     assert run(method, 4000, hood=hood_of(GRAPHS[graph]), stop=1e-16).rounds_to(1e-16) is not None
 
 
-@both
-@pytest.mark.parametrize("graph", GRAPHS)
+@pytest.mark.parametrize(("name", "graph"), covering(NAMES, GRAPHS))
 def test_adamw_needs_the_dual_variable_to_reach_the_optimum(name: str, graph: str) -> None:
     def error(method: str, **fields: Any) -> float:
         trace = run(
@@ -406,14 +404,12 @@ def test_the_compiled_step_changes_no_bit(name: str, dtype: Any, monkeypatch: py
 
 
 @pytest.mark.parametrize(
-    "compressor",
-    [Eden(2), Eden(3), FOUR_BITS, compressors.Quantize(3, block=256, rounding="nearest"), compressors.Identity()],
+    ("compressor", "graph"),
+    covering(
+        [Eden(2), Eden(3), FOUR_BITS, compressors.Quantize(3, block=256, rounding="nearest"), compressors.Identity()],
+        [GRAPHS["ring"], nx.complete_graph(10), nx.complete_bipartite_graph(5, 5)],
+    ),
     ids=str,
-)
-@pytest.mark.parametrize(
-    "graph",
-    [GRAPHS["ring"], nx.complete_graph(10), nx.complete_bipartite_graph(5, 5)],
-    ids=["ring", "complete", "bipartite"],
 )
 def test_the_default_mixing_does_not_amplify_the_compression_error(compressor, graph) -> None:
     """SGD without gradients is linear, so nothing bounds an unstable feedback."""

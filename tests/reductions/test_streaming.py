@@ -13,6 +13,7 @@ import decentral
 from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from decentral.torch import Task
+from tests.all_cases import covering
 from tests.runner.in_flight import shared
 
 pytestmark = pytest.mark.core
@@ -104,10 +105,14 @@ def test_delayed_all_reduce_steps_with_the_previous_mean(optimizer, tmp_path):
     assert_same_weights(our_run(tmp_path, {"name": "all-reduce", "optimizer": optimizer, "delay": True}), workers)
 
 
-@optimizers
-@pytest.mark.parametrize("local_steps", [1, 2])
-@pytest.mark.parametrize(("parts", "delay"), [(1, False), (1, True), (3, False), (3, True), (3, 2), (3, 3)])
-def test_diloco_has_an_outer_optimizer_for_each_part(parts, delay, local_steps, optimizer, tmp_path):
+@pytest.mark.parametrize(
+    ("timing", "local_steps", "optimizer"),
+    covering([(1, False), (1, True), (3, False), (3, True), (3, 2), (3, 3)], [1, 2], ["adamw", "sgd"]),
+    ids=str,
+)
+@pytest.mark.slow
+def test_diloco_has_an_outer_optimizer_for_each_part(timing, local_steps, optimizer, tmp_path):
+    parts, delay = timing
     workers = new_workers(optimizer)
     common = [workers[0].weights()[columns] for columns in RANGES[parts]]
     outer = [torch.optim.SGD([values], 0.7, 0.9, nesterov=True) for values in common]

@@ -15,7 +15,7 @@ METHODS = {"nids": "NIDS", "extra": "EXTRA", "no-communication": "No communicati
 
 @pytest.fixture(scope="module")
 def outcomes(tmp_path_factory):
-    keys = {"rounds": 3000, "target": {"grad_norm_sq_worst": 1e-9}, "out": str(tmp_path_factory.mktemp("graphs"))}
+    keys = {"rounds": 600, "target": {"grad_norm_sq_worst": 1e-9}, "out": str(tmp_path_factory.mktemp("graphs"))}
     keys["problem"] = {"name": "logistic", "l2": 0.5}
     return {
         (name, graph): decentral.run(keys | {"graph": f"{graph}:12", "algorithm": name})

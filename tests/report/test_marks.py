@@ -96,6 +96,7 @@ def test_a_stored_label_loses_the_mark_of_its_release(runs):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("optimizer", ["adamw", "sgd"])
+@pytest.mark.usefixtures("no_search")
 def test_a_run_with_the_earlier_label_shares_a_row_with_a_new_one(tmp_path, optimizer):
     method = {"name": "lt-admm-cc-inner", "step_size": 0.01, "optimizer": optimizer}
     new, old = (ran(tmp_path, method, seed=seed) for seed in (1, 2))

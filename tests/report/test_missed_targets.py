@@ -45,6 +45,7 @@ def note_on(folder):
         ({"name": "fedcomloc", "step_size": 0.3}, {"compressor": "quantize:4"}, floors.COMPRESSION_FLOOR),
     ],
 )
+@pytest.mark.usefixtures("no_search")
 def test_a_floor_comes_and_goes_with_its_reason(run, exact, change, reason):
     without, with_floor = run(exact), run(exact | change)
     assert without.status == "target" and without.run_record.exact

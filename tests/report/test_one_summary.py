@@ -24,6 +24,7 @@ from decentral.report.comparison import compared
 from decentral.report.escaping import for_latex
 from decentral.report.latex import latex_table
 from decentral.report.tidy import frame_of, to_json
+from tests.all_cases import repetitions
 
 pytestmark = pytest.mark.core
 TO = {"gap": 1e-6}
@@ -80,7 +81,7 @@ def key_of(row):
 
 
 @pytest.mark.slow
-@examples(60)
+@examples(repetitions(25, 60))
 @given(studies(), st.randoms(use_true_random=False))
 def test_the_summary_equals_pandas_in_any_order(frame, random):
     runs = runs_of(frame)

@@ -130,7 +130,7 @@ def test_a_second_report_replaces_the_first_and_the_same_runs_give_the_same_byte
     assert {file.name: file.read_bytes() for file in path.parent.iterdir()} == made and len(made) == 2
 
 
-def test_files_of_others_are_not_overwritten(write_run, tmp_path):
+def test_files_of_others_are_not_overwritten(write_run, tmp_path, blank_figures):
     runs = few(write_run, tmp_path, ["LEAD"])
     folder = tmp_path / "out"
     folder.mkdir()

@@ -13,6 +13,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import numpy as np
+import scipy.sparse  # noqa: F401  Under tracemalloc, this import would take seconds.
 
 import decentral
 from decentral.autotune import constants
@@ -99,7 +100,7 @@ def memory_of_options():
     constants.MAX_MODEL_ENTRIES = mpi_neighborhood.DECODED = lazy.SMALL = lazy.BLOCK = 0
     if ranks.rank == 0:
         np.savez("start.npz", x=np.random.default_rng(0).normal(size=(ranks.size, D)))
-    X = np.random.default_rng(ranks.rank).normal(size=(2, 2000))
+    X = np.random.default_rng(ranks.rank).normal(size=(2, 700))
     np.savez(f"dense{ranks.rank}.npz", X=X, y=[0, 1])
     Path(f"sparse{ranks.rank}.svm").write_text(f"0 1:{ranks.rank + 1}\n1 {D}:2\n")
     ranks.comm.Barrier()

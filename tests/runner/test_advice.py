@@ -129,6 +129,7 @@ def views(command, study):
     yield html.unescape(Path(command("report", folder).out.strip()).read_text())
 
 
+@pytest.mark.usefixtures("blank_figures")
 def test_study_compare_and_report_show_the_remedy(command):
     vary = '[study.vary]\nalgorithm.compressor = ["rand-k:8"]\n'
     Path("grid.toml").write_text(f"published = true\n{CONFIG}{vary}")
@@ -148,6 +149,7 @@ def spoiled():
     return next(Path("results/old").glob("*/config.toml"))
 
 
+@pytest.mark.usefixtures("blank_figures")
 def test_a_result_of_the_wrong_start_says_so_until_it_is_run_again(command, spoiled):
     returned = command("run", spoiled)
     for text in (returned.out + returned.err, *views(command, "old")):

@@ -122,6 +122,7 @@ def test_a_target_stores_the_statistics_of_its_round():
     assert_same_bits(short, run(f"target.test_loss={short.row['test_loss'] + 1e-6}"))
 
 
+@pytest.mark.usefixtures("short_search")
 def test_trials_of_step_sizes_change_no_bit():
     sgd = 'algorithm.estimator={name="sgd",batch=16}'
     searched = run(sgd, "algorithm.step_size=auto")
@@ -147,6 +148,7 @@ def test_refusals(name):
 
 
 @needs_mpirun
+@pytest.mark.warm
 def test_resnet20_resumed_on_three_ranks_has_the_bits_of_one():
     text = CONFIG.replace('"normed.py:net"', '"resnet20", params = { dropout = 0.1 }').replace("= 12", "= 3")
     text = text.replace(', "loss", "loss_worst", "error_rate", "grad_norm_sq_worst"', "")

@@ -47,6 +47,7 @@ def run(*arguments, **keys):
 
 
 @pytest.mark.parametrize("method", GOSSIP)
+@pytest.mark.usefixtures("no_search")
 def test_retransmission_keeps_the_iterates_and_costs_bytes(method, tmp_path):
     def end(network):
         data = {"name": "synthetic", "public": 0.1} if method == "kta" else "synthetic"
@@ -93,6 +94,7 @@ def test_time_and_bytes_follow_the_formula(source, tmp_path):
 
 
 @pytest.mark.parametrize("method", ["lead", "diging", "pairs"])
+@pytest.mark.usefixtures("no_search")
 def test_without_a_lost_message_the_costs_are_those_of_a_reliable_network(method, tmp_path):
     row = run(tmp_path, method, network={"loss": 1e-12, "retransmit": True}).row
     reliable = run(tmp_path, method).row
@@ -176,11 +178,13 @@ def resumes_with_the_same_costs(keys, folder, ranks):
 
 
 @pytest.mark.parametrize("keys", CASES)
+@pytest.mark.usefixtures("no_search")
 def test_a_resumed_run_has_the_same_costs(keys, tmp_path):
     resumes_with_the_same_costs(keys, tmp_path, Ranks())
 
 
 @pytest.mark.mpi
 @pytest.mark.parametrize("keys", CASES)
+@pytest.mark.usefixtures("no_search")
 def test_ranks_have_the_same_costs(keys, tmp_path):
     resumes_with_the_same_costs(keys, tmp_path, Ranks.start())

@@ -9,6 +9,7 @@ from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.heartbeat import Heartbeat
 from decentral.transport import fragments
+from tests.all_cases import covering
 from tests.runner import in_flight
 from tests.runner.in_flight import DEFERRING, STREAMING, configured, shared
 
@@ -58,8 +59,7 @@ def test_every_method_completes_its_round(event, method, tmp_path, monkeypatch):
     event(tmp_path, monkeypatch, DEFERRING[method])
 
 
-@pytest.mark.parametrize("method", STREAMING)
-@pytest.mark.parametrize("event", in_flight.EVENTS)
+@pytest.mark.parametrize(("method", "event"), covering(STREAMING, in_flight.EVENTS))
 def test_an_event_with_a_mean_or_a_part_in_flight(event, method, tmp_path, monkeypatch):
     event(tmp_path, monkeypatch, STREAMING[method])
 

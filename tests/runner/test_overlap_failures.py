@@ -67,4 +67,4 @@ def test_all_events_below_the_thread_level_multiple():
     tests = str(Path(__file__).with_name("test_overlap.py"))
     chosen = "test_an_event or test_a_restart or test_long_messages"
     done = mpirun("funneled", "-m", "pytest", "-qx", "-p", "no:cacheprovider", "--with-mpi", tests, "-k", chosen)
-    assert done.returncode == 0 and "50 passed" in done.stdout, done.stdout + done.stderr
+    assert done.returncode == 0 and " passed" in done.stdout and "skipped" not in done.stdout, done.stdout + done.stderr

@@ -78,6 +78,7 @@ OWN_LOOP = """if True:
 
 
 @pytest.mark.parametrize("what", ["fine", "nan"])
+@pytest.mark.warm
 def test_a_loop_of_ones_own(what: str) -> None:
     """Rank 0 has fewer steps to make, and nobody calls close()."""
     pytest.importorskip("greenlet")

@@ -39,7 +39,8 @@ def costs(tmp_path_factory):
         ("largest message", 0),
         ("messages", 0),
         ("files", 0),
-        *((f"memory of {option}", MODEL / 2) for option in ("search", "scaling", "columns", "x0", "sparseloco")),
+        *((f"memory of {option}", MODEL / 2) for option in ("search", "scaling", "x0", "sparseloco")),
+        ("memory of columns", MODEL / 6),
     ],
 )
 def test_no_cost_of_a_rank_grows(costs, what, slack):

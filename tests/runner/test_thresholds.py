@@ -61,6 +61,7 @@ def test_a_resumed_run_has_the_same_result_with_low_thresholds(name, workspace, 
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
+@pytest.mark.warm
 def test_resumed_runs_on_ranks_have_the_same_results_with_low_thresholds(workspace, low_thresholds):
     status, _, err = mpirun(3, sized_runs.__file__, *NAMES, seconds=300)
     assert status == 0, err

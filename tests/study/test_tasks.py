@@ -65,6 +65,7 @@ def test_tuning_warns_if_it_minimizes_a_score():
     assert tuned()[1].count('Task(maximize=["score"])') == 1
 
 
+@pytest.mark.warm
 def test_a_study_warns_once_of_stored_runs():
     Path("study.toml").write_text(CONFIG + "study = { seeds = 2 }")
     command = [sys.executable, "-m", "decentral", "study", "study.toml", "--workers", "1"]

@@ -22,8 +22,9 @@ import decentral
 from decentral.algorithms.parts import WITH_PARTS
 from decentral.runner.progress import Warner
 from decentral.torch import Task
+from tests.all_cases import repetitions
 
-COUNT, SEED = map(int, os.environ.get("DECENTRAL_TASKS", "70:0").split(":"))
+COUNT, SEED = map(int, os.environ.get("DECENTRAL_TASKS", f"{repetitions(35, 70)}:0").split(":"))
 SETTINGS = settings(max_examples=COUNT, database=None, deadline=None, suppress_health_check=list(HealthCheck))
 RATE, ROUNDS, BATCH = 0.05, 5, 6
 SCHEDULES = [

@@ -61,6 +61,7 @@ def take_steps():
 
 
 @pytest.mark.parametrize("changes", [{}, IN_PARTS], ids=["whole", "in parts"])
+@pytest.mark.warm
 def test_a_killed_task_resumes_and_exports_the_weights_of_an_undisturbed_one(command, changes):
     Path("job.py").write_text(JOB)
     keys = {"problem": {"task": "job.py:make"}, "rounds": 12, "record": {"every": 2, "checkpoint": 2}} | changes

@@ -16,6 +16,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.storage.checkpoint import Checkpoint, checkpoints
 from decentral.storage.records import read_arrays
 from decentral.torch import Task
+from tests.all_cases import covering
 
 OURS = {"name": "lt-admm-cc-inner", "step_size": 0.001, "compressor": "eden:2", "parts": 3, "delay": True}
 DILOCO = OURS | {"name": "diloco", "local_steps": 2, "outer_momentum": 0.5}
@@ -74,9 +75,7 @@ def test_the_best_model_is_the_one_that_was_evaluated(tmp_path):
 
 
 @pytest.mark.mpi
-@pytest.mark.core
-@pytest.mark.parametrize("final", ["mean", "agents"])
-@pytest.mark.parametrize("method", [OURS, DILOCO], ids=["ours", "diloco"])
+@pytest.mark.parametrize(("method", "final"), covering([OURS, DILOCO], ["agents", "mean"]))
 def test_each_disk_gets_the_bits_of_one_process_without_a_transfer(method, final, tmp_path):
     """Each rank has its own `tmp_path`. The run is resumed from round 30."""
     ranks = Ranks.start()

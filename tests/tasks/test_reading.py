@@ -63,6 +63,7 @@ def test_workers_and_resuming_change_no_bit(estimator):
 @pytest.mark.mpi
 @pytest.mark.parametrize("more", ["problem.workers=1", "algorithm.estimator.name=svrg", "algorithm.step_size=auto"])
 @pytest.mark.time_limit(300)
+@pytest.mark.usefixtures("short_search")
 def test_ranks_change_no_bit(more, tmp_path):
     ranks = Ranks.start()
     keys = {"graph": f"path:{ranks.size + 1}", "data": {"split": "dirichlet"}, "seed": 1}

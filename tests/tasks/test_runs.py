@@ -48,6 +48,7 @@ def test_other_keys_apply(overrides):
     assert outcome.row["test_loss"] < 0.9 * outcome.trace["test_loss"][0]
 
 
+@pytest.mark.usefixtures("blank_figures")
 def test_commands(command):
     text = jobs.configured("noisy", ["problem.workers=1"]).toml()
     Path("job.toml").write_text(text)
@@ -159,6 +160,7 @@ def test_a_step_that_changes_parameters_is_refused():
         jobs.run(task)
 
 
+@pytest.mark.warm
 def test_an_error_in_one_worker_ends_all_ranks():
     Path("job.toml").write_text(jobs.configured("damaged", ["problem.workers=1"]).toml())
     command = ["bash", LAUNCH, "-n", "2", sys.executable, "-m", "decentral", "run", "job.toml"]

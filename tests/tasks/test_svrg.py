@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 import decentral
+from tests.all_cases import long
 from tests.tasks import jobs
 
 
@@ -22,13 +23,13 @@ def estimates(count, job="noisy", samples=10, **estimator):
     return np.array(rows, np.float64)
 
 
-def test_svrg_is_unbiased():
+@pytest.mark.parametrize("snapshot_samples", [5, long(0)])
+def test_svrg_is_unbiased(snapshot_samples):
     """Ten samples do not fill their batches. One of 160 means is off by 5 standard errors with a probability of 1e-4."""
     sgd = estimates(1200, name="sgd")
-    for snapshot_samples in (0, 5):
-        svrg = estimates(400, name="svrg", snapshot_samples=snapshot_samples)
-        error = np.sqrt(sgd.var(axis=0) / len(sgd) + svrg.var(axis=0) / len(svrg))
-        assert (np.abs(sgd.mean(axis=0) - svrg.mean(axis=0)) <= 5 * error).all()
+    svrg = estimates(400, name="svrg", snapshot_samples=snapshot_samples)
+    error = np.sqrt(sgd.var(axis=0) / len(sgd) + svrg.var(axis=0) / len(svrg))
+    assert (np.abs(sgd.mean(axis=0) - svrg.mean(axis=0)) <= 5 * error).all()
 
 
 def test_svrg_reduces_the_variance():

@@ -10,6 +10,7 @@ from torch.nn.functional import cross_entropy, mse_loss, one_hot
 import decentral
 from decentral.cli.printing import Printer
 from decentral.torch import Task
+from tests.all_cases import covering
 
 METHOD = {"name": "lt-admm-cc-inner", "step_size": 0.01, "delay": True, "compressor": "eden:2"}
 
@@ -38,17 +39,18 @@ def run(loss, method=METHOD, weight=None, **keys):
     )
 
 
-@pytest.mark.parametrize("loss", [zero_by_zero, root_of_zero])
 @pytest.mark.parametrize(
-    "method",
-    [
-        METHOD,
-        METHOD | {"parts": 4},
-        {"name": "all-reduce", "step_size": 0.01},
-        {"name": "lt-admm-cc", "step_size": 0.01, "local_steps": 3, "estimator": {"name": "svrg", "batch": 8}},
-        {"name": "d-psgd", "step_size": 1.0, "estimator": {"name": "adamw", "batch": 8, "steps": 3}},
-    ],
-    ids=["ours", "parts", "all-reduce", "svrg", "local"],
+    ("loss", "method"),
+    covering(
+        [zero_by_zero, root_of_zero],
+        [
+            METHOD,
+            METHOD | {"parts": 4},
+            {"name": "all-reduce", "step_size": 0.01},
+            {"name": "lt-admm-cc", "step_size": 0.01, "local_steps": 3, "estimator": {"name": "svrg", "batch": 8}},
+            {"name": "d-psgd", "step_size": 1.0, "estimator": {"name": "adamw", "batch": 8, "steps": 3}},
+        ],
+    ),
 )
 def test_a_batch_with_nan_is_named(loss, method):
     outcome = run(loss, method)

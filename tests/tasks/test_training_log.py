@@ -179,6 +179,7 @@ def test_a_wrong_function_is_refused_before_the_run(name, message):
     assert not Path("results").exists()
 
 
+@pytest.mark.warm
 def test_the_recipe_for_mlflow():
     [recipe] = [block for block in blocks(ROOT / "docs/metrics.md") if block.file == "tracking.py"]
     Path(recipe.file).write_text(recipe.code)

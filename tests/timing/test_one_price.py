@@ -71,13 +71,9 @@ def assert_agreement(experiment, folder):
     assert float(shown) == pytest.approx(live[-1], rel=0.1)
 
 
-@pytest.fixture
-def no_search(monkeypatch):
-    monkeypatch.setattr("decentral.autotune.restarts.Searches.first", lambda self: None)
-
-
 @pytest.mark.parametrize("seed", range(int(os.environ.get("DECENTRAL_PRICES", len(METHODS)))))
-def test_the_three_clocks_agree(seed, no_search, tmp_path):
+def test_the_three_clocks_agree(seed, no_search, tmp_path, monkeypatch):
+    monkeypatch.setattr("decentral.timing.advice.StepAdvice.lines", lambda _: {})  # It prices many other plans.
     method, keys = drawn(seed)
     assert_agreement(configured(tmp_path, method, **keys), tmp_path)
 

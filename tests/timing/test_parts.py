@@ -78,6 +78,7 @@ def test_show_predicts_the_seconds_of_a_large_task(name, parts, tmp_path):
 
 
 @with_parts
+@pytest.mark.usefixtures("no_search")
 def test_shorter_messages_space_the_rows_further(name, tmp_path):
     spacings = []
     for parts in (2, 16):

@@ -46,6 +46,7 @@ def written(seed, path):
 
 
 @pytest.mark.parametrize("seed", range(150))
+@pytest.mark.slow
 def test_a_table_has_the_cells_that_pandas_reads(seed, tmp_path):
     path = tmp_path / "links.csv"
     table = pd.read_csv(path, sep=written(seed, path), dtype=str, encoding="utf-8-sig")

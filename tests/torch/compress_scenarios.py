@@ -439,7 +439,7 @@ ON_ALL_RANKS = [
 if __name__ == "__main__":
     warnings.simplefilter("error", RunWarning)
     dist.init_process_group("gloo")
-    for size in range(2, dist.get_world_size() + 1):
+    for size in map(int, sys.argv[1:]):
         group = dist.new_group(list(range(size)))
         if size > RANK:
             for scenario in SCENARIOS:

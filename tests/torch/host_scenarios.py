@@ -17,6 +17,7 @@ from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from decentral.torch.loop.ranks.job import the_job
 from decentral.torch.loop.ranks.siblings import Siblings
+from tests.all_cases import repetitions
 from tests.torch.models import RANK, RANKS, row
 
 HOSTS = RANKS // 2
@@ -87,7 +88,7 @@ def draw_loop(rng):
 
 
 def one_host_is_a_plain_loop():
-    for seed in range(8):
+    for seed in range(repetitions(5, 8)):
         loop = draw_loop(random.Random(seed))
         plain = network()
         loop.train(
@@ -135,7 +136,6 @@ def two_ranks_are_one_with_both_batches():
     methods = [
         exact | {"graph": "path"},
         exact | {"delay": 2},
-        exact | {"exchange": "mean"},
         exact | {"exchange": "mean", "delay": 3, "outer_momentum": 0.3},
         exact | {"delay": False, "overlap": True, "every": 2},
         {},

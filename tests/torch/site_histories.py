@@ -20,6 +20,7 @@ from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from decentral.torch.loop.ranks.job import Job
 from decentral.torch.loop.saving import storage
+from tests.all_cases import repetitions
 
 world = Ranks.start()
 JOBS = {size: Job(world.subset(world.rank < size)) for size in (1, 2, 3, 4)}
@@ -200,7 +201,7 @@ if __name__ == "__main__":
     for keys in METHODS:
         swapped_sites_have_the_bits_of_an_undisturbed_training(keys)
     the_last_state_of_all_sites_is_kept()
-    count, first_seed = map(int, os.environ.get("DECENTRAL_SITE_HISTORIES", "6:0").split(":"))
+    count, first_seed = map(int, os.environ.get("DECENTRAL_SITE_HISTORIES", f"{repetitions(3, 6)}:0").split(":"))
     outcomes = Counter(outcome for seed in range(first_seed, first_seed + count) for outcome in history(seed))
     assert outcomes.keys() == {"new", "refused", "exact", "mean"}, outcomes
     if world.rank == 0:

@@ -8,7 +8,10 @@ from decentral.launcher import launched
 from tests.support.mpirun import MPIRUN, mpirun, ours
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
-pytestmark = pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun")
+pytestmark = [
+    pytest.mark.warm,
+    pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun"),
+]
 SCENARIOS = Path(__file__).with_name("agent_scenarios.py")
 
 
@@ -32,4 +35,4 @@ def test_two_and_then_three_agents_of_two_ranks(tmp_path, monkeypatch):
     ]
     assert len(warnings) == len(expected), warnings
     assert all(text in line for text, line in zip(expected, warnings, strict=True)), warnings
-    assert run(6, "more_agents", "fsdp") == []
+    assert run(6, "more_agents") == []

@@ -39,7 +39,9 @@ def row(model: Any) -> Any:
 
 
 def table(name: str) -> dict[str, Any]:
-    own = {"local_steps": 3} if "lt-admm" in name else OWN.get(name, {})
+    own = OWN.get(name, {})
+    if "lt-admm" in name or name.endswith("loco"):
+        own = {"local_steps": 3}
     return {
         "name": name,
         "step_size": 0.05,

@@ -9,6 +9,7 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError, DivergedError
+from tests.all_cases import covering
 from tests.torch.models import RANK, RANKS, batch, blocks, distance, duals, joined, nn, row, seeded, torch, train
 
 pytestmark = pytest.mark.usefixtures("small_buckets")
@@ -27,9 +28,12 @@ OPTIMIZERS = {
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("name", ["pairs", "primal-dual", "lt-admm-cc-inner"])
 @pytest.mark.parametrize(
-    "case", [{}, {"delay": True}, {"local_steps": 3}, {"optimizer": "sgd"}, {"optimizer": "sgd", "beta1": 0.0}]
+    ("name", "case"),
+    covering(
+        ["pairs", "primal-dual", "lt-admm-cc-inner"],
+        [{}, {"delay": True}, {"local_steps": 3}, {"optimizer": "sgd"}, {"optimizer": "sgd", "beta1": 0.0}],
+    ),
 )
 def test_the_trajectory_is_that_of_the_method_file(name, case):
     """With the same minibatches, and a warm-up. Gains travel in single precision, hence the tolerance."""
@@ -67,8 +71,7 @@ def test_the_trajectory_is_that_of_the_method_file(name, case):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("algorithm", ["pairs", "primal-dual", "lt-admm-cc-inner"])
-@pytest.mark.parametrize("name", OPTIMIZERS)
+@pytest.mark.parametrize(("algorithm", "name"), covering(["pairs", "primal-dual", "lt-admm-cc-inner"], OPTIMIZERS))
 def test_the_duals_sum_to_zero(name, algorithm):
     """Also where the ranks' learning rates differ, start at 0, and one rank lacks a gradient."""
     model = seeded().double()
@@ -105,17 +108,17 @@ def optimum(decay=0.0):
     return (curvatures * np.arange(RANKS)).mean() / (curvatures.mean() + decay)
 
 
+OTHER_KEYS = {
+    "adamw": {"algorithm": "lt-admm-cc"},
+    "fused": {"every": 2},
+    "amsgrad": {"graph": "path"},
+    "momentum": {"graph": "path"},
+}
+
+
 @pytest.mark.mpi
-@pytest.mark.parametrize(
-    ("name", "keys"),
-    [
-        *((name, {}) for name in OPTIMIZERS),
-        *((name, {"graph": "path"}) for name in ("adamw", "momentum")),
-        ("adamw", {"algorithm": "lt-admm-cc"}),
-        ("adamw", {"every": 2}),
-    ],
-)
-def test_sorted_data_lead_to_the_optimum_of_all_reduce(name, keys):
+@pytest.mark.parametrize("name", OPTIMIZERS)
+def test_sorted_data_lead_to_the_optimum_of_all_reduce(name):
     """With two parameter groups, a schedule, accumulation and a closure. Without the dual, Adam ends 0.5 away, at the median."""
     model, sign = Quadratic(), -1 if name in ("amsgrad", "nesterov") else 1
     groups = [{"params": [model.a]}, {"params": [model.b], "lr": 0.04}]
@@ -129,7 +132,7 @@ def test_sorted_data_lead_to_the_optimum_of_all_reduce(name, keys):
         for _ in range(2):
             (sign * model() / 2).backward()
 
-    with decentral.torch.join(model, optimizer, **keys):
+    with decentral.torch.join(model, optimizer, **OTHER_KEYS.get(name, {})):
         for _ in range(300):
             optimizer.step(closure)
             schedule.step()

@@ -147,6 +147,7 @@ run.mean()
 """
 
 
+@pytest.mark.warm
 def test_patience(tmp_path):
     shown, err = run(launched(3), PATIENCE, tmp_path, status=1)
     assert shown["slow"] == on_each(range(3), means=[0, 100, 200, 300], epoch=301, own=approx(10, abs=2)), err
@@ -262,6 +263,7 @@ show("evaluated", ranks=run.peers.ranks)
 """
 
 
+@pytest.mark.warm
 def test_everyday_scripts_with_on_loss(tmp_path):
     needs_fault_tolerance()
     shown, err = run(launched(3), EVERYDAY, tmp_path)
@@ -331,6 +333,7 @@ def run_with_signals(seed, command, ranks, folder, variables=None):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.warm
 def test_ranks_hang_die_and_wake_at_random_moments(seed, tmp_path):
     needs_fault_tolerance()
     ranks = 4 + seed % 2

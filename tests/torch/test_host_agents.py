@@ -13,6 +13,7 @@ def empty_folder(tmp_path, monkeypatch):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
 
 
+@pytest.mark.warm
 def test_three_hosts_of_two_ranks():
     scenarios = [
         "one_host_is_a_plain_loop",
@@ -27,6 +28,7 @@ def test_three_hosts_of_two_ranks():
     assert sum("each of the 6 ranks is an agent, although they are on only 3 hosts" in line for line in ours(err)) == 1
 
 
+@pytest.mark.warm
 def test_the_frameworks_train_and_resume_and_a_lone_save_ends_the_job():
     pytest.importorskip("transformers", reason="Transformers is not installed")
     pytest.importorskip("pytorch_lightning", reason="Lightning is not installed")

@@ -68,11 +68,13 @@ for _ in range(44):
 """
 
 
+@pytest.mark.warm
 def test_a_rank_that_exits_with_an_error_ends_a_launched_job():
     status, shown, err = run(2, LEAVES + "show(done=1)", launch=True)
     assert status == 1 and not shown and err == ["decentral: rank 1 exited with an error, which ends all ranks"]
 
 
+@pytest.mark.warm
 def test_under_a_bare_mpirun_the_others_say_so_and_finish():
     status, shown, err = run(2, LEAVES + "show(together=together, weight=model.weight.item())")
     (survivor,) = shown
@@ -81,11 +83,13 @@ def test_under_a_bare_mpirun_the_others_say_so_and_finish():
     assert err == ["decentral: rank 1 has ended its script, and the other ranks continue without it"]
 
 
+@pytest.mark.warm
 def test_an_error_between_two_trainings_ends_the_job():
     status, _, err = run(2, "begin()\npeers.close()\nif rank(): sys.exit(4)\ntime.sleep(200)", launch=True)
     assert status == 1 and err == ["decentral: rank 1 exited with an error, which ends all ranks"]
 
 
+@pytest.mark.warm
 def test_ranks_that_exit_well_let_the_others_finish():
     script = """
 def main():
@@ -102,6 +106,7 @@ raise SystemExit(main())
     assert {one["own_exit"] for one in shown} == {"builtin_function_or_method"}
 
 
+@pytest.mark.warm
 def test_a_call_of_one_rank_is_named_while_the_others_go_on():
     script = """
 begin(timeout=2)
@@ -119,6 +124,7 @@ for _ in range(60):
 
 
 @pytest.mark.parametrize("arguments", ["part=8", "graph='rign'"])
+@pytest.mark.warm
 def test_a_wrong_argument_ends_the_job_with_status_2(arguments):
     status, _, err = run(2, f"begin({arguments})")
     assert status == 2 and len(err) == 1
@@ -143,6 +149,7 @@ def test_a_model_that_ddp_wraps_later_gets_a_warning(capfd):
     assert capfd.readouterr().err.count("DistributedDataParallel wraps this model too") == 1
 
 
+@pytest.mark.warm
 def test_a_state_resumes_on_another_number_of_ranks():
     script = """
 begin()
@@ -168,6 +175,7 @@ show(first=first, start=start, momentum=momentum, end=model.weight.item(), saved
 
 
 @pytest.mark.parametrize(("keys", "logged"), [("", False), ("algorithm='lead', ", True)])
+@pytest.mark.warm
 def test_the_others_go_on_when_ranks_die(keys, logged):
     """Ranks 0 and 2 of 4 die, and the others reach their own optimum. launch/mpirun.sh finds on_loss in the script."""
     if "Open MPI) 5" not in subprocess.check_output([MPIRUN, "--version"], text=True):
@@ -214,32 +222,30 @@ alone = peak()
 """
 
 
-def test_the_memory_of_a_common_model():
+def test_the_memory_of_pairs_of_a_common_model_and_of_primal_dual():
+    """The growth of the peak resident memory when `join` is added to a training, and its estimate. The star has degrees 1 and 2."""
     script = """
-with decentral.torch.join(model, optimizer, parts=8, exchange="mean") as peers:
-    show(copies=(peak(10) - alone) / copy)
-"""
-    status, shown, _ = run(4, PEAK_MEMORY + script)
-    assert status == 0 and len(shown) == 4
-    assert all(2 < one["copies"] <= 3.5 for one in shown), shown
-
-
-def test_the_memory_of_pairs_and_of_primal_dual():
-    """The growth of the peak resident memory when `join` is added to a training, and its estimate. The star has degrees 1 and 3."""
-    script = """
-for keys in {}, {"delay": True}, {"graph": "star"}:  # by ascending memory
+for keys in {}, {"delay": True}, {"parts": 8, "exchange": "mean"}, {"graph": "star"}:  # by ascending memory
     with decentral.torch.join(model, optimizer, **keys) as peers:
+        if "exchange" in keys:
+            show(least=2, limit=3.5, copies=(peak(10) - alone) / copy)
+            continue
         limit = round(3.6 + 1.2 * peers.hood.m, 1) if "graph" in keys else 1.6
         if "delay" in keys:  # the manual's bound: how many messages are held at once depends on the timing
             limit = round(1.05 + 0.26 + 20e6 / copy, 1)
-        show(limit=limit, copies=(peak() - alone) / copy, estimate=peers._training.engine.nbytes() / copy)
+        copies = (peak() - alone) / copy
+        estimate = peers._training.engine.nbytes() / copy
+        assert estimate <= limit
+        show(least=estimate - 0.5, limit=limit, copies=copies)
 """
-    status, shown, _ = run(4, PEAK_MEMORY + script)
-    assert status == 0 and sorted(one["limit"] for one in shown) == [1.6] * 4 + [1.7] * 4 + [4.8, 4.8, 4.8, 7.2]
+    status, shown, _ = run(3, PEAK_MEMORY + script)
+    assert status == 0
+    assert sorted(one["limit"] for one in shown) == [1.6] * 3 + [1.7] * 3 + [3.5] * 3 + [4.8, 4.8, 6.0]
     for one in shown:
-        assert one["estimate"] - 0.5 < one["copies"] <= one["limit"] and one["estimate"] <= one["limit"], shown
+        assert one["least"] < one["copies"] <= one["limit"], shown
 
 
+@pytest.mark.warm
 def test_an_error_is_printed_with_a_process_group(monkeypatch):
     """torch.distributed installs an exception hook that holds the output back."""
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")

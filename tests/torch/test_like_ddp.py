@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from decentral.errors import ConfigError
+from tests.all_cases import covering
 from tests.torch.models import (
     RANK,
     RANKS,
@@ -29,7 +30,10 @@ pytestmark = [pytest.mark.mpi, pytest.mark.usefixtures("small_buckets")]
 SGD = partial(torch.optim.SGD, momentum=0.5)
 
 
-@pytest.fixture(params=["pairs", "primal-dual", "lead"])
+METHODS = ["pairs", "primal-dual", "lead"]
+
+
+@pytest.fixture(params=METHODS)
 def join(request):
     return partial(joined, algorithm=request.param)
 
@@ -100,6 +104,7 @@ def loss_on_all_data(model):
     return np.mean(losses)
 
 
+@pytest.mark.long
 def test_bfloat16_learns_what_float32_learns():
     def own_loss(dtype, **keys):
         model = seeded().to(dtype)
@@ -139,7 +144,7 @@ class Layouts(nn.Module):
         return (self.head(self.lstm(h)[0]) @ self.sliced - RANK).square().mean()
 
 
-@pytest.mark.parametrize("optimizer", [SGD, torch.optim.AdamW])
+@pytest.mark.parametrize(("join", "optimizer"), covering(METHODS, [torch.optim.AdamW, SGD]), indirect=["join"])
 def test_parameters_keep_their_memory(join, optimizer, tmp_path, request):
     from safetensors.torch import save_model
 
@@ -190,8 +195,11 @@ def test_sparse_adam():
 
 
 @pytest.mark.filterwarnings("ignore::FutureWarning")
-@pytest.mark.parametrize("norm", ["weight_norm", "spectral_norm"])
-@pytest.mark.parametrize("home", [nn.utils, nn.utils.parametrizations], ids=["hook", "parametrization"])
+@pytest.mark.parametrize(
+    ("join", "home", "norm"),
+    covering(METHODS, [nn.utils, nn.utils.parametrizations], ["weight_norm", "spectral_norm"]),
+    indirect=["join"],
+)
 def test_weight_and_spectral_norm(join, home, norm):
     model = seeded(lambda: nn.Sequential(getattr(home, norm)(nn.Linear(4, 3))))
     optimizer, peers = join(model, SGD)
@@ -248,7 +256,7 @@ def staged(join, folder, steps, save_at=None):
     return row(model), apart / (model[0].weight - start).abs().max().item()
 
 
-@pytest.mark.parametrize("save_at", [2, 7])
+@pytest.mark.parametrize(("join", "save_at"), covering(METHODS, [7, 2]), indirect=["join"])
 def test_layers_are_frozen_and_thawed_midway_also_in_saved_states(join, shared, save_at):
     straight, apart = staged(join, shared / "state", 60, save_at)
     assert torch.equal(staged(join, shared / "state", 60)[0], straight) and apart < 0.5

@@ -8,6 +8,7 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError
+from tests.all_cases import covering
 from tests.torch.models import RANK, RANKS, batch, blocks, duals, joined, nn, row, seeded, torch, train
 
 pytestmark = pytest.mark.usefixtures("small_buckets")
@@ -200,8 +201,7 @@ def error_on_unequal_losses(make, dtype=torch.float32, rates=None, **keys):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("name", OTHERS)
-@exchanges
+@pytest.mark.parametrize(("name", "keys"), covering(OTHERS, [MEAN, {}]), ids=str)
 def test_any_optimizer_reaches_the_optimum_of_all_data(name, keys):
     assert error_on_unequal_losses(OTHERS[name], **keys) < 0.03
 
@@ -212,9 +212,10 @@ def test_block_gains_only_average_other_optimizers():
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("make", [partial(ADAMW, lr=0.03, weight_decay=0), OTHERS["RMSprop"]], ids=["AdamW", "RMSprop"])
-@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
-@exchanges
+@pytest.mark.parametrize(
+    ("make", "dtype", "keys"),
+    covering([partial(ADAMW, lr=0.03, weight_decay=0), OTHERS["RMSprop"]], [torch.float32, torch.bfloat16], [{}, MEAN]),
+)
 def test_a_step_size_that_falls_to_zero_and_rises_again_does_no_harm(make, dtype, keys):
     """In bfloat16 the small steps round to zero."""
     rates = [*np.linspace(1, 0, 100), *[1e-9] * 60, *[0] * 10, *np.linspace(1, 0.2, 80)]
@@ -258,7 +259,6 @@ def train_two_optimizers(folder, end, parts=3, saves=True, **keys):
         return row(model), duals(peers), peers.state_dict()["engine"].get("parameters")
 
 
-@pytest.mark.core
 @pytest.mark.mpi
 @pytest.mark.parametrize("keys", [{}, {"delay": 3}, MEAN | {"delay": 3, "outer_momentum": 0.5}], ids=str)
 def test_a_state_from_the_middle_of_a_cycle_resumes_with_the_same_bits(shared, keys):

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.all_cases import repetitions
 from tests.support.mpirun import MPIRUN, mpirun
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -39,7 +40,7 @@ from tests.torch.random_scripts import (
 )
 from tests.torch.script_runner import Record, Run, difference, violations
 
-SCRIPTS = 6
+SCRIPTS = repetitions(4, 6)
 PATIENCE = 60
 """The seconds after which a run is taken to hang."""
 
@@ -157,6 +158,8 @@ def test_a_directed_script(name: str, check: Check) -> None:
 
 
 @pytest.mark.skipif(MPIRUN is None, reason="needs mpirun")
+@pytest.mark.warm
+@pytest.mark.long
 def test_the_directed_scripts_on_two_ranks() -> None:
     """The pass on three ranks runs these and the random ones."""
     arguments = "-m", "pytest", "-q", "-p", "no:cacheprovider", "--with-mpi", "-m", "mpi", "-k", "directed", __file__

@@ -12,7 +12,10 @@ from decentral.launcher import launched
 from tests.support.mpirun import MPIRUN, mpirun, ours
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
-pytestmark = pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun")
+pytestmark = [
+    pytest.mark.warm,
+    pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun"),
+]
 EXAMPLES = Path(__file__).parents[2] / "launch" / "examples"
 METRICS = {"bytes_sent", "seconds_waited", "disagreement"}
 

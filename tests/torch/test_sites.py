@@ -35,6 +35,7 @@ peers.close(average=True)
 """
 
 
+@pytest.mark.warm
 def test_histories(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     status, _, err = mpirun(4, "-m", "mpi4py", "-m", "tests.torch.site_histories", seconds=600)

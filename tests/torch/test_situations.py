@@ -9,6 +9,7 @@ import pytest
 import decentral
 from decentral.errors import ConfigError, DivergedError
 from decentral.torch.loop.saving import storage
+from tests.all_cases import covering
 from tests.torch.models import RANK, RANKS, batch, duals, joined, nn, row, seeded, spread, torch, train
 
 pytestmark = pytest.mark.mpi
@@ -16,7 +17,10 @@ SGD = partial(torch.optim.SGD, momentum=0.5)
 LAST = RANKS - 1
 
 
-@pytest.fixture(params=["pairs", "primal-dual", "lead"])
+METHODS = ["pairs", "primal-dual", "lead"]
+
+
+@pytest.fixture(params=METHODS)
 def join(request):
     return partial(joined, algorithm=request.param)
 
@@ -140,7 +144,7 @@ def test_the_whole_state_dict_is_saved_and_averaged(shared):
 # --- ranks that stop ---
 
 
-@pytest.mark.parametrize("stopped", [[0], [1], [0, 2]], ids=str)
+@pytest.mark.parametrize(("join", "stopped"), covering(METHODS, [[0, 2], [1], [0]]), indirect=["join"], ids=str)
 def test_the_others_reach_their_own_optimum_and_a_rank_can_return(join, stopped):
     training = [rank for rank in range(RANKS) if rank not in stopped]
     model = scalar()

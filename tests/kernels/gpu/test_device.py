@@ -24,6 +24,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.problems import LeastSquares, Logistic, NonconvexLogistic, Quadratic, Softmax, TorchModule
 from decentral.random import Key, Purpose
 from decentral.state import rows
+from tests.all_cases import covering
 from tests.cases import ANYWHERE, hood_of, logistic_data, p100
 from tests.kernels.gpu import strict
 from tests.runner import in_flight
@@ -557,6 +558,7 @@ def test_the_command_line_says_what_is_missing(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["lt-admm-cc", "lt-admm-cc-inner", "lead"])
+@pytest.mark.usefixtures("no_search")
 def test_masses_and_weights_by_samples(cuda, tmp_path, name):
     keys = {
         "algorithm": {"name": name, "step_size": 0.01},
@@ -569,8 +571,7 @@ def test_masses_and_weights_by_samples(cuda, tmp_path, name):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("device_buffers", ["no", "yes"])
-@pytest.mark.parametrize("event", [*in_flight.EVENTS, in_flight.restart])
+@pytest.mark.parametrize(("device_buffers", "event"), covering(["no", "yes"], [*in_flight.EVENTS, in_flight.restart]))
 def test_an_event_with_a_long_message_in_flight(emulator, stand_in, tmp_path, monkeypatch, event, device_buffers):
     monkeypatch.setattr("decentral.neighborhood.mpi_exchange.LONG_ON_ONE_HOST", 24)
     stand_in(emulator)

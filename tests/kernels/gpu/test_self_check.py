@@ -86,6 +86,7 @@ def test_a_kernel_of_the_method_is_checked_at_its_first_call(cupy, tmp_path, mon
 
 
 @each_compressor
+@pytest.mark.usefixtures("no_search")
 def test_a_run_without_kernels_has_the_bits_of_the_cpu(cupy, tmp_path, c):
     module = cupy(forced=True)
     name = "dyna-cold" if c["name"] == "absolute" else "choco-sgd"
@@ -217,7 +218,6 @@ def report(monkeypatch, capsys):
     return lambda: (gpu_check.check_gpu(), capsys.readouterr().out)
 
 
-@pytest.mark.core
 def test_the_report_covers_every_kernel(cupy, report, kernel_names):
     module = cupy()
     passed, text = report()
