@@ -28,7 +28,8 @@ if [[ $(cat "$old/pins" 2>/dev/null) != "$pins" ]]; then
 fi
 
 quick=(
-  tests/{data,topologies,registry,random} tests/experiment/test_{checkpoint,notebook,starts_and_metrics}.py
+  tests/{data,registry,random} tests/topologies/test_{files,topologies,attributes}.py
+  tests/experiment/test_{checkpoint,notebook,starts_and_metrics}.py
   tests/graph/test_{graph,weights}.py tests/problems/test_{derivatives,sparse_models}.py
   tests/compressors/test_{definitions,places}.py tests/reductions/test_reductions.py tests/autotune/test_every_agent.py
   tests/report/test_{escaping,report_compare}.py tests/compat/test_stored.py tests/cli/test_first_steps.py tests/runner/test_sites.py

@@ -12,7 +12,8 @@
 # This script must work on macOS, with bash 3.2 and without GNU's programs.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-known="style format core core-ranks types manual ranks layout floors mpis slurm serial"
+known="style format core core-ranks types manual ranks layout floors mpis slurm numerics serial"
+numerics="algorithms autotune compressors graph invariants paper reductions timing topologies" # folders of tests/
 records=.pytest_cache/stages # has a file for each stage that has not passed, with its failed tests
 refuse() { echo "test.sh: $1: give one or more of $known" >&2; exit 2; }
 
@@ -21,7 +22,7 @@ record_option=--record-failures
 case $mode in
   "") stages="style format core core-ranks" ;;
   --quick) stages="style format core" ;;
-  --all) stages="style format floors mpis types manual ranks layout slurm serial" ;;
+  --all) stages="style format mpis floors types manual numerics ranks layout slurm serial" ;;
   --stage)
     shift
     stages=${*:-}
@@ -82,7 +83,8 @@ exec_stage() { # a stage, then the arguments of this script; call it in a subshe
     floors) exec bash launch/floors.sh "$record" ;;
     mpis) exec bash tests/mpis/environments.sh ;;
     slurm) exec $pytest -p no:cacheprovider tests/slurm -m slurm ;;
-    serial) exec $in_parallel -m "not mpi and not slurm" ;;
+    numerics) exec $pytest -m "not mpi" $(printf 'tests/%s ' $numerics) ;;
+    serial) exec $in_parallel -m "not mpi and not slurm" $(printf -- '--ignore=tests/%s ' $numerics) ;;
     paths) exec $pytest -m "not mpi" "$@" ;;
   esac
 }
@@ -104,22 +106,10 @@ passes() { rm -f "$records/$1"; }
 fails() { echo "FAILED: $1"; failed="$failed $1"; }
 
 beside=
-wait_for_those_beside() {
-  local job stage
-  for job in $beside; do
-    stage=${job%:*}
-    echo; echo "== $stage"
-    if wait "${job#*:}"; then passes $stage; else fails $stage; fi
-    cat "$scratch/$stage.log"
-  done
-  beside=
-}
-
 for stage in $stages; do
   # Otherwise all ranks, and then all workers, would compile the same modules at the same time. The stages report any error.
-  [[ $mode != --all || $stage != ranks ]] || python -m pytest --strict-skips --collect-only >/dev/null || true
-  [[ $stage != slurm ]] || wait_for_those_beside # from here on, tests need the other MPIs
-  if [[ $mode == --all && " floors mpis slurm " == *" $stage "* ]]; then
+  [[ $mode != --all || $stage != numerics ]] || python -m pytest --strict-skips --collect-only >/dev/null || true
+  if [[ $mode == --all && " floors numerics slurm " == *" $stage "* ]]; then
     # These leave a core free, so they run beside the next stages. Their failures appear at once, on stderr.
     timed_stage $stage >"$scratch/$stage.log" &
     beside="$beside $stage:$!"
@@ -130,7 +120,12 @@ for stage in $stages; do
     note_time $stage
   fi
 done
-wait_for_those_beside
+for job in $beside; do
+  stage=${job%:*}
+  echo; echo "== $stage"
+  if wait "${job#*:}"; then passes $stage; else fails $stage; fi
+  cat "$scratch/$stage.log"
+done
 
 echo; echo "Time of each stage:"; echo "$(<"$scratch/times")"; echo
 [[ ! -s $scratch/tests ]] || { python -m tests.times "$scratch/tests"; echo; }

@@ -37,7 +37,8 @@ def test_auto_finds_the_narrow_range_of_form_a_on_tall_data():
     assert outcome.status == "target"
 
 
-@pytest.mark.parametrize("seed", [0, *map(long, [1, 20, 27, 34, 41])])
+@pytest.mark.parametrize("seed", [0, 1, 20, 27, 34, 41])
+@pytest.mark.long
 def test_auto_does_not_lose_to_the_grid(seed):
     keys = against_grid.case(seed)
     assert (

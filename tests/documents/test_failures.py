@@ -97,7 +97,7 @@ def test_stages_run_alone(script):
 
 @pytest.mark.parametrize("broken, stage", [("mypy", "types"), ("-n 8", "layout"), ("floors.sh", "floors")])
 def test_only_the_failed_stage_is_repeated(script, broken, stage):
-    stages = ["style", "format", "types", "manual", "ranks", "layout", "floors", "mpis", "serial", "slurm"]
+    stages = "style format mpis types manual ranks layout serial floors numerics slurm".split()
     assert script("--all", broken=broken) == (1, stages)
     assert script("--failed", broken=broken) == (1, [stage])
     assert script("--failed") == (0, [stage])

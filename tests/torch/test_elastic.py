@@ -333,7 +333,6 @@ def run_with_signals(seed, command, ranks, folder, variables=None):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.warm
 def test_ranks_hang_die_and_wake_at_random_moments(seed, tmp_path):
     needs_fault_tolerance()
     ranks = 4 + seed % 2
