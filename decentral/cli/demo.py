@@ -19,9 +19,9 @@ from decentral.cli.launch import mpirun
 from decentral.cli.launch.program import own_command
 from decentral.cli.launch.stopping import StopSignals
 from decentral.cli.launch.supervisor import exit_status, relay
-from decentral.cli.status import VARIABLE, Event, Status
 from decentral.errors import ConfigError, DataError, install_command, unknown
 from decentral.launcher import launched
+from decentral.status import VARIABLE, Event, Status
 
 CONFIG = Path(__file__).with_name("templates") / "ring-a9a.toml"
 AGENTS = 8

@@ -9,13 +9,13 @@ from collections import Counter
 from typing import Any
 
 from decentral import logs
-from decentral.cli.status import Event, Status, report
 from decentral.errors import counted
 from decentral.experiment import Experiment, marks, shell
 from decentral.launcher import launched
 from decentral.runner import Outcome, recipe
 from decentral.runner.outcome import Reason
 from decentral.runner.provenance import constants
+from decentral.status import Event, Status, report
 from decentral.storage.run_record import RunRecord
 from decentral.storage.upgrade import upgrade
 

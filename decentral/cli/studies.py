@@ -8,8 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from decentral import host
-from decentral.cli import status, tables
+from decentral import host, status
+from decentral.cli import tables
 from decentral.cli.printing import Printer
 from decentral.errors import ConfigError, need
 from decentral.experiment.notebook import graph_table, tables_of

@@ -28,6 +28,7 @@ from typing import Any
 import numpy as np
 
 from decentral.launcher import launched_here, launched_rank, survivable
+from decentral.status import Event, Status, report_of_script
 from decentral.transport.host_names import HostNames
 from decentral.transport.liveness import WAITS, WORKS, Liveness, silence_of_outage
 from decentral.transport.tags import Tag
@@ -147,6 +148,8 @@ class Watchdog(threading.Thread):
         if not (knows_all or silent or working):
             time.sleep(TURN)  # Another rank may know the cause.
         if self.waiting is waiting:
+            if missing[0] in silent:
+                report_of_script(Status(Event.SILENT))
             self.end(f"decentral: {report()} {self.limit_text()}")
 
     def _is_remote(self, rank: int) -> bool:
@@ -208,6 +211,7 @@ class Watchdog(threading.Thread):
         if self.waiting is not waiting:
             return
         if stopped:
+            report_of_script(Status(Event.SILENT))
             what = f"rank {stopped[0]}, which is stopped"
         elif late := sorted(exchange.late()):
             what = f"rank {self.names[late[0]]}, which is stopped, busy, or waits for another"

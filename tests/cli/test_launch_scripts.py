@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from decentral.cli import main
+from decentral.cli.launch.stopping import JOB, TERMINATE
 from tests.support.hosts import NAME, SCRIPT, lab, start
 from tests.support.mpirun import pytestmark  # noqa: F401
 
@@ -68,15 +69,57 @@ def test_the_ranks_of_other_hosts_get_the_signal_too(three_hosts):
         assert job.stdout.read().count("saved") == 2
 
 
+REPORT = "from decentral.status import *; report_of_script(Status({})); 1 / 0"
+
+
 @pytest.mark.parametrize(
-    ("failure", "starts", "status"), [("os.kill(os.getpid(), 9)", 3, 137), ("1 / 0", 1, 1), ("", 1, 0)]
+    ("failure", "starts", "status", "said"),
+    [
+        ("os.kill(os.getpid(), 9)", 3, 137, "no restarts left"),
+        ("resource.setrlimit(resource.RLIMIT_CORE, (0, 0)); os.abort()", 2, 134, "without a new peers.save"),
+        (REPORT.format("Event.SAVED, summary='the same step'"), 2, 1, "without a new peers.save"),
+        (REPORT.format("Event.SILENT"), 3, 1, "has lost a host or a rank"),
+        ("sys.exit(2)", 1, 2, "configuration error"),
+        ("", 1, 0, ""),
+    ],
 )
-def test_a_killed_script_restarts_and_one_with_an_error_does_not(failure, starts, status):
-    program = f"import os, sys; print('start', sys.argv[1:], flush=True); {failure}"
+def test_a_script_restarts_unless_its_failure_would_repeat(failure, starts, status, said):
+    program = f"import os, resource, sys; print('start', sys.argv[1:], flush=True); {failure}"
     done = subprocess.run(
         [*LAUNCH, "--restarts", "2", "-n", "1", "python", "-c", program], capture_output=True, text=True
     )
-    assert (done.stdout.count("start []"), done.returncode) == (starts, status)
+    assert (done.stdout, done.returncode) == ("start []\n" * starts, status)
+    assert said in done.stderr
+
+
+FAILS_AFTER_EACH_SAVE = """
+import io, sys, torch, decentral
+sys.stdout = io.StringIO()
+model = torch.nn.Linear(1, 1)
+peers = decentral.torch.join(model, torch.optim.SGD(model.parameters()))
+done = peers.resume("state") + 1
+peers.save("state", done=done)
+assert done == 3, "CUDA error"
+"""
+
+
+@pytest.mark.warm
+def test_a_script_restarts_for_as_long_as_it_saves_between_its_failures(tmp_path):
+    pytest.importorskip("torch", reason="PyTorch is not installed")
+    command = [*LAUNCH, "--restarts", "2", "-n", "1", "python", "-c", FAILS_AFTER_EACH_SAVE]
+    done = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, timeout=120)
+    assert (done.returncode, done.stderr.count("restarts from its last save")) == (0, 2), done.stderr
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+def test_the_script_that_signals_the_ranks_spares_itself():
+    """Open MPI puts its text into its environment."""
+    token = os.urandom(8).hex()
+    script = TERMINATE.format(mark=f"{JOB}={token}")
+    variables = os.environ | {"OMPI_COMM_WORLD_RANK": "0"}
+    with subprocess.Popen(["sleep", "20"], env=variables | {JOB: token}) as rank:
+        status = subprocess.call(["sh", "-c", script, "another-host"], env=variables | {"OMPI_ARGV": script})
+    assert (status, rank.returncode) == (0, -signal.SIGTERM)
 
 
 def test_restarts_alone_wait_for_a_host_that_is_off(three_hosts):
@@ -113,3 +156,19 @@ def test_min_hosts_fills_the_slots(capsys):
     Path("hosts").write_text("a slots=2\nb slots=3 # fast\n")
     assert main(["launch", "--dry-run", "--restarts=1", "--min-hosts=1", "--hostfile=hosts", "train.py"]) == 0
     assert " -n 5 " in capsys.readouterr().out
+    Path("hosts").write_text("a\nb slots=3\n")
+    assert main(["launch", "--dry-run", "--restarts=1", "--min-hosts=1", "--hostfile=hosts", "train.py"]) == 2
+    assert 'write "a slots=1"' in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("chosen", "excluded"), [({}, "127.0.0.1/8,sppp,docker0"), ({"OMPI_MCA_btl_tcp_if_include": "eth0"}, "")]
+)
+def test_the_ranks_of_srun_avoid_the_bridge_of_docker(machine, monkeypatch, chosen, excluded):
+    for name, text in {"srun": 'echo "$OMPI_MCA_btl_tcp_if_exclude" > excluded', "scontrol": "", "squeue": ""}.items():
+        Path(name).write_text(f"#!/bin/sh\n{text}\n")
+        Path(name).chmod(0o755)
+    os.environ.update(chosen, SLURM_JOB_ID="7", SLURM_JOB_NUM_NODES="2", SLURM_NTASKS="8", SLURM_MPI_TYPE="pmix")
+    monkeypatch.setattr("socket.if_nameindex", lambda: [(1, "eth0"), (2, "docker0")])
+    assert main(["launch", "true"]) == 0
+    assert Path("excluded").read_text().strip() == excluded

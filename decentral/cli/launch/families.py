@@ -58,6 +58,14 @@ class Installation:
         """Whether the job would continue without ranks that die."""
         return self.open_mpi_version >= 5 and continues_after_loss(request.command)
 
+    def tries_all_interfaces(self) -> bool:
+        """Whether the ranks of srun would try every network interface, including Docker's bridge."""
+        return self.family is Family.OPEN_MPI and not _has_interfaces(given_parameters(self.file, ()))
+
+
+def _has_interfaces(parameters: dict[str, str]) -> bool:
+    return any(name.startswith("btl_tcp_if_") for name in parameters)
+
 
 def identify(path: str) -> Installation | None:
     """Return the mpirun of `path`, which is searched like PATH, or None if there is none."""
@@ -150,14 +158,13 @@ def _open_mpi(found: Installation, request: Request, variables: dict[str, str]) 
     if names_hosts:
         flags += across_hosts.forwarding_flags(request, variables, parameters)
     defaults = {variable: value for variable, value in defaults.items() if name_of(variable) not in parameters}
-    has_interfaces = any(name.startswith("btl_tcp_if_") for name in parameters)
     return Mpirun(
         found.file,
         flags,
         defaults | variables,
         survives,
         hides_losses=spans_hosts and not slurm.in_job(),  # Slurm ends a job that loses a node.
-        tries_all_interfaces=spans_hosts and not has_interfaces,
+        tries_all_interfaces=spans_hosts and not _has_interfaces(parameters),
         kills_at_signals=True,
     )
 

@@ -12,6 +12,8 @@ from decentral.cli.launch.mpirun import HOSTFILES
 from decentral.cli.launch.program import file_text
 from decentral.cli.launch.request import Request
 
+SLOTS = re.compile(r"(?::|\s(?:slots|count|cpu)\s*=)\s*(\d+)")
+
 
 @dataclass(frozen=True)
 class HostList:
@@ -45,11 +47,22 @@ class HostList:
     def is_file(self) -> bool:
         return _names_file(self.option)
 
+    def host_without_slots(self) -> str:
+        """Return a host that Open MPI would give a slot for each core, and with them the ranks of later hosts, or ""."""
+        is_for_hydra = any(":" in entry for entry in self.entries)
+        if not self.is_file or self.is_plain or is_for_hydra:
+            return ""
+        for name in self.names[:-1]:
+            entries = [entry for entry in self.entries if _name(entry) == name]
+            if len(entries) == 1 and not SLOTS.search(entries[0]):
+                return name
+        return ""
+
     def host_of_each_rank(self, ranks: int) -> list[str]:
         """Return the hosts of a job that fills all slots. On a plain list, each host gets an equal share of `ranks`."""
         slots = dict.fromkeys(self.names, 0)
         for entry in self.entries:
-            if given := re.search(r"(?::|\s(?:slots|count|cpu)\s*=)\s*(\d+)", entry):
+            if given := SLOTS.search(entry):
                 slots[_name(entry)] += int(given[1])
             elif self.is_plain:
                 slots[_name(entry)] = max(ranks // len(slots), 1)

@@ -44,6 +44,8 @@ def launcher(request: Request, path: str) -> Mpirun:
         protocol = "none" if command in WITHOUT_MPI else families.srun_protocol(found)
     if srun and protocol is not None:
         chosen = families.srun(srun, protocol, path)
+        if found is not None and protocol != "none" and (slurm.nodes() > 1 or not slurm.in_job()):
+            chosen = chosen._replace(tries_all_interfaces=found.tries_all_interfaces())
     elif slurm.in_job():
         chosen = families.mpirun_in_slurm(found, request, path)
     else:

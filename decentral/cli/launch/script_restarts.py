@@ -1,4 +1,4 @@
-"""Restart a user's script after it has lost a host or a rank. With --min-hosts, it goes on with the hosts that answer."""
+"""Restart a user's script after a failure. With --min-hosts, it goes on with the hosts that answer."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from decentral.cli.launch.stopping import StopSignals, end_job
 from decentral.cli.launch.supervisor import Job, run_once
 from decentral.errors import ConfigError
 from decentral.launcher import ListedSites
+from decentral.status import SCRIPT_VARIABLE, Status
 
 WATCH_SECONDS = 10
 """The pause between two probes of the hosts. A host has left or returned when two in a row say so."""
@@ -29,6 +30,8 @@ TRIAL_SECONDS = 300
 """If the script fails this soon after hosts have returned, they may lack its files. They are then left out for as long."""
 KILLED = {signal.SIGKILL, signal.SIGTERM, 128 + signal.SIGKILL, 128 + signal.SIGTERM}
 """The exit statuses of Hydra and of Open MPI if a rank was ended from outside."""
+BAD_INPUT = 2
+"""The exit status after a configuration error, also of argparse."""
 
 
 def with_all_sites(request: Request) -> Request:
@@ -43,6 +46,11 @@ def with_all_sites(request: Request) -> Request:
         raise ConfigError("--min-hosts needs a list of hosts: give --host, or a --hostfile that exists")
     if request.min_hosts > len(listed.names):
         raise ConfigError(f"--min-hosts {request.min_hosts}: give at most the {len(listed.names)} hosts of the list")
+    if name := listed.host_without_slots():
+        raise ConfigError(
+            f'the hostfile does not say how many ranks {name} takes, which --min-hosts must know: write "{name} slots=1" '
+            "with that number, or leave out the numbers of all hosts"
+        )
     ranks = len(listed.host_of_each_rank(request.ranks))
     if request.ranks not in (0, ranks):
         raise ConfigError(
@@ -57,14 +65,17 @@ class ScriptRestarts:
     def __init__(
         self, mpirun: Mpirun, request: Request, stop: StopSignals, prepare: Callable[[Mpirun, Request], Request]
     ):
-        self._mpirun, self._request, self._stop, self._prepare = mpirun, request, stop, prepare
+        self._mpirun = mpirun._replace(variables=mpirun.variables | {SCRIPT_VARIABLE: "1"})
+        self._request, self._stop, self._prepare = request, stop, prepare
+        self._restarts_left = request.restarts
+        self._last_save: Status | None = None
+        self._has_failed_since_save = False
         self._listed = HostList.of(request)
         self._left_out: dict[str, float] = {}  # until when
         self._has_asked_to_pause = self._has_lost_host = False
 
     def run(self) -> int:
         """Return the exit status."""
-        restarts_left = self._request.restarts
         returned: set[str] = set()
         with self._stop, tempfile.TemporaryDirectory(prefix="decentral-launch-") as scratch:
             present = self._answers()
@@ -77,30 +88,43 @@ class ScriptRestarts:
                 if not (job.status or is_lost or is_paused):
                     return 0
                 present = self._answers()
+                is_lost |= bool(used.keys() - present.keys())
+                if job.last_save not in (None, self._last_save):
+                    self._last_save = job.last_save
+                    self._has_failed_since_save = False
                 if is_paused:
                     say("the script has saved, and restarts with the hosts that are back")
-                elif is_lost or used.keys() - present.keys():
-                    if not restarts_left:
-                        say(
-                            "the job is unfinished, and has no restarts left. The same command continues from its last save"
-                        )
-                        return job.status or 1
-                    restarts_left -= 1
-                    say(
-                        f"the job has lost a host or a rank, and restarts from its last save (restarts left: {restarts_left})"
-                    )
-                elif returned and time.monotonic() < began + TRIAL_SECONDS:
+                elif not is_lost and returned and time.monotonic() < began + TRIAL_SECONDS:
                     say(
                         f"the script failed after the return of {', '.join(sorted(returned))}: are its files and data there?"
                     )
                     self._left_out |= dict.fromkeys(returned, time.monotonic() + TRIAL_SECONDS)
                     present = {name: answer for name, answer in present.items() if name not in returned}
-                else:  # An error of the script would only repeat itself.
-                    return job.status
+                elif not self._may_restart(job, is_lost):
+                    return job.status or 1
                 returned = present.keys() - used.keys()
         if self._stop.received:
             return 128 + self._stop.received
         return 1
+
+    def _may_restart(self, job: Job, is_lost: bool) -> bool:
+        """Decide on a restart after a failure, and say why. The loss of a host or a rank need not repeat itself."""
+        cause = "the job has lost a host or a rank"
+        if not is_lost:
+            cause = f"the job has failed with status {job.status}"
+            if job.status == BAD_INPUT:
+                say(f"{cause}, which means a configuration error, so it is not restarted")
+                return False
+            if self._has_failed_since_save:
+                say(f"{cause}. That is its second failure without a new peers.save, so it is not restarted")
+                return False
+            self._has_failed_since_save = True
+        if not self._restarts_left:
+            say("the job is unfinished, and has no restarts left. The same command continues from its last save")
+            return False
+        self._restarts_left -= 1
+        say(f"{cause}, and restarts from its last save (restarts left: {self._restarts_left})")
+        return True
 
     def _answers(self) -> dict[str, Answer]:
         names = [name for name in self._listed.names if self._left_out.get(name, 0) < time.monotonic()]

@@ -24,10 +24,14 @@ TERMINATE = """
 for file in $(grep -lsa {mark} /proc/[0-9]*/environ); do
   process=${{file%/environ}}
   [ "$(uname -n)" != "$0" -a $process/ns/net -ef /proc/self/ns/net ] || continue
+  tr '\\0' '\\n' <$file | grep -qx {mark} || continue
   grep -qa OMPI_COMM_WORLD_RANK= $file && kill ${{process#/proc/}} && echo "decentral-host;;;;;"
 done
 sleep 1"""
-"""A shell script that sends SIGTERM to the marked ranks of a host, unless its argument names that host. It answers if there are any."""
+"""A shell script that sends SIGTERM to the marked ranks of a host, unless its argument names that host. It answers if there are any.
+
+The mark must be a whole variable, because Open MPI puts the text of this script into the script's own environment.
+"""
 SAME_SIGNAL_SECONDS = 0.3
 """One Ctrl-C may arrive twice within this time: from the terminal, and from the program that started the launcher."""
 KILL_SECONDS = 5

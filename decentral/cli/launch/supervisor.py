@@ -1,13 +1,12 @@
 """Supervise mpirun, and restart a run whose ranks were lost.
 
 The exit status of mpirun does not say whether a run has ended: it may be 0 after a host or all ranks were lost. The records
-of `cli.status` do.
+of `decentral.status` do.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import select
 import subprocess
 import sys
@@ -24,7 +23,7 @@ from decentral.cli.launch.placement import Restarts
 from decentral.cli.launch.program import subcommand
 from decentral.cli.launch.request import Request
 from decentral.cli.launch.stopping import StopSignals
-from decentral.cli.status import VARIABLE, Event, Reader, Status, report
+from decentral.status import VARIABLE, Event, Reader, Status, report
 
 DRAIN_SECONDS = 1.0
 """How long output is awaited after mpirun has exited. A daemon that it leaves behind may keep the pipe open."""
@@ -33,8 +32,6 @@ ABORT_SECONDS = 15.0
 ABORTED = b"MPI_ABORT was invoked"
 HOST_LOST = b"lost communication with a remote daemon"
 """Open MPI reports these two events only in its error output."""
-SILENT = re.compile(rb"stopped[.?] The limit is")
-"""The watchdog's message about a rank without a heartbeat has these words."""
 
 
 class Job(NamedTuple):
@@ -46,6 +43,7 @@ class Job(NamedTuple):
     lost_host: bool
     is_silent: bool = False
     """Whether the ranks have given up one that sent no heartbeat."""
+    last_save: Status | None = None
 
 
 def exit_status(child: subprocess.Popen[bytes]) -> int:
@@ -127,7 +125,14 @@ def run_once(mpirun: Mpirun, request: Request, stop: StopSignals) -> Job:
     job_status = exit_status(child)
     if job_status == 0 and Event.ENDED in reported:
         job_status = reported[Event.ENDED].exit_status
-    return Job(job_status, Event.BEGUN in reported, Event.ENDED in reported, errors.lost_host, errors.is_silent)
+    return Job(
+        job_status,
+        Event.BEGUN in reported,
+        Event.ENDED in reported,
+        errors.lost_host,
+        Event.SILENT in reported,
+        reported.get(Event.SAVED),
+    )
 
 
 class _ErrorRelay(threading.Thread):
@@ -138,7 +143,6 @@ class _ErrorRelay(threading.Thread):
         self._child = child
         self._abort_ends_job = abort_ends_job
         self.lost_host = False
-        self.is_silent = False
 
     def run(self) -> None:
         recent = b""
@@ -147,7 +151,6 @@ class _ErrorRelay(threading.Thread):
             _write(sys.stderr.buffer, chunk)
             recent = recent[-len(HOST_LOST) :] + chunk
             self.lost_host |= HOST_LOST in recent
-            self.is_silent |= bool(SILENT.search(recent))
             if self._abort_ends_job and (self.lost_host or ABORTED in recent):
                 deadline = min(deadline, time.monotonic() + ABORT_SECONDS)
             if time.monotonic() > deadline:

@@ -1,4 +1,4 @@
-"""The status that `decentral run` and `decentral study` report to the program that started them.
+"""The status that runs, studies and training scripts report to the program that started them.
 
 The ranks may be on other hosts without a shared folder, so the status travels on their standard output. A record is one line:
 `MARKER` and a JSON object. It is written only if `VARIABLE` is set, and the program that sets it removes the records from the
@@ -11,11 +11,14 @@ import json
 import os
 import re
 import sys
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 
 VARIABLE = "OMPI_DECENTRAL_STATUS"
 """Open MPI passes variables that begin with OMPI_ to other hosts. MPICH and srun pass all variables."""
+SCRIPT_VARIABLE = "OMPI_DECENTRAL_SCRIPT_STATUS"
+"""This variable asks for the records of a script, and not for those of any run that it starts."""
 MARKER = b"\x1edecentral-status "
 TAGS = rb"^\[[^\n\x1e]*(?:>:|\]) ?"
 """What mpirun puts before each line with --tag-output and --timestamp-output."""
@@ -27,6 +30,10 @@ class Event(StrEnum):
     """The run has opened its folder, and has replaced what --force was to replace."""
     ENDED = "ended"
     """The run or study has an outcome, which need not be a success."""
+    SAVED = "saved"
+    """A script has saved a state, which `Status.summary` identifies."""
+    SILENT = "silent"
+    """The ranks of a script have given up one that sent no heartbeat."""
 
 
 @dataclass(frozen=True)
@@ -36,7 +43,7 @@ class Status:
     Attributes:
         event: What has happened.
         folder: The folder of a run or study that has ended.
-        summary: How a run has ended, for display only.
+        summary: How a run has ended, or what a script has saved. It is never parsed.
         kept: Whether the run had ended before, so that its result was read from its folder.
         exit_status: That of a run that has ended. Where ranks may die, mpirun does not pass it on.
     """
@@ -52,8 +59,19 @@ def report(status: Status) -> None:
     """Write `status` as a marked JSON line to the standard output, if the environment variable named by `VARIABLE` is set."""
     if VARIABLE in os.environ:
         sys.stdout.flush()  # the record is then a single write, which the output of other ranks cannot split
-        sys.stdout.write(f"{MARKER.decode()}{json.dumps(asdict(status))}\n")
+        sys.stdout.write(_record(status))
         sys.stdout.flush()
+
+
+def report_of_script(status: Status) -> None:
+    """Like `report`, for `SCRIPT_VARIABLE`. A script may have replaced `sys.stdout` by its log."""
+    if SCRIPT_VARIABLE in os.environ:
+        with suppress(OSError):
+            os.write(1, _record(status).encode())
+
+
+def _record(status: Status) -> str:
+    return f"{MARKER.decode()}{json.dumps(asdict(status))}\n"
 
 
 class Reader:
