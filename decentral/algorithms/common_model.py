@@ -162,14 +162,25 @@ class CommonModel:
 
         return receive
 
-    def pull(self, s: CommonState, x: Agents | None, dual: Agents, k: int, hood: Neighborhood) -> None:
-        """Apply exchange k, which has been received, to the dual variable, and to the models unless x is None."""
+    def pull(
+        self, s: CommonState, x: Agents | None, dual: Agents, k: int, hood: Neighborhood, mask: Array | None = None
+    ) -> None:
+        """Apply exchange k, which has been received, to the dual variable, and to the models unless x is None.
+
+        `mask` is a row of zeros and ones for the part. Where it is 0, nothing changes.
+        """
         columns = columns_of_part(dual.shape[1], self.parts, k)
         blocks = blocks_of(columns)
         ranges = self._ranges(columns.stop - columns.start, hood)
         q = ranges.decode(self._share(s.received, k, ranges.nbytes)[:1])[:, : ranges.size]
         apart = ranges.decode(self._share(s.sent, k, ranges.nbytes))[:, : ranges.size]
         apart -= q
+        if mask is not None:
+            q *= mask
+            apart *= mask
+            owners = hood.agents[hood.agents < ranges.count]
+            residual = self._share(s.residual, k, ranges.width)[: len(owners)]
+            residual *= np.take(ranges.cut(mask, ranges.width), hood.give(owners), axis=0)
         if x is not None:  # (14)
             x[:, columns] -= apart
             s.common[:, columns] += q

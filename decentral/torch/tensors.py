@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -204,7 +205,16 @@ def chunks(t: torch.Tensor, write: bool = False, count: int = 1) -> Iterator[tor
             yield part
 
 
-def _differing(tensors: Iterable[torch.Tensor], ranks: Ranks) -> list[torch.Tensor]:
+def copy_all(targets: list[torch.Tensor], sources: list[torch.Tensor]) -> None:
+    """Copy many tensors in few launches. On CUDA, older versions of PyTorch write all targets of a call in the first one's type."""
+    by_types = defaultdict(list)
+    for target, source in zip(targets, sources, strict=True):
+        by_types[target.dtype, source.dtype].append((target, source))
+    for pairs in by_types.values():
+        torch._foreach_copy_(*zip(*pairs, strict=True))
+
+
+def differing(tensors: Iterable[torch.Tensor], ranks: Ranks) -> list[torch.Tensor]:
     """Return the tensors whose values are not the same on all ranks. This call is COLLECTIVE."""
     tensors = list(tensors)
     if ranks.size == 1 or not tensors:
@@ -222,7 +232,7 @@ def _of_rank(part: torch.Tensor, ranks: Ranks, root: int) -> torch.Tensor:
 
 def broadcast(tensors: Iterable[torch.Tensor], ranks: Ranks) -> None:
     """Give all ranks the values of rank 0. Tensors that are equal already are not sent. This call is COLLECTIVE."""
-    for t in _differing(tensors, ranks):
+    for t in differing(tensors, ranks):
         for part in chunks(t, write=ranks.rank > 0):
             values = _of_rank(part, ranks, 0)
             if ranks.rank:
@@ -253,11 +263,11 @@ def average(tensors: Iterable[torch.Tensor], ranks: Ranks, counts: bool = True, 
         counts: Whether this rank contributes to the means.
         write: Whether this rank stores the results.
     """
-    differing = _differing(tensors, ranks)
-    if not differing:
+    unequal = differing(tensors, ranks)
+    if not unequal:
         return
     counted = [rank for rank, its_counts in enumerate(ranks.all_gather(counts)) if its_counts]
-    for t in differing:
+    for t in unequal:
         for part in chunks(t, write):
             if part.is_floating_point():
                 result = total(part if counts else torch.zeros_like(part), ranks, working_type([part])) / len(counted)
@@ -268,7 +278,7 @@ def average(tensors: Iterable[torch.Tensor], ranks: Ranks, counts: bool = True, 
 
 
 @cache
-def _multipliers(device: torch.device) -> torch.Tensor:
+def hash_factors(device: torch.device) -> torch.Tensor:
     odd = np.random.default_rng(0).integers(1 << 15, size=FINGERPRINT_WORDS, dtype=np.int32) * 2 + 1
     return torch.from_numpy(odd).to(device)
 
@@ -280,7 +290,7 @@ def fingerprint(tensors: Iterable[torch.Tensor], devices: bool = True) -> int:
         sums: list[torch.Tensor] = []
         for part in chunks(t):
             words = part.view(torch.int16 if part.element_size() > 1 else torch.uint8)
-            multipliers = _multipliers(part.device)
+            multipliers = hash_factors(part.device)
             sums += [(block * multipliers[: len(block)]).sum() for block in words.split(FINGERPRINT_WORDS)]
         for number in torch.stack(sums).tolist() if sums else ():
             found = (found * 1_000_003 + number + (devices and sums[0].is_cuda)) % (2**61 - 1)

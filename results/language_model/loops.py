@@ -76,7 +76,7 @@ class Joined:
         self.module = model
         keys = {key: settings[key] for key in JOIN_KEYS if key in settings}
         peers = decentral.torch.join(model, optimizer, algorithm="lt-admm-cc", **keys)
-        self.mean_model = peers.average
+        self.mean_model = partial(peers.average, stale=True)
         self.save = peers.save
         self.close = partial(peers.close, average=True)
 

@@ -34,6 +34,22 @@ class Fault(Named):
     INTERRUPTED = "interrupted"
 
 
+class Way(Named):
+    """How a script writes weights. torch.distributed.checkpoint writes in place, and then calls `load_state_dict`."""
+
+    DATA = "through .data"
+    IN_PLACE = "in place"
+    STATE_DICT = "load_state_dict"
+    BOTH = "in place, and then load_state_dict"
+
+
+class Change(Named):
+    ONE_ENTRY = "one entry"
+    ROWS = "some rows are rescaled"
+    PRUNE = "every third entry becomes zero"
+    NOISE = "each rank adds its own noise to a bias"
+
+
 @dataclass(frozen=True)
 class Setup:
     """The model, its optimizers, and the arguments of `join`."""
@@ -51,6 +67,17 @@ class Setup:
     parts: int = 0
     exchange: str = ""
     outer_momentum: float = 0.0
+    compressor: str = ""
+    masked: bool = False
+
+    @property
+    def clips(self) -> bool:
+        """Clipping then has a state, and waits for nobody."""
+        return bool(self.parts and self.delay)
+
+    @property
+    def compresses_mean(self) -> bool:
+        return bool(self.exchange and self.compressor)
 
 
 @dataclass(frozen=True)
@@ -74,9 +101,30 @@ class Evaluate:
 
 @dataclass(frozen=True)
 class Average:
-    """`peers.average()`, perhaps with other weights swapped in."""
+    """`peers.average()` and `peers.averaged()`, perhaps with other weights swapped in."""
 
     swapped: bool = False
+
+
+@dataclass(frozen=True)
+class Edit:
+    change: Change
+    way: Way
+
+
+@dataclass(frozen=True)
+class RollBack:
+    """Steps with a far too large learning rate, which all ranks then undo."""
+
+    way: Way
+
+
+@dataclass(frozen=True)
+class BadBatch:
+    """One loss of a rank is multiplied by `float(factor)`. The loop skips its steps while the norm is large."""
+
+    rank: int
+    factor: str
 
 
 @dataclass(frozen=True)
@@ -124,6 +172,7 @@ class Resume:
 
 
 Action = Train | Mix | Evaluate | Average | Meet | Inspect | Thaw | LoadWeights | Snapshot | Rewind | Save | Resume
+Action |= Edit | RollBack | BadBatch
 
 
 @dataclass(frozen=True)
@@ -138,20 +187,25 @@ class Script:
 
 
 def draw(seed: int, ranks: int) -> Script:
-    """Return the script of a seed."""
+    """Return the script of a seed. An odd one has parts, a delay and two bits, on a graph or with a common model."""
     rng = random.Random(seed)
-    setup = _draw_setup(rng)
+    setup = _draw_setup(rng, rng.choice(ALGORITHMS))
+    if seed % 2:
+        setup = _draw_setup(rng, "lt-admm-cc")
+        setup = replace(setup, parts=2, delay=rng.randint(1, 2), compressor="eden:2", masked=rng.random() < 0.7)
     actions: list[Action] = []
     for _ in range(rng.randint(4, 9)):
         if rng.random() < 0.6:
             actions.append(_draw_training(rng, ranks, setup.every))
-        actions += _draw_calls(rng, ranks, actions)
+        if rng.random() < 0.35:
+            actions += _draw_surprise(rng, ranks, setup)
+        else:
+            actions += _draw_calls(rng, ranks, actions)
     actions.append(Train((2 * setup.every,) * ranks))
     return Script(setup, actions)
 
 
-def _draw_setup(rng: random.Random) -> Setup:
-    algorithm = rng.choice(ALGORITHMS)
+def _draw_setup(rng: random.Random, algorithm: str) -> Setup:
     setup = Setup(
         algorithm=algorithm,
         graph=rng.choice(["path", "ring"]),
@@ -179,6 +233,17 @@ def _draw_training(rng: random.Random, ranks: int, every: int) -> Train:
     common = rng.randint(0 if gap else 1, 3)
     longer = rng.sample(range(ranks), rng.randint(1, ranks - 1))
     return Train(tuple(common + gap if rank in longer else common for rank in range(ranks)))
+
+
+def _draw_surprise(rng: random.Random, ranks: int, setup: Setup) -> list[Action]:
+    way = rng.choice(list(Way))
+    choices: list[Action] = [*(Edit(change, way) for change in Change), RollBack(way)]
+    if setup.clips:
+        choices += [BadBatch(rng.randrange(ranks), factor) for factor in ("nan", "1e8")]
+    actions = [Meet(), Train((rng.randint(1, 4),) * ranks), rng.choice(choices)]
+    if rng.random() < 0.4:
+        actions.append(Train((rng.randint(1, 3),) * ranks))
+    return [*actions, Average()]
 
 
 def _draw_calls(rng: random.Random, ranks: int, earlier: list[Action]) -> list[Action]:
@@ -221,8 +286,9 @@ def uninterrupted(script: Script) -> Script | None:
     if _follows(history, [LoadWeights()], (Resume, Rewind)):
         return None
     saves = (Save, Snapshot, Inspect)
-    # With delay, a save completes the exchange for the weights of that moment, and not for those that are loaded or swapped in later.
-    keeps_saves = script.setup.delay and _follows(history, [LoadWeights(), Average(swapped=True)], saves)
+    # With delay, a save completes the exchange for the weights of that moment, so it matters if the script writes others.
+    writes = [LoadWeights(), Average(swapped=True), *(action for action in history if isinstance(action, Edit))]
+    keeps_saves = script.setup.delay and (_follows(history, writes, saves) or _follows(history[::-1], writes, saves))
     actions: list[Action] = []
     for action in history:
         if isinstance(action, saves):

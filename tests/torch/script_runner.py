@@ -1,10 +1,11 @@
 """Executes the scripts of `random_scripts.py`, and checks what must hold in every script.
 
-A run communicates only through `peers`. What concerns several ranks is recorded, and compared when the run is over.
+A run communicates only through `peers`, except in a `BadBatch`. What concerns several ranks is recorded, and compared when the run is over.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from copy import deepcopy
@@ -19,10 +20,23 @@ from torch import nn
 import decentral
 from decentral.errors import ConfigError
 from tests.torch import random_scripts as scripts
-from tests.torch.models import RANK, batch, duals, row, seeded
-from tests.torch.random_scripts import Fault, Script, Second
+from tests.torch.models import RANK, RANKS, batch, duals, row, seeded
+from tests.torch.random_scripts import Change, Fault, Script, Second, Way
 
 LEARNING_RATE = 0.01
+MASKED = (torch.arange(320).view(40, 8) % 5 == 0) | (torch.arange(40)[:, None] < 3)
+"""These entries of the second layer have no gradient in a masked script, and keep their `CONSTANTS`."""
+CONSTANTS = 0.125 * (torch.arange(320).view(40, 8) % 2)
+
+
+@dataclass
+class Mean:
+    """`result` must be the mean of `own` over the ranks that count. If it is compressed, `step` is the longest so far."""
+
+    own: torch.Tensor
+    result: torch.Tensor
+    counts: bool = True
+    step: float = 0.0
 
 
 @dataclass
@@ -34,12 +48,16 @@ class Record:
         trace: The losses that led to the final state, and then that state.
         duals: By action, the dual variables. They are empty outside the team.
         mixes: By action, the weights before and after exchanges.
+        means: By action, what must be a mean.
+        norms: What clipping has returned, by the number of loads, the step, the optimizer, and its calls.
     """
 
     faults: list[str] = field(default_factory=list)
     trace: list[Any] = field(default_factory=list)
     duals: dict[str, dict[Any, torch.Tensor]] = field(default_factory=dict)
     mixes: dict[str, tuple[torch.Tensor, torch.Tensor]] = field(default_factory=dict)
+    means: dict[str, Mean] = field(default_factory=dict)
+    norms: dict[tuple[int, ...], float] = field(default_factory=dict)
 
 
 @dataclass
@@ -66,6 +84,7 @@ class Attachment:
 def network() -> nn.Sequential:
     model = nn.Sequential(nn.Linear(4, 8), nn.Tanh(), nn.Linear(8, 40), nn.Tanh(), nn.Linear(40, 2))
     model[0].requires_grad_(False)
+    model[2].weight.data[MASKED] = CONSTANTS[MASKED]
     return model
 
 
@@ -96,6 +115,12 @@ class Run:
         self.attachment = Attachment()
         self.saved: Kept | None = None
         self.snapshot: Kept | None = None
+        self.longest_step = 0.0
+        self.loads = 0
+        # Until join has seen both optimizers, each step of one counts. A rank that starts late then makes other calls.
+        starts_late = any(isinstance(one, scripts.Train) and 0 in one.iterations for one in script.actions)
+        self.clips_in_step_with_others = self.setup.second is Second.NONE or not starts_late
+        self.clips = Counter[tuple[int, ...]]()
 
     def execute(self) -> Record:
         self._join(seed=0)
@@ -105,8 +130,12 @@ class Run:
         self.where = "the end"
         state = self._inspect()
         trace = [*self.record.trace, {key: state[key] for key in ("model", "optimizers")}, duals(self.peers)]
+        own = row(self.model)
+        self.peers.close(average=True)
+        self._note_export(own, self.model)
         if self.saved is not None:
             self._resume()
+            self._resume_without_a_file()
         self.record.trace = trace
         self.peers.close()
         return self.record
@@ -114,6 +143,9 @@ class Run:
     def _join(self, seed: int) -> None:
         setup = self.setup
         self.model = seeded(network, seed).to(self.dtype)
+        self.ema = deepcopy(self.model).requires_grad_(False)
+        if setup.masked:
+            self.model[2].weight.register_hook(lambda gradient: gradient.masked_fill(MASKED, 0))
         parameters = list(self.model.parameters())
         groups = {
             Second.NONE: [parameters],
@@ -123,19 +155,23 @@ class Run:
         kind = getattr(torch.optim, setup.optimizer)
         momentum = {"momentum": 0.5} if setup.optimizer == "SGD" else {}
         self.optimizers = [kind(group, lr=LEARNING_RATE, **momentum) for group in groups]
+        for optimizer in self.optimizers:
+            optimizer.register_step_post_hook(self._measure_step)  # It precedes the hook of join.
         keys: dict[str, Any] = {"algorithm": setup.algorithm, "graph": setup.graph}
         if setup.delay:
             keys["delay"] = setup.delay
         if setup.exchange:
             keys |= {"exchange": setup.exchange, "outer_momentum": setup.outer_momentum}
             keys["compressor"] = "identity"  # The sum of the dual variables is then 0, and not the residual.
+        if setup.compressor:
+            keys["compressor"] = setup.compressor
         if setup.parts:
             keys["parts"] = setup.parts
         self.peers = decentral.torch.join(
             self.model, self.optimizers[0], every=setup.every, overlap=setup.overlap, **keys
         )
 
-    def _act(self, action: scripts.Action) -> None:
+    def _act(self, action: scripts.Action) -> None:  # noqa: C901
         match action:
             case scripts.Train(iterations):
                 self._train(iterations[RANK])
@@ -146,7 +182,13 @@ class Run:
                     self.record.trace.append(self._loss().item())
             case scripts.Average(swapped):
                 with self._swapped(swapped), self._same_weights():
-                    self.record.trace.append(row(self.peers.average()))
+                    self._export()
+            case scripts.Edit(change, way):
+                self._write(self._edited(change), way)
+            case scripts.RollBack(way):
+                self._roll_back(way)
+            case scripts.BadBatch():
+                self._train_with_bad_batch(action)
             case scripts.Meet():
                 self.peers.mean(0)
             case scripts.Inspect():
@@ -174,7 +216,7 @@ class Run:
         return (self.model(inputs.to(self.dtype)) - RANK).square().mean()
 
     def _train(self, iterations: int) -> None:
-        ordered = self.optimizers[::-1] if self.setup.second_steps_first else self.optimizers
+        ordered = self._ordered_optimizers()
         for _ in range(iterations):
             for optimizer in ordered:
                 if optimizer is ordered[0] or not self.setup.one_backward:
@@ -182,9 +224,72 @@ class Run:
                     loss = self._loss()
                     loss.backward()
                     self.record.trace.append(loss.item())
-                if self.setup.parts and self.setup.delay:  # Clipping then has a state, and waits for nobody.
-                    self.peers.clip_grad_norm_(self.model.parameters(), 1.0)
-                optimizer.step()
+                if self.setup.clips:
+                    self._clip(optimizer)
+                self._step(optimizer)
+
+    def _clip(self, optimizer: Any) -> float:
+        norm = self.peers.clip_grad_norm_(self.model.parameters(), 1.0).item()
+        step = self.loads, self.peers.steps, self.optimizers.index(optimizer)
+        self.clips[step] += 1
+        if self.clips_in_step_with_others:
+            self.record.norms[*step, self.clips[step]] = norm
+        self.record.trace.append(norm)
+        return norm
+
+    def _step(self, optimizer: Any) -> None:
+        with optimizer.register_step_pre_hook(self._note_weights):  # It follows the hook of join.
+            optimizer.step()
+
+    def _note_weights(self, *_: Any) -> None:
+        if self.setup.compresses_mean:
+            self.before_step = row(self.model)
+
+    def _measure_step(self, optimizer: Any, *_: Any) -> None:
+        if self.setup.compresses_mean and optimizer.param_groups[0]["lr"] == LEARNING_RATE:
+            self.longest_step = max(self.longest_step, row(self.model).dist(self.before_step).item())
+
+    def _train_with_bad_batch(self, bad: scripts.BadBatch) -> None:
+        """The ranks wait for each other in each iteration, as they do when a script gathers its loss."""
+        from mpi4py import MPI
+
+        spreading = 2 * RANKS * self.setup.every
+        self._train(spreading)  # A restart of the method, as after a thaw, would drop the norms that travel.
+        skips = 0
+        for iteration in range(spreading + 3):
+            self.model.zero_grad()
+            loss = self._loss()
+            if iteration == 0 and RANK == bad.rank:
+                loss = loss * float(bad.factor)
+            loss.backward()
+            if self._clip(self._ordered_optimizers()[0]) < 1e4:
+                for optimizer in self._ordered_optimizers():
+                    self._step(optimizer)
+            else:
+                skips += 1
+            MPI.COMM_WORLD.Barrier()
+        if not 1 <= skips <= 2:
+            self._fault(f"the guard has fired {skips} times")
+
+    def _ordered_optimizers(self) -> list[Any]:
+        if self.setup.second_steps_first:
+            return self.optimizers[::-1]
+        return self.optimizers
+
+    def _roll_back(self, way: Way) -> None:
+        """Without a learning rate, the weights must then stay at the mean of the loaded ones."""
+        weights, states = deepcopy((self.model.state_dict(), [one.state_dict() for one in self.optimizers]))
+        self._train(12)  # Direct writes that follow each other more closely count as a habit.
+        self._set_learning_rate(10 * LEARNING_RATE)
+        self._train(2)
+        self._write(weights, way)
+        for optimizer, state in zip(self.optimizers, states, strict=True):
+            optimizer.load_state_dict(state)
+        loaded = row(self.model)
+        self._set_learning_rate(0.0)
+        self._train(3 * self.setup.every)
+        self._set_learning_rate(LEARNING_RATE)
+        self.record.means[self.where] = Mean(loaded, row(self.model))
 
     def _mix(self) -> None:
         self.peers.mean(0)
@@ -202,6 +307,41 @@ class Run:
             optimizer.param_groups[0]["lr"] = rate
 
     # --- weights ---
+
+    def _edited(self, change: Change) -> dict[str, torch.Tensor]:
+        weights = deepcopy(self.model.state_dict())
+        match change:
+            case Change.ONE_ENTRY:
+                weights["2.weight"][20, 1] += 8
+            case Change.ROWS:
+                weights["2.weight"][30:] *= torch.where(MASKED[30:], 1, -4)
+            case Change.PRUNE:
+                weights["4.weight"][:, ::3] = 0
+            case Change.NOISE:
+                weights["2.bias"] += batch(1, (40,))
+        return weights
+
+    def _write(self, weights: dict[str, torch.Tensor], way: Way) -> None:
+        for name, p in self.model.named_parameters():
+            if way is Way.DATA:
+                p.data.copy_(weights[name])
+            elif way is not Way.STATE_DICT:
+                p.detach().copy_(weights[name])
+        if way in (Way.STATE_DICT, Way.BOTH):
+            self.model.load_state_dict(weights)
+
+    def _export(self) -> None:
+        copy = self.peers.average()
+        self._note_export(row(self.model), copy)
+        self.record.trace.append(row(copy))
+        with self.peers.averaged():
+            if not torch.equal(row(self.model), row(copy)):
+                self._fault("averaged() differs from average()")
+
+    def _note_export(self, own: torch.Tensor, exported: nn.Sequential) -> None:
+        self.record.means[self.where] = Mean(own, row(exported), self.peers._training.team.is_member, self.longest_step)
+        if self.setup.masked and (exported[2].weight != CONSTANTS)[MASKED].any():
+            self._fault("masked weights have moved")
 
     def _other_weights(self) -> dict[str, torch.Tensor]:
         with torch.random.fork_rng(devices=[]):
@@ -255,6 +395,7 @@ class Run:
 
     def _save(self, save: scripts.Save) -> None:
         failed = False
+        torch.optim.swa_utils.get_ema_multi_avg_fn(0.5)([*self.ema.parameters()], [*self.model.parameters()], 0)
         self.attachment.broken = save.fault is Fault.FAILS and save.faulty_rank == RANK
         with self._same_weights(), ExitStack() as patches:
             if save.fault is Fault.INTERRUPTED:
@@ -262,7 +403,7 @@ class Run:
                 if save.faulty_rank == RANK:
                     patches.enter_context(mock.patch("decentral.torch.loop.saving.storage.write", _write_a_part))
             try:
-                self.peers.save(self.folder, *self.optimizers, self.attachment, done=save.done[RANK])
+                self.peers.save(self.folder, *self.optimizers, self.attachment, self.ema, done=save.done[RANK])
             except ConfigError:
                 failed = True
         if failed != (save.fault is not Fault.NONE):
@@ -275,12 +416,24 @@ class Run:
         with self._same_weights():
             self.peers.close()
         self._join(seed=1)
-        done = self.peers.resume(self.folder, *self.optimizers, self.attachment)
+        done = self.peers.resume(self.folder, *self.optimizers, self.attachment, self.ema)
         if done != self.saved.done:
             self._fault(f"resume has returned {done}, and not {self.saved.done}")
         self._continue_from(self.saved)
 
+    def _resume_without_a_file(self) -> None:
+        """All ranks must get the mean EMA of the others."""
+        own = row(self.ema)
+        has_faults = any(getattr(action, "fault", None) is Fault.INTERRUPTED for action in self.script.actions)
+        if has_faults or not self.peers._training.team.is_complete:
+            return
+        if RANK == 0:
+            max(self.folder.glob("*of*.pt")).unlink()
+        self.peers.resume(self.folder, *self.optimizers, self.attachment, self.ema, allow_missing=True)
+        self.record.means["the EMA on other sites"] = Mean(own, row(self.ema), counts=RANK < RANKS - 1)
+
     def _continue_from(self, kept: Kept) -> None:
+        self.loads += 1
         self.record.trace = list(kept.trace)
         state = self._inspect()
         for one in state, kept.state:  # a load does not forget the optimizers that have appeared since
@@ -303,10 +456,36 @@ def _write_a_part(path: Path, state: dict[str, Any]) -> None:
     raise ConfigError("interrupted")
 
 
+def _wrong_means(records: list[Record], setup: scripts.Setup) -> Iterator[str]:
+    for where in records[0].means:
+        every = [record.means[where] for record in records]
+        own = torch.stack([mean.own for mean in every if mean.counts])
+        result = every[0].result
+        error = result.dist(own.mean(dim=0)).item()
+        # Two bits in both directions leave half of a vector, here of the steps of a cycle and the delay.
+        allowed = 0.5 * (setup.parts * setup.every + setup.delay) * max(mean.step for mean in every)
+        if not error <= allowed + 1e-6 * result.norm():
+            yield f"{where}: the result is {error:.2g} from the mean, where {allowed:.2g} is allowed"
+        if not all(torch.equal(mean.result, result) for mean in every):
+            yield f"{where}: the ranks have different results"
+        if result[(own == 0).all(dim=0)].any():
+            yield f"{where}: zeros of all ranks are lost"
+
+
+def _unequal_norms(records: list[Record]) -> Iterator[str]:
+    for call in sorted(set().union(*(record.norms for record in records))):
+        norms = {record.norms[call] for record in records if call in record.norms}
+        if len(norms) > 1:
+            yield f"clipping has returned {norms} in the call {call}"
+
+
 def violations(records: list[Record], setup: scripts.Setup) -> list[str]:
     """Return what does not hold in the records of all ranks."""
     tolerance = 1e-5 if setup.double else 5e-2
     found = [f"rank {rank}, {fault}" for rank, record in enumerate(records) for fault in record.faults]
+    found += [*_wrong_means(records, setup), *_unequal_norms(records)]
+    if setup.compresses_mean:  # The sums below then hold only with the residual.
+        return found
     largest = 1e-3
     for where in records[0].duals:
         every = [record.duals[where] for record in records]

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, DivergedError
 from decentral.neighborhood.ranks import Ranks
 from tests.torch.models import RANK, RANKS, joined, nn, row, seeded, torch
 
@@ -87,7 +87,7 @@ def clipped_means(keys, gradients):
     with peers:
         for gradient in gradients:
             model[0].grad = gradient.clone()
-            assert peers.clip_grad_norm_(model.parameters(), 1.0).isfinite()
+            assert peers.clip_grad_norm_(model.parameters(), 1.0).isfinite() or not gradients.isfinite().all()
             norms.append(peers.mean(torch.stack([gradient, model[0].grad])).norm(dim=1))
             optimizer.step()
     return torch.stack(norms).T
@@ -122,6 +122,43 @@ def test_a_bad_gradient_is_dropped_where_only_one_rank_would_see_it(keys, capfd)
     before, after = clipped_means(keys, gradients)
     assert after[3] == pytest.approx(before[2] * (RANKS - 1) / RANKS)
     assert ("step 4: the gradient of rank 1 is not finite" in capfd.readouterr().err) == (RANK == 1)
+
+
+@pytest.mark.parametrize(("keys", "skips"), [(RELAYING[0], True), (RELAYING[1], False), (RELAYING[2], False)], ids=str)
+def test_a_training_without_finite_gradients_ends_and_keeps_its_save(keys, skips, shared):
+    model = nn.ParameterList([torch.ones(600)])
+    optimizer, peers = begin(model, **keys)
+    norms = []
+
+    def train(value, steps):
+        for _ in range(steps):
+            model[0].grad = torch.full((600,), value)
+            norms.append(peers.clip_grad_norm_(model.parameters(), 1.0))
+            if norms[-1].isfinite() or not skips:
+                optimizer.step()
+
+    with peers:
+        train(1.0, 2)
+        peers.save(shared, done=1)
+        train(math.nan, 3)
+        with pytest.raises(DivergedError, match="no rank has had a finite gradient in the last 3 steps"):
+            peers.save(shared, done=2)
+        with pytest.raises(DivergedError, match="in the last 32 steps"):
+            train(math.nan, 60)
+        assert norms[-1].isinf()
+        assert peers.resume(shared) == 1
+
+
+def test_a_rank_may_skip_a_step_alone_or_beside_one_that_has_finished():
+    model = nn.ParameterList([torch.ones(600)])
+    optimizer, peers = begin(model, **RELAYING[1], timeout=20)
+    with peers:
+        for step in range(8 if RANK else 4):
+            model[0].grad = torch.full((600,), step * 600**-0.5)
+            norm = peers.clip_grad_norm_(model.parameters(), 1.0)
+            if (step, RANK) != (1, 0) and step != 6:
+                optimizer.step()
+    assert RANK == 0 or norm == pytest.approx(7, rel=1e-5)  # After a skipped step, the norm is the current one.
 
 
 @pytest.mark.parametrize("keys", WAITING, ids=str)

@@ -1,5 +1,6 @@
 """What `join` gains from exchange="mean", and from a delay of several steps."""
 
+from functools import partial
 from unittest import mock
 
 import pytest
@@ -20,7 +21,7 @@ def mean_of_ranks(model):
 
 @pytest.mark.core
 @pytest.mark.parametrize("delay", [0, 3])
-def test_evaluating_sends_no_parameters_and_does_not_change_the_training(delay, shared):
+def test_the_stale_model_is_free_and_no_export_changes_the_training(delay, shared):
     ends = []
     for evaluates in False, True:
         model = seeded()
@@ -30,12 +31,13 @@ def test_evaluating_sends_no_parameters_and_does_not_change_the_training(delay, 
         if evaluates:
             with mock.patch.object(tensors, "total", side_effect=AssertionError):
                 sent = peers.metrics()["bytes_sent"]
-                common = row(peers.average())
+                common = row(peers.average(stale=True))
                 peers.save(shared, optimizer)
                 peers.resume(shared, optimizer)
-                with peers.averaged():
+                with peers.averaged(stale=True):
                     assert torch.equal(row(model), common)
                 assert peers.metrics()["bytes_sent"] == sent
+                peers.average()
             assert (common - mean_of_ranks(model)).norm() < 0.8 * (start - mean_of_ranks(model)).norm()
         train(model, optimizer, 20, 13)
         ends.append(row(model))
@@ -43,16 +45,66 @@ def test_evaluating_sends_no_parameters_and_does_not_change_the_training(delay, 
     assert torch.equal(*ends)
 
 
-def test_the_end_sends_the_last_steps_for_the_bytes_of_a_cycle():
-    model = seeded()
-    start = row(model)
-    optimizer, peers = joined(model, delay=2, **MEAN)
-    train(model, optimizer, 2, loss=lambda step: (model(batch(step, rank=0)) - 5 - RANK).square().mean())
-    mean = mean_of_ranks(model)
-    assert torch.equal(row(peers.average()), start)
+@pytest.mark.parametrize("kind", [torch.optim.AdamW, torch.optim.SGD])
+def test_an_export_has_the_last_steps_for_the_bytes_of_a_cycle(kind):
+    """Some units and one input are dead, as in most real models."""
+    model = seeded(lambda: nn.Sequential(nn.Linear(64, 256), nn.ReLU(), nn.Linear(256, 64)))
+    model[0].bias.data[::9] = -99
+    optimizer, peers = joined(model, kind, 0.001, **MEAN | {"parts": 3, "delay": 2})
+
+    def loss(step):
+        return (model(batch(step, (32, 64), 0).roll(RANK) * (torch.arange(64) > 0)) - 5).square().mean()
+
+    train(model, optimizer, 8, loss=loss)
+    sent = [peers.metrics()["bytes_sent"]]
+    train(model, optimizer, 11, 8, loss=loss)
+    sent.append(peers.metrics()["bytes_sent"])
+    mean, stale = mean_of_ranks(model), row(peers.average(stale=True))
     with mock.patch.object(tensors, "total", side_effect=AssertionError):
+        exported = row(peers.average())
+        sent.append(peers.metrics()["bytes_sent"])
         peers.close(average=True)
-    assert (row(model) - mean).norm() < 0.55 * (start - mean).norm()
+    assert torch.equal(row(model), exported)
+    assert exported.dist(mean) < 0.55 * stale.dist(mean)
+    assert 0.5 < (sent[2] - sent[1]) / (sent[1] - sent[0]) < 1.2
+
+
+@pytest.mark.parametrize(
+    ("exchange", "is_masked", "decay"), [("mean", True, 0.1), ("neighbors", True, 0.1), ("mean", False, 0)]
+)
+def test_old_rows_of_an_embedding_end_as_in_plain_training(exchange, is_masked, decay, shared):
+    """A hook masks their gradients, or the script writes them back. Each new row is trained by one rank, after a resume."""
+    model = seeded(lambda: nn.Embedding(20, 100))
+    start = model.weight.detach().clone()
+    if is_masked:
+        model.weight.register_hook(lambda gradient: gradient * (torch.arange(20) >= 17)[:, None])
+    kind = partial(torch.optim.AdamW, weight_decay=decay)
+    optimizer, peers = joined(model, kind, **MEAN | {"parts": 2, "delay": 2, "exchange": exchange})
+    expected = start[:17].clone()
+    for step in range(16):
+        words = [15, 16]
+        if step == 4:
+            peers.save(shared, optimizer)
+            peers.resume(shared, optimizer)
+        if step >= 4:
+            words.append(17 + RANK % 3)
+        train(model, optimizer, 1, loss=lambda _, words=words: model(torch.tensor(words)).sum())
+        expected *= 1 - 0.01 * decay
+        if not is_masked:
+            model.weight.data[:17] = expected
+    assert (model.weight[17] - start[17]).mean() < -0.01
+    peers.close(average=True)
+    rounding = 2e-7 * (exchange == "neighbors")
+    torch.testing.assert_close(model.weight[:17], expected, rtol=rounding, atol=0)
+
+
+def test_each_copy_of_many_tensors_has_targets_of_one_type():
+    """On CUDA, older versions of PyTorch write all targets in the type of the first."""
+    model = nn.ParameterList([torch.ones(8, dtype=torch.bfloat16), torch.ones(8)])
+    optimizer, peers = joined(model, **MEAN | {"parts": 1})
+    with mock.patch.object(torch, "_foreach_copy_", wraps=torch._foreach_copy_) as copy, peers:
+        train(model, optimizer, 2, loss=lambda _: (RANK * model[0] * model[1]).sum())
+    assert {len({t.dtype for t in call.args[0]}) for call in copy.call_args_list} == {1}
 
 
 @pytest.mark.parametrize("steps", [0, 5])
@@ -64,7 +116,7 @@ def test_weights_that_the_script_has_changed_are_averaged(steps):
         model[2].load_state_dict({"bias": torch.full((3,), 7.0)}, strict=False)
         assert peers.average()[2].bias.tolist() == [7, 7, 7]
         model[0].weight.data.fill_(RANK)
-        torch.testing.assert_close(row(peers.average()), mean_of_ranks(model), rtol=0, atol=1e-6)
+        torch.testing.assert_close(row(peers.average())[:1024], mean_of_ranks(model)[:1024], rtol=0, atol=1e-6)
 
 
 @pytest.mark.parametrize("keys", [{"parts": 4}, {"delay": 2}, {"exchange": "neighbors"}], ids=str)

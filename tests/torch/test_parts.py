@@ -304,7 +304,9 @@ def test_clipping_takes_each_other_rank_once_with_the_age_of_its_distance():
             heard = [
                 10.0**other * (step + 20 - abs(other - RANK)) for other in range(RANKS) if abs(other - RANK) <= step
             ]
-            assert peers.clip_grad_norm_(model[0], 0.5).item() == pytest.approx(np.mean(heard))
+            own = model[0].grad.item()
+            peers.clip_grad_norm_(model[0], 0.5)
+            assert 0.5 * own / model[0].grad.item() == pytest.approx(np.mean(heard))
             optimizer.step()
 
 

@@ -25,22 +25,27 @@ from decentral.torch.loop.core.training import SHORT_GAP
 from tests.torch.models import RANK, RANKS
 from tests.torch.random_scripts import (
     Average,
+    BadBatch,
+    Change,
+    Edit,
     LoadWeights,
     Meet,
     Resume,
     Rewind,
+    RollBack,
     Save,
     Script,
     Second,
     Setup,
     Snapshot,
     Train,
+    Way,
     draw,
     uninterrupted,
 )
 from tests.torch.script_runner import Record, Run, difference, violations
 
-SCRIPTS = repetitions(4, 6)
+SCRIPTS = repetitions(3, 12)
 PATIENCE = 60
 """The seconds after which a run is taken to hang."""
 
@@ -114,7 +119,15 @@ def train(iterations: int, on_rank_0: int | None = None) -> Train:
 
 LONG_GAP = SHORT_GAP + RANKS + 2
 SAVE = Save((0,) * RANKS)
+RECOMMENDED = Setup("lt-admm-cc", "complete", delay=2, parts=2, exchange="mean", compressor="eden:2", masked=True)
 DIRECTED = {
+    "edits are exported, also while they travel": Script(
+        RECOMMENDED,
+        [train(5), Edit(Change.ONE_ENTRY, Way.DATA), Average(), train(3), Edit(Change.PRUNE, Way.DATA), Average()],
+    ),
+    "a guard fires, and the script rolls back in two ways": Script(
+        RECOMMENDED, [BadBatch(1, "nan"), RollBack(Way.BOTH), RollBack(Way.DATA)]
+    ),
     "parts are saved in mid-cycle, after a wait with swapped weights": Script(
         Setup("lt-admm-cc", optimizer="RMSprop", second=Second.DISJOINT, delay=True, parts=2),
         [train(5, on_rank_0=2), Average(swapped=True), train(2), SAVE, train(1), Resume(), train(3)],

@@ -4,11 +4,13 @@ import io
 import sys
 from collections import OrderedDict
 from copy import deepcopy
+from unittest import mock
 
 import pytest
 
 from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
+from decentral.transport.watchdog import watch
 from tests.torch.models import RANK, RANKS, batch, duals, joined, nn, row, seeded, torch, train
 
 # isort: split
@@ -68,6 +70,18 @@ def test_a_rollback_leaves_no_trace_of_the_spike(keys):
 def test_a_load_on_one_rank_is_named_and_nobody_waits_for_it(capfd):
     rolled_back({"parts": 3}, 0.01, loads_on=[1])
     assert "rank 1 has loaded weights after step 8, but not all ranks have" in said(capfd)
+
+
+@pytest.mark.parametrize("period", [1, 5])
+def test_regular_writes_restart_nothing(period):
+    model = seeded()
+    optimizer, peers = joined(model, **MEAN)
+    with peers:
+        for step in range(0, 20, period):
+            train(model, optimizer, step + period, step)
+            for p in model.parameters():
+                p.data.mul_(0.9)
+        assert peers.state_dict()["engine"]["round"] == 20
 
 
 @pytest.mark.parametrize("ranks", [[0], range(RANKS)])
@@ -177,3 +191,12 @@ def test_calls_and_states_of_release_0_9():
         del state["entry_gains"]  # Release 0.10.0 has added it.
         peers.load_state_dict(state)
         assert peers._training.engine.method.edge_reference == "damped"
+
+
+def test_the_timeout_covers_the_ranks_of_one_host_and_their_process_group(monkeypatch):
+    """NCCL's `wait` returns at once, so only the group's own timeout ends a transfer that is stuck."""
+    monkeypatch.setattr(watch, "limit", 60.0)
+    with mock.patch("torch.distributed.ProcessGroupGloo", wraps=torch.distributed.ProcessGroupGloo) as group:
+        joined(seeded(), agent="host", timeout=300, **MEAN)[1].close()
+    assert watch.limit == 300
+    assert 300 <= group.call_args.args[-1].total_seconds() <= 330

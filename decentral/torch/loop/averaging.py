@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Iterator
+from contextlib import contextmanager
 from copy import deepcopy
 from typing import Any
 
@@ -18,14 +20,11 @@ from decentral.torch import sharding, tensors
 from decentral.torch.loop.core.training import Training
 from decentral.torch.loop.engines.common_model import CommonModelEngine
 from decentral.torch.loop.model.load_detection import remove_hooks
-from decentral.torch.loop.model.parameters import ModelParameters
+from decentral.torch.loop.model.parameters import Exchanged, ModelParameters
 from decentral.torch.loop.ranks.job import Job
 from decentral.torch.loop.saving import frozen
 
 log = logs.Logger(__name__, stderr=True)
-
-LARGEST_WEIGHT = 1e30
-"""A model with a larger weight has diverged, and a compressor may refuse it."""
 
 
 class _Detaching(TorchFunctionMode):
@@ -78,21 +77,21 @@ def _disconnect(copy: torch.nn.Module, copies: dict[int, Any]) -> None:
                 vars(module)[name] = deepcopy(inner, copies)
 
 
-def mean_model(training: Training, counts: bool) -> torch.nn.Module:
+def mean_model(training: Training, counts: bool, stale: bool = False) -> torch.nn.Module:
     """Return a copy of the model in evaluation mode, whose values are the mean over all ranks. This call is COLLECTIVE."""
     model, job = training.model, training.job
     shared = _common_frozen(training.parameters, job)
     copy = copy_of(model, shared, without_ddp=job.is_lane).eval()
     copies = dict(zip(map(id, model.parameters()), copy.parameters(), strict=True))
-    _use_common_model(training, copies)
+    _use_common_model(training, copies, stale)
     State(copy, skipped={id(copies[key]) for key in shared & copies.keys()}).average(job, counts)
     return copy
 
 
-def _use_common_model(training: Training, targets: dict[int, torch.Tensor], is_final: bool = False) -> None:
-    """Write the method's common model, if it has one, to `targets`, which then need no messages. This call is COLLECTIVE.
+def _use_common_model(training: Training, targets: dict[int, torch.Tensor], stale: bool) -> None:
+    """Average `targets` with the help of the common model, if all ranks have the same. This call is COLLECTIVE.
 
-    `targets` has a tensor for the id of each parameter. Those that the script has changed, as by a load, are left alone.
+    `targets` has a tensor for the id of each parameter. They are then equal on all ranks, so `State.average` skips them.
     """
     if training.engine_type is not CommonModelEngine:
         return
@@ -100,17 +99,20 @@ def _use_common_model(training: Training, targets: dict[int, torch.Tensor], is_f
     applied = None
     if isinstance(engine, CommonModelEngine) and engine.round and training.team.is_complete:
         applied = engine.applied()
-    if is_final and not all(
-        tensors.real(p).abs().lt(LARGEST_WEIGHT).all() for p in training.parameters.exchanged.values()
-    ):
-        applied = None
-    every = training.job.world.all_gather((applied, training.shadow.changed()))
-    if applied is None or any(other != applied for other, _ in every):
+    if len(set(training.job.world.all_gather((applied, stale)))) > 1 or applied is None:
         return
     assert isinstance(engine, CommonModelEngine)
-    changed = {id(p) for name, p in training.parameters.named.items() if any(name in names for _, names in every)}
-    unchanged = {key: t for key, t in targets.items() if key not in changed}
-    engine.write_common(lambda one: unchanged.get(id(one.tensor)), is_final)
+
+    def target_of(parameter: Exchanged) -> torch.Tensor | None:
+        target = targets.get(id(parameter.tensor))
+        if target is None or tensors.real(target).numel() != parameter.size:  # The script has replaced or resized it.
+            return None
+        return target
+
+    if stale:
+        engine.write_common(target_of)
+    else:
+        engine.write_mean(target_of, training.every * max(training.gap, 1))
 
 
 class MeanInPlace:
@@ -121,14 +123,14 @@ class MeanInPlace:
         reverted: The names of the parameters whose changes `swap` has undone.
     """
 
-    def __init__(self, training: Training, counts: bool, is_final: bool = False):
+    def __init__(self, training: Training, counts: bool, stale: bool = False):
         self.keeps_parameters = False
         self.reverted: list[str] = []
         self._model = training.model
         self._skipped = _common_frozen(training.parameters, training.job)
         state = State(self._model, self._skipped)
         self._aside = {name: [part.clone() for part in tensors.chunks(t)] for name, t in state.tensors.items()}
-        _use_common_model(training, {id(p): p for p in self._model.parameters()}, is_final)
+        _use_common_model(training, {id(p): p for p in self._model.parameters()}, stale)
         state.average(training.job, counts)
         self._hashes = {name: _hash(t) for name, t in state.tensors.items()}
 
@@ -151,6 +153,32 @@ class MeanInPlace:
                 self._aside[name][number] = current
             self._hashes[name] = _hash(t)
         state.store_extra()
+
+
+def average_copy(training: Training, copy: torch.nn.Module) -> None:
+    """Average a copy of the model, such as an EMA, in place. Call it on all ranks, inside `Peers.averaged`."""
+    State(copy, set()).average(training.job, counts=True)
+
+
+@contextmanager
+def averaged_copies(training: Training, state: Any) -> Iterator[list[torch.Tensor]]:
+    """Average the copies of weights in a nested state for the duration of a block, and yield those that this changes.
+
+    Call it on all ranks, inside `Peers.averaged`.
+    """
+    world = training.job.world
+    of_model = {
+        tensors.address(t) for t in (*training.model.parameters(), *training.model.buffers()) if not t.is_sparse
+    }
+    copies = {name: t for name, t in training.parameters.copies_in(state).items() if tensors.address(t) not in of_model}
+    differing = tensors.differing(_common(copies, world), world)
+    own = [t.detach().clone() for t in differing]
+    tensors.average(differing, world)
+    try:
+        yield differing
+    finally:
+        for t, value in zip(differing, own, strict=True):
+            t.data.copy_(value)
 
 
 def _hash(t: torch.Tensor) -> tuple[int, int]:

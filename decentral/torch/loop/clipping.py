@@ -32,10 +32,27 @@ OVERFLOWED = LENGTH + 1
 
 @dataclass
 class Estimate:
-    """The norm of the mean of the finite gradients, and whether a gradient that counts was not finite."""
+    """What a rank knows about the mean gradient.
+
+    Attributes:
+        norm: The norm of the mean of the finite gradients.
+        is_own_finite, is_any_finite: Whether the gradient of this rank is finite, and that of any rank.
+        returned: The norm that the script gets.
+        needs_meeting: Whether all ranks are about to compute the current norm instead.
+    """
 
     norm: float = 0.0
-    has_overflowed: bool = False
+    is_own_finite: bool = True
+    is_any_finite: bool = True
+    returned: float = 0.0
+    needs_meeting: bool = False
+
+    @classmethod
+    def of(cls, own: Array, total: Array) -> Estimate:
+        norm = returned = _norm_of_mean(total)
+        if total[OVERFLOWED]:
+            returned = math.inf
+        return cls(norm, bool(own[FINITE]), bool(total[FINITE]), returned)
 
 
 @torch.no_grad()
@@ -48,19 +65,18 @@ def clip(training: Training, parameters: list[Tensor], max_norm: float) -> Tenso
     if training.relays_sketches or training.team.experiment.transport.patience:
         selection = crc32(repr([starts[id(p)] for p in parameters]).encode())
         estimate = _estimate_of_agent(training, numbered, selection)
-        if estimate.has_overflowed:
+        if not estimate.is_own_finite:
             _drop(training, gradients)
-            return torch.full((), estimate.norm, device=device)
     else:
-        estimate = _estimate_with_all(training, _message(sketch_of(numbered)))
+        own = _message(sketch_of(numbered))
+        estimate = Estimate.of(own, _sum_with_all(training, own))
+    training.overflows.count(estimate.is_own_finite, estimate.is_any_finite)
 
     # The factor leaves out an overflow, because the GradScaler of another rank would not skip a step with NaN.
     factor = max_norm / (estimate.norm + 1e-6)
     if factor < 1 and gradients:
         torch._foreach_mul_(gradients, factor)
-    if estimate.has_overflowed:
-        return torch.full((), math.inf, device=device)
-    return torch.full((), estimate.norm, device=device)
+    return torch.full((), estimate.returned, device=device)
 
 
 def _starts(parameters: list[Tensor]) -> dict[int, int]:
@@ -88,20 +104,59 @@ def _norm_of_mean(total: Array) -> float:
     return math.hypot(*total[:LENGTH].tolist()) / max(float(total[FINITE]), 1)
 
 
-def _estimate_with_all(training: Training, own: Array) -> Estimate:
+def _sum_with_all(training: Training, own: Array) -> Array:
     total = training.job.sum_sketches(own)
     ranks = training.job.world.size
     training.team.direct.sent += 2 * (ranks - 1) * own.nbytes // ranks
-    return Estimate(_norm_of_mean(total), bool(total[OVERFLOWED]))
+    return total
 
 
 def _estimate_of_agent(training: Training, gradients: list[tuple[int, Tensor]], selection: int) -> Estimate:
     """Let the first rank of this agent estimate the norm, without waiting. `selection` identifies the clipped parameters."""
     siblings = training.team.siblings
     estimate = Estimate()
+    own = empty_message()
     if siblings.lane == 0:
-        estimate = _estimate_with_earlier(training, _message(sketch_of(gradients)), selection)
-    return Estimate(*siblings.ranks.all_gather(astuple(estimate))[0])
+        own = _message(sketch_of(gradients))
+        estimate = _estimate_with_earlier(training, own, selection)
+        if training.relays_sketches:
+            with training.job.guarded():
+                _return_common_norm(training, estimate, selection)
+    estimate = Estimate(*siblings.ranks.all_gather(astuple(estimate))[0])
+    if estimate.needs_meeting:
+        current = _estimate_in_meeting(training, own, selection)
+        estimate.returned = current.returned
+        estimate.is_any_finite = current.is_any_finite
+    return estimate
+
+
+def _return_common_norm(training: Training, estimate: Estimate, selection: int) -> None:
+    """Replace the returned norm by one that is equal on all ranks, or ask for a meeting. See `common_norms`."""
+    if (relay := training.relay) is not None:
+        relay.settle_norms()
+        common = relay.norms[selection]
+        common.hear(relay.exchange, estimate.returned)
+        common.count_call(training.steps)
+        if common.value is not None:
+            estimate.returned = common.value
+            someone_may_return = not training.started and not training.team.is_complete
+            if common.calls <= common.usual_calls and not someone_may_return:
+                return
+    estimate.needs_meeting = training.meeting.is_possible()
+
+
+def _estimate_in_meeting(training: Training, own: Array, selection: int) -> Estimate:
+    total = _sum_with_all(training, own)
+    current = Estimate.of(own, total)
+    have_all_clipped = total[FINITE] + total[OVERFLOWED] == training.ranks.size
+    if training.relay is not None and have_all_clipped:  # A rank in another collective call would not know the norm.
+        common = training.relay.norms[selection]
+        common.usual_calls = common.calls
+        if total[OVERFLOWED]:
+            common.settle(training.relay.exchange, None)
+        else:
+            common.settle(training.relay.exchange, current.norm)
+    return current
 
 
 def _estimate_with_earlier(training: Training, own: Array, selection: int) -> Estimate:
@@ -115,7 +170,7 @@ def _estimate_with_earlier(training: Training, own: Array, selection: int) -> Es
         route = Letters(training)
     own_norm = _norm_of_mean(own)
     if route is None:  # This rank is returning from a long pause.
-        return Estimate(own_norm, bool(own[OVERFLOWED]))
+        return Estimate.of(own, own)
     guard = training.spike_guards[selection]
     reports = -1 - selection  # A negative number reaches only the neighbors.
     total = own.copy()
@@ -124,8 +179,10 @@ def _estimate_with_earlier(training: Training, own: Array, selection: int) -> Es
             total += others
         for report in route.of_others(reports):
             guard.hear(report)
-    estimate = Estimate(_norm_of_mean(total), bool(own[OVERFLOWED]))
-    if estimate.has_overflowed:
+    estimate = Estimate.of(own, total)
+    if not estimate.is_own_finite:
+        if isinstance(route, Letters):  # The others would keep the last finite sketch.
+            route.offer(selection, empty_message())
         return estimate
     verdict = guard.judge(training.steps, own_norm, route.age * training.every)
     route.offer(reports, guard.report())
@@ -134,20 +191,21 @@ def _estimate_with_earlier(training: Training, own: Array, selection: int) -> Es
     else:
         route.repeat(selection)
     if verdict.is_common:
-        estimate.norm = max(estimate.norm, own_norm)
+        estimate.norm = estimate.returned = max(estimate.norm, own_norm)
     return estimate
 
 
 def _drop(training: Training, gradients: list[Tensor]) -> None:
-    """Set gradients that are not finite to zero. If the script saw them, only this rank would skip its step."""
+    """Set gradients that are not finite to zero. The script may learn of them only after its step."""
     torch._foreach_zero_(gradients)
-    if training.has_scaler:  # It expects overflows, and skips the step.
+    overflows = training.overflows
+    if overflows.has_scaler:
         return
-    training.dropped_gradients += 1
-    if training.dropped_gradients.bit_count() == 1 and training.team.siblings.lane == 0:
+    overflows.dropped += 1
+    if overflows.dropped.bit_count() == 1 and training.team.siblings.lane == 0:
         log.warning(
             f"step {training.steps + 1}: the gradient of rank {training.job.world.rank} is not finite, so "
-            f"clip_grad_norm_ has set it to zero ({training.dropped_gradients} so far)"
+            f"clip_grad_norm_ has set it to zero ({overflows.dropped} so far)"
         )
 
 

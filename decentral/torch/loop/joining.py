@@ -82,7 +82,10 @@ def configure(job: Job, choose: Callable[[int], Choice]) -> Choice:
 def describe_agents(training: Training, layout: agents.Layout) -> None:
     averages_gradients = training.options.averages_gradients
     if len(layout.agents) == 1 and averages_gradients:
-        training.info(f"all {layout.lanes} ranks are on one host, so they only average their gradients, as under DDP")
+        training.info(
+            f"all {layout.lanes} ranks are on one host, so they only average their gradients. That happens in "
+            "peers.clip_grad_norm_() or optimizer.step(), so PyTorch's own clipping would see only this rank's gradient"
+        )
         return
     if len(layout.agents) == 1:
         training.warning(

@@ -229,12 +229,13 @@ class Peers:
             norm_type: The order of the norm, which must be 2.
 
         Returns:
-            The norm of the mean gradient before clipping, estimated with a standard error of about 2 %. If the ranks
-                wait, it is infinite on all of them when a gradient is not finite. Otherwise that gradient is set to
-                zero, with a warning, and the norm is finite.
+            The norm of the mean gradient before clipping, estimated with a standard error of about 2 %. It is
+                infinite if a rank's gradient is not finite. It is equal on all ranks, except with `patience`. With
+                `parts`, it is the largest of the ranks' estimates from a few steps ago.
 
         Raises:
             ConfigError: If `max_norm` is not a number, or `norm_type` is not 2.
+            DivergedError: If no rank has had a finite gradient for 32 calls in a row.
         """
         if not isinstance(max_norm, Real | torch.Tensor) or not float(max_norm) >= 0:
             raise ConfigError(f"max_norm = {max_norm!r:.40}: give a number that is not negative")
@@ -343,40 +344,47 @@ class Peers:
             return mean.tolist()
         return mean.to(own.device, own.dtype if own.is_floating_point() else torch.float64)
 
-    def average(self) -> torch.nn.Module:
+    def average(self, *, stale: bool = False) -> torch.nn.Module:
         """Return a copy of the model whose `state_dict()` is averaged over the ranks. This call is COLLECTIVE.
 
         BatchNorm statistics become those of all ranks' samples together. A rank that stopped training long before the
         others is left out. Training is not affected.
 
-        With `exchange="mean"`, the parameters are those of the common model. They need no messages, and lack the last few steps.
+        With `exchange="mean"`, the last few steps travel compressed, which costs about one exchange of all parts.
+
+        Args:
+            stale: Whether the common model of `exchange="mean"` is good enough. It needs no messages, but lacks the last
+                few steps and recent edits. Other methods ignore this argument.
 
         Returns:
             A new model in evaluation mode. Its frozen weights share memory with the original until either is written.
                 If the original is sharded, the copy is sharded in the same way.
         """
-        return self._averaging(mean_model)
+        return self._averaging(partial(mean_model, stale=bool(stale)))
 
     @contextmanager
-    def averaged(self) -> Iterator[torch.nn.Module]:
+    def averaged(self, *, stale: bool = False) -> Iterator[torch.nn.Module]:
         """Replace the model's values with their mean over the ranks for the duration of a `with` block.
 
         This call is COLLECTIVE. Use it to evaluate or export the mean model through code that holds the model. This
         rank's own values are restored at the end of the block, inside which no training step may happen. A buffer that
         the block changes keeps its new value. A changed parameter is restored, with a warning.
 
+        Args:
+            stale: As for `average`.
+
         Yields:
             The model itself, with the values that `average` computes.
         """
-        with self._averaged(keeps_parameters=False):
+        with self._averaged(keeps_parameters=False, stale=bool(stale)):
             yield self.model
 
     @contextmanager
-    def _averaged(self, keeps_parameters: bool) -> Iterator[None]:
+    def _averaged(self, keeps_parameters: bool, stale: bool = False) -> Iterator[None]:
         if self._training.is_averaged:
             yield
             return
-        mean = self._averaging(MeanInPlace)
+        mean = self._averaging(partial(MeanInPlace, stale=stale))
         mean.keeps_parameters = keeps_parameters
         self._mean = mean
         self._training.is_averaged = True
@@ -447,7 +455,8 @@ class Peers:
                 folder.
 
         Raises:
-            DecentralError: If an argument is invalid, a parameter holds NaN, or the folder cannot be written.
+            DecentralError: If an argument is invalid, a parameter holds NaN, no rank has had a finite gradient in the
+                last steps, or the folder cannot be written.
             SystemExit: After the save, if `decentral launch --min-hosts` restarts the script to take a host back.
         """
         training = self._training
@@ -497,11 +506,10 @@ class Peers:
 
         Args:
             average: Whether to replace the model's values with their mean over the ranks, as computed by `average`.
-                A common model first gets the last steps, for the bytes of one cycle of the parts.
         """
         if average:
             self._training.refuse_while_averaged("peers.close")
-            self._averaging(partial(MeanInPlace, is_final=True))
+            self._averaging(MeanInPlace)
         if not self._training.closed:
             self._settled("close", lambda: None)
             self._training.close()

@@ -32,7 +32,7 @@ class TrainingListener:
         self._training.outsiders.note_step(optimizer, self._training.steps)
 
     def unscaling(self, optimizer: Any) -> AbstractContextManager[None]:
-        self._training.has_scaler = True
+        self._training.overflows.has_scaler = True
         return self._training.gradients.averaged(parameters_of(optimizer))
 
     def before_shift(self) -> None:

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
-import torch
 
 from decentral import logs
 from decentral.errors import ConfigError
@@ -92,20 +91,21 @@ class Monitor:
         return self.agenda.exchanges >= self.agenda.review
 
     def sample(self) -> Array:
-        parts = sample.read(self._runs) or [torch.zeros(0)]
-        return torch.cat([part.to(parts[0].device, torch.float32) for part in parts]).cpu().numpy()  # type: ignore[no-any-return]
+        return sample.as_vector(sample.read(self._runs))
 
-    def send(self, step: int, lags: bool) -> None:
+    def send(self, step: int, lags: bool, recent: Array | None = None) -> None:
         """Send this rank's status for `step`, after `read`.
 
         `lags` means that this rank makes steps without gradients, or did so until recently. Its weights then say
-        nothing about drift, so NaN replaces their sample.
+        nothing about drift, so NaN replaces their sample. A `recent` sample spares a wait for the GPU.
         """
         if self.channel is None:
             return
         values = np.zeros(0, np.float32)
         if self.agenda.exchanges % self._parts == 0:
-            values = self.sample()
+            if recent is None:
+                recent = self.sample()
+            values = recent
         if lags:
             values = np.full_like(values, np.nan)
         self.agenda.exchanges += 1

@@ -1,35 +1,39 @@
-"""Finds out whether all ranks have loaded weights with `load_state_dict` since their last step, as in a rollback.
+"""Finds out whether all ranks have loaded weights since their last step, as in a rollback.
 
-The method's replicas and dual variables belong to the earlier weights, so it must then restart. A collective call would
-hang if only some ranks have loaded. So a rank that has loaded writes to all others, and waits until they have done the
-same, or until one of them is seen to go on without it.
+The method's replicas and dual variables belong to the earlier weights, so it must then restart. A hook reports the calls of
+`load_state_dict`. Other loads write to the parameters directly, which shows in a sample of the weights.
 """
 
 from __future__ import annotations
 
-import time
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any
 
-import numpy as np
 import torch
 
 from decentral import logs
 from decentral.torch import tensors
+from decentral.torch.loop.model.shadow import Shadow
+from decentral.torch.loop.ranks.inquiry import NO, Inquiry
 from decentral.torch.loop.ranks.job import Job
-from decentral.transport.progress import rest
-from decentral.transport.watchdog import watch
 
 log = logs.Logger(__name__, stderr=True)
+
+RECENT_STEPS = 12
+LOAD_SHARE = 0.25
+"""A direct write is a load if it changes this much more of the sample than any write in the `RECENT_STEPS`.
+
+Many scripts write regularly, to apply a mask or a constraint, or for Lookahead. That must restart nothing.
+"""
 
 
 class Loaded(IntEnum):
     """What a rank has loaded. A script that evaluates other weights loads its own again afterwards."""
 
-    NOTHING = 0
+    NOTHING = NO
     OWN_WEIGHTS = 1
     OTHER_WEIGHTS = 2
 
@@ -61,7 +65,11 @@ class Reloads:
     Args:
         number: The model's number in the job.
         trained: Returns the parameters that the optimizers step.
-        are_intact: Returns whether a sample of the weights is that of the last step.
+        shadow: Returns the object that has a sample of the last step's weights.
+        sees_steps: Whether the optimizer reports its steps. Otherwise they would look like direct writes.
+
+    Attributes:
+        rewritten: The share of that sample which the script has changed before each of the recent steps.
     """
 
     def __init__(
@@ -70,13 +78,16 @@ class Reloads:
         number: int,
         model: torch.nn.Module,
         trained: Callable[[], list[torch.Tensor]],
-        are_intact: Callable[[], bool],
+        shadow: Callable[[], Shadow],
+        sees_steps: bool,
     ):
         self.before: BeforeLoad | None = None
         self._job = job
-        self._topic = "loaded", number
+        self.rewritten = [1.0]  # The script's habits are not known yet.
+        self._inquiry = Inquiry(job, ("loaded", number), "after loading weights, which all ranks must do,")
         self._trained = trained
-        self._are_intact = are_intact
+        self._shadow = shadow
+        self._sees_steps = sees_steps
         self._resumes = 0  # After a resume, the numbers of the steps may repeat.
         self._has_warned = False
         self._hooks = []
@@ -86,45 +97,40 @@ class Reloads:
 
     def note_load(self) -> None:
         if self.before is None:
-            self.before = BeforeLoad(tensors.fingerprint(self._trained()), self._are_intact())
+            self.before = BeforeLoad(tensors.fingerprint(self._trained()), self._shadow().holds_trained_weights())
 
-    def resume(self, saved: dict[str, Any] | None) -> None:
+    def resume(self, state: dict[str, Any]) -> None:
         self._resumes += 1
+        self.rewritten = list(state.get("rewritten", [1.0]))
         self.before = None
-        if saved is not None:
-            self.before = BeforeLoad(**saved)
+        if state.get("before_load"):
+            self.before = BeforeLoad(**state["before_load"])
 
     def take(self) -> Loaded:
         """Return what this rank has loaded since the last call."""
-        before, self.before = self.before, None
-        if before is None:
+        if self._job.ranks.size == 1:
             return Loaded.NOTHING
-        if before.fingerprint == tensors.fingerprint(self._trained()):
-            return Loaded.OWN_WEIGHTS
-        if not before.were_trained and self._are_intact():  # The script has swapped them out by other means.
-            return Loaded.OWN_WEIGHTS
-        return Loaded.OTHER_WEIGHTS
+        before, self.before = self.before, None
+        share = self._shadow().rewritten_share()
+        if before is None:
+            is_load = share > max(self.rewritten) + LOAD_SHARE
+            self.rewritten = [*self.rewritten, share][-RECENT_STEPS:]
+            if is_load and self._sees_steps:
+                return Loaded.OTHER_WEIGHTS
+            return Loaded.NOTHING
+        if before.fingerprint != tensors.fingerprint(self._trained()):
+            # The script may have swapped its own weights out by other means.
+            has_others = before.were_trained or share > 0
+        else:  # torch.distributed.checkpoint fills the parameters before it calls `load_state_dict`.
+            usual = self.rewritten[-1]
+            has_others = share > usual + LOAD_SHARE or (share > 0 and usual == 0)
+        if has_others:
+            return Loaded.OTHER_WEIGHTS
+        return Loaded.OWN_WEIGHTS
 
     def agree(self, own: Loaded, step: int, others: list[int], is_awaited: Callable[[], bool]) -> bool:
         """Return whether the `others` have loaded too, and some weights are new. All ranks that ask get the same answer."""
-        mailbox = self._job.mailbox()
-        topic = (*self._topic, self._resumes, step)
-        for name in others:
-            mailbox.send(name, self._topic, np.array([self._resumes, step], np.int64))
-            mailbox.send(name, topic, np.array([own], np.uint8))
-        answers = [own]
-        begun = time.monotonic()
-        with watch("after load_state_dict(), which all ranks must call,"):
-            while len(answers) <= len(others):
-                if Loaded.NOTHING in answers or mailbox.dead or is_awaited():
-                    return False
-                rest(time.monotonic() - begun)
-                self._job.poll()
-                mailbox.advance()
-                for name in others:
-                    if (answer := mailbox.take(name, topic)) is not None:
-                        answers.append(Loaded(answer[0]))
-        return Loaded.NOTHING not in answers and Loaded.OTHER_WEIGHTS in answers
+        return Loaded.OTHER_WEIGHTS in self._inquiry.ask((self._resumes, step), own, others, is_awaited)
 
     def warn_of_partial_load(self, step: int) -> None:
         if not self._has_warned:
@@ -136,12 +142,7 @@ class Reloads:
 
     def decline(self) -> None:
         """Answer the ranks in `agree`, while this one waits for them in a collective call."""
-        mailbox = self._job.mailbox()
-        mailbox.advance()
-        for name in list(mailbox.received):
-            if (question := mailbox.take(name, self._topic)) is not None:
-                topic = (*self._topic, *question.view(np.int64).tolist())
-                mailbox.send(name, topic, np.array([Loaded.NOTHING], np.uint8))
+        self._inquiry.answer(lambda _: NO)
 
     def remove(self) -> None:
         for hook in self._hooks:

@@ -38,14 +38,17 @@ from decentral.torch.loop.optimizer.host_gradients import HostGradients
 from decentral.torch.loop.optimizer.iterations import Iterations
 from decentral.torch.loop.optimizer.measured_gain import MeasuredRule
 from decentral.torch.loop.optimizer.optimizer_hooks import Listener, OptimizerHooks
+from decentral.torch.loop.optimizer.overflows import Overflows
 from decentral.torch.loop.optimizer.spikes import SpikeGuard
 from decentral.torch.loop.optimizer.weight_copies import WeightCopies
+from decentral.torch.loop.ranks.common_norms import Meeting
 from decentral.torch.loop.ranks.job import Job
 from decentral.torch.loop.ranks.relay import Relay
 from decentral.torch.loop.ranks.siblings import Siblings
 from decentral.torch.loop.ranks.sites import WITH_ALL, Sites
 from decentral.torch.loop.ranks.team import Team
 from decentral.transport.progress import progress
+from decentral.transport.watchdog import watch
 
 log = logs.Logger(__name__, stderr=True)
 
@@ -109,8 +112,7 @@ class Training:
             the death of a rank until the method restarts.
         relays_sketches: Whether clipping uses earlier gradients of the other ranks, so that it need not wait for them.
         relay: What carries their sketches, while there is an engine.
-        spike_guards, dropped_gradients: The state of clipping that does not wait. Each set of parameters has a guard.
-        has_scaler: Whether a `GradScaler` has looked at the gradients.
+        spike_guards, meeting: The state of clipping that does not wait. Each set of parameters has a guard.
         started: Whether the ranks have synchronized for their first step. If not, the next step begins with `Job.roll_call`.
         gap: The number of iterations between two calls of `Peers.step`, or 0 if the script makes none. The exchange is
             left to that call, unless more iterations than this pass without it.
@@ -159,13 +161,15 @@ class Training:
         self.relays_sketches = choice.hides_parts and job.layout.lanes == job.siblings.size
         self.team = self._make_team(experiment)
         self.team.model_size = sum(tensors.real(p).numel() for p in parameters.named.values())
+        if job.world.size > 1:
+            watch.limit = experiment.transport.timeout
         self.team.siblings = Siblings(job.siblings, next(iter(parameters.exchanged.values())).device)
         self.gradients = HostGradients(Siblings())
         if options.averages_gradients:
             self.gradients = HostGradients(self.team.siblings)
         self.spike_guards: dict[int, SpikeGuard] = defaultdict(SpikeGuard)
-        self.dropped_gradients = 0
-        self.has_scaler = False
+        self.meeting = Meeting(job, number)
+        self.overflows = Overflows()
         self.correction = Correction()
         self.copies = WeightCopies(self.parameters)
         self.iterations = Iterations()
@@ -178,7 +182,8 @@ class Training:
         handles = self.hooks.handles
         self.regrouping = Regrouping(self.team, parameters, self.copies, self.correction, handles, self.warn_once)
         self.start_check = StartCheck(job, parameters, options, self.warning)
-        self.reloads = Reloads(job, number, self.model, self._trained, lambda: self.shadow.holds_trained_weights())
+        sees_steps = options.hooked or not options.has_optimizer
+        self.reloads = Reloads(job, number, self.model, self._trained, lambda: self.shadow, sees_steps)
         try:
             self.connect()
         except BaseException:
@@ -309,10 +314,11 @@ class Training:
             raise ConfigError(f"{call}() was called inside `with peers.averaged():`. Call it after that block")
 
     def begin_step(self) -> None:
+        self.overlap.finish()
         loaded = self.reloads.take()
+        self.meeting.is_stepping = True
         ready = False
         while not ready:  # ranks may die meanwhile
-            self.overlap.finish()
             with self.job.guarded():
                 self.job.roll_call()
                 own, loaded = loaded, Loaded.NOTHING
@@ -320,6 +326,7 @@ class Training:
                 self.shadow.adopt()
                 self._complete(None)
                 ready = self.engine is not None
+        self.meeting.is_stepping = False
 
     def _trained(self) -> list[torch.Tensor]:
         names = {name for handle in self.hooks.handles.values() for name in handle.names}
@@ -382,7 +389,11 @@ class Training:
                 f"the weights have grown more than {EXPLODED} times, so {type(self.hooks.current).__name__} may be diverging "
                 'under the dual correction. gains="block" turns the correction off for this optimizer'
             )
-        self.monitor.send(self.steps, lags=idle or self.attendance.active < min(self.attendance.last_gap, SHORT_GAP))
+        lags = idle or self.attendance.active < min(self.attendance.last_gap, SHORT_GAP)
+        recent = None
+        if engine.delay:  # Otherwise the models had just been mixed.
+            recent = self.shadow.before_step
+        self.monitor.send(self.steps, lags, recent)
         if len(self.job.members) > 1:
             self.monitor.read(self._make_up_for_skipped_steps)
         if self.relay is not None:
@@ -477,6 +488,8 @@ class Training:
         self.copies.follow(self.hooks.handles.values())
 
     def poll(self, serving: bool) -> None:
+        if self.relays_sketches and self.ranks.size > 1:
+            self.meeting.answer()
         if self.engine is not None:
             self.engine.poll(self.shadow)
             if serving:

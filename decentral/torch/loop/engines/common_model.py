@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from functools import cached_property
 from itertools import chain
 from typing import Any
 
@@ -14,11 +13,16 @@ import torch
 from decentral.algorithms.common_model import CommonState
 from decentral.logs import byte_text
 from decentral.neighborhood import Neighborhood
-from decentral.networks.tensors import tensor_of
 from decentral.torch import gpus, tensors
+from decentral.torch.loop.engines.current_mean import CurrentMean
 from decentral.torch.loop.engines.gossip import GossipEngine
 from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer
 from decentral.torch.loop.model.parameters import Exchanged
+from decentral.torch.loop.optimizer.step_lengths import StepLengths, step_length
+
+MARGIN = 1.5
+"""The common model lacks the steps of a cycle and of the delay. Earlier compression errors add up to this factor."""
+TargetOf = Callable[[Exchanged], torch.Tensor | None]
 
 
 class CommonBucket(Bucket):
@@ -27,13 +31,6 @@ class CommonBucket(Bucket):
     @property
     def replicas(self) -> torch.Tensor:
         return self.layers[0].tensors["common"]
-
-    @cached_property
-    def _padding(self) -> torch.Tensor:
-        is_padding = np.ones(self.width, bool)
-        for piece in self.pieces:
-            is_padding[piece.columns] = False
-        return torch.from_numpy(np.flatnonzero(is_padding)).to(self.home)
 
     def add_layer(self, gossip: Any, hood: Neighborhood, message: int) -> None:
         gossip = replace(gossip, parts=1, number=self.pieces[0].number)
@@ -53,20 +50,33 @@ class CommonBucket(Bucket):
     def state(self, layer: Layer) -> Any:
         return layer.arrays
 
+    def receive(self, wait: Callable[[], None]) -> None:
+        wait()  # Only `pull` changes the common model.
+
     def pull(self, layer: Layer, hood: Neighborhood) -> torch.Tensor:
         change = self.zeros(1, self.width)
+        trained = None
+        if self.untrained is not None:
+            trained = tensors.as_array((~self.untrained).to(self.dtype))
         if layer is not self.layers[0]:
-            layer.gossip.pull(layer.arrays, None, tensors.as_array(change), 0, hood)
+            layer.gossip.pull(layer.arrays, None, tensors.as_array(change), 0, hood, trained)
             return change
         with self.weights(write=True) as x:
-            layer.gossip.pull(layer.arrays, tensors.as_array(x), tensors.as_array(change), 0, hood)
+            layer.gossip.pull(layer.arrays, tensors.as_array(x), tensors.as_array(change), 0, hood, trained)
         if len(self.pieces) > 1:
-            self.replicas.index_fill_(1, self._padding, 0)  # The compression error there would be sent again.
+            self.replicas.index_fill_(1, self.padding, 0)  # The compression error there would be sent again.
         return change
 
 
 class CommonModelEngine(GossipEngine):
     bucket_type = CommonBucket
+
+    def _allocate(self) -> None:
+        super()._allocate()
+        self.correction.step_lengths = StepLengths()
+
+    def _replica_rows(self) -> dict[int, int]:
+        return dict.fromkeys(self._team.place(), 0)
 
     def _messages_held(self) -> int:
         return 4 * self._team.lag
@@ -79,27 +89,29 @@ class CommonModelEngine(GossipEngine):
         """Return the number of exchanges that the common model includes."""
         return self.round - len(self._in_flight)
 
-    def write_common(self, target_of: Callable[[Exchanged], torch.Tensor | None], is_final: bool) -> None:
-        """Write the common model to these tensors.
+    def write_common(self, target_of: TargetOf) -> None:
+        """Write the common model to these tensors."""
+        for bucket in self._buckets():
+            with bucket.row(target_of, write=True) as row:
+                row.copy_(bucket.replicas)
+        self._hand_to_siblings(target_of)
 
-        With `is_final`, it gets the compressed mean of the ranks' steps that it lacks. That call is COLLECTIVE.
-        """
-        compressor = self.method.compressor
-        buckets = self._buckets()
-        means = []
+    def write_mean(self, target_of: TargetOf, steps_per_exchange: int) -> None:
+        """Replace these tensors by their mean over the ranks. This call is COLLECTIVE."""
+        steps = MARGIN * (len(self.parts) * steps_per_exchange + self.method.delay)
+
+        def reach_of(parameter: Exchanged) -> float:
+            return steps * step_length(self.correction.duals[parameter.name].values())
+
+        tensors.average([t for t in map(target_of, self._distinct) if t is not None], self.siblings.ranks)
+        self.receive()
         with gpus.using(self._gpu):
-            for number, bucket in enumerate(buckets if is_final else ()):
-                with bucket.weights() as x:
-                    steps = tensors.as_array(x - bucket.replicas)
-                means.append(
-                    self.hood.start_mean(self.hood.to_neighbors(compressor, steps, number, 2), back=compressor)
-                )
-            for bucket in buckets:
-                with bucket.row(target_of, write=True) as row:
-                    row.copy_(bucket.replicas)
-                    if is_final:
-                        row.add_(tensor_of(self.hood.finish_mean(means.pop(0))))
+            CurrentMean(self.hood, self.method.compressor, target_of, reach_of).write(self._buckets())
+        self._hand_to_siblings(target_of)
+
+    def _hand_to_siblings(self, target_of: TargetOf) -> None:
         if self.siblings.size > 1:
+            self.siblings.meet()
             for bucket in chain(*self.whole_parts):
                 with bucket.row(target_of, write=True) as row:
                     self.siblings.broadcast(row, bucket.lane)

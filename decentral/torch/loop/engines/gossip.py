@@ -12,6 +12,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -19,6 +20,7 @@ import numpy as np
 import torch
 
 from decentral.algorithms.inner_dual import LocalGains
+from decentral.compressors.eden import Eden
 from decentral.errors import DivergedError, NonFiniteError
 from decentral.kernels import primal_dual as passes
 from decentral.kernels.entry_gains import WITHDRAWN
@@ -26,6 +28,7 @@ from decentral.logs import byte_text
 from decentral.torch import gpus, tensors
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer, Piece, divide
+from decentral.torch.loop.engines.untrained import Announcements
 from decentral.torch.loop.model.parameters import Exchanged, check_sizes, distinct
 from decentral.torch.loop.model.shadow import Shadow
 from decentral.torch.loop.optimizer.correction import Correction
@@ -73,6 +76,7 @@ class GossipEngine(Engine):
     """
 
     bucket_type = Bucket
+    _announcements: Announcements | None = None
 
     def __init__(
         self, team: Team, parameters: dict[str, Exchanged], correction: Correction, saved: dict[str, Any] | None = None
@@ -126,6 +130,11 @@ class GossipEngine(Engine):
         for bucket in self._buckets():
             for _ in range(self.correction.exchanged_depth):
                 bucket.add_layer(self.gossip, self.hood, next(messages))
+        if isinstance(self.method.compressor, Eden):
+            self._announcements = Announcements(self._team, self._buckets(), self.correction, self._replica_rows())
+
+    def _replica_rows(self) -> dict[int, int]:
+        return {agent: row for row, agent in enumerate(self.hood.known.tolist())}
 
     def _buckets(self) -> list[Bucket]:
         return [bucket for part in self.parts for bucket in part]
@@ -194,8 +203,7 @@ class GossipEngine(Engine):
         vectors = self.hood.vectors
         with gpus.using(self._gpu):
             for bucket in self.parts[part]:
-                receives = [self._send(bucket, number, cycle) for number in range(len(bucket.layers))]
-                started.buckets.append(InFlight(bucket, receives))
+                started.buckets.append(self._send_bucket(bucket, cycle))
         self.hood.vectors = vectors + 1
         self.round += 1
         if self._failure and not idle:
@@ -205,12 +213,22 @@ class GossipEngine(Engine):
         for exchange in self._in_flight:
             exchange.age += 1
 
+    def _send_bucket(self, bucket: Bucket, cycle: int) -> InFlight:
+        layers = range(len(bucket.layers))
+        if self._announcements is None or bucket.untrained is None:
+            return InFlight(bucket, [self._send(bucket, number, cycle) for number in layers])
+        news = self._announcements.find(bucket)
+        receives = [partial(bucket.receive, self._send(bucket, number, cycle)) for number in layers]
+        return InFlight(bucket, [self._announcements.send(bucket, news, f"in step {self._step}"), *receives])
+
     def _send(self, bucket: Bucket, number: int, cycle: int) -> Callable[[], None]:
         layer = bucket.layers[number]
         state = bucket.state(layer)
         if not self._failure:
             try:
                 with bucket.weights() as x, self._gains(bucket, number) as gains:
+                    if bucket.untrained is not None:
+                        x = torch.where(bucket.untrained[:1], bucket.replicas[:1], x)
                     return layer.gossip.send(state, tensors.as_array(x), gains, cycle, self.hood)
             except NonFiniteError:
                 self._note_failure(bucket)
@@ -232,8 +250,7 @@ class GossipEngine(Engine):
                 targets.append(gains[0, piece.blocks])
                 sources.append(dual.gain_of(piece.span))
                 seconds[piece.parameter] = dual.moments().second
-        if sources:
-            torch._foreach_copy_(targets, sources)
+        tensors.copy_all(targets, sources)
         if not self.gossip.has_exponents:
             yield LocalGains(tensors.as_array(gains), None, None)
             return
@@ -333,6 +350,7 @@ class GossipEngine(Engine):
                 one = exchange.buckets.popleft()
                 one.receive()
                 own[one.bucket] = self._pull(one.bucket)
+        self.siblings.meet()
         for bucket in self.whole_parts[exchange.part]:
             by_layer = own.pop(bucket, [])
             if not by_layer:
@@ -392,10 +410,15 @@ class GossipEngine(Engine):
 
     def state_dict(self) -> dict[str, Any]:
         unapplied = [(exchange.counts, exchange.age) for exchange in self._in_flight]
-        return self._arrays() | {"round": self.round, "depth": self.correction.exchanged_depth, "unapplied": unapplied}
+        state = self._arrays() | {"round": self.round, "depth": self.correction.exchanged_depth, "unapplied": unapplied}
+        if self._announcements is not None:
+            state["untrained"] = self._announcements.state_dict()
+        return state
 
     def _load(self, state: dict[str, Any]) -> None:
         self._load_arrays(state)
+        if self._announcements is not None:
+            self._announcements.load_state_dict(state.get("untrained"))
         self.round = state["round"]
         unapplied = state.get("unapplied", [])
         for number, (counts, age) in enumerate(unapplied, self.round - len(unapplied)):
@@ -424,6 +447,7 @@ class GossipEngine(Engine):
     def close(self) -> None:
         self.parts = []
         self.whole_parts = []
+        self._announcements = None
         self._in_flight.clear()
 
 

@@ -86,13 +86,18 @@ class Layer:
 
 @dataclass(eq=False)
 class Bucket:
-    """Pieces of one part. Their arrays have the type `dtype`, and are on the device `home`. Only the rank `lane` of an agent has layers."""
+    """Pieces of one part. Their arrays have the type `dtype`, and are on the device `home`. Only the rank `lane` of an agent has layers.
+
+    Attributes:
+        untrained: Which entries of the `replicas` stay out of the exchange, or None if none do. See `Announcements`.
+    """
 
     dtype: torch.dtype
     home: torch.device
     lane: int
     pieces: list[Piece] = field(default_factory=list)
     layers: list[Layer] = field(default_factory=list)
+    untrained: torch.Tensor | None = None
 
     @property
     def width(self) -> int:
@@ -105,6 +110,14 @@ class Bucket:
     @property
     def replicas(self) -> torch.Tensor:
         return self.layers[0].tensors["xh"]
+
+    @cached_property
+    def padding(self) -> torch.Tensor:
+        """The columns between the pieces."""
+        is_padding = np.ones(self.width, bool)
+        for piece in self.pieces:
+            is_padding[piece.columns] = False
+        return torch.from_numpy(np.flatnonzero(is_padding)).to(self.home)
 
     def add(self, parameter: Exchanged, span: Span, number: int) -> None:
         begin = BLOCK * self.blocks if self.pieces else 0
@@ -139,11 +152,10 @@ class Bucket:
                 else:
                     sources.append(vector[piece.span.entries])
                 columns.append(row[0, piece.columns])
-            if sources:
-                torch._foreach_copy_(columns, sources)
+            tensors.copy_all(columns, sources)
             yield row
-            if sources and write:
-                torch._foreach_copy_(sources, columns)
+            if write:
+                tensors.copy_all(sources, columns)
 
     def weights(self, write: bool = False) -> AbstractContextManager[torch.Tensor]:
         return self.row(attrgetter("tensor"), write)
@@ -173,6 +185,15 @@ class Bucket:
             exponents = tensors.as_array(own["exponents"]).view(np.uint32)
         replicas = tensors.as_array(self.replicas)
         return GossipState(replicas, tensors.as_array(b), tensors.as_array(own["gains"]), exponents)
+
+    def receive(self, wait: Callable[[], None]) -> None:
+        """Wait for the messages of a layer, which advance the replicas."""
+        if self.untrained is None:
+            wait()
+            return
+        before = self.replicas.clone()
+        wait()
+        torch.where(self.untrained, before, self.replicas, out=self.replicas)
 
     def pull(self, layer: Layer, hood: Neighborhood) -> torch.Tensor:
         """Apply the received messages of a layer to the parameters, and return the change of its dual variables."""

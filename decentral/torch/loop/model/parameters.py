@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Any
 
 import torch
+from torch.utils._pytree import keystr, tree_leaves_with_path
 
 from decentral.errors import ConfigError
 from decentral.kernels.primal_dual import BLOCK
@@ -144,6 +147,21 @@ class ModelParameters:
 
     def owns(self, parameter: torch.Tensor) -> bool:
         return id(parameter) in self._names
+
+    def copies_in(self, state: Any) -> dict[str, torch.Tensor]:
+        """Return the floating-point tensors of a nested state that have the shape of a parameter, by their paths."""
+        shapes = {tensors.local(t).shape for t in self.named.values()}
+        copies = {}
+        for path, leaf in tree_leaves_with_path(state):
+            is_dense = isinstance(leaf, torch.Tensor) and leaf.layout == torch.strided
+            if is_dense and tensors.real(leaf).is_floating_point() and leaf.shape in shapes:
+                copies[keystr(path)] = leaf
+        return copies
+
+    def has_whole_copy_in(self, state: Any) -> bool:
+        """Return whether a nested state has a tensor for each exchanged parameter, as that of an EMA does."""
+        shapes = Counter(t.shape for t in self.copies_in(state).values())
+        return Counter(tensors.local(p).shape for p in self.exchanged.values()) <= shapes
 
     def thawed(self) -> list[str]:
         """Return the names of the parameters that are trainable now, but not exchanged yet."""

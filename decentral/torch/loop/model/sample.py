@@ -8,6 +8,7 @@ from operator import attrgetter
 
 import torch
 
+from decentral.state import Array
 from decentral.torch import tensors
 from decentral.torch.loop.model.parameters import Exchanged
 
@@ -41,6 +42,13 @@ def read(runs: list[Run]) -> list[torch.Tensor]:
         listed = list(alike)
         values += torch.cat(listed).split_with_sizes([view.numel() for view in listed])
     return values
+
+
+def as_vector(values: list[torch.Tensor]) -> Array:
+    """Join the results of `read`, as float32 on the CPU."""
+    if len({t.device for t in values}) > 1:
+        values = [t.to(values[0].device) for t in values]
+    return torch.cat(values or [torch.zeros(0)]).float().cpu().numpy()
 
 
 def runs_of(parameters: dict[str, Exchanged]) -> list[Run]:

@@ -6,12 +6,14 @@ change there. They may also be unfit to send, because the script may have swappe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import numpy as np
 import torch
 
+from decentral.state import Array
 from decentral.torch import tensors
 from decentral.torch.loop.model import sample
 from decentral.torch.loop.model.parameters import Exchanged
@@ -24,6 +26,9 @@ class Shadow:
     """A copy of a model's weights, which is updated instead of the model when this rank exchanges outside an optimizer step.
 
     The copy exists only from the first such exchange until the next optimizer step.
+
+    Attributes:
+        before_step: The sample of the weights that `rewritten_share` has last read.
     """
 
     def __init__(self, parameters: dict[str, Exchanged]):
@@ -32,7 +37,7 @@ class Shadow:
         self._marks = [run.read() for run in self._runs]
         self._copies: dict[str, torch.Tensor] = {}
         self._fingerprint: int | None = None  # It hashes the trained weights that were copied, or is None.
-        self.note_versions()
+        self.before_step: Array | None = None
 
     @property
     def _parameters(self) -> dict[str, torch.Tensor]:
@@ -45,31 +50,22 @@ class Shadow:
         """
         if only is None:
             self._marks = sample.read(self._runs)
-            self.note_versions()
             return
-        self._versions[id(only)] = only._version
         for k, run in enumerate(self._runs):
             if run.parameter.tensor is only:
                 self._marks[k] = run.read()
 
-    def note_versions(self, written: Iterable[str] = ()) -> None:
-        """Record PyTorch's counts of writes to the parameters. Those named in `written` count as changed already."""
-        parameters = [one.tensor for one in self._exchanged.values() if not one.tensor.is_inference()]
-        self._versions = {id(p): p._version for p in parameters}
-        self._versions |= {id(self._exchanged[name].tensor): -1 for name in written if name in self._exchanged}
-
-    def changed(self) -> set[str]:
-        """Return the names of the parameters that the script may have changed since the last step.
-
-        A write through `.data` shows only in the sample, and then all count as changed.
-        """
-        if not self.holds_trained_weights():
-            return set(self._exchanged)
-        return self.written()
-
-    def written(self) -> set[str]:
-        known = [one for one in self._exchanged.values() if id(one.tensor) in self._versions]
-        return {one.name for one in known if one.tensor._version != self._versions[id(one.tensor)]}
+    def rewritten_share(self) -> float:
+        """Return the share of the sample that the script has changed since the last step, by more than rounding."""
+        if not self._runs:
+            return 0.0
+        runs = sample.read(self._runs)
+        now, marked = sample.as_vector([*runs, *self._marks]).reshape(2, -1)
+        self.before_step = now
+        if np.array_equal(now, marked):
+            return 0.0
+        rounding = 4 * max(torch.finfo(dtype).eps for dtype in {torch.float32, *(run.dtype for run in runs)})
+        return float(1 - np.isclose(now, marked, rtol=rounding, atol=0, equal_nan=True).mean())
 
     def holds_trained_weights(self) -> bool:
         """Return whether the parameters still have the values of the last training step, judged by a sample of their entries."""

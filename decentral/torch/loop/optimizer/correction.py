@@ -19,6 +19,7 @@ from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.dual import Dual, Rule, shift
 from decentral.torch.loop.optimizer.optimizer_hooks import JOINED
 from decentral.torch.loop.optimizer.optimizers import Handle
+from decentral.torch.loop.optimizer.step_lengths import StepLengths
 
 UNCLAIMED = ""
 """This label marks a dual variable from a checkpoint of format 2, which does not name its optimizer.
@@ -38,6 +39,7 @@ class Correction:
     Attributes:
         duals: The dual variables, indexed by the parameter's name and then by the optimizer's label.
         exchanged_depth: How many dual variables of a parameter the engine updates, or 0 if it updates all.
+        step_lengths: An engine sets it if the steps must be measured.
     """
 
     def __init__(self) -> None:
@@ -45,6 +47,7 @@ class Correction:
         self._parameters: dict[int, Exchanged] = {}
         self._ranks = 1
         self.exchanged_depth = 0
+        self.step_lengths: StepLengths | None = None
         self._rules: tuple[Rule, ...] = ()
         self._corrected: list[list[Dual]] = []  # in the current step, for each parameter group
         self._replaced: list[tuple[torch.Tensor, torch.Tensor | None]] = []  # parameters, and their own gradients
@@ -131,6 +134,8 @@ class Correction:
             rate = handle.learning_rate(group[0].parameter.tensor)
             for dual in group:
                 dual.progress.travel += rate
+            if self.step_lengths is not None:
+                self.step_lengths.before_step(group)
         self.correct_gradients(handle)
 
     def correct_gradients(self, handle: Handle) -> None:
@@ -151,6 +156,8 @@ class Correction:
         p.grad = gradient
 
     def after_step(self) -> None:
+        if self.step_lengths is not None:
+            self.step_lengths.after_step()
         if self._stepping is not None:
             for group in self._corrected:
                 assert group[0].rule is not None

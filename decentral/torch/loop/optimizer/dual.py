@@ -44,6 +44,7 @@ class Progress:
             missing gradient counts as zero. If not, the optimizer skips a parameter without a gradient. Both cases
             match all-reduce training.
         rested: The number of exchanges in a row before which `travel` was 0.
+        steps: The number of steps, if `StepLengths` counts them.
     """
 
     travel: float = 0.0
@@ -52,6 +53,7 @@ class Progress:
     missed: int = SILENT
     uneven: bool = False
     rested: int = 0
+    steps: int = 0
 
 
 class Dual:

@@ -148,6 +148,7 @@ class Job:
         members: The open trainings, by the numbers that `admit` gave them.
         calls: The object that makes fault-tolerant collective calls, or None until a training needs them.
         current_call: The name of the collective call in progress, or an empty string.
+        meetings: The number of collective calls at which all ranks have arrived.
         loops: The number of loops over `Peers.range` that have started.
         waited: The seconds in the collective calls that a script may make in every step: clipping and `Peers.mean`.
         was_advised: Whether the user has been told of `agent="host"`.
@@ -161,7 +162,7 @@ class Job:
         self._layout = layout
         self._lanes: dict[Layout, Job] = {}
         self.members: dict[int, Member] = {}
-        self.joined = self.loops = 0
+        self.joined = self.loops = self.meetings = 0
         self.waited = 0.0
         self.round_trips = 0
         self.was_advised = False
@@ -449,6 +450,7 @@ class Job:
         return row
 
     def _depart(self, every: Array) -> None:
+        self.meetings += 1
         for key, member in self.members.items():
             member.depart(int(every[:, 2 + key].max()))
         self._called = int(every[:, 1].max())
@@ -480,7 +482,7 @@ class Job:
             for key, m in self.members.items()
             if m.synchronous and m.connected and m.steps < most[key]
         }:
-            self._idle(self._awaited() or self.members[max(behind, key=behind.__getitem__)], f"peers.{call}")
+            self._idle(self.awaited() or self.members[max(behind, key=behind.__getitem__)], f"peers.{call}")
         every = rendezvous.close()
         # Without a barrier, a message of a rank that left early would look like a request for a step.
         if CALLS.index(CLIP) not in every[:, 0]:  # The sum of the sketches is one.
@@ -513,14 +515,14 @@ class Job:
             # The others may train for hours. Each watch is long enough to notice a rank that hangs.
             renewal = time.monotonic() + 2 * watch.limit
             with watch(f"in {self._outer_call or call}()"), rendezvous.abandoned_on_error():
-                while not rendezvous.complete() and not (serving and self._awaited()):
+                while not rendezvous.complete() and not (serving and self.awaited()):
                     self.poll(serving)
                     waited = time.monotonic() - begun
                     time.sleep(min(1e-4 + waited / 10, POLL))
                     warned = self._check_wait(warned, call, waited)
                     if watch.limit and time.monotonic() > renewal:
                         break
-            if serving and not rendezvous.complete() and (member := self._awaited()):
+            if serving and not rendezvous.complete() and (member := self.awaited()):
                 with rendezvous.abandoned_on_error():
                     self._idle(member, call)
                 warned = self._check_wait(warned, call, time.monotonic() - begun)
@@ -541,7 +543,7 @@ class Job:
             watch.end(f"decentral: {waits}. {advice}. {watch.limit_text()}")
         return True
 
-    def _awaited(self) -> Member | None:
+    def awaited(self) -> Member | None:
         """Return a training in which a neighbor is waiting for this rank's next exchange, or None."""
         return next((member for member in self.members.values() if member.is_awaited()), None)
 
@@ -555,7 +557,10 @@ class Job:
         If the script has exited with an unknown status, log that the other ranks continue without this one.
         """
         if self._script is Script.FAILED:
-            watch.end(f"decentral: rank {self.ranks.rank} exited with an error, which ends all ranks")
+            status = 1
+            if launcher.exit_status() == 2:  # The launcher does not restart after bad input.
+                status = 2
+            watch.end(f"decentral: rank {self.ranks.rank} exited with an error, which ends all ranks", status)
         if self._script is Script.ENDED_OR_FAILED and self.members:
             log.info(f"rank {self.ranks.rank} has ended its script, and the other ranks continue without it")
             self._script = Script.ENDED

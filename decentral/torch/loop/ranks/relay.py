@@ -9,7 +9,9 @@ Vogels et al. RelaySum for decentralized deep learning on heterogeneous data. Ne
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
+from copy import deepcopy
+from dataclasses import asdict
 from typing import Any
 
 import msgspec
@@ -18,6 +20,7 @@ import torch
 
 from decentral.graph import Graph
 from decentral.state import Array
+from decentral.torch.loop.ranks.common_norms import CommonNorm
 from decentral.torch.loop.ranks.team import Team
 
 Terms = dict[int, Array]
@@ -29,11 +32,21 @@ class Relay:
 
     Attributes:
         age: A term is at most this many exchanges old.
+        exchange: The number of the next exchange.
+        norms: The messages also spread these, by the number of their sum.
     """
 
     def __init__(self, team: Team):
         agent = int(team.hood.agents[0])
-        self._channels = [team.open_channel(2, [other]) for other in _tree_neighbors(team.channel_graph, agent)]
+        graph = team.channel_graph
+        parents = _parents(graph)
+        neighbors = [
+            other for other in graph.neighbors(agent).tolist() if parents[other] == agent or parents[agent] == other
+        ]
+        self._channels = [team.open_channel(2, [other]) for other in neighbors]
+        self.exchange = 0
+        self.norms: dict[int, CommonNorm] = defaultdict(CommonNorm)
+        self._spreading_time = team.lag * (1 + _diameter(parents)) - 1
         self._own: Terms = {}
         self._heard: list[Terms] = [{} for _ in self._channels]
         self._awaited = ""  # If messages are on their way, this says from which step.
@@ -58,19 +71,31 @@ class Relay:
             self.receive()
         return [terms[number] for terms in self._heard if number in terms]
 
+    def settle_norms(self) -> None:
+        """Adopt the norms that have reached all ranks by now."""
+        if not self._pause:
+            self.receive()
+        due = self.exchange - self._spreading_time
+        for norm in self.norms.values():
+            if due in norm.travelling:
+                norm.settle(due, norm.travelling[due])
+
     def send(self, where: str) -> None:
+        self.settle_norms()
+        self.exchange += 1
         if self._pause:
             self._pause -= 1
             return
-        self.receive()
         self._pause = self._lag - 1
+        norms = {number: norm.travelling for number, norm in self.norms.items()}
         for channel, from_there in zip(self._channels, self._heard, strict=True):
             sums = dict(self._own)
             for terms in self._heard:
                 for number, term in terms.items() if terms is not from_there else ():
                     if number >= 0:
                         sums[number] = sums.get(number, 0) + term
-            channel.send_sized(msgspec.msgpack.encode({number: total.tobytes() for number, total in sums.items()}))
+            encoded = {number: total.tobytes() for number, total in sums.items()}
+            channel.send_sized(msgspec.msgpack.encode((encoded, norms)))
         self._own = {}
         self._awaited = where
 
@@ -78,7 +103,10 @@ class Relay:
         """Wait for the messages on their way. They count only once they are due."""
         for k, channel in enumerate(self._channels if self._awaited else ()):
             (message,) = channel.receive_sized(self._awaited)
-            sums = msgspec.msgpack.decode(message.data, type=dict[int, bytes])
+            sums, norms = msgspec.msgpack.decode(message.data)
+            for number, travelling in norms.items():
+                for exchange, estimate in travelling.items():
+                    self.norms[number].hear(exchange, estimate)
             self._arrived[k] = {number: np.frombuffer(total, np.float32) for number, total in sums.items()}
         self._awaited = ""
         if not self._pause:
@@ -90,6 +118,7 @@ class Relay:
             "relay": _as_tensors([self._own, *self._heard]),
             "relayed": (self._pause, _as_tensors(self._arrived)),
             "offered": _as_tensors([self._latest]),
+            "norms": (self.exchange, {number: asdict(norm) for number, norm in self.norms.items()}),
         }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
@@ -97,6 +126,8 @@ class Relay:
         self._pause, arrived = state.get("relayed", (0, state["relay"][1:]))
         self._arrived = _as_arrays(arrived)
         (self._latest,) = _as_arrays(state.get("offered", [{}]))
+        self.exchange, norms = deepcopy(state.get("norms", (0, {})))
+        self.norms.update({number: CommonNorm(**norm) for number, norm in norms.items()})
 
 
 def _as_tensors(every: list[Terms]) -> list[dict[int, torch.Tensor]]:
@@ -107,8 +138,8 @@ def _as_arrays(every: list[dict[int, torch.Tensor]]) -> list[Terms]:
     return [{number: term.cpu().numpy().copy() for number, term in terms.items()} for terms in every]
 
 
-def _tree_neighbors(graph: Graph, agent: int) -> list[int]:
-    """Return an agent's neighbors in the tree of a breadth-first search from agent 0."""
+def _parents(graph: Graph) -> dict[int, int]:
+    """Return each agent's parent in a breadth-first search from agent 0, in the order of that search."""
     parents = {0: -1}
     waiting = deque([0])
     while waiting:
@@ -117,4 +148,14 @@ def _tree_neighbors(graph: Graph, agent: int) -> list[int]:
             if child not in parents:
                 parents[child] = parent
                 waiting.append(child)
-    return [other for other in graph.neighbors(agent).tolist() if parents[other] == agent or parents[agent] == other]
+    return parents
+
+
+def _diameter(parents: dict[int, int]) -> int:
+    heights = dict.fromkeys(parents, 0)
+    longest = 0
+    for child, parent in reversed(parents.items()):
+        if parent >= 0:
+            longest = max(longest, heights[parent] + heights[child] + 1)
+            heights[parent] = max(heights[parent], heights[child] + 1)
+    return longest

@@ -26,7 +26,8 @@ from decentral.transport.progress import rest
 from decentral.transport.watchdog import watch
 
 NO_TIMEOUT = timedelta(days=7)
-"""The watchdog ends a wait that takes too long, and names its cause."""
+EXTRA_SECONDS = 10
+"""The group's timeout is this much longer than that of `join`. Only it can end a transfer that is stuck on the GPUs."""
 
 
 class Siblings:
@@ -44,6 +45,14 @@ class Siblings:
         self._group: Any = None
         if device is not None and self.size > 1:
             self._group = _process_group(self.ranks, device)
+
+    def meet(self) -> None:
+        """Wait for the others before a transfer. One may be waiting for the network, which the group's timeout must not count."""
+        request = self.ranks.comm.Ibarrier()
+        begun = time.monotonic()
+        with watch("within its agent"):
+            while not request.Test():
+                rest(time.monotonic() - begun)
 
     def broadcast(self, t: Tensor, lane: int) -> None:
         """Overwrite a contiguous tensor with that of one rank."""
@@ -88,6 +97,9 @@ class Siblings:
 
 
 def _process_group(ranks: Ranks, device: torch.device) -> Any:
+    timeout = NO_TIMEOUT
+    if 0 < watch.limit < NO_TIMEOUT.total_seconds():
+        timeout = timedelta(seconds=watch.limit + EXTRA_SECONDS)
     path = ""
     if ranks.rank == 0:
         descriptor, path = tempfile.mkstemp(prefix="decentral-agent-")  # The store removes it.
@@ -96,5 +108,5 @@ def _process_group(ranks: Ranks, device: torch.device) -> Any:
     if device.type == "cuda" and dist.is_nccl_available():
         gpus = ranks.all_gather(str(torch.cuda.get_device_properties(device).uuid))
         if len(set(gpus)) == ranks.size:  # NCCL refuses ranks that share a GPU.
-            return dist.ProcessGroupNCCL(store, ranks.rank, ranks.size, NO_TIMEOUT)
-    return dist.ProcessGroupGloo(store, ranks.rank, ranks.size, NO_TIMEOUT)
+            return dist.ProcessGroupNCCL(store, ranks.rank, ranks.size, timeout)
+    return dist.ProcessGroupGloo(store, ranks.rank, ranks.size, timeout)

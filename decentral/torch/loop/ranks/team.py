@@ -35,7 +35,7 @@ from decentral.torch.loop.ranks.siblings import Siblings
 if TYPE_CHECKING:
     from decentral.transport.channel import Channel
 
-TAGS_PER_MODEL = 3
+TAGS_PER_MODEL = 4
 MODELS = 5_000
 """The MPI tags of the models' messages repeat after this many models."""
 
@@ -213,7 +213,7 @@ class Team:
     def open_channel(self, number: int, agents: list[int] | None = None) -> Channel:
         """Open a stream of messages to some agents, by default to the neighbors in `channel_graph`.
 
-        `number` selects the stream's MPI tags. The `Monitor` uses 0, an engine may use 1, and the `Relay` uses 2.
+        `number` selects the stream's MPI tags. The `Monitor` uses 0, an engine may use 1 and 3, and the `Relay` uses 2.
         """
         from decentral.transport.channel import Channel  # it starts MPI
 

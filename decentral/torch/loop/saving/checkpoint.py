@@ -12,13 +12,14 @@
     gap, attendance, order  step counters and the order of the optimizers; see `Training` and `Iterations`
     iteration               the step at which `Peers.range` continues, or None
     weight_change           whether the weights were changed before the first step; see `LoadDetector`
-    written                 the parameters that the script has written to since the last step
     engine                  the communication state of the method, or None on an inactive rank and after ranks have died
     place, agenda, shadow   present only if there is an engine; see `Team`, `Monitor` and `Shadow`
     in_flight               the keys on which its unapplied messages depend, or None
     relay, relayed, offered the sketches for clipping, if they are relayed; see `Relay`
+    norms                   what clipping returns then; see `CommonNorm`
     spikes                  the recent norms of clipping that does not wait; see `SpikeGuard`
-    before_load, shifting   see `Reloads` and `OptimizerHooks`
+    before_load, rewritten  see `Reloads`
+    shifting                see `OptimizerHooks`
     division                on what this rank's share of the engine's state depends, or None if it has all of it
 
 A file of `Peers.save` holds this state under "peers", and adds "random", "others", their "labels" (see `OptimizerHooks`),
@@ -38,7 +39,7 @@ from typing import Any
 
 import torch
 
-from decentral import formats
+from decentral import formats, status
 from decentral.errors import ConfigError, DivergedError
 from decentral.torch import sharding, tensors
 from decentral.torch.loop.choice import releases
@@ -82,7 +83,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "order": asdict(training.iterations.order),
         "weight_change": training.start_check.detector.change().value,
         "iteration": training.iteration and training.iteration.resumes_at,
-        "written": sorted(training.shadow.written()),
+        "rewritten": training.reloads.rewritten,
         "engine": None,
         "in_flight": _keys_of_messages(training),
         "division": _division(training),
@@ -169,8 +170,7 @@ def watch_weights(training: Training, state: dict[str, Any]) -> None:
     earlier = Change(state.get("weight_change", Change.NONE.value))
     training.started = False
     training.start_check.watch_again(fresh=not training.steps, earlier=earlier)
-    training.shadow.note_versions(state.get("written", ()))
-    training.reloads.resume(state.get("before_load"))
+    training.reloads.resume(state)
 
 
 def check_method(training: Training, state: dict[str, Any]) -> None:
@@ -207,6 +207,7 @@ def _load_parameters(training: Training, state: dict[str, Any]) -> None:
     training.team.rotates = state.get("rotates", False)
     training.gap = state["gap"]
     training.hooks.shifting = set(state.get("shifting", ()))
+    training.overflows.own = training.overflows.of_all = 0
     training.spike_guards.clear()
     for selection, guard in deepcopy(state.get("spikes", {})).items():
         training.spike_guards[selection] = SpikeGuard(**guard)
@@ -299,8 +300,9 @@ def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, w
     done = ranks.together(lambda: _checked_save(training, others, done))
     sites = training.sites
     sees_request = sites.listed is not None and os.path.exists(sites.listed.pause)
-    own = done, sites.own, os.uname().nodename, os.urandom(8).hex(), sees_request
-    given, numbers, hosts, tokens, requests = zip(*ranks.all_gather(own), strict=True)
+    own = done, sites.own, os.uname().nodename, os.urandom(8).hex(), sees_request, training.overflows.own
+    given, numbers, hosts, tokens, requests, overflows = zip(*ranks.all_gather(own), strict=True)
+    training.overflows.check_save(list(overflows))
     sites.hosts |= dict(zip(numbers, hosts, strict=True))
     if min(given) != max(given):
         training.warning(
@@ -326,6 +328,10 @@ def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, w
         return found
 
     files.replace(files.unused(training.steps, max(given)), content, frozen_entry["file"], sites.last_with_all)
+    if ranks.rank == 0:
+        status.report_of_script(
+            status.Status(status.Event.SAVED, summary=f"step {training.steps}, done = {max(given)}")
+        )
     return any(requests)
 
 

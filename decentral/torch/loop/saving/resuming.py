@@ -219,13 +219,15 @@ class Resumption:
         return "team" not in state or self.of_lane.index(number) in state["team"]
 
     def _load_others(self, content: Content, own: Content, earlier: Content) -> None:
-        """Load the optimizers from `content`. Other objects come from there only if they say nothing about a site's data."""
+        """Load optimizers and copies of the model from `content`, and other objects only if they say nothing about a site's data."""
         digests = [crc32(repr(state).encode()) for state in own.get("others", ())] if content is not own else []
         every = [one for one in self.ranks.all_gather(digests) if one]
         states = list(content["others"])
         skipped = set()
         for k, other in enumerate(self.others):
             if self.is_resized or hasattr(other, "param_groups"):
+                continue
+            if self.training.parameters.has_whole_copy_in(states[k]):
                 continue
             if own:
                 states[k] = own["others"][k]
@@ -341,7 +343,7 @@ def _checked_file(content: dict[str, Any], training: Training, others: int) -> d
 
 
 def _average(content: Content, files: list[Content], others: Any, training: Training) -> None:
-    """Replace the model and optimizer moments in `content` with their means over the `files` of all ranks.
+    """Replace the model, its copies and the moments in `content` with their means over the `files` of all ranks.
 
     This call is COLLECTIVE. The moments include the dual variables, which cancel in the mean of all sites.
     `others` are the objects that were passed to `Peers.resume`.
@@ -354,6 +356,8 @@ def _average(content: Content, files: list[Content], others: Any, training: Trai
             if hasattr(other, "param_groups") and optimizers.has_hooks(optimizers.unwrapped(other)):
                 for index, state in file["others"][k]["state"].items():
                     yield from (((k, index, key), t) for key, t in state.items() if key != "step")
+            else:
+                yield from (((k, path), t) for path, t in training.parameters.copies_in(file["others"][k]).items())
 
     ranks = training.ranks
     share = [dict(averaged(file)) for file in files]
