@@ -35,6 +35,7 @@ import decentral.torch
 from decentral.integrations import _accelerate_checkpoints as checkpoints
 from decentral.integrations import _accelerate_ranks as lockstep
 from decentral.integrations._peers import mean_models, wait_for_all, warn_of_own_clipping, wrap_overrides
+from decentral.torch.loop.averaging import averaged_copies
 from decentral.torch.loop.optimizer.optimizers import optimized
 from decentral.torch.loop.ranks.job import the_job
 
@@ -293,7 +294,10 @@ class Accelerator(accelerate.Accelerator):
                     peers.save(folder / checkpoints.OWN_STATES / str(number), *self._optimizers_of(peers), frozen=False)
             configuration.automatic_checkpoint_naming = False  # it deletes old checkpoints before it writes
             try:
-                with self._mean_model("save_state"):
+                with self._mean_model("save_state"), ExitStack() as copies:
+                    for peers in self._open_peers:
+                        states = [one.state_dict() for one in (*self._models, *self._custom_objects)]
+                        copies.enter_context(averaged_copies(peers._training, states))
                     super().save_state(str(folder), *args, **kwargs)
             finally:
                 configuration.automatic_checkpoint_naming = is_numbered

@@ -9,8 +9,8 @@ given to `decentral.torch.join`.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from copy import copy, deepcopy
 from datetime import timedelta
 from functools import cache, partial
@@ -28,10 +28,12 @@ if not all(map(find_spec, ["torch", "greenlet"])) or not any(map(find_spec, ["li
     )
 
 import torch
+from torch.utils._pytree import tree_leaves
 
 from decentral.integrations import _lightning_files as files
 from decentral.integrations._lightning_cluster import LauncherEnvironment
 from decentral.integrations._peers import TERMINATED, check_options, mean_models, warn_of_own_clipping
+from decentral.torch.loop.averaging import average_copy, averaged_copies
 from decentral.torch.loop.choice.options import Options
 from decentral.torch.loop.peers import Peers, join
 from decentral.torch.loop.ranks.job import the_job
@@ -50,6 +52,8 @@ PASSED_ON = ("accelerator", "parallel_devices", "checkpoint_io", "precision_plug
 IGNORED = ("find_unused_parameters", "static_graph", "gradient_as_bucket_view", "bucket_cap_mb", "broadcast_buffers")
 REFUSED = ("ddp_comm_state", "ddp_comm_hook", "ddp_comm_wrapper", "model_averaging_period", "cluster_environment")
 """What `DecentralStrategy` does with the arguments of `DDPStrategy`."""
+NO_WEIGHTS = ("optimizer_states", "lr_schedulers", "loops", "hyper_parameters")
+"""Under the other keys of a checkpoint, hooks and callbacks may store copies of the weights."""
 
 
 def _lightning(package: str | None) -> Any:
@@ -259,8 +263,17 @@ class DecentralStrategy(DDPStrategy):
         if stack is not None:
             stack.close()
 
-    def _mean_model(self, method: str) -> AbstractContextManager[None]:
-        return mean_models([self.peers] if self._exchanging else [], f"trainer.{method}")
+    @contextmanager
+    def _mean_model(self, method: str) -> Iterator[None]:
+        if not self._exchanging or self.peers._training.is_averaged:
+            yield
+            return
+        with mean_models([self.peers], f"trainer.{method}"):
+            # The EMA and SWA of Lightning are linear, so the ranks may continue from their mean.
+            for callback in self._trainer.callbacks:
+                if isinstance(average := getattr(callback, "_average_model", None), torch.nn.Module):
+                    average_copy(self.peers._training, average)
+            yield
 
     # --- checkpoints ---
 
@@ -277,8 +290,10 @@ class DecentralStrategy(DDPStrategy):
             return dump(connector, *args, **kwargs)
         with self._mean_model("save_checkpoint"):
             checkpoint = dump(connector, *args, **kwargs)
-            if self.is_global_zero:  # it writes the file after its own weights have returned
-                _copy_weights(checkpoint)
+            extras = {key: value for key, value in checkpoint.items() if key not in NO_WEIGHTS}
+            with averaged_copies(self.peers._training, extras) as averaged:
+                if self.is_global_zero:  # it writes the file after its own weights have returned
+                    _copy_weights(checkpoint, averaged)
         return checkpoint
 
     def save_checkpoint(self, checkpoint: dict[str, Any], filepath: str | Path, storage_options: Any = None) -> None:
@@ -407,10 +422,13 @@ def _finite(gradients: list[torch.Tensor]) -> bool:
     return not dense or bool(torch.stack([g.isfinite().all() for g in dense]).all())
 
 
-def _copy_weights(checkpoint: dict[str, Any]) -> None:
-    """Replace the tensors and the dictionaries of tensors in a checkpoint by copies, also those that hooks have added."""
+def _copy_weights(checkpoint: dict[str, Any], averaged: list[torch.Tensor]) -> None:
+    """Replace the tensors, the dictionaries of tensors, and whatever holds an `averaged` tensor in a checkpoint by copies."""
+    ids = set(map(id, averaged))
     for key, value in checkpoint.items():
-        if isinstance(value, torch.Tensor):
+        if not ids.isdisjoint(map(id, tree_leaves(value))):
+            checkpoint[key] = deepcopy(value)
+        elif isinstance(value, torch.Tensor):
             checkpoint[key] = value.detach().clone()
         elif isinstance(value, dict) and any(isinstance(entry, torch.Tensor) for entry in value.values()):
             checkpoint[key] = _copy_to_cpu(copy(value))

@@ -145,7 +145,18 @@ def misuse():
     loop.record("misuse", messages=messages, norm=norm, exported=accelerator.save_model(loop.model))
 
 
+def registered_ema():
+    loop = Loop(Accelerator, "ema")
+    ema = make_model()
+    ema[0].weight.data.fill_(launched_rank())
+    loop.accelerator.register_for_checkpointing(ema)
+    loop.accelerator.save_state("ema/state")
+    loop.accelerator.peers.close()
+    record("ema", own=ema[0].weight.data, saved=torch.load("ema/state/custom_checkpoint_0.pkl")["0.weight"])
+
+
 def first_job():
+    registered_ema()
     for name, kind in ("sgd_ddp", accelerate.Accelerator), ("sgd", Accelerator):
         Loop(kind, name, sgd=True).run(range(4)).record(name)
     Loop(Accelerator, "sgd_control", sgd=True, join=NO_EXCHANGE).run(range(4)).record("sgd_control")

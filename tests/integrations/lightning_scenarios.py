@@ -18,7 +18,13 @@ from unittest import mock
 import pytorch_lightning as pl
 import torch
 import torchmetrics
-from pytorch_lightning.callbacks import EarlyStopping, LambdaCallback, ModelCheckpoint
+from pytorch_lightning.callbacks import (
+    EarlyStopping,
+    EMAWeightAveraging,
+    LambdaCallback,
+    ModelCheckpoint,
+    StochasticWeightAveraging,
+)
 from pytorch_lightning.loggers import TensorBoardLogger
 from pytorch_lightning.plugins import MixedPrecision
 from pytorch_lightning.plugins.environments import TorchElasticEnvironment
@@ -278,7 +284,25 @@ def killed():
     fit(checkpoint, LambdaCallback(on_train_epoch_start=arm))
 
 
+class OwnAverage(pl.Callback):
+    def on_train_batch_end(self, trainer, module, *_):
+        self.shadows = [torch.full_like(p, RANK) for p in module.net.parameters()]
+
+    def state_dict(self):
+        return {"shadows": self.shadows}
+
+
+def copies_of_the_weights():
+    averages = {"ema": EMAWeightAveraging(decay=0.9), "swa": StochasticWeightAveraging(0.02, swa_epoch_start=1)}
+    for name, average in averages.items():
+        strategy = DecentralStrategy(parts=2, delay=2, exchange="mean")
+        own = OwnAverage()
+        trainer = fit(average, own, ModelCheckpoint(name, "last"), model=Unequal, strategy=strategy, max_epochs=2)
+        record(name, trainer, shadow=own.shadows[0])
+
+
 def first_job():
+    copies_of_the_weights()
     against_ddp()
     unequal_data()
     best_and_second_fit()

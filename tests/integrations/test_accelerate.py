@@ -173,3 +173,7 @@ def test_parts_follow_ddp_and_resume_with_the_same_bits(jobs, exchange):
     for ddp, whole, resumed in zip(jobs["ddp"], jobs[exchange], jobs[f"{exchange}_resumed"], strict=True):
         assert whole["losses"][-1] == pytest.approx(ddp["losses"][-1], rel=0.15)
         assert torch.equal(whole["own"][3], resumed["own"][3])
+
+
+def test_a_registered_ema_is_saved_as_the_mean_of_the_ranks(jobs):
+    assert [(one["own"].mean(), one["saved"].mean()) for one in jobs["ema"]] == [(0, 0.5), (1, 0.5)]

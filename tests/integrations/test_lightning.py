@@ -271,3 +271,14 @@ def test_parts_train_and_resume_with_the_same_bits(jobs, exchange):
     assert_same_training(jobs.seen(exchange), jobs.seen(f"{exchange}_resumed"))
     for one in jobs.seen(exchange):
         assert one["losses"][-1] < one["losses"][0] / 2
+
+
+def test_averages_of_the_weights_belong_to_no_single_rank(jobs):
+    callbacks = torch.load(jobs.folder / "swa/last.ckpt", weights_only=False)["callbacks"]
+    saved = callbacks["StochasticWeightAveraging"]["average_model_state"]
+    assert (callbacks["OwnAverage"]["shadows"][0] == 0.5).all()
+    for rank, (ema, swa) in enumerate(zip(jobs.seen("ema"), jobs.seen("swa"), strict=True)):
+        assert torch.equal(ema["end"], jobs.weights("ema/last.ckpt"))
+        assert torch.equal(ema["end"], ema["validated"][-1])
+        assert torch.equal(swa["end"], torch.cat([t.flatten() for name, t in saved.items() if name.startswith("net.")]))
+        assert (swa["shadow"] == rank).all()
