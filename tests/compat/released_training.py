@@ -11,6 +11,7 @@ Four ranks are two hosts of two ranks.
 import shutil
 import sys
 from dataclasses import dataclass, field
+from inspect import signature
 from pathlib import Path
 from typing import Any
 
@@ -305,7 +306,10 @@ class Script:
     def finish(self) -> np.ndarray:
         """Make the steps after the save, and return the parameters and buffers of the mean model."""
         self.train(self.saved_after, STEPS)
-        mean = self.peers.average()
+        keywords = {}
+        if "stale" in signature(self.peers.average).parameters:  # It was the only choice in 0.11.0.
+            keywords["stale"] = True
+        mean = self.peers.average(**keywords)
         entries = [tensor.double().reshape(-1) for tensor in mean.state_dict().values()]
         end = torch.cat(entries).numpy()
         self.peers.close()

@@ -3,7 +3,9 @@
 The server prints a line when it listens, and ends with its standard input. A supervisor stands between it and each program.
 """
 
+import atexit
 import copy
+import ctypes
 import gc
 import marshal
 import os
@@ -123,6 +125,21 @@ def take_the_place_of(client):
     sitecustomize.apply_variables()
 
 
+def skip_teardown_of_pytorch():
+    """Unloading PyTorch takes as long as a small job. The program's own objects, `atexit` functions and MPI end as usual."""
+    modules = PRELOADED | {name: module for name, module in sys.modules.items() if name.startswith("sympy")}
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(modules))
+
+    @atexit.register
+    def hide_from_finalization():
+        for name in modules:
+            sys.modules.pop(name, None)
+
+    libc = ctypes.CDLL(None)
+    if hasattr(libc, "on_exit"):  # It runs before the destructors of the libraries that are loaded already.
+        libc.on_exit(libc._exit, None)
+
+
 def run(first, *rest):
     """Run a script, `-m MODULE` or `-c CODE` as Python would."""
     main = sys.modules["__main__"] = types.ModuleType("__main__")
@@ -146,5 +163,6 @@ def run(first, *rest):
 if __name__ == "__main__":
     own_address = warm_client.address(sys.argv[1], int(sys.argv[2]))  # An import may change the variables.
     preload()
+    skip_teardown_of_pytorch()
     take_the_place_of(accept_in_a_fork(own_address))
     run(*sys.orig_argv[1:])

@@ -37,7 +37,6 @@ for job in range(4):  # The race is not lost in every job.
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
-@pytest.mark.warm
 def test_all_ranks_exit_with_status_0(tmp_path):
     command = [sys.executable, "-c", SCRIPT, str(tmp_path)]
     environment = os.environ | {"GLOO_SOCKET_IFNAME": "lo"}
