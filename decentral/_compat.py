@@ -17,7 +17,7 @@ MOVED = {
     "changing": "graph.time_varying",
     "checkpoint": "storage.checkpoint runner.checkpoint_choice",
     "cli": "cli.parser cli.commands cli.comparing cli.reporting",
-    "cli.status": "status",
+    "cli.status": "transport.status",
     "compression": "autotune.compression",
     "contracts": "testing.components",
     "cores": "host",

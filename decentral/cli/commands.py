@@ -53,10 +53,10 @@ def _without_gc() -> Iterator[None]:
 def run(options: Namespace) -> int:
     began = time.monotonic()
     with _without_gc():
-        from decentral import host, runner, status
+        from decentral import host, runner
         from decentral.cli.printing import Printer, outcome_text, print_outcome
         from decentral.neighborhood.ranks import Ranks, interruptible
-        from decentral.transport import watchdog
+        from decentral.transport import status, watchdog
 
         host.keep_freed_memory()
         early = experiment = None

@@ -21,7 +21,7 @@ from decentral.cli.launch.stopping import StopSignals
 from decentral.cli.launch.supervisor import exit_status, relay
 from decentral.errors import ConfigError, DataError, install_command, unknown
 from decentral.launcher import launched
-from decentral.status import VARIABLE, Event, Status
+from decentral.transport.status import VARIABLE, Event, Status
 
 CONFIG = Path(__file__).with_name("templates") / "ring-a9a.toml"
 AGENTS = 8

@@ -15,9 +15,9 @@ from decentral.launcher import launched
 from decentral.runner import Outcome, recipe
 from decentral.runner.outcome import Reason
 from decentral.runner.provenance import constants
-from decentral.status import Event, Status, report
 from decentral.storage.run_record import RunRecord
 from decentral.storage.upgrade import upgrade
+from decentral.transport.status import Event, Status, report
 
 LINE_SECONDS = 5
 

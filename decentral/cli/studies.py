@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from decentral import host, status
+from decentral import host
 from decentral.cli import tables
 from decentral.cli.printing import Printer
 from decentral.errors import ConfigError, need
@@ -22,6 +22,7 @@ from decentral.storage.recorder import unwritable
 from decentral.study import grid
 from decentral.study.tuned_study import Search, tune_study
 from decentral.study.workers import work_off
+from decentral.transport import status
 
 if TYPE_CHECKING:
     from pandas import DataFrame

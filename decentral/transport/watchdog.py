@@ -28,9 +28,9 @@ from typing import Any
 import numpy as np
 
 from decentral.launcher import launched_here, launched_rank, survivable
-from decentral.status import Event, Status, report_of_script
 from decentral.transport.host_names import HostNames
 from decentral.transport.liveness import WAITS, WORKS, Liveness, silence_of_outage
+from decentral.transport.status import Event, Status, report_of_script
 from decentral.transport.tags import Tag
 from decentral.transport.thread_gpu import thread_gpu
 

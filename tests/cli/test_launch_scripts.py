@@ -69,7 +69,7 @@ def test_the_ranks_of_other_hosts_get_the_signal_too(three_hosts):
         assert job.stdout.read().count("saved") == 2
 
 
-REPORT = "from decentral.status import *; report_of_script(Status({})); 1 / 0"
+REPORT = "from decentral.transport.status import *; report_of_script(Status({})); 1 / 0"
 
 
 @pytest.mark.parametrize(

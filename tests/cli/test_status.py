@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from decentral.cli import main
-from decentral.status import MARKER, VARIABLE, Event, Reader, Status
+from decentral.transport.status import MARKER, VARIABLE, Event, Reader, Status
 from tests.commands import TEXT
 
 pytestmark = pytest.mark.core

@@ -22,7 +22,7 @@ from decentral.cli.launch.stopping import StopSignals, end_job
 from decentral.cli.launch.supervisor import Job, run_once
 from decentral.errors import ConfigError
 from decentral.launcher import ListedSites
-from decentral.status import SCRIPT_VARIABLE, Status
+from decentral.transport.status import SCRIPT_VARIABLE, Status
 
 WATCH_SECONDS = 10
 """The pause between two probes of the hosts. A host has left or returned when two in a row say so."""

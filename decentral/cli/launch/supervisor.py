@@ -1,7 +1,7 @@
 """Supervise mpirun, and restart a run whose ranks were lost.
 
 The exit status of mpirun does not say whether a run has ended: it may be 0 after a host or all ranks were lost. The records
-of `decentral.status` do.
+of `decentral.transport.status` do.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from decentral.cli.launch.placement import Restarts
 from decentral.cli.launch.program import subcommand
 from decentral.cli.launch.request import Request
 from decentral.cli.launch.stopping import StopSignals
-from decentral.status import VARIABLE, Event, Reader, Status, report
+from decentral.transport.status import VARIABLE, Event, Reader, Status, report
 
 DRAIN_SECONDS = 1.0
 """How long output is awaited after mpirun has exited. A daemon that it leaves behind may keep the pipe open."""

@@ -33,6 +33,8 @@ RUNS = 4
 UNTRAINED_HASH = RUNS
 IS_NEAR = RUNS + 1
 PRIME = 65521
+EXACT_BLOCKS = 1 << 14
+"""No further bucket starts while so many blocks travel without compression, because they take several copies."""
 
 
 @dataclass
@@ -50,18 +52,22 @@ class CurrentMean:
     reach_of: Callable[[Exchanged], float]
 
     def write(self, buckets: list[Bucket]) -> None:
-        """This call is COLLECTIVE. All buckets travel at once, so that they share their round trips."""
+        """This call is COLLECTIVE. The buckets travel together, so that they share their round trips."""
         summaries = [self._summary(bucket) for bucket in buckets]
         comparisons = [self._start_reduction(summary, _is_equal) for summary in summaries]
         completions = []
+        exact_blocks = 0
         for bucket, summary, comparison in zip(buckets, summaries, comparisons, strict=True):
             is_compressed, is_exact = _routes(bucket, summary, comparison().astype(bool))
             if is_compressed.any():
                 completions.append(self._start_compressed(bucket, torch.from_numpy(is_compressed).to(bucket.home)))
             if is_exact.any():
                 completions.append(self._start_exact(bucket, torch.from_numpy(is_exact).to(bucket.home)))
-        while completions:
-            completions.pop(0)()
+                exact_blocks += is_exact.sum()
+            if exact_blocks >= EXACT_BLOCKS or bucket is buckets[-1]:
+                exact_blocks = 0
+                while completions:
+                    completions.pop(0)()
 
     def _read(self, bucket: Bucket) -> Tensor:
         with bucket.row(self.target_of) as row:

@@ -63,16 +63,18 @@ class Meeting:
         self.is_stepping = False
         self._job = job
         self._inquiry = Inquiry(job, ("norm", number), "in clip_grad_norm_(), which all ranks must call,")
-        self._refused: Occasion = ()
+        self._refused: set[Occasion] = set()
 
     def _occasion(self) -> Occasion:
-        return self._job.meetings, sum(member.steps for member in self._job.members.values())
+        """The first numbers identify the last collective call, and the last one counts the steps."""
+        job = self._job
+        return job.joined, job.ranks.size, job.meetings, sum(member.steps for member in job.members.values())
 
     def is_possible(self) -> bool:
         job = self._job
         others = [name for rank, name in enumerate(job.ranks.names) if rank != job.ranks.rank]
         own = YES
-        if self._refused == self._occasion():
+        if self._occasion() in self._refused:
             own = NO
         return bool(self._inquiry.ask(self._occasion(), own, others, lambda: job.awaited() is not None))
 
@@ -81,12 +83,12 @@ class Meeting:
 
     def _answer_to(self, asked: Occasion) -> int | None:
         own = self._occasion()
-        if asked[0] != own[0]:
+        if asked[:-1] != own[:-1]:
             return None
         if asked < own:
             return NO
-        if asked == own and self.is_stepping:
-            self._refused = own
+        if self.is_stepping:
+            self._refused.add(asked)
             return NO
         if self._job.current_call:
             return YES

@@ -148,7 +148,7 @@ class Job:
         members: The open trainings, by the numbers that `admit` gave them.
         calls: The object that makes fault-tolerant collective calls, or None until a training needs them.
         current_call: The name of the collective call in progress, or an empty string.
-        meetings: The number of collective calls at which all ranks have arrived.
+        meetings: The number of collective calls at which all ranks have arrived, since the last `join` or loss of ranks.
         loops: The number of loops over `Peers.range` that have started.
         waited: The seconds in the collective calls that a script may make in every step: clipping and `Peers.mean`.
         was_advised: Whether the user has been told of `agent="host"`.
@@ -225,6 +225,7 @@ class Job:
             gc.collect()
             self.members = dict(sorted(held.items()))
         self.joined += 1
+        self.meetings = 0
         return self.joined - 1
 
     def mailbox(self) -> Mailbox:
@@ -611,6 +612,7 @@ class Job:
                 f"{lost} lost; the other {self.ranks.size} go on from their mean model, as ranks 0 to {self.ranks.size - 1}"
             )
         self._mailbox = None
+        self.meetings = 0
         if self.calls is not None:
             self.calls.roster.move(self.mailbox())
             self.calls.roster.report_absences(silently=self._elastic_calls() is None)

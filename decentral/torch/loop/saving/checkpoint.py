@@ -39,7 +39,7 @@ from typing import Any
 
 import torch
 
-from decentral import formats, status
+from decentral import formats
 from decentral.errors import ConfigError, DivergedError
 from decentral.torch import sharding, tensors
 from decentral.torch.loop.choice import releases
@@ -53,6 +53,7 @@ from decentral.torch.loop.optimizer.iterations import Order
 from decentral.torch.loop.optimizer.spikes import SpikeGuard
 from decentral.torch.loop.saving import frozen, migration, model_state, storage
 from decentral.torch.loop.saving.storage import KIND
+from decentral.transport import status
 
 FOREIGN = (
     "the state does not fit this training: call join with the model, the graph and the method that it was saved with"
