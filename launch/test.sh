@@ -13,7 +13,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 known="style format core core-ranks types manual ranks layout floors mpis slurm numerics serial"
-numerics="algorithms autotune compressors graph invariants paper reductions timing topologies" # folders of tests/
+numerics="algorithms autotune compressors graph invariants paper problems reductions report testing timing topologies" # folders of tests/
 records=.pytest_cache/stages # has a file for each stage that has not passed, with its failed tests
 refuse() { echo "test.sh: $1: give one or more of $known" >&2; exit 2; }
 

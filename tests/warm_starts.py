@@ -3,8 +3,8 @@
 That import takes most of the time of a small job. The process that the test or mpirun has started stays as a stand-in: it
 passes on signals, and ends with the status of the fork. `decentral launch` and processes on emulated hosts start as usual.
 
-Do not mark a test of imports, of PyTorch's shutdown, of memory or of the tree of processes, or one that stops a process from outside with SIGSTOP.
-`DECENTRAL_COLD=1` ignores the marker, and so does every system but Linux.
+Do not mark a test of imports, of PyTorch's shutdown, of memory or of the tree of processes, or one that stops a
+process from outside with SIGSTOP. `DECENTRAL_COLD=1` ignores the marker, and so does every system but Linux.
 """
 
 import os

@@ -41,6 +41,7 @@ def launch(*words, **variables):
     return lines(sys.executable, "-m", "decentral", "launch", *words, **variables)
 
 
+@pytest.mark.warm
 def test_a_script_for_torchrun_runs_unchanged():
     pytest.importorskip("torch", reason="PyTorch is not installed")
     assert launch("-n", "2", "python", "-c", DDP) == ["0 2.0", "1 2.0"]

@@ -128,7 +128,10 @@ def test_a_stopped_run_resumes(event, options, shell, one_process):
         [record] = shell.folder.glob("results/*/run.json")
         assert json.loads(record.read_text())["status"] == "interrupted", shell.log()
         wait_for(lambda: not any(map(is_running, shell.ranks())), shell.log)
-    model, output = shell.final_model("launch", "-n", "2", *RUN, "--resume")
+    command = ["run"]
+    if event == "SIGTERM":  # One resume on ranks is enough, because those of these MPIs spin while they wait.
+        command = ["launch", "-n", "2"]
+    model, output = shell.final_model(*command, *RUN, "--resume")
     assert model == one_process and "resumed   at round" in output
 
 

@@ -75,7 +75,7 @@ def check_bytes():
 
 
 @pytest.mark.skipif(launched() > 1, reason="needs mpirun, outside of mpirun")
-@pytest.mark.parametrize("ranks", [16, long(4)])
+@pytest.mark.parametrize("ranks", [8, long(16), long(4)])
 def test_the_bytes_are_those_of_the_modelled_time(ranks):
     root = Path(__file__).parents[2]
     program = [sys.executable, "-m", "mpi4py", "-c", f"from {__name__} import check_bytes; check_bytes()"]

@@ -8,6 +8,7 @@ import os
 import shutil
 import sys
 from contextlib import contextmanager, suppress
+from functools import cache
 from pathlib import Path
 from unittest import mock
 
@@ -28,12 +29,16 @@ def _audit(event, arguments):
         _listeners[0](str(arguments[0]))
 
 
-sys.addaudithook(_audit)
+@cache
+def _install_hook():
+    """The hook cannot be removed, and slows down all later tests of this process."""
+    sys.addaudithook(_audit)
 
 
 @contextmanager
 def copies_before_each_change(out, place):
     """Give a list that receives a copy of the folder `out` for each change that this process makes in it."""
+    _install_hook()
     copies = []
 
     def copy(path):

@@ -25,6 +25,7 @@ from decentral.storage import npz
 from decentral.storage.models import latest_models
 from decentral.storage.records import read_arrays, read_run_record
 from tests.all_cases import repetitions
+from tests.runner.kill_points import without_repeats
 
 ranks = Ranks.start()
 ROOT = Path.cwd()
@@ -208,6 +209,8 @@ def kill_points():
         run("ab", force=True)
     ranks.comm.Barrier()
     for state in sorted(ROOT.glob("states/*")):
+        if len(without_repeats([latest[state.name[-1]], state])) == 1:
+            continue
         latest[state.name[-1]] = state
         for disks in ("ab", "ba"):
             indexes = [path for disk in disks for path in (latest[disk] / FOLDER).glob("checkpoint/*.npz")]

@@ -12,6 +12,7 @@ from decentral.cli.preview import preview
 from decentral.compressors import eden
 from decentral.neighborhood.ranks import Ranks
 from decentral.random import Key
+from tests.all_cases import long
 from tests.tasks import jobs
 
 UNITS = {"kB": 1e3, "MB": 1e6, "GB": 1e9}
@@ -39,7 +40,7 @@ def test_eden_decodes_pieces_to_the_same_bits(bits, d, monkeypatch):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("name", ["lt-admm-cc", "lead"])
+@pytest.mark.parametrize("name", ["lt-admm-cc", long("lead")])
 def test_a_rank_holds_its_state_and_two_more_copies(name, tmp_path):
     """tracemalloc sees NumPy's arrays. Of these, plain PyTorch has the gradient too."""
     ranks = Ranks.start()

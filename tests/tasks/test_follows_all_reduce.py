@@ -7,7 +7,7 @@ from statistics import mean
 
 import pytest
 
-from tests.all_cases import ALL_CASES
+from tests.all_cases import ALL_CASES, repetitions
 from tests.support.mpirun import MPIRUN, mpirun
 from tests.tasks.hard_models import MODELS, RECIPE, final_loss
 
@@ -17,7 +17,7 @@ if ALL_CASES:
 
 
 def mean_loss(model, method, **setting):
-    loss = mean(final_loss(MODELS[model], method, seed, **setting) for seed in (2, 3, 4))
+    loss = mean(final_loss(MODELS[model], method, seed, **setting) for seed in (2, 3, 4)[: repetitions(1, 3)])
     print(f"{loss:.2f}", model, method, setting)
     return loss
 

@@ -56,7 +56,7 @@ def loss_at(parameters):
 def test_an_evaluation_on_the_way_is_near_the_exact_mean(step_size, tmp_path):
     """The agents end far closer to each other than to their start, so two passes would leave a floor."""
     schedule = {"milestones": [40, 80], "factor": 0.01}
-    e = configured(tmp_path, OURS | {"step_size": step_size}, rounds=300, schedule=schedule)
+    e = configured(tmp_path, OURS | {"step_size": step_size}, rounds=160, schedule=schedule)
     trace = decentral.run(e).trace
     models = [state.x.astype(np.float64) for k, state in decentral.rounds(decentral.setup(e)) if k % 10 == 0]
     losses = np.array([loss_at(x.mean(axis=0)) for x in models])

@@ -9,6 +9,7 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.runner import metrics_traffic
 from decentral.torch import Task
 from decentral.transport import collectives
+from tests.all_cases import long
 from tests.tasks import jobs
 
 METHOD = {"name": "lt-admm-cc-inner", "step_size": 1e-3, "compressor": "eden:2", "local_steps": 1}
@@ -36,7 +37,9 @@ def run(folder, params=None, method=METHOD, **keys):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("params", [{"width": 8}, {}, {"normalized": True}, {"width": 300, "scored": True}], ids=str)
+@pytest.mark.parametrize(
+    "params", [{"width": 8}, long({}), {"normalized": True}, {"width": 300, "scored": True}], ids=str
+)
 def test_default_metrics_send_at_most_a_quarter_of_the_method(params, tmp_path, monkeypatch):
     monkeypatch.setattr("decentral.experiment.spacing.HORIZON", 250)
     record = run(tmp_path, params, rounds=250).record

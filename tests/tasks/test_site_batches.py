@@ -15,6 +15,7 @@ from decentral.errors import ConfigError, RunWarning
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner import Silent
 from decentral.torch import Task
+from tests.all_cases import long
 
 SIZES = [400, 45, 130]
 BATCHES = [3, 32, 10]
@@ -61,12 +62,12 @@ def pooled_minimizer(weighting):
 @pytest.mark.parametrize(
     ("method", "estimator", "weighting", "step_size"),
     [
-        ("all-reduce", {"batch": BATCHES}, "samples", 0.05),
+        long("all-reduce", {"batch": BATCHES}, "samples", 0.05),
         ("all-reduce", {"batch": 12, "proportional": True}, "equal", 0.05),
         ("lt-admm-cc-inner", {"batch": BATCHES}, "equal", 0.05),
         ("exact-diffusion", {"batch": BATCHES, "replacement": False}, "samples", 0.03),
         ("exact-diffusion", {"name": "svrg", "batch": BATCHES, "every": 100}, "equal", 0.03),
-        ("exact-diffusion", {"name": "l-svrg", "batch": 12, "proportional": True}, "samples", 0.03),
+        long("exact-diffusion", {"name": "l-svrg", "batch": 12, "proportional": True}, "samples", 0.03),
         ("exact-diffusion", {"name": "momentum", "batch": BATCHES, "steps": 1, "step_size": 0.005}, "equal", 1.0),
     ],
     ids=str,

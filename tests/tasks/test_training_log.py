@@ -23,6 +23,7 @@ from decentral.report import plots, read_runs
 from decentral.runner import Silent
 from decentral.runner.heartbeat import Heartbeat
 from decentral.storage.records import TRAINING, read_rows
+from tests.all_cases import long
 from tests.documents.examples import ROOT, blocks
 from tests.runner.in_flight import shared
 from tests.support.tensorboard import scalars
@@ -247,7 +248,7 @@ OVERLAPPING = [name for name in algorithms.NAMES if algorithms.build({"name": na
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("name", ["lt-admm-cc-inner", *OVERLAPPING])
+@pytest.mark.parametrize("name", ["lt-admm-cc-inner", *OVERLAPPING[:2], *map(long, OVERLAPPING[2:])])
 def test_ranks_give_the_rows_of_one_process_without_meeting(name, tmp_path, monkeypatch):
     class Early(Silent):
         rounds = []

@@ -24,6 +24,7 @@ from decentral.compressors.eden import OMEGA  # noqa: E402
 from decentral.errors import ConfigError, RunWarning  # noqa: E402
 from decentral.torch import CompressionState, compress, compression_hook  # noqa: E402
 from decentral.torch.ddp import quantized_mean  # noqa: E402
+from tests.all_cases import repetitions  # noqa: E402
 
 
 class Network(nn.Module):
@@ -315,7 +316,7 @@ def a_large_bucket_is_cut():
 
 
 def several_nodes():
-    for hosts in "aabb", "abba", "abaa", "abcb":
+    for hosts in ["abba", "abcb", "aabb", "abaa"][: repetitions(2, 4)]:
         with mock.patch("socket.gethostname", return_value=hosts[RANK]):
             compare(None, network().bfloat16())
             an_overflow_on_one_rank(None)

@@ -141,7 +141,8 @@ def two_ranks_are_one_with_both_batches():
         {},
         {"delay": True},
     ]
-    for seed, keys in enumerate(methods):
+    for seed in [0, 2, 3, 5, 1, 4][: repetitions(4, 6)]:
+        keys = methods[seed]
         loop = draw_loop(random.Random(seed))
         with on_host(RANK % HOSTS):
             with mock.patch("decentral.torch.loop.core.training.Siblings", lambda *_: Siblings()):

@@ -12,6 +12,7 @@ import decentral
 from decentral import algorithms
 from decentral.errors import ConfigError, DivergedError, GraphError
 from decentral.neighborhood import launched
+from tests.all_cases import repetitions
 from tests.cases import ANYWHERE
 from tests.torch.models import spread
 
@@ -73,7 +74,7 @@ def test_the_trajectory_is_that_of_a_configured_run(name: str) -> None:
     problem, seen = setup.oracle.problem, []
     estimate = problem.estimate
     problem.estimate = lambda x, index, *rest: seen.append((x[0].copy(), index[0])) or estimate(x, index, *rest)
-    for _ in decentral.rounds(setup, 8):
+    for _ in decentral.rounds(setup, repetitions(4, 8)):
         pass
     setup.close()
     model = net(4).double()

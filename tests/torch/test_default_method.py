@@ -9,7 +9,7 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError, DivergedError
-from tests.all_cases import covering
+from tests.all_cases import covering, long
 from tests.torch.models import RANK, RANKS, batch, blocks, distance, duals, joined, nn, row, seeded, torch, train
 
 pytestmark = pytest.mark.usefixtures("small_buckets")
@@ -117,7 +117,18 @@ OTHER_KEYS = {
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("name", OPTIMIZERS)
+@pytest.mark.parametrize(
+    "name",
+    [
+        "adam with l2",
+        "fused",
+        "amsgrad",
+        "no first moment",
+        "nesterov",
+        "dampening",
+        *map(long, ["adamw", "sgd", "momentum"]),
+    ],
+)
 def test_sorted_data_lead_to_the_optimum_of_all_reduce(name):
     """With two parameter groups, a schedule, accumulation and a closure. Without the dual, Adam ends 0.5 away, at the median."""
     model, sign = Quadratic(), -1 if name in ("amsgrad", "nesterov") else 1

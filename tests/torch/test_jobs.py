@@ -212,10 +212,9 @@ step()
 model = torch.nn.Sequential(*[torch.nn.Linear(1024, 1024) for _ in range(12)])
 optimizer = torch.optim.AdamW(model.parameters(), fused=True)
 copy = 4 * sum(p.numel() for p in model.parameters())
+model(torch.randn(1, 1024)).square().sum().backward()  # New gradients would cost many page faults.
 def peak(steps=3):
     for _ in range(steps):
-        optimizer.zero_grad()
-        model(torch.randn(1, 1024)).square().sum().backward()
         optimizer.step()
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 alone = peak()

@@ -8,7 +8,7 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError
-from tests.all_cases import covering
+from tests.all_cases import covering, long, repetitions
 from tests.torch.models import RANK, RANKS, batch, blocks, duals, joined, nn, row, seeded, torch, train
 
 pytestmark = pytest.mark.usefixtures("small_buckets")
@@ -157,14 +157,14 @@ class Sign(torch.optim.Optimizer):
 
 
 OTHERS = {
-    "RMSprop": partial(torch.optim.RMSprop, lr=0.03),
     "NAdam": partial(torch.optim.NAdam, lr=0.03),
-    "RAdam": partial(torch.optim.RAdam, lr=0.1),
-    "Adagrad": partial(torch.optim.Adagrad, lr=0.5),
     "SparseAdam": partial(torch.optim.SparseAdam, lr=0.03),
     "maximize": partial(torch.optim.Adamax, lr=0.05, maximize=True),
     "two gradients in a step": partial(torch.optim.LBFGS, lr=0.1, max_iter=2, max_eval=3, history_size=1),
     "no learning rate": partial(Sign, lr=0.05),
+    "RMSprop": partial(torch.optim.RMSprop, lr=0.03),
+    "RAdam": partial(torch.optim.RAdam, lr=0.1),
+    "Adagrad": partial(torch.optim.Adagrad, lr=0.5),
 }
 
 
@@ -201,8 +201,9 @@ def error_on_unequal_losses(make, dtype=torch.float32, rates=None, **keys):
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize(("name", "keys"), covering(OTHERS, [MEAN, {}]), ids=str)
+@pytest.mark.parametrize(("name", "keys"), covering(list(OTHERS)[: repetitions(5, 8)], [MEAN, {}]), ids=str)
 def test_any_optimizer_reaches_the_optimum_of_all_data(name, keys):
+    """The last three repeat the rules of the others."""
     assert error_on_unequal_losses(OTHERS[name], **keys) < 0.03
 
 
@@ -213,9 +214,9 @@ def test_block_gains_only_average_other_optimizers():
 
 @pytest.mark.mpi
 @pytest.mark.parametrize(
-    ("make", "dtype", "keys"),
-    covering([partial(ADAMW, lr=0.03, weight_decay=0), OTHERS["RMSprop"]], [torch.float32, torch.bfloat16], [{}, MEAN]),
+    ("make", "keys"), covering([partial(ADAMW, lr=0.03, weight_decay=0), OTHERS["RMSprop"]], [MEAN, {}])
 )
+@pytest.mark.parametrize("dtype", [torch.bfloat16, long(torch.float32)])
 def test_a_step_size_that_falls_to_zero_and_rises_again_does_no_harm(make, dtype, keys):
     """In bfloat16 the small steps round to zero."""
     rates = [*np.linspace(1, 0, 100), *[1e-9] * 60, *[0] * 10, *np.linspace(1, 0.2, 80)]

@@ -15,7 +15,6 @@ import pytest
 import torch
 import torch._dynamo  # It keeps references to PyTorch's functions, so it must not be imported while they are patched.
 from torch.utils._python_dispatch import TorchDispatchMode
-from torch.utils._pytree import tree_leaves
 
 import decentral.torch.loop.model.overlap  # noqa: F401  The same holds for this module.
 
@@ -104,7 +103,14 @@ def _factory(function, inherits_device):
 
 
 def _tensors_in(*values):
-    return [leaf for leaf in tree_leaves(values) if isinstance(leaf, torch.Tensor)]
+    """PyTorch's `tree_leaves` would take most of the time of a small operation."""
+    found = []
+    for value in values:
+        if isinstance(value, torch.Tensor):
+            found.append(value)
+        elif isinstance(value, (list, tuple)):
+            found += _tensors_in(*value)
+    return found
 
 
 def _common_device(operation, operands):
@@ -134,7 +140,7 @@ class _SameDevice(TorchDispatchMode):
         if kind in INDEXING and arguments[0].is_cuda:  # The indices may be on the CPU.
             operands = _tensors_in(arguments[0], arguments[2:])
         else:
-            operands = _tensors_in(arguments, options)
+            operands = _tensors_in(*arguments, *options.values())
         device = _common_device(operation, operands)
         result = operation(*arguments, **options)
         undecided = [tensor for tensor in operands if _label(tensor) is UNDECIDED]
