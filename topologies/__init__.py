@@ -237,6 +237,8 @@ def _function(name: str) -> Callable[..., Any]:
 
     If the name refers to a graph, return a function without parameters that returns it.
     """
+    if "/" in name and ":" not in name and ".py" not in name:
+        raise GraphError(f'there is no graph file "{name}"')
     module, _, attribute = name.rpartition(":" if ":" in name else ".")
     try:
         found = own_module(module, f'topology "{name}"', known="networkx")

@@ -18,6 +18,11 @@ QUOTED = re.compile(r'(?<![^\s,;|])"(?:[^"]|"")*"')
 R_POSITIONS = re.compile(r"^\s*(\[\d+,\]|(\[,\d+\]\s*)+$)")
 SPARSE_ENTRY = re.compile(r"\s*\((\d+), ?(\d+)\):?\s+([\d.e+-]+|True)\s*")
 """An entry of a sparse matrix, as SciPy and MATLAB print it."""
+TUPLE = re.compile(r'(?<![^\s,;|])\((?:[^()"]|\([^()"]*\))*\)')
+"""A node of networkx's grids and products, which it writes without quotation marks."""
+HASH_IN_NAME = r'(?![\d.+-]+#)[^\s,;|"#{]+#[^\s,;|"]+'
+HASH_IN_CELL = re.compile(rf"(?:(?<![^\t,;|])|(?<=[,;|] )){HASH_IN_NAME}(?![^\t,;|])")
+HASH_IN_WORD = re.compile(rf"(?<!\S){HASH_IN_NAME}(?!\S)")
 SEPARATORS = {"tab": "\t", "semicolon": ";", "comma": ",", "bar": "|", "space": " "}
 MISSING = ("", "na", "n/a", "nan", "none", "null", "#n/a")
 ARROW = re.compile(r"<?[-=~–—−]+>?|<>|[>→←↔⇒⇔⟶⟷]")
@@ -44,6 +49,8 @@ def rows_of(text: str, what: str, separator_name: str | None = None) -> list[Row
     if declared:
         text = text[declared.end() :]
     texts = re.split(r"\r\n|\r|\n", unicodedata.normalize("NFC", text).replace("\xa0", " "))
+    texts = _with_quoted_tuples(texts)
+    texts = _with_quoted_hashes(texts, HASH_IN_CELL)
     if separator_name:
         separator = SEPARATORS[separator_name]
     elif declared:
@@ -51,12 +58,40 @@ def rows_of(text: str, what: str, separator_name: str | None = None) -> list[Row
     else:
         separator = _separator_of(texts, what)
     columns = None
-    if separator != " " and re.search("[#%{]", text):
+    if separator == " ":
+        texts = _with_quoted_hashes(texts, HASH_IN_WORD)
+    elif re.search("[#%{]", text):
         columns = Columns(map(_masked, texts), separator)
     lines = _lines(texts, what, columns)
     rows = [Row(number, cells, data) for number, line, data in lines if any(cells := _cells(line, separator))]
     used = {i for row in rows for i, cell in enumerate(row.cells) if cell}
     return [Row(line, [cell for i, cell in enumerate(cells) if i in used], data) for line, cells, data in rows]
+
+
+def _with_quoted_tuples(texts: list[str]) -> list[str]:
+    """Quote tuples if they name nodes. Unlike pairs that stand for edges, these share their lines, and recur."""
+    by_line = [TUPLE.findall(line.partition("{")[0]) for line in texts if line.lstrip().startswith("(")]
+    names = [name for found in by_line for name in found]
+    if len(names) <= len(by_line) or len(set(names)) == len(names):
+        return texts
+    return [_quote(TUPLE, line) for line in texts]
+
+
+def _with_quoted_hashes(texts: list[str], name: re.Pattern[str]) -> list[str]:
+    """Quote words such as "page#top" if one of them cannot end in a comment: it starts a line, or is a web address."""
+    lines = [_masked(line).strip() for line in texts if "#" in line and not is_comment_line(line)]
+    words = [found for line in lines for found in name.finditer(line) if found.start() < first_mark(line)]
+    if not any(found.start() == 0 or "://" in found[0] for found in words):
+        return texts
+    return [_quote(name, line) for line in texts]
+
+
+def _quote(name: re.Pattern[str], line: str) -> str:
+    """Quote the names in a line, except in quoted cells and in networkx's attributes."""
+    for found in reversed(list(name.finditer(_masked(line).partition("{")[0]))):
+        begin, end = found.span()
+        line = f'{line[:begin]}"{line[begin:end]}"{line[end:]}'
+    return line
 
 
 def _printed_rows(text: str) -> list[Row] | None:
@@ -185,6 +220,8 @@ def _has_only_decimal_commas(lines: list[str], separator: str) -> bool:
 def _cells(line: str, separator: str) -> list[str]:
     if separator == " ":
         line = line.replace("\t", " ").strip().rstrip(",;")
+    if not line:
+        return []
     if '"' in line:
         cells = next(csv.reader([line], delimiter=separator, skipinitialspace=True))
     else:

@@ -73,7 +73,7 @@ def is_graph_file(path: str) -> bool:
         return "/" in path and ":" not in path or Path(path).expanduser().is_file()
     if suffix in READERS or suffix in COMPRESSED:
         return True
-    if suffix in ("", ".toml", ".py"):
+    if suffix in (".toml", ".py") or (not suffix and "/" not in path):  # A file named "ring" must not hide that family.
         return False
     with suppress(OSError):  # any other file counts unless it looks like TOML
         if os.path.isfile(file := os.path.expanduser(path)):
@@ -160,7 +160,11 @@ def _parsed(path: str, options: Options, what: str, given: list[str]) -> Links |
         by_suffix = READERS.get(suffix, "a table" if assume_table else "")
         format = "NumPy arrays" if binary else next(signed, by_suffix)
         if not format or format == "DOT":
-            found = "is in the DOT language" if format else f'has the extension "{suffix}"'
+            found = "has no extension"
+            if format:
+                found = "is in the DOT language"
+            elif suffix:
+                found = f'has the extension "{suffix}"'
             advice = "" if format else '. If it is a table, set graph.params.format = "edges", "neighbors" or "matrix"'
             raise GraphError(
                 f"{what} {found}; known: {', '.join(READERS)}, each also as {', '.join(COMPRESSED)}{advice}"

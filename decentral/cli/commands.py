@@ -226,7 +226,12 @@ def show(options: Namespace) -> None:
             )
         if size := topologies.size(what):
             memory.check_graph(*size)
-        print(card(topologies.build(what)))
+        graph = topologies.build(what)
+        warning, graph.note = graph.note, ""  # It would be easy to miss in the card.
+        print(card(graph), flush=True)
+        if warning:
+            with _logging_to_stderr():
+                log.warning(warning)
         if options.method:
             print(f"\n{expectation(what, options.method)}")
     elif options.method:
