@@ -72,6 +72,17 @@ def test_a_load_on_one_rank_is_named_and_nobody_waits_for_it(capfd):
     assert "rank 1 has loaded weights after step 8, but not all ranks have" in said(capfd)
 
 
+def test_loads_at_different_steps_between_two_exchanges_do_not_wait_for_each_other():
+    model = seeded()
+    optimizer, peers = joined(model, every=4)
+    with peers:
+        loads_at = 1 + min(RANK, 1)
+        train(model, optimizer, loads_at)
+        model.load_state_dict(seeded(seed=1).state_dict())
+        train(model, optimizer, 5, loads_at)
+        assert peers.steps == 5
+
+
 @pytest.mark.parametrize("period", [1, 5])
 def test_regular_writes_restart_nothing(period):
     model = seeded()

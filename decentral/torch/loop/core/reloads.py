@@ -17,7 +17,7 @@ import torch
 from decentral import logs
 from decentral.torch import tensors
 from decentral.torch.loop.model.shadow import Shadow
-from decentral.torch.loop.ranks.inquiry import NO, Inquiry
+from decentral.torch.loop.ranks.inquiry import NO, Inquiry, Occasion
 from decentral.torch.loop.ranks.job import Job
 
 log = logs.Logger(__name__, stderr=True)
@@ -40,10 +40,14 @@ class Loaded(IntEnum):
 
 @dataclass
 class BeforeLoad:
-    """The hash of the trained parameters before the first load, and whether they were those of the last step."""
+    """The hash of the trained parameters before the first load, and whether they were those of the last step.
+
+    It has their `names`, because a layer may be thawed before the next step.
+    """
 
     fingerprint: int
     were_trained: bool
+    names: list[str] | None = None
 
 
 class _Hook:
@@ -77,7 +81,7 @@ class Reloads:
         job: Job,
         number: int,
         model: torch.nn.Module,
-        trained: Callable[[], list[torch.Tensor]],
+        trained: Callable[[], dict[str, torch.Tensor]],
         shadow: Callable[[], Shadow],
         sees_steps: bool,
     ):
@@ -97,7 +101,9 @@ class Reloads:
 
     def note_load(self) -> None:
         if self.before is None:
-            self.before = BeforeLoad(tensors.fingerprint(self._trained()), self._shadow().holds_trained_weights())
+            trained = self._trained()
+            were_trained = self._shadow().holds_trained_weights()
+            self.before = BeforeLoad(tensors.fingerprint(trained.values()), were_trained, list(trained))
 
     def resume(self, state: dict[str, Any]) -> None:
         self._resumes += 1
@@ -118,7 +124,8 @@ class Reloads:
             if is_load and self._sees_steps:
                 return Loaded.OTHER_WEIGHTS
             return Loaded.NOTHING
-        if before.fingerprint != tensors.fingerprint(self._trained()):
+        hashed = [p for name, p in self._trained().items() if before.names is None or name in before.names]
+        if before.fingerprint != tensors.fingerprint(hashed):
             # The script may have swapped its own weights out by other means.
             has_others = before.were_trained or share > 0
         else:  # torch.distributed.checkpoint fills the parameters before it calls `load_state_dict`.
@@ -140,9 +147,15 @@ class Reloads:
                 "does not restart from them. Load them on all ranks at the same step"
             )
 
-    def decline(self) -> None:
-        """Answer the ranks in `agree`, while this one waits for them in a collective call."""
-        self._inquiry.answer(lambda _: NO)
+    def decline(self, step: int, is_in_collective: bool) -> None:
+        """Answer the ranks in `agree`, if this one is past their step or waits for them in a collective call."""
+
+        def answer_to(asked: Occasion) -> int | None:
+            if is_in_collective or asked < (self._resumes, step):
+                return NO
+            return None
+
+        self._inquiry.answer(answer_to)
 
     def remove(self) -> None:
         for hook in self._hooks:

@@ -328,9 +328,9 @@ class Training:
                 ready = self.engine is not None
         self.meeting.is_stepping = False
 
-    def _trained(self) -> list[torch.Tensor]:
+    def _trained(self) -> dict[str, torch.Tensor]:
         names = {name for handle in self.hooks.handles.values() for name in handle.names}
-        return [p for name, p in self.parameters.exchanged.items() if name in names or not names]
+        return {name: p for name, p in self.parameters.exchanged.items() if name in names or not names}
 
     def _restart_after(self, loaded: Loaded) -> None:
         """Restart the method from the mean of the loaded weights, if all ranks have loaded some since the last step."""
@@ -492,8 +492,8 @@ class Training:
             self.meeting.answer()
         if self.engine is not None:
             self.engine.poll(self.shadow)
-            if serving:
-                self.reloads.decline()
+            if serving or self.meeting.is_stepping:
+                self.reloads.decline(self.steps, is_in_collective=serving)
 
     def conclude(self, attended: bool) -> None:
         """Do nothing, because synchronous training needs no update after a collective call."""

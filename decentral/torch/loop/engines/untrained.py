@@ -64,7 +64,7 @@ class Announcements:
         """Announce a result of `find`. The returned function waits for the announcements of the others."""
         untrained, bitmaps = bucket.untrained, self._bitmaps[bucket]
         assert untrained is not None
-        is_open = bitmaps.any(axis=1)
+        is_open = [row.any() for row in bitmaps]
         partners = [agent for agent in self._channels if is_open[0] or is_open[self._rows[agent]]]
         own = np.packbits(news)
         bitmaps[0] &= ~own
