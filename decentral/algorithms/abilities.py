@@ -109,3 +109,10 @@ def proximal_step(oracle: Any, x: Agents, step: float) -> None:
     """Apply the proximal operator of the problem's nonsmooth term to each row of x, in place. Without one, do nothing."""
     if (term := nonsmooth_of(oracle)) is not None:
         x[...] = term.apply(x, step)
+
+
+def should_agree(method: Any) -> bool:
+    """Return whether each agent has a model of its own that is meant to fit the data of all agents."""
+    if declared(method, "personalized") or declared(method, "common"):
+        return False
+    return not (is_isolated(method) or has_one_model(method) or evaluates_common(method))

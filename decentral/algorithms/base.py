@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from abc import abstractmethod
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import fields, replace
 from inspect import cleandoc
@@ -16,6 +17,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol, cast
 import numpy as np
 
 from decentral.algorithms.checks import *  # noqa: F403  # user-defined methods import them from here
+from decentral.algorithms.compression_error import contraction as contraction
+from decentral.algorithms.compression_error import kept_share
 from decentral.compressors import Identity
 from decentral.neighborhood import Neighborhood
 from decentral.problems.network import OptimizerRule
@@ -180,7 +183,7 @@ class Algorithm(Protocol):
             A copy of the method in which every "auto" is a number.
         """
         method: Any = self
-        other_steps = contraction(method.compressor, facts.d) if hasattr(method, "compressor") else 0.5
+        other_steps = kept_share(method.compressor, facts) if hasattr(method, "compressor") else 0.5
         names = [f.name for f in fields(method) if is_auto(method, f.name)]
         values = {name: 0.3 * facts.step if name == "step_size" else other_steps for name in names}
         return replace(method, **values)  # type: ignore[no-any-return]
@@ -338,6 +341,23 @@ def is_auto(method: Any, name: str) -> bool:
     return getattr(method, name, None) == "auto"
 
 
+def whose_step_sizes(table: Mapping[str, Any], method: Any) -> str:
+    """Say who chose the step sizes of the table [algorithm]. `method` has the defaults, and is None if they are unknown."""
+    kind = method
+    if not isinstance(method, type):
+        kind = type(method)
+    names = [name for name in ("step_size", "mixing_step", "dual_step", "reference_step") if name in table]
+    given = [name for name in names if table[name] not in ("auto", getattr(kind, name, "auto"))]
+    has_auto = any(table[name] == "auto" for name in names)
+    if given and has_auto:
+        return f"the given {' and '.join(given)} and automatic values otherwise"
+    if has_auto:
+        return "automatic step sizes"
+    if names and not given:
+        return "default step sizes"
+    return "the given step sizes"
+
+
 def auto(value: float, default: float) -> float:
     """The value, or the default where it is "auto"."""
     return default if value == "auto" else value  # type: ignore[comparison-overlap]
@@ -380,16 +400,3 @@ def first_references(method: Any, x: Agents, hood: Neighborhood) -> Known:
 def scale_at(method: Any, k: int, dtype: Any) -> float:
     """Return scale · scale_decayᵏ, the scale of an absolute quantizer in round k. It is kept from underflowing to zero."""
     return max(float(method.scale * method.scale_decay**k), float(np.finfo(dtype).tiny))
-
-
-def contraction(compressor: Codec, d: int) -> float:
-    """Return the contraction constant δ of a compressor for vectors of d entries.
-
-    If the compressor declares only a variance ω, this is 1 − ω for ω < 1/2, and 1/(1 + ω) otherwise. If it declares neither, it is 1/d.
-    """
-    delta, omega = compressor.delta(d), compressor.omega(d)
-    if delta is not None:
-        return float(delta)
-    if omega is None:
-        return 1.0 / d
-    return 1.0 - omega if omega < 0.5 else 1.0 / (1.0 + omega)

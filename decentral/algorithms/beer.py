@@ -23,18 +23,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
-from decentral.algorithms.base import (
-    AUTO,
-    PLAIN,
-    Algorithm,
-    Codec,
-    Number,
-    auto,
-    contraction,
-    departure_in,
-    first_references,
-)
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, departure_in, first_references
 from decentral.algorithms.checks import check_positive, warn_contractive
+from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -70,7 +61,7 @@ class BEER(Algorithm):
         check_positive(self, "step_size", "mixing_step")
 
     def tuned(self, facts: Facts) -> BEER:
-        delta = contraction(self.compressor, facts.d)
+        delta = kept_share(self.compressor, facts)
         gamma = auto(self.mixing_step, 1.0 if delta > 0.99 else 0.5 * delta)
         eta = min(0.3, 2 * facts.gap * gamma) * facts.step
         return replace(

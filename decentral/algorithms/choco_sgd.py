@@ -25,18 +25,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar
 
-from decentral.algorithms.base import (
-    AUTO,
-    PLAIN,
-    Algorithm,
-    Codec,
-    Number,
-    auto,
-    contraction,
-    departure_in,
-    first_references,
-)
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, departure_in, first_references
 from decentral.algorithms.checks import check_non_negative, check_positive, warn_contractive
+from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -74,7 +65,7 @@ class ChocoSGD(Algorithm):
         return replace(
             self,
             step_size=auto(self.step_size, 0.3 * facts.step),
-            mixing_step=auto(self.mixing_step, min(1.0, contraction(self.compressor, facts.d))),
+            mixing_step=auto(self.mixing_step, min(1.0, kept_share(self.compressor, facts))),
             zero_references=self.zero_references or facts.published,
         )
 

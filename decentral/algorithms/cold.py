@@ -25,10 +25,11 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, contraction, departure_in, scale_at
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, departure_in, scale_at
 from decentral.algorithms.checks import check_positive, check_scale, warn_contractive, warn_relative
+from decentral.algorithms.compression_error import kept_share, variance
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.stability import largest_mixing, typical_variance
+from decentral.algorithms.stability import largest_mixing
 from decentral.compressors import Absolute, Quantize
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -68,13 +69,13 @@ class COLD(Algorithm):
     def _mixing_step(self, facts: Facts) -> float:
         """Return the default of γ: from `stability` if the error of the compressor acts like noise, or else from its δ."""
         compressor = self.compressor
-        omega = typical_variance(compressor, facts.d)
+        omega = variance(compressor, facts)
         if isinstance(compressor, Quantize) and compressor.grid(facts.d).typical_error < 0.1:  # with any rounding
             omega = compressor.grid(facts.d).typical_error
         if 0 < omega < 1:
             return min(1.0, largest_mixing(omega, 1.0, 1.0, 0.0, 1.8) / facts.beta_w)
         uncompressed = min(1.0, 1.8 / facts.beta_w)
-        delta = contraction(compressor, facts.d)
+        delta = kept_share(compressor, facts)
         if delta > 0.9:
             return uncompressed
         return uncompressed * delta**2

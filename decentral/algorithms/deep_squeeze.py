@@ -22,8 +22,9 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, contraction, departure_in
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, departure_in
 from decentral.algorithms.checks import check_positive, warn_contractive
+from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -56,7 +57,7 @@ class DeepSqueeze(Algorithm):
         check_positive(self, "step_size", "mixing_step")
 
     def tuned(self, facts: Facts) -> DeepSqueeze:
-        delta = contraction(self.compressor, facts.d)
+        delta = kept_share(self.compressor, facts)
         return replace(
             self,
             step_size=auto(self.step_size, 0.3 * facts.step),

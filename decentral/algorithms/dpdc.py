@@ -32,6 +32,7 @@ import numpy as np
 
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, first_references, scale_at
 from decentral.algorithms.checks import check_positive, check_scale, warn_absolute, warn_relative
+from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
@@ -97,8 +98,9 @@ class DPDC(Algorithm):
 
     def tuned(self: Self, facts: Facts) -> Self:
         omega = self.compressor.omega(facts.d)
-        noise = 1 + omega if omega is not None else 1 / (self.compressor.delta(facts.d) or 1 / facts.d)
-        return self._tuned_for_noise(facts, noise)
+        if omega is None:
+            return self._tuned_for_noise(facts, 1 / kept_share(self.compressor, facts))
+        return self._tuned_for_noise(facts, 1 + omega)
 
     def _tuned_for_noise(self: Self, facts: Facts, noise: float) -> Self:
         facts = for_laplacian(self, facts)

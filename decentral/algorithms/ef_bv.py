@@ -27,8 +27,9 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, contraction
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto
 from decentral.algorithms.checks import check_positive, warn_absolute, warn_contractive, warn_unbiased
+from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
@@ -78,7 +79,7 @@ class EFBV(Algorithm):
         if (bias_and_variance := self.compressor.spread(facts.d)) is not None:
             eta, omega = bias_and_variance
         elif omega is None:  # the whole error of a contractive compressor counts as bias
-            eta, omega = sqrt(1 - contraction(self.compressor, facts.d)), 0.0
+            eta, omega = sqrt(1 - kept_share(self.compressor, facts)), 0.0
         else:
             eta = 0.0
         lam = auto(self.reference_step, best(eta, omega))

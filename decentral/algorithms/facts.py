@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from decentral.algorithms.compression_error import MeasuredError
+
 
 @dataclass(eq=False, repr=False)  # generating these methods would slow the start of every rank
 class Facts:
@@ -31,6 +33,8 @@ class Facts:
             over-relax a method that comes from a paper.
         degree_per_mass: With masses, the largest degree divided by its agent's mass. `l_l`, `l_u` and the constants of
             the losses are then divided by the masses too.
+        compression_error: The error that the run's compressor makes on its vectors, or None if it was not measured.
+            Read it with the functions of `decentral.algorithms.compression_error`.
     """
 
     L: float
@@ -49,6 +53,7 @@ class Facts:
     batch: int = 1
     published: bool = False
     degree_per_mass: float | None = None
+    compression_error: MeasuredError | None = None
 
     def with_smoothness(self, L: float) -> Facts:
         """Return the facts with which the formulas take steps of about 1/L on a loss of unknown curvature.

@@ -55,8 +55,9 @@ from decentral.algorithms.base import (
     departure_in,
 )
 from decentral.algorithms.checks import check_local_steps, check_momentum, check_positive, warn_unbiased
+from decentral.algorithms.compression_error import lag, variance
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.stability import largest_mixing, typical_variance
+from decentral.algorithms.stability import largest_mixing
 from decentral.estimators import Memory, Oracle
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Known, aligned_copy, blend
@@ -94,10 +95,12 @@ def largest_mixing_step(
 
 def formulas(method: Any, facts: Facts) -> dict[str, Any]:
     """Return the step sizes of LEAD or CEDAS, with defaults in place of "auto"."""
-    omega = typical_variance(method.compressor, facts.d)
+    omega = variance(method.compressor, facts)
     kappa = auto(method.dual_step, 1.0)
-    reference_step = auto(method.reference_step, min(0.5, 1 / (1 + omega)))
-    mixing_step = largest_mixing_step(omega, facts, kappa, reference_step, method.momentum)
+    # Late messages make the agents oscillate, and a slow reference damps that. Both factors were fitted on small networks.
+    delay = lag(method.compressor, facts)
+    reference_step = auto(method.reference_step, min(0.5, 1 / (1 + omega)) / (1 + 10 * delay))
+    mixing_step = largest_mixing_step(omega, facts, kappa, reference_step, method.momentum) / (1 + delay / 4)
     return {
         "step_size": auto(method.step_size, (1 - method.momentum) * facts.local_step(method.local_steps)),
         "mixing_step": auto(method.mixing_step, mixing_step),
@@ -145,7 +148,7 @@ class LEAD(LeadFamily):
 
     def check(self, facts: Facts) -> list[str]:
         warnings = warn_unbiased(self, facts.d)
-        omega = typical_variance(self.compressor, facts.d)
+        omega = variance(self.compressor, facts)
         limit = 2 / ((3 * omega + 1) * facts.beta_w)
         stable = largest_mixing_step(omega, facts, self.dual_step, self.reference_step, self.momentum)
         if self.mixing_step >= limit and self.mixing_step > stable:

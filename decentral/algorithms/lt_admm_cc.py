@@ -53,6 +53,7 @@ import numpy as np
 
 from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Codec, Count, Number, auto, departures
 from decentral.algorithms.checks import check_local_steps, check_positive, warn_unbiased
+from decentral.algorithms.compression_error import lag, variance
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lt_admm import (
     USUAL_C,
@@ -64,7 +65,7 @@ from decentral.algorithms.lt_admm import (
     rescale_edges,
     tune,
 )
-from decentral.algorithms.stability import largest_coupling, typical_variance
+from decentral.algorithms.stability import largest_coupling
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
 from decentral.kernels.columns import column_ranges
@@ -147,15 +148,17 @@ class LTADMMCC(Algorithm):
         return ", ".join(filter(None, (form, relaxation)))
 
     def tuned(self, facts: Facts) -> LTADMMCC:
-        omega = typical_variance(self.compressor, facts.d)
+        omega = variance(self.compressor, facts)
         alpha = 0.5
         if omega:
             alpha = min(0.5, 0.7 / sqrt(omega * (1 + omega)))
         eta = 1.0
         if omega > 0.1:
             eta = 1 / (1 + omega)
+        delay = lag(self.compressor, facts)  # See `lead.formulas`.
+        eta /= 1 + delay
         method = replace(self, reference_step=auto(self.reference_step, eta), relaxation=auto(self.relaxation, alpha))
-        c = method._coupling(omega)
+        c = method._coupling(omega) / (1 + delay / 4)
         if self.local_steps == 1:  # The step size must then stay below (4 − 3c)/(2L), and the noise lowers that limit.
             c = min(c, max(USUAL_C / (1 + 8 * omega), 0.6 / (1 + omega)))
             facts = replace(facts, L=facts.L * (1 + omega))
@@ -173,7 +176,7 @@ class LTADMMCC(Algorithm):
 
     def check(self, facts: Facts) -> list[str]:
         warnings = check_c(self, facts) + warn_unbiased(self, facts.d)
-        omega = typical_variance(self.compressor, facts.d)
+        omega = variance(self.compressor, facts)
         if self.form in "AB" and omega >= 1:
             warnings.append(
                 f"{self.label} form {self.form} feeds the compression noise back into its edge variables, so it "

@@ -28,8 +28,9 @@ from typing import ClassVar
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, begin, contraction
+from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, auto, begin
 from decentral.algorithms.checks import check_clients, check_local_steps, check_positive, warn_contractive
+from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.floors import LOCAL_FLOOR
 from decentral.errors import ConfigError
@@ -72,7 +73,7 @@ class SAPEF(Algorithm):
             raise ConfigError(f"algorithm.step_ahead = {self.step_ahead}: give a number from 0 to 1")
 
     def tuned(self, facts: Facts) -> SAPEF:
-        delta = contraction(self.compressor, facts.d) if self.compressor.relative else 0.5
+        delta = kept_share(self.compressor, facts) if self.compressor.relative else 0.5
         return replace(self, step_size=auto(self.step_size, delta * facts.step / self.local_steps))
 
     def check(self, facts: Facts) -> list[str]:

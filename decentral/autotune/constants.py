@@ -163,9 +163,9 @@ FLOOR_TRIALS = 4
 TINY_STEP = 300
 """A divisor that makes steps so small that a method follows the gradient flow."""
 
-# --- Learning rates of neural networks --------------------------------------------------------------------------------
+# --- Problems without a surrogate -------------------------------------------------------------------------------------
 
-LEARNING_RATES = tuple(2.0**exponent for exponent in range(-12, 5))
+LEARNING_RATES = tuple(2.0**exponent for exponent in range(-12, 9))
 """The values of 1/L. The best rate is often half of one that diverges, so a coarser grid would miss it."""
 FIRST_RATE = 0.5
 """The rate at which the climb begins."""
@@ -179,6 +179,14 @@ RATE_SAMPLES = 64
 """The fewest samples per agent in a trial. A subset keeps full gradients and evaluations cheap."""
 RATE_BATCHES = 8
 """The fewest minibatches that the subset holds, so that gradients are about as noisy as in the run."""
+SCORED_AGENTS = (2, 6)
+"""The agents whose models a trial scores, on a large and on a small problem. Each costs a pass over the subset."""
+REFINING_TRIALS, REFINING_ROUNDS, REFINING_GRADIENTS = 9, 300, 1500
+"""The budget of the long trials, the rounds of one, and its most gradients per agent if a round has many local steps."""
+REFINING_MOVES = ((2.0, 3.0), (2**0.5, 3.0))
+"""The ratios by which the step size and the other keys move, at first and then if some budget is left."""
+LEARNED, FAR_BEHIND = 0.1, 0.5
+"""The share by which the agents' loss must fall, and that by which it may exceed the best trial's after a third of the rounds."""
 
 # --- compressor = "auto" ----------------------------------------------------------------------------------------------
 

@@ -63,11 +63,11 @@ def _climb(setup: Setup, facts: Facts, count: int) -> tuple[dict[str, Any], floa
 def _run(setup: Setup, count: int, L: float) -> Trial:
     gained: dict[int, float] = {}
     with deferring_errors(setup.hood):
-        first = _error(setup, setup.start, L) or 1.0
+        first = error(setup, setup.start, L) or 1.0
         for k, state in rounds(setup, count):
             if k == 0 or k % 5:
                 continue
-            gained[k] = -math.log10(_error(setup, setup.hood.take(state.x), L) / first + 1e-300)
+            gained[k] = -math.log10(error(setup, setup.hood.take(state.x), L) / first + 1e-300)
             if not math.isfinite(gained[k]):
                 return Trial(-math.inf)
             if gained[k] >= DIGITS:
@@ -79,7 +79,7 @@ def _run(setup: Setup, count: int, L: float) -> Trial:
     return Trial(-math.inf)
 
 
-def _error(setup: Setup, x: Agents, L: float) -> float:
+def error(setup: Setup, x: Agents, L: float) -> float:
     """Return the squared norm of the gradient mapping at the mean model, plus L² times the consensus error. COLLECTIVE."""
     hood = setup.hood
     agents = hood.graph.n_agents

@@ -16,7 +16,7 @@ from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices, with_defaults
 from decentral.algorithms.cohorts import vector_price
 from decentral.algorithms.facts import Facts
-from decentral.autotune import compression, learning_rate, step_sizes
+from decentral.autotune import compression, measured_error, nonconvex, step_sizes
 from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe, may_restart
 from decentral.compressors.auto import Auto
 from decentral.errors import DivergedError, ProblemError
@@ -26,7 +26,6 @@ from decentral.experiment.published import capped, ceilings
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
 from decentral.neighborhood.ranks import Ranks
-from decentral.problems.pooled import with_mean_size
 from decentral.roles import Role
 from decentral.storage.checkpoint import Checkpoint
 from decentral.timing.plan import Hardware, try_rounds
@@ -63,8 +62,11 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
         log.info(f"compressor auto: {line}")
     if table is not None:
         searches = _with(searches, compressor=compressors.build(table))
-    if not stored and np.isnan(problem_facts.L) and is_auto(searches.setup.method, "step_size"):
-        searches = replace(searches, facts=_with_learning_rate(searches))
+    if not stored:
+        problem_facts = _with_compression_error(searches)
+        searches = replace(searches, facts=problem_facts)
+    if not stored and nonconvex.needs_scale(searches.setup.method, problem_facts):
+        searches = replace(searches, facts=_with_learning_rate(searches), has_tried_smoothness=True)
     if choices and not stored and not formulas:
         searches = _cheapest(searches, [*choices])
     searches = _with(searches, **{name: stored[name] for name in choices if name in stored})
@@ -122,7 +124,8 @@ def kept_parameters(e: Experiment, method: Any, checkpoint: Checkpoint | None) -
 def by_formulas(method: Any, facts: Facts, ranks: Ranks, dtype: str) -> tuple[Any, list[str]]:
     """Return the method with the values of its formulas for "auto", and its warnings. It needs no losses. COLLECTIVE."""
     method = replace(method, **open_choices(method))
-    method = replace(method, **ranks.share(lambda: _formulas(method, facts, dtype)))
+    values = ranks.share(lambda: _formulas(method, measured_error.on_random_vector(method, facts, dtype), dtype))
+    method = replace(method, **values)
     return with_defaults(method), _theory_warnings(method, facts)
 
 
@@ -184,17 +187,19 @@ def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
     return forecast, []
 
 
+def _with_compression_error(searches: Searches) -> Facts:
+    """Return the facts with the measured error of the compressor. COLLECTIVE."""
+    setup = searches.setup
+    compressor_of(setup.method).nbytes(searches.facts.d, setup.hood.dtype)  # All ranks refuse an unsuitable model size.
+    with searches.ranks.aborting(ProblemError):
+        return measured_error.on_first_vectors(setup, searches.facts)
+
+
 def _with_learning_rate(searches: Searches) -> Facts:
     """Return the facts with L = 1 / the best learning rate, for a loss whose smoothness is unknown. COLLECTIVE."""
     began = time.perf_counter()
-    setup = searches.setup
-    problem = setup.problem
-    stride = learning_rate.sample_stride(searches.facts)
-    if setup.data is not None and stride > 1:
-        problem = setup.data.problem(searches.experiment, setup.graph.ids[setup.hood.agents], stride)
-        problem = with_mean_size(problem, setup.problem, stride)
     with searches.ranks.aborting(ProblemError, DivergedError):
-        L = learning_rate.search(setup, searches.facts, problem)
+        L = nonconvex.search(searches.setup, searches.facts, searches.sample())
     log.info(f"step sizes chosen in {time.perf_counter() - began:.1f} s: they reduce the loss most in the first rounds")
     return searches.facts.with_smoothness(L)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
@@ -13,9 +14,10 @@ from msgspec.structs import replace
 
 from decentral import logs
 from decentral.algorithms.facts import Facts
-from decentral.autotune import direct, step_sizes
+from decentral.autotune import direct, nonconvex, step_sizes
 from decentral.autotune.constants import MAX_DATA_ENTRIES, STRONG_RESTART_DIVISOR, STRONG_RESTARTS
 from decentral.autotune.long_trials import Goal, is_strong, mixing_field
+from decentral.autotune.own_models import Scorer
 from decentral.autotune.served import Service
 from decentral.autotune.surrogate import Losses
 from decentral.autotune.trial import gradient_counts
@@ -57,6 +59,7 @@ class Searches:
     """Runs step-size searches for one setup.
 
     `cache` holds the results of earlier searches with the same graph, data and problem.
+    `has_tried_smoothness` says that the L of the `facts` comes from trials, because the problem has none.
     """
 
     experiment: Experiment
@@ -64,6 +67,18 @@ class Searches:
     facts: Facts
     ranks: Ranks
     cache: dict[str, Any]
+    has_tried_smoothness: bool = False
+
+    @property
+    def problem_facts(self) -> Facts:
+        if self.has_tried_smoothness:
+            return self.facts.with_smoothness(math.nan)
+        return self.facts
+
+    @property
+    def varied_keys(self) -> list[str]:
+        """The keys that the long trials of `nonconvex` vary."""
+        return nonconvex.varied_keys(self.setup, self.problem_facts)
 
     @property
     def goal(self) -> Goal | None:
@@ -78,7 +93,8 @@ class Searches:
 
         The result is `FORMULAS` if nothing converged, and None if the method gets no search (see `step_sizes.why_not`).
         """
-        if step_sizes.why_not(self.setup, self.facts, self.experiment.target) and self.goal is None:
+        has_surrogate = not step_sizes.why_not(self.setup, self.facts, self.experiment.target) or self.goal is not None
+        if not has_surrogate and not self.varied_keys:
             return None
         e, method = self.experiment, self.setup.method
         # The canonical form covers the content of users' files. With an error floor, the search depends on the rounds.
@@ -87,6 +103,10 @@ class Searches:
             key += f" {self.setup.rounds}"
         if e.published:
             key += " published"
+        if self.varied_keys:  # These trials depend on the seed and the starting points.
+            key += e.essence
+        elif e.x0 != "zero":
+            key += repr(self.facts.compression_error)
         if key not in self.cache:
             began = time.perf_counter()
             best = self._search()
@@ -97,12 +117,25 @@ class Searches:
 
     def _search(self) -> Any:
         """Return what `step_sizes.choose` does, on every rank. COLLECTIVE."""
+        if self.varied_keys:
+            scorer = Scorer(self.setup, self.problem_facts, self.sample(), trains_on_all=self.facts.stochastic)
+            with self.ranks.aborting(ProblemError, DivergedError):
+                return nonconvex.refine(self.setup, self.facts, scorer, self.varied_keys), None, None
         if step_sizes.exceeds_one_rank(self.setup, self.facts):
             log.info("the problem is large, so trials choose only step_size; decentral tune searches the other keys")
             with self.ranks.aborting(ProblemError, DivergedError):
                 return direct.choose(self.setup, self.facts)
         target = self.experiment.target
         return self.on_rank_zero(lambda losses: step_sizes.choose(self.setup, self.facts, losses, target))
+
+    def sample(self) -> Problem:
+        """Return the losses of this rank's agents on the samples that the trials of `nonconvex` score."""
+        setup = self.setup
+        stride = nonconvex.sample_stride(self.problem_facts)
+        if setup.data is None or stride == 1:
+            return setup.problem
+        problem = setup.data.problem(self.experiment, setup.graph.ids[setup.hood.agents], stride)
+        return with_mean_size(problem, setup.problem, stride)
 
     def on_rank_zero(self, search: Callable[[Losses], Any]) -> Any:
         """Call `search` on rank 0 with the losses of all agents, and return its result on every rank. COLLECTIVE.
@@ -158,12 +191,14 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
             smaller = {mixing: values[mixing] / STRONG_RESTART_DIVISOR**restart}
             if "step_size" in first.numbers:  # Only the gradient steps damp the errors, so they shrink less.
                 least = formulas["step_size"]
-                if searches.has_floor:
+                if searches.has_floor or searches.varied_keys:
                     least = min(least, values["step_size"])
                 smaller["step_size"] = max(values["step_size"] / 1.5**restart, least)
             yield Candidate(first.numbers | smaller, first.expected and first.expected * 2**restart)
         return
     if first.expected is None:
+        if searches.varied_keys:
+            yield FORMULAS
         return
     for restart in range(1, MAX_RESTARTS + 1):
         smaller = step_sizes.more_careful(first.numbers, method, d, restart)
@@ -184,6 +219,8 @@ def may_restart(searches: Searches, chosen: Candidate, restart: int) -> bool:
     """Whether `candidates` has another after `chosen`, which is that of this restart."""
     if _fragile_mixing(searches):
         return restart < STRONG_RESTARTS
+    if searches.varied_keys:
+        return restart == 0
     return chosen.expected is not None and restart < MAX_RESTARTS
 
 

@@ -8,7 +8,7 @@ multiple of 1/L depends on the method, the graph, the compressor and the data. S
 the real problem (`checks`). The surrogate has no sampling noise, so with sampled gradients the search runs on the real
 problem, and the surrogate bounds the rounds from below. Rank 0 does all of it, so the result does not depend on the
 number of ranks. A problem that is too large for that gets the simpler search of `direct`. Strong compression
-and `sgd` get that of `long_trials`.
+and `sgd` get that of `long_trials`, and problems without a surrogate that of `nonconvex`.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import parts_of
 from decentral.autotune import checks, error_floor, proximal, surrogate
 from decentral.autotune import constants as c
-from decentral.autotune.learning_rate import raced
 from decentral.autotune.long_trials import STALLED, Goal, LongTrials, is_strong, mixing_field
+from decentral.autotune.nonconvex import applies_to, raced
 from decentral.autotune.search import Search, biased_gossip
 from decentral.autotune.served import Served, ServedOracle
 from decentral.autotune.surrogate import Losses, grad_norm_sq
@@ -102,7 +102,7 @@ def _why_no_trials(made: Setup, facts: Facts) -> str:
         return "the step-size search does not support parts"
     if exchanges_mean(method):
         return 'the step-size search does not support exchange = "mean"'
-    if math.isnan(facts.L) or not made.problem.convex:
+    if math.isnan(facts.L) or applies_to(made.problem):
         return "the losses are not known to be smooth and convex"
     if facts.estimator in LOCAL:
         return "the method has an error floor"
@@ -207,6 +207,7 @@ def choose(
     if made.weights.masses is not None:
         L = float((model.oracle.constants()[0] / made.weights.masses).max())
     surrogate_facts = replace(facts, L=L, L_max=facts.L_max * L / facts.L, mu=min(facts.mu, L))
+    surrogate_facts.compression_error = None  # These searches begin at the mixing for uncompressed messages.
     if goal is not None:
         real = trials if facts.stochastic else trials_on(problem)
         return _by_long_trials(made, facts, goal, real, model, surrogate_facts)

@@ -198,6 +198,8 @@ def outcome_text(outcome: Outcome, chosen: Experiment) -> str:
         return f"{text} ({outcome.why})" if outcome.why else text
     if outcome.status == "finished" and chosen.target:
         text += ", target not reached"
+    if outcome.run_record.did_not_learn:
+        text += ", but the agents did not learn"
     if lost := len(outcome.run_record.lost_agents):
         text += f", {counted(lost, 'agent')} lost"
     return text

@@ -180,6 +180,11 @@ class Metrics:
         return len(self._pending) == self.capacity
 
     @property
+    def last_index(self) -> int:
+        """The index of the last row of the last flush, or -1."""
+        return len(self._flushed) - 1
+
+    @property
     def pending(self) -> bool:
         return bool(self._pending)
 
@@ -344,6 +349,18 @@ class Metrics:
         models = self._new_means(1)
         self._averaging.exact(x, models[:, : self.problem.d], may_agree=True)
         return models
+
+    def model_of(self, agent: int, x: Agents, statistics: Array | None) -> Array:
+        """Return an agent's model (1, d + s) on all ranks, given those of the local agents. COLLECTIVE."""
+        model = aligned_empty((1, self.problem.d + self.statistics.size), x.dtype)
+        model[...] = 0
+        for row in np.flatnonzero(self.hood.agents == agent):
+            model[0, : self.problem.d] = x[row]
+            if statistics is not None:
+                model[0, self.problem.d :] = statistics[row]
+        for at in range(0, model.shape[1], COLUMNS):
+            model[0, at : at + COLUMNS] = self.hood.sum(model[0, at : at + COLUMNS])  # The other ranks add zeros.
+        return model
 
     def mean_of_end(self, x: Agents, k: int) -> Array:
         """Return `final_mean` with the running statistics of the last row, shape (1, d + s). COLLECTIVE."""
@@ -565,6 +582,11 @@ class Metrics:
             new = np.append(True, (points[1:] != points[:-1]).any(axis=1))
             found[:, a : a + batch] = self._at(points if new.all() else points[new])[:, np.cumsum(new) - 1]
         return found
+
+
+def spread_agents(agents: int, count: int) -> list[int]:
+    """Return up to `count` evenly spaced agents. Agent 0, which is often a hub, is among them only if many are."""
+    return sorted({(2 * i + 1) * agents // (2 * count) for i in range(count)})
 
 
 def largest(x: Array) -> float:

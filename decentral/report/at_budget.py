@@ -22,6 +22,7 @@ from decentral.report.rows import SORTS, Row, quartiles, with_ratios
 from decentral.report.runs import COSTS, Run, cost_named
 from decentral.report.targets import check_recorded, costs_in, finite
 from decentral.report.tuned import how_tuned
+from decentral.report.unlearned import with_warning
 
 PREFERRED = ("test_error", "test_loss", "gap", "loss", "grad_norm_sq")
 """The built-in metrics that come first in a table, after those of the user."""
@@ -185,7 +186,8 @@ def notes_at(rows: Sequence[Row], budget: Budget, metrics: Sequence[str]) -> Ite
     for finding, labels in labels_by_finding.items():
         yield Note(listed(labels), finding, kind=Kind.OUTCOME)
     if budget.cost == END and _lengths_differ(rows):
-        yield Note("", "the methods were given different numbers of rounds or epochs", kind=Kind.UNEVEN)
+        finding = "the methods were given different numbers of rounds or epochs"
+        yield Note("", finding, kind=Kind.UNEVEN, hint="compare them at one budget, with --at")
 
 
 def _lengths_differ(rows: Sequence[Row]) -> bool:
@@ -253,5 +255,5 @@ def verdict_at(rows: Sequence[Row], column: Column, budget: Budget) -> str:
     sentence = f"{listed(leaders)} {verb} the {extreme} {column.metric} {budget.in_words}"
     settings = len({row.group.where for row in rows})
     if settings > 1:
-        return f"{sentence} in {most} of {settings} settings."
-    return f"{sentence}."
+        sentence += f" in {most} of {settings} settings"
+    return with_warning(f"{sentence}.", rows)

@@ -47,6 +47,8 @@ def graph_verdict(comparison: Comparison) -> list[str]:
         return []
     if all(len(row.group.runs) == 1 for row in comparison.rows):
         rankings.append("This rests on one seed.")
+    if any(run.run_record.did_not_learn for run in comparison.runs):
+        rankings.append("This includes runs that did not learn.")
     noun, series = next(iter(measured.items()))
     failure = "diverged" if comparison.budget else "missed the target"
     ranges = [_range(one, failure) for one in series[:MOST_METHODS]]

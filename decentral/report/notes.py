@@ -12,7 +12,7 @@ import numpy as np
 from decentral.algorithms.floors import WEIGHT_DECAY_FLOOR
 from decentral.errors import counted
 from decentral.experiment import marks
-from decentral.report import remedies
+from decentral.report import remedies, unlearned
 from decentral.report.groups import NAMED_VARIANTS, Group, in_words, listed, quoted
 from decentral.report.ignored import dropped_by_studies, ignored
 from decentral.report.note import Kind, Note
@@ -102,6 +102,7 @@ def _cautions(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
         *_refusals(rows),
         *_crashes(rows),
         *_spoiled(rows),
+        *unlearned.notes(rows),
         *direction_notes(runs, sorted({metric for row in rows for metric in row.metrics})),
     ]
 

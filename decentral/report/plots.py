@@ -40,7 +40,7 @@ from decentral.report.folder import safe_name
 from decentral.report.groups import SMALLEST, Group, listed, medians
 from decentral.report.rows import Row, without_costs
 from decentral.report.runs import COST_WORDS, FloatArray, Run, as_runs, cost_in_words, networks_of
-from decentral.report.targets import first_row, is_linear
+from decentral.report.targets import finite, first_row, is_linear
 from decentral.report.wording import aim_in_words, metric_as_subject
 
 if TYPE_CHECKING:
@@ -183,7 +183,11 @@ def _by_graph(comparison: Comparison, scales: Scales, width: float | None) -> li
         if graph in shown
     ]
     cost = "modelled" if all(networks_of(comparison.runs)) else "rounds"
-    metric = comparison.metrics[0]
+    metric = _of_own_models(comparison)
+    values = [finite(run, metric) for run in comparison.runs]
+    is_error = metric.startswith(("test_error", "test_loss")) and all((own > 0).all() for own in values)
+    if is_error and scales.y is None:  # The graphs differ late, where the error is small.
+        scales = replace(scales, y="log")
     figure = convergence(curves, cost, metric, to=comparison.to, forecasts=False, width=width, scales=scales)
     panels = [panel for panel in figure.axes if panel.get_visible()]
     widest = max(panels, key=lambda panel: panel.get_xlim()[1])
@@ -195,6 +199,16 @@ def _by_graph(comparison: Comparison, scales: Scales, width: float | None) -> li
     if len(shown) < len(graphs):
         caption += f" {len(shown)} of {len(graphs)} graphs are shown, spread over their spectral gaps."
     return [Picture("by-graph", figure, caption)]
+
+
+def _of_own_models(comparison: Comparison) -> str:
+    """Return the main metric, for the agents' own models if that was recorded. The mean model hardly depends on the graph."""
+    metric = comparison.metrics[0]
+    if not comparison.to and metric.startswith("test_"):
+        for own in (f"{metric}_agents", f"{metric}_worst"):
+            if all(finite(run, own).size for run in comparison.runs if run.rows):
+                return own
+    return metric
 
 
 def _overview_picture(comparison: Comparison, scales: Scales) -> Picture:

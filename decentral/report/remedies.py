@@ -99,7 +99,7 @@ def _without(freedom: str, run: Run, same_method: Sequence[Run]) -> Remedies:
 
 def _bears_the_loss_of(freedom: str, run: Run) -> bool:
     """Whether the step sizes of a run stay stable without a freedom. Given ones may rely on momentum or local steps."""
-    if run.is_tuned or run.advice:  # a failed run has a remedy of its own
+    if run.is_tuned or (run.advice and run.settings.get(STEP) != "auto"):  # a failed run has a remedy of its own
         return False
     if freedom in (OVER_RELAXATION, DUAL_STEP):
         return True

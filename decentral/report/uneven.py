@@ -31,6 +31,8 @@ APART = 0.1
 """Distance of the agents from x̄, as a share of ‖x̄‖, that is worth a note."""
 CHECKED_APART = ("algorithm", "published", "schedule", "seed")
 PLAIN_WORDS = {"x0": "starting points", "dtype": "precision", "time": "time model", "faults": "lost agents"}
+BY_DESIGN = "unless the methods are to differ by design"
+SAME_VALUE = "set the same for all methods"
 
 Methods = Mapping[str, Sequence[Run]]
 
@@ -40,12 +42,18 @@ def uneven(together: Sequence[Group], to: Mapping[str, float]) -> list[str]:
     return [note.text for note in uneven_notes(together, to)]
 
 
-def _uneven(finding: str, remedy: Remedies = (), who: str = "", hint: str = "", in_paper: str = "") -> Note:
-    return Note(who, finding, remedy, Kind.UNEVEN, hint, paper_finding=in_paper)
+def _uneven(
+    finding: str, remedy: Remedies = (), who: str = "", *, in_words: str, caveat: str = "", in_paper: str = ""
+) -> Note:
+    """Return a note. `in_words` says what to do if there is no safe `remedy`, and `caveat` follows either."""
+    hints = [caveat]
+    if not remedy:
+        hints = [in_words, caveat]
+    return Note(who, finding, remedy, Kind.UNEVEN, ", ".join(filter(None, hints)), paper_finding=in_paper)
 
 
 def uneven_notes(together: Sequence[Group], to: Mapping[str, float]) -> list[Note]:
-    """Return a note for each reason, with a remedy where one is safe. The list is empty for an even comparison.
+    """Return a note for each reason, with its remedy. The list is empty for an even comparison.
 
     An example is "only LEAD used momentum: for lead, set algorithm.momentum = 0".
     """
@@ -79,7 +87,11 @@ def _settings(together: Sequence[Group]) -> Iterator[Note]:
     differing = [key for key, by_method in values.items() if len(set(map(frozenset, by_method.values()))) > 1]
     if differing:
         finding = f"the methods ran with different values of {listed(differing)}"
-        yield _uneven(finding, in_paper=f"the methods differ in their {listed(map(_in_plain_words, differing))}")
+        yield _uneven(
+            finding,
+            in_words=SAME_VALUE,
+            in_paper=f"the methods differ in their {listed(map(_in_plain_words, differing))}",
+        )
 
 
 def _in_plain_words(key: str) -> str:
@@ -94,7 +106,9 @@ def _coarse_records(together: Sequence[Group], to: Mapping[str, float]) -> Itera
     if coarse and len(together) > 1:
         remedy = remedies.for_methods((run for group in coarse for run in group.runs), "record.every", 1)
         who = listed(group.label for group in coarse)
-        yield _uneven("may have reached the target well before it was recorded", remedy, who)
+        yield _uneven(
+            "may have reached the target well before it was recorded", remedy, who, in_words="lower record.every"
+        )
 
 
 def _unrecorded_share(run: Run, to: Mapping[str, float]) -> float | None:
@@ -121,7 +135,7 @@ def _samples(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, No
     skipping = [name for name, runs in methods.items() if any(0 < _exchanges(run) < 0.9 for run in runs)]
     if skipping and len(skipping) < len(methods):
         finding = "counts rounds without an exchange too, by design"
-        yield "rounds", _uneven(finding, who=listed(skipping), hint="compare bytes, not rounds")
+        yield "rounds", _uneven(finding, who=listed(skipping), in_words="compare bytes, not rounds")
     counts = {count for own in drawn.values() for count in own}
     if all(any(1 / ALIKE <= count / one <= ALIKE for one in own) for count in counts for own in drawn.values()):
         return
@@ -132,7 +146,9 @@ def _samples(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, No
         alike.setdefault(text, []).append(name)
     parts = [f"{text} for {listed(names)}" for text, names in alike.items()]
     shown = parts if len(parts) <= 4 else [*parts[:2], "…", parts[-1]]
-    yield "samples", _uneven(f"samples per round differ ({'; '.join(shown)})", remedies.equal_samples(started))
+    finding = f"samples per round differ ({'; '.join(shown)})"
+    in_words = "use a minibatch estimator for all methods, and set study.samples_per_round"
+    yield "samples", _uneven(finding, remedies.equal_samples(started), in_words=in_words)
 
 
 def _estimators(methods: Methods) -> Iterator[tuple[str, Note]]:
@@ -145,7 +161,7 @@ def _estimators(methods: Methods) -> Iterator[tuple[str, Note]]:
         parts = [f"{used} for {listed(names)}" for used, names in sorted(users.items())]
         details = "; ".join(parts)
         in_paper = f"the gradient estimators differ ({details})"
-        yield "estimators", _uneven(f"algorithm.estimator differs ({details})", in_paper=in_paper)
+        yield "estimators", _uneven(f"algorithm.estimator differs ({details})", in_words=SAME_VALUE, in_paper=in_paper)
 
 
 def _estimator(run: Run) -> str:
@@ -160,10 +176,14 @@ def _conditions(methods: Methods) -> Iterator[tuple[str, Note]]:
     for key in dict.fromkeys(key.partition(".")[0] for key in conditions):
         if len({frozenset(_conditions_under(key, run) for run in runs) for runs in known}) > 1:
             in_paper = f"the methods differ in their {_in_plain_words(key)}"
-            yield key, _uneven(f"the methods ran with different values of {key}", in_paper=in_paper)
+            yield (
+                key,
+                _uneven(f"the methods ran with different values of {key}", in_words=SAME_VALUE, in_paper=in_paper),
+            )
     seeds = [{run.settings.get("seed") for run in runs} for runs in known]
     if seeds and not set.intersection(*seeds):
-        yield "seed", _uneven("the methods have no seed in common, so random data and graphs differ")
+        finding = "the methods have no seed in common, so random data and graphs differ"
+        yield "seed", _uneven(finding, in_words=SAME_VALUE)
 
 
 def _is_condition(key: str) -> bool:
@@ -195,7 +215,7 @@ def _freedoms(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, N
     Only the freedoms that one of the `started` runs took count. A method whose search declined one counts as having it.
     """
     if scheduled := _only(methods, _has_schedule):
-        yield "schedule", _uneven(f"only {listed(scheduled)} used a step-size schedule")
+        yield "schedule", _uneven(f"only {listed(scheduled)} used a step-size schedule", in_words=SAME_VALUE)
     known = {name: runs for name, runs in methods.items() if any(run.freedoms is not None for run in runs)}
     advantages: dict[str, list[str]] = {}
     for freedom in sorted({freedom for run in started for freedom in run.freedoms or ()}):
@@ -207,34 +227,32 @@ def _freedoms(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, N
             advantages.setdefault(f"only {listed(names)} {verb}", []).append(freedom)
     for who, what in advantages.items():
         remedy = remedies.without_freedoms(what, started)
-        hint = ""
-        if remedy:
-            hint = "unless the methods are to differ by design"
-        yield repr(what), _uneven(f"{who} {listed(what)}", remedy, hint=hint)
+        in_words = "allow that for all methods or for none, and choose the step sizes again"
+        yield repr(what), _uneven(f"{who} {listed(what)}", remedy, in_words=in_words, caveat=BY_DESIGN)
     stepping = {name: runs for name, runs in methods.items() if all(STEP in run.settings for run in runs)}
     is_tuned = any(run.is_tuned for runs in methods.values() for run in runs)
     if not is_tuned and (names := _only(stepping, lambda run: run.settings[STEP] == "auto")):
         fixed = [name for name in stepping if name not in names]
         finding = f'algorithm.step_size was "auto" only for {listed(names)}, and given for {listed(fixed)}'
         in_paper = f"the step size was chosen automatically only for {listed(names)}"
-        yield "auto", _uneven(finding, in_paper=in_paper)
+        yield "auto", _uneven(finding, in_words='use "auto" for all methods, or tune all', in_paper=in_paper)
     if names := _only(methods, lambda run: run.is_tuned):
         verb = "were" if names[1:] else "was"
-        yield "tuned", _uneven(f"only {listed(names)} {verb} tuned")
+        yield "tuned", _uneven(f"only {listed(names)} {verb} tuned", in_words="run decentral tune for all methods")
 
 
 def _delay_and_parts(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, Note]]:
     """Yield a topic and a note if only some methods hid their exchange by `delay`, or shortened it by `parts`."""
     known = {name: runs for name, runs in methods.items() if all(run.settings for run in runs)}
-    hint = "unless the methods are to differ by design"
     delayed = _only(known, _has_delay)
     if delayed and _only(known, _overlaps):  # A method that always overlaps needs no delay.
         finding = f"only {listed(delayed)} used a delay to overlap the exchange with a gradient"
         remedy = remedies.unless_tuned(filter(_has_delay, started), "algorithm.delay", False)
-        yield "delay", _uneven(finding, remedy, hint=hint)
+        yield "delay", _uneven(finding, remedy, in_words=SAME_VALUE, caveat=BY_DESIGN)
     if divided := _only(known, _has_parts):
         remedy = remedies.without_parts(list(filter(_has_parts, started)))
-        yield "parts", _uneven(f"only {listed(divided)} sent the model in parts", remedy, hint=hint)
+        finding = f"only {listed(divided)} sent the model in parts"
+        yield "parts", _uneven(finding, remedy, in_words=SAME_VALUE, caveat=BY_DESIGN)
 
 
 def _has_delay(run: Run) -> bool:
@@ -269,15 +287,15 @@ def _compression(methods: Methods) -> Iterator[tuple[str, Note]]:
     known = {name: runs for name, runs in methods.items() if all(run.settings for run in runs)}
     if names := _only(known, lambda run: bool(run.compressor)):
         plain = listed(name for name in known if name not in names)
-        hint = ""
+        in_words = "set the same algorithm.compressor for all methods"
         if any(COMPRESSOR not in run.settings for runs in known.values() for run in runs):
-            hint = "the methods differ by design"
+            in_words = "the methods differ by design, so compare their rounds too"
         finding = f"the bytes of {plain} are uncompressed, and those of {listed(names)} compressed"
-        yield "compression", _uneven(finding, hint=hint)
+        yield "compression", _uneven(finding, in_words=in_words)
     elif len(used_by := {name: sorted({run.compressor for run in runs}) for name, runs in known.items()}) > 1:
         first, *others = used_by.values()
         if any(own != first for own in others):
-            yield "compression", _uneven("the methods used different compressors")
+            yield "compression", _uneven("the methods used different compressors", in_words=SAME_VALUE)
 
 
 def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterator[Note]:
@@ -298,7 +316,8 @@ def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterato
         if far := [(value, group) for value, group in found if value > limit]:
             least = min(value for value, _ in far)
             who = listed(group.label for _, group in far)
-            yield _uneven(f"the average model of {who} reached the target, but {words.format(least)}", remedy)
+            finding = f"the average model of {who} reached the target, but {words.format(least)}"
+            yield _uneven(finding, remedy, in_words="set a target for a metric that ends in _agents or _worst")
             return
 
 

@@ -14,6 +14,7 @@ from decentral.report.groups import listed, method_titles, problem_text, quoted
 from decentral.report.rows import MORE, TIE, Row, with_ratios
 from decentral.report.runs import Run, networks_of
 from decentral.report.targets import finite, target_text
+from decentral.report.unlearned import with_warning
 from decentral.storage.records import DONE
 
 NOUNS = {"modelled seconds": "modelled", "bytes": "bytes_per_agent", "rounds": "rounds", "gradients": "gradients"}
@@ -93,7 +94,7 @@ def opening(rows: Sequence[Row], to: Mapping[str, float]) -> str:
         )
     if len(rounds) > 1 or len(traffic) > 1:
         winners += f" (ties within {100 * TIE:g} %)"
-    return f"{task}: {winners}."
+    return with_warning(f"{task}: {winners}.", rows)
 
 
 def _task(run: Run) -> str:
@@ -119,8 +120,12 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
     The first names the leader in the cost `first`: by default the seconds on a network, or else the bytes. The second names the
     fastest method and graph, places a user's own method, and names a method that leads in another cost. A factor is the ratio of two
     medians of the table, and with several settings the median of these ratios. Settings or seeds that contradict a claim are counted.
-    A method that stopped at a looser target of its own is not compared.
+    A method that stopped at a looser target of its own is not compared. A warning follows if some runs failed.
     """
+    return with_warning(_summary(rows, to, first), rows)
+
+
+def _summary(rows: Sequence[Row], to: Mapping[str, float] | None, first: str) -> str:
     # The rows may be a selection from a table, and their order must not break ties.
     rows = with_ratios(sorted(rows, key=lambda row: (row.group.label, row.group.where)))
     tuned = [row for row in rows if row.group.is_tuned]

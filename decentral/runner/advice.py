@@ -21,15 +21,17 @@ import numpy as np
 
 from decentral import logs
 from decentral.algorithms.abilities import evaluates_common, is_isolated
+from decentral.algorithms.base import whose_step_sizes
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, parse
 from decentral.experiment.remedy import as_options
 from decentral.runner.health import UNCHANGED
+from decentral.runner.learning import ROUNDS_TO_LEARN
 from decentral.runner.outcome import Outcome
 from decentral.runner.progress import Silent, Watch
 from decentral.runner.remedies import Change, against_drift, first_guess, remedies
 from decentral.storage.records import Row
-from decentral.storage.run_record import Advice, FinalLosses, RunRecord
+from decentral.storage.run_record import DID_NOT_LEARN, Advice, FinalLosses, RunRecord
 
 log = logs.Logger(__name__)
 SECONDS = "DECENTRAL_ADVICE_SECONDS"
@@ -38,7 +40,8 @@ DEFAULT_SECONDS = 20.0
 ERRORS = ("grad_norm_sq_worst", "gap_worst", "grad_norm_sq", "gap", "distance_sq")
 """The metrics that an exact method takes to zero."""
 LOSSES = ("loss", "test_loss")
-ROUNDS_TO_LEARN = 20
+OTHER_SIGNS = ("test_loss_agents", "test_error_agents", "test_error", "error_rate", "test_perplexity", "loss_agents")
+"""The metrics that show progress if a run records none of the above."""
 EARLY_GROWTH = 2.0
 """The factor by which a metric may grow in fewer than `ROUNDS_TO_LEARN` rounds."""
 ROUNDS_TO_STALL = 100
@@ -65,6 +68,8 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
     """Return "diverged", "did not learn" or "stalled", or "" if nothing is wrong with the run."""
     if outcome.status == "diverged":
         return "diverged"
+    if outcome.run_record.agents_losses:
+        return DID_NOT_LEARN
     if outcome.status != "finished" or is_isolated(e.method()[0]):
         return ""
     metric = _metric(e, outcome)
@@ -73,7 +78,7 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
     values = outcome.trace[metric]
     allowed = UNCHANGED if outcome.rounds >= ROUNDS_TO_LEARN else EARLY_GROWTH
     if values[-1] > allowed * values[0] and not _has_fitted(outcome):
-        return "did not learn"
+        return DID_NOT_LEARN
     should_vanish = metric in ERRORS and outcome.run_record.exact and not outcome.run_record.lost
     if not should_vanish or outcome.rounds < ROUNDS_TO_STALL or len(values) < 4:
         return ""
@@ -119,6 +124,9 @@ def _metric(e: Experiment, outcome: Outcome) -> str:
     if e.kind.seeks_exact_optimum:
         targeted = [name for name in ERRORS if name in e.target]
         names = (*targeted, *ERRORS, *LOSSES)
+    names += OTHER_SIGNS
+    if e.problem["name"] == "consensus":
+        names = ("consensus",)
     return next((name for name in names if name in outcome.trace and outcome.trace[name][0] > 1e-12), "")
 
 
@@ -170,10 +178,16 @@ def _diagnosis(e: Experiment, outcome: Outcome, what: str) -> tuple[str, list[li
     """Return the symptom `what` with any drift that may explain it, and the remedies, the most promising first."""
     record = outcome.run_record
     options = remedies(e, record)
-    if what != "did not learn" and _search_failed(e, record):
-        return f"{what} (the search for step sizes failed; others may work)", options
-    drift = _drift(e, outcome, SUSPECT) if what == "did not learn" else ""
-    if drift and (changes := against_drift(e, outcome.run_record)):
+    if what != DID_NOT_LEARN:
+        if _search_failed(e, record):
+            what += " (the search for step sizes failed; others may work)"
+        return what, options
+    what += f" (with {whose_step_sizes(e.algorithm, e.method()[0])})"
+    drift = _drift(e, outcome, SUSPECT)
+    if not drift and record.agents_losses:
+        first, last = record.agents_losses
+        what += f", except in its mean model: the agents' loss went from {first:.3g} to {last:.3g}"
+    if drift and (changes := against_drift(e, record)):
         return f"{what} and {drift}", [changes, *options]
     return what, options
 
@@ -193,8 +207,10 @@ def untried(e: Experiment, outcome: Outcome) -> Advice | None:
     if not what:
         return _drift_advice(e, outcome)
     what, options = _diagnosis(e, outcome, what)
-    if not options:
+    if not options and outcome.status == "diverged":
         return None
+    if not options:
+        return _entry(what, [], tried=False)
     return _untested(e, outcome, what, options[0])
 
 
@@ -328,7 +344,7 @@ class Trials(Silent):
 
 def _cure(e: Experiment, outcome: Outcome, changes: list[Change], level: float) -> Cure | None:
     """Return the cure if a trial reached the target, or has no symptom and ends below `level`."""
-    if outcome.status == "target":
+    if outcome.status == "target" and not symptom(e, outcome):
         return Cure(changes, f"reached the target in {outcome.rounds:,} rounds", math.inf)
     if outcome.status != "finished" or symptom(e, outcome):
         return None

@@ -24,6 +24,7 @@ from decentral.runner import task_faults
 from decentral.runner.clock import Clock
 from decentral.runner.health import UNCHANGED, Health, finite
 from decentral.runner.heartbeat import Heartbeat, News
+from decentral.runner.learning import losses_if_unlearned
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.output import Output
 from decentral.runner.progress import Watch
@@ -368,6 +369,8 @@ class Attempt:
             else:
                 self._save(keep=1)  # a run with a lower target can continue from it
         self.output.statistics = self.metrics.statistics.snapshot(index)
+        if not self.setup.problem.convex:
+            self._note_unlearned_agents(index)
         if self.output.best.ends_run:
             self._note_training_losses()
         else:
@@ -435,8 +438,18 @@ class Attempt:
         self.output.statistics = self.metrics.statistics.snapshot(-1)
         if self.output.recorder and self.metrics.final_losses:
             self.output.recorder.record.final_losses = FinalLosses.of(self.metrics.final_losses)
+        self._note_unlearned_agents(self.metrics.last_index)
         self._note_training_losses()
         return Ending(Reason.FINISHED, k)
+
+    def _note_unlearned_agents(self, index: int) -> None:
+        """Record the agents' losses at row `index` of the last flush, if only their mean has learned. COLLECTIVE."""
+        if index < 0:  # A resumed run had no rounds left.
+            return
+        with self._counting("metrics"):
+            losses = losses_if_unlearned(self.setup, self.metrics, self.first_row, self.last_row, index)
+        if self.output.recorder and losses:
+            self.output.recorder.record.agents_losses = losses
 
     def _note_training_losses(self) -> None:
         """If the test loss of a network has not fallen, record whether its training loss has. COLLECTIVE."""

@@ -12,6 +12,9 @@ from typing import Any
 from decentral import formats
 from decentral.storage.typed_json import JsonObject, optional
 
+DID_NOT_LEARN = "did not learn"
+"""How the advice for such a run begins, in the records of all releases."""
+
 
 class GraphFacts(JsonObject):
     """The graph of the remaining agents. Of a time-varying graph, it describes the union of all rounds."""
@@ -249,6 +252,7 @@ class RunRecord(JsonObject):
     best: BestModel = optional(BestModel())
     final_losses: FinalLosses = optional(FinalLosses())
     training_losses: Sequence[float] = optional(())  # the first and the last, if the test loss did not fall
+    agents_losses: Sequence[float] = optional(())  # the first and the last, if only the mean model has learned
     model_norm: float | None = optional(None)  # of the mean model, at the target
     worst_at_target: dict[str, float] = optional({})  # the metrics of the worst agent
     cost: Cost = Cost()
@@ -266,6 +270,11 @@ class RunRecord(JsonObject):
     def other_version(self) -> str:
         """A text such as "decentral 0.1.0 (this is 0.2.0)" if another version began or wrote the run, else ""."""
         return formats.other_version(self.content)
+
+    @property
+    def did_not_learn(self) -> bool:
+        """Whether the run has ended without diverging, but with models that are no better than at its start."""
+        return self.advice.text.startswith(DID_NOT_LEARN)
 
     @property
     def began_again(self) -> bool:

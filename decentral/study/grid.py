@@ -32,8 +32,8 @@ from msgspec.structs import replace
 
 from decentral import algorithms, compressors, data, formats
 from decentral.algorithms.base import open_choices
-from decentral.autotune import step_sizes
-from decentral.autotune.constants import LONG_SECONDS
+from decentral.autotune import nonconvex, step_sizes
+from decentral.autotune.constants import LONG_SECONDS, REFINING_ROUNDS, REFINING_TRIALS
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest_key, unknown
 from decentral.experiment import Experiment, parse, shell
 from decentral.experiment.graphs import topologies
@@ -423,9 +423,12 @@ def _estimate(e: Experiment, tried: float) -> Estimate:
                 break
     except Exception as error:  # including errors in a user's method
         return Estimate(0, 0, str(error) if isinstance(error, DecentralError) else import_failure(error, ""))
-    seconds = start - begin + (time.process_time() - start) * (last - 1) / max(ran - 1, 1)
+    pace = (time.process_time() - start) / max(ran - 1, 1)
+    seconds = start - begin + pace * (last - 1)
     prepared.method = e.method()[0]  # with "auto" still unresolved
-    if prepared.facts and step_sizes.goal_of(prepared, prepared.facts, e.target):
+    if prepared.facts and nonconvex.varied_keys(prepared, prepared.facts):
+        seconds += pace * REFINING_TRIALS * REFINING_ROUNDS
+    elif prepared.facts and step_sizes.goal_of(prepared, prepared.facts, e.target):
         seconds += LONG_SECONDS / 2
     elif prepared.facts and not step_sizes.why_not(prepared, prepared.facts, e.target):
         seconds += step_sizes.seconds(prepared.facts.agents) * (1 + 2 * len(open_choices(prepared.method)))

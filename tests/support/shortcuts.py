@@ -15,8 +15,9 @@ def short_search(monkeypatch):
     from decentral.autotune import constants
 
     monkeypatch.setattr(constants, "SEARCH_SECONDS", constants.SEARCH_SECONDS / 8)
-    monkeypatch.setattr("decentral.autotune.learning_rate.RATE_GRADIENTS", (3, 6))
-    monkeypatch.setattr("decentral.autotune.learning_rate.RATE_ROUNDS", 2)
+    monkeypatch.setattr(constants, "RATE_GRADIENTS", (3, 6))
+    monkeypatch.setattr(constants, "RATE_ROUNDS", 2)
+    monkeypatch.setattr(constants, "REFINING_ROUNDS", 6)
 
 
 @pytest.fixture

@@ -13,7 +13,9 @@ from decentral.algorithms.base import compressor_of, contraction
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
 from decentral.algorithms.replicas import suits
+from decentral.autotune.constants import FIELDS
 from decentral.errors import ConfigError
+from decentral.experiment.published import capped, ceilings
 from decentral.torch.loop.choice import rules
 from decentral.torch.loop.choice.method import Choice, choose
 from decentral.torch.loop.choice.options import INNER, Options
@@ -139,11 +141,19 @@ def with_first_formulas(method: Any, table: dict[str, Any], facts: Facts) -> Any
 
 def formula_marks(saved: dict[str, Any] | None) -> dict[str, bool]:
     """Return the entries by which the state of a `FlatEngine` asks for former formulas."""
-    return {mark: bool(saved and saved.get(mark, True)) for mark in ("first_formulas", "block_gains")}
+    return {
+        mark: bool(saved and saved.get(mark, True)) for mark in ("first_formulas", "block_gains", "declared_errors")
+    }
 
 
 def with_formulas(marks: dict[str, bool], method: Any, table: dict[str, Any], facts: Facts) -> Any:
     """Return the method of a state with these marks. Up to release 0.8, "lt-admm-cc-inner" had block gains here."""
+    if marks["declared_errors"] and compressor_of(method).omega(facts.d) is None:  # Up to 0.11, none was measured.
+        automatic = {name: "auto" for name in FIELDS if table.get(name) == "auto"}
+        unresolved = replace(method, **automatic)
+        method = unresolved.tuned(facts)
+        if facts.published:
+            method = capped(method, ceilings(unresolved))
     if marks["first_formulas"]:
         method = with_first_formulas(method, table, facts)
     if not marks["block_gains"] or not isinstance(method, LTADMMCCInner):

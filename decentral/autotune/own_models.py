@@ -1,0 +1,186 @@
+"""Run a trial on the ranks, and score the agents' own models on the samples of all agents.
+
+The mean model would not do: it can be good while the agents oscillate around it, or never mix.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from enum import IntEnum, auto
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+
+from decentral import logs
+from decentral.algorithms.abilities import should_agree
+from decentral.algorithms.facts import Facts
+from decentral.autotune import constants as c
+from decentral.autotune import direct
+from decentral.autotune.failures import FAILURES, TrialOracle, deferring_errors, has_failed
+from decentral.loop import Setup, rounds
+from decentral.metrics.rows import Metrics, spread_agents
+from decentral.problems import Problem
+from decentral.problems.pooled import objective
+from decentral.state import Array
+
+log = logs.Logger(__name__)
+
+
+class Stage(IntEnum):
+    """How far a trial has come, the best first. It decides what `Score.value` is."""
+
+    CONVERGED = auto()
+    """The rounds in which the error fell by `DIGITS`."""
+    LEARNED = auto()
+    """The loss or the error of the agents' own models."""
+    ONLY_MEAN = auto()
+    """The loss of the mean model. On unlike data, the agents' loss first rises, so it would favor steps that learn nothing."""
+    FAILED = auto()
+
+
+@dataclass(frozen=True, order=True)
+class Score:
+    """The result of a trial. Lower is better. `early` is the agents' loss or error after a third of the rounds."""
+
+    stage: Stage
+    value: float
+    early: float = field(default=math.inf, compare=False)
+
+    def clearly_beats(self, other: Score) -> bool:
+        if self.stage is not other.stage:
+            return self.stage < other.stage
+        return self.value < other.value - (1 - c.FIELD_GAIN) * abs(other.value)
+
+
+FAILED = Score(Stage.FAILED, math.inf)
+
+
+class Scorer:
+    """Runs the trials of one search, each at most once. All its methods are COLLECTIVE.
+
+    Args:
+        setup: Trials use its ranks, its device and its `start`.
+        facts: If they have an L, the score is the error of `direct.error`, and otherwise the loss.
+        sample: The losses of this rank's agents on the CPU, on which models are scored.
+        trains_on_all: Whether gradients come from all samples of `setup`, and not from `sample`.
+    """
+
+    def __init__(self, setup: Setup, facts: Facts, sample: Problem, trains_on_all: bool):
+        self.setup = setup
+        self.L = facts.L
+        self.sample = sample
+        self.training = sample
+        if trains_on_all:
+            self.training = setup.oracle.problem
+        elif setup.hood.device is not None:
+            self.training = sample.to_device(setup.hood.device)
+        self.rounds_spent = 0
+        self._scores: dict[str, Score] = {}
+
+    def score(self, method: Any, names: list[str], count: int, agents: int, rival: Score | None = None) -> Score:
+        """Return the score of a method after `count` rounds.
+
+        Args:
+            names: The keys in which the trials differ.
+            agents: How many agents' models are scored. With 0, the mean model is.
+            rival: The best score so far. A trial that falls far behind it ends early.
+        """
+        values = ", ".join(f"{name} = {getattr(method, name):.3g}" for name in names)
+        label = f"trial of {values} for {count} rounds"
+        if label in self._scores:
+            return self._scores[label]
+        hood = self.setup.hood
+        oracle = TrialOracle(self.training, self.setup.oracle.estimator, hood.agents, seed=1)
+        trial = Setup(method, hood, oracle, self.setup.start, problem=self.sample)
+        if not should_agree(method):
+            agents = 0
+        score = FAILED
+        with deferring_errors(hood):
+            if math.isnan(self.L):
+                score = self._by_loss(trial, count, agents, rival)
+            else:
+                score = self._by_error(trial, count)
+        log.info(f"{label}: {self._in_words(score)}")
+        self._scores[label] = score
+        return score
+
+    def _by_loss(self, trial: Setup, count: int, agents: int, rival: Score | None) -> Score:
+        """Average the loss over three late rounds, because it oscillates. Each of them scores other agents."""
+        scored = spread_agents(trial.graph.n_agents, agents)
+        late_rounds = [count * tenths // 10 for tenths in (10, 9, 8)]
+        losses = []
+        early = math.inf
+        for k, state in rounds(trial, count):
+            self.rounds_spent += 1
+            if trial.hood.max(np.array([float(has_failed(trial))]))[0]:
+                return FAILED
+            if rival is not None and scored and k == count // 3:
+                early = float(np.mean([self._loss(state, agent) for agent in scored]))
+                if rival.stage is Stage.LEARNED and early > rival.early + c.FAR_BEHIND * abs(rival.early):
+                    return FAILED
+            if k in late_rounds and scored:
+                losses += [self._loss(state, agent) for agent in scored[late_rounds.index(k) :: 3]]
+            elif k in late_rounds:
+                losses.append(self._loss(state, None))
+        loss = float(np.mean(losses))
+        if not math.isfinite(loss):
+            return FAILED
+        if not scored:
+            return Score(Stage.ONLY_MEAN, loss)
+        if loss < self._first_loss - c.LEARNED * abs(self._first_loss):
+            return Score(Stage.LEARNED, loss, early)
+        if loss > c.GROWTH * max(abs(self._first_loss), 1.0):
+            return FAILED
+        return Score(Stage.ONLY_MEAN, self._loss(state, None))
+
+    def _by_error(self, trial: Setup, count: int) -> Score:
+        """Average the error over the last fifth of the rounds, unless it vanishes before."""
+        first = direct.error(trial, trial.start, self.L) or 1.0
+        errors = []
+        for k, state in rounds(trial, count):
+            self.rounds_spent += 1
+            if (count - k) % 5:
+                continue
+            errors.append(direct.error(trial, trial.hood.take(state.x), self.L) / first)
+            if not errors[-1] < c.DIVERGED * trial.graph.n_agents:
+                return FAILED
+            if errors[-1] < 10**-c.DIGITS:
+                return Score(Stage.CONVERGED, k)
+        return Score(Stage.LEARNED, float(np.mean(errors[4 * len(errors) // 5 :])))
+
+    @cached_property
+    def _first_loss(self) -> float:
+        return self._loss_at(Metrics(self.sample, self.setup.hood, ()).mean_model(self.setup.start))
+
+    def _loss(self, state: Any, agent: int | None) -> float:
+        """Return the loss of an agent's model, or of the mean model for None."""
+        metrics = Metrics(self.sample, self.setup.hood, ())
+        x = self.setup.hood.take(state.x)
+        if agent is None:
+            return self._loss_at(metrics.mean_model(x, state))
+        metrics.statistics.take(state)
+        metrics.statistics.flush()
+        return self._loss_at(metrics.model_of(agent, x, metrics.statistics.snapshot(-1)))
+
+    def _loss_at(self, model: Array) -> float:
+        try:
+            own = float(objective(self.sample).loss_sums(model)[0])
+        except FAILURES:
+            own = math.inf
+        total = float(self.setup.hood.sum(np.array([own]))[0])
+        if not math.isfinite(total):
+            return math.inf
+        return total / self.setup.graph.n_agents
+
+    def _in_words(self, score: Score) -> str:
+        if score.stage is Stage.FAILED:
+            return "fails or falls behind"
+        if score.stage is Stage.CONVERGED:
+            return f"converges in {score.value:.0f}"
+        if score.stage is Stage.ONLY_MEAN:
+            return f"loss {score.value:.4g} of the mean model"
+        if math.isnan(self.L):
+            return f"loss {score.value:.4g} of the agents"
+        return f"relative error {score.value:.3g}"

@@ -1,0 +1,56 @@
+"""Check at the end of a run that the agents' own models have learned, whichever metrics it records.
+
+The usual metrics are those of the mean model, which may be good although no agent has a usable model.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from decentral.algorithms.abilities import should_agree
+from decentral.loop import Setup
+from decentral.metrics.mean_model import Travel
+from decentral.metrics.rows import Metrics, spread_agents
+from decentral.storage.records import Row
+
+ROUNDS_TO_LEARN = 20
+CHECKED_AGENTS = 3
+"""The agents whose models are evaluated on the training samples of all agents, if no test losses are at hand."""
+LEAST_GAIN = 0.1
+"""The agents have not learned unless their loss has fallen by this share of what the mean model has gained."""
+
+
+def losses_if_unlearned(setup: Setup, metrics: Metrics, first_row: Row, last_row: Row, index: int) -> list[float]:
+    """Return the agents' first and last loss if only their mean model has learned, and otherwise []. COLLECTIVE.
+
+    `index` is the position of `last_row` in the last flush of the metrics.
+    """
+    if not should_agree(setup.method) or last_row.get("round", 0) < ROUNDS_TO_LEARN:
+        return []
+    if metrics.final_losses and "test_loss" in first_row and last_row["round"] == metrics.last_round:
+        first = first_row["test_loss"]
+        of_mean = last_row.get("test_loss", np.inf)
+        # The final losses are those of fewer samples, so only their difference is comparable.
+        of_agents = of_mean + metrics.final_losses["agents"] - metrics.final_losses["mean_model"]
+    elif metrics.sends_models and metrics.travel is not Travel.COMPRESSED:
+        first, of_mean, of_agents = _training_losses(setup, metrics, index)
+    else:  # The run avoids sending whole models.
+        return []
+    gain = first - of_mean
+    if gain > 1e-3 * abs(first) and first - of_agents < LEAST_GAIN * gain:
+        return [first, min(of_agents, float(np.finfo(float).max))]
+    return []
+
+
+def _training_losses(setup: Setup, metrics: Metrics, index: int) -> tuple[float, float, float]:
+    """Return the loss at the start, that of the mean model, and the mean loss of some agents' models. COLLECTIVE."""
+    x = metrics.snapshot(index)
+    statistics = metrics.statistics.snapshot(index)
+    separate = Metrics(setup.problem, setup.hood, ())  # The run's metrics keep their statistics and their mean.
+    first = separate.training_loss(separate.mean_model(setup.start))
+    agents = spread_agents(setup.graph.n_agents, CHECKED_AGENTS)
+    of_agents = [separate.training_loss(separate.model_of(agent, x, statistics)) for agent in agents]
+    mean = separate.mean_model(x)
+    if statistics is not None:
+        mean[0, setup.problem.d :] = metrics.statistics.pooled()[index]
+    return first, separate.training_loss(mean), float(np.mean(of_agents))
