@@ -119,7 +119,9 @@ setup(
         Extension(
             f"decentral.kernels._{name}",
             [f"decentral/kernels/{name}.c"],
-            depends=["decentral/kernels/buffers.h", "decentral/kernels/precisions.h", "decentral/kernels/threads.h"],
+            depends=[
+                f"decentral/kernels/{header}.h" for header in ("buffers", "common_model", "precisions", "threads")
+            ],
             extra_compile_args=["-O3", "-g0", "-std=gnu11", "-ffp-contract=off", "-fno-math-errno", "-pthread"],
             extra_link_args=["-pthread"],
             optional=True,  # without a compiler the NumPy code of the same functions runs

@@ -2,6 +2,8 @@
 
 A part is cut into equal ranges, of which agent a averages range a. The ranges belong to agents and not to ranks, so the
 results and the checkpoints do not depend on the placement.
+
+The array operations here define the results. With `eden` on a CPU, kernels/common_model.h computes each pass without temporaries.
 """
 
 from __future__ import annotations
@@ -14,11 +16,12 @@ from typing import Any, cast
 import numpy as np
 from msgspec.structs import replace
 
+from decentral import kernels
 from decentral.algorithms.base import PLAIN, Codec
 from decentral.algorithms.inner_dual import LocalGains
 from decentral.algorithms.parts import columns_of_part, part_sizes
 from decentral.compressors.eden import OMEGA, Eden
-from decentral.errors import NonFiniteError
+from decentral.errors import NonFiniteError, damaged
 from decentral.kernels import entry_gains, namespace
 from decentral.kernels.columns import blocks_of
 from decentral.kernels.entry_gains import WORDS
@@ -75,6 +78,23 @@ class Ranges:
     def nbytes(self) -> int:
         return self.count * self.codec.nbytes(self.width, self.hood.dtype)
 
+    @cached_property
+    def share(self) -> float:
+        """The share of a decoded message that minimizes the error that is fed back."""
+        if type(self.codec) is Eden:
+            return 1 / (1 + OMEGA[self.codec.bits])
+        return 1.0
+
+    @property
+    def bits(self) -> int:
+        return cast(Eden, self.codec).bits
+
+    def has_kernels(self, rows: Array) -> bool:
+        """Return whether the fused kernels can work on this array."""
+        if kernels.eden is None or type(self.codec) is not Eden or self.width % BLOCK:
+            return False
+        return isinstance(rows, np.ndarray) and rows.flags.aligned and rows.strides[1] == rows.itemsize
+
     def cut(self, rows: Array, width: int) -> Array:
         """Return an array with a row of this width for each range of each of the rows."""
         padded: Array = namespace(rows).zeros((len(rows), self.count * width), rows.dtype)
@@ -82,19 +102,35 @@ class Ranges:
         return padded.reshape(-1, width)
 
     def encode(self, v: Agents, key: Key) -> Array:
-        ids = self.hood.agents[:, None] * self.count + np.arange(self.count)
         try:
-            payloads = self.codec.encode(self.cut(v, self.width), replace(key, ids=self.hood.give(ids.ravel())))
+            payloads = self.codec.encode(self.cut(v, self.width), self._key_of_ranges(key))
         except NonFiniteError as error:
             raise NonFiniteError(sorted({row // self.count for row in error.rows})) from None
         return payloads.reshape(len(v), -1)
+
+    def encode_difference(self, x: Agents, common: Agents, key: Key) -> Array:
+        if not self.has_kernels(x):
+            return self.encode(x - common, key)
+        seeds = self._key_of_ranges(key).words(1).reshape(len(x), self.count)
+        payloads = np.empty((len(x), self.count, self.nbytes // self.count), np.uint8)
+        refused = []
+        for i in range(len(x)):
+            if not kernels.eden.common_send(seeds[i], x[i], common[i], payloads[i], self.width, self.bits):
+                refused.append(i)
+        if refused:
+            raise NonFiniteError(refused)
+        return payloads.reshape(len(x), -1)
+
+    def _key_of_ranges(self, key: Key) -> Key:
+        ids = self.hood.agents[:, None] * self.count + np.arange(self.count)
+        return replace(key, ids=self.hood.give(ids.ravel()))
 
     def decode(self, payloads: Array) -> Array:
         """Return the entries of the consecutive ranges in each row of payloads, with their padding."""
         by_range = payloads.copy().reshape(-1, self.nbytes // self.count)
         values = self.codec.decode(by_range, self.width, self.hood.dtype)
-        if type(self.codec) is Eden:  # This share minimizes the error that is fed back.
-            values *= 1 / (1 + OMEGA[self.codec.bits])
+        if self.share != 1:
+            values *= self.share
         return values.reshape(len(payloads), -1)
 
 
@@ -135,16 +171,17 @@ class CommonModel:
         owners = hood.agents[hood.agents < ranges.count]
         residual = self._share(s.residual, k, ranges.width)[: len(owners)]
 
-        q = hood.to_neighbors(cast(Codec, ranges), x[:, columns] - s.common[:, columns], k, t=self.number)  # (10)
+        q = hood.to_neighbors(cast(Codec, ranges), x[:, columns], k, minus=s.common[:, columns], t=self.number)  # (10)
         self._share(s.sent, k, ranges.nbytes)[...] = q.payload
         fields = [q.payload, ranges.cut(own.by_block[:, blocks].astype(np.float32), ranges.blocks)]
-        of_owners = [residual.copy()]
+        of_owners = [residual]
         if s.exponents is not None:
             words = entry_gains.words_of(own.v, own.roots, blocks, word, own.unbias)  # (6)
             fields.append(ranges.cut(words, ranges.blocks))
             by_range = ranges.cut(s.exponents[:1, WORDS * blocks.start : WORDS * blocks.stop], WORDS * ranges.blocks)
             of_owners.append(np.take(by_range, hood.give(owners), axis=0))
         if hood.device is not None:
+            of_owners[0] = residual.copy()  # It must be contiguous.
             on_host = hood.fetch(*fields, *of_owners)
             fields, of_owners = on_host[: len(fields)], on_host[len(fields) :]
         key = Key(hood.seed, Purpose.AGENT_MESSAGE + 16, k, owners, self.number)
@@ -158,7 +195,8 @@ class CommonModel:
             s.gains[:, blocks] = gains[:, :count]
             if s.exponents is not None:
                 entry_gains.store_words(s.exponents.view(np.uint32), blocks, word, words[0][:, :count])
-            residual[...] = hood.give(averager.residual)
+            if hood.device is not None:
+                residual[...] = hood.give(averager.residual)
 
         return receive
 
@@ -172,28 +210,30 @@ class CommonModel:
         columns = columns_of_part(dual.shape[1], self.parts, k)
         blocks = blocks_of(columns)
         ranges = self._ranges(columns.stop - columns.start, hood)
-        q = ranges.decode(self._share(s.received, k, ranges.nbytes)[:1])[:, : ranges.size]
-        apart = ranges.decode(self._share(s.sent, k, ranges.nbytes))[:, : ranges.size]
-        apart -= q
         if mask is not None:
-            q *= mask
-            apart *= mask
             owners = hood.agents[hood.agents < ranges.count]
             residual = self._share(s.residual, k, ranges.width)[: len(owners)]
             residual *= np.take(ranges.cut(mask, ranges.width), hood.give(owners), axis=0)
-        if x is not None:  # (14)
-            x[:, columns] -= apart
-            s.common[:, columns] += q
-            if s.momentum is not None:
-                s.momentum[:, columns] = self.outer_momentum * s.momentum[:, columns] + q
-                further = self.outer_momentum * s.momentum[:1, columns]
-                x[:, columns] += further
-                s.common[:, columns] += further
-        exponents = None
+        part = Pull(
+            ranges=ranges,
+            received=self._share(s.received, k, ranges.nbytes)[:1],
+            sent=self._share(s.sent, k, ranges.nbytes),
+            gains=s.gains[:1, blocks],
+            mask=mask,
+            common=s.common[:, columns],
+            dual=dual[:, columns],
+            outer_momentum=self.outer_momentum,
+        )
         if s.exponents is not None:
-            exponents = s.exponents[:1, WORDS * blocks.start : WORDS * blocks.stop]
-        apart *= entry_gains.by_entry(s.gains[:1, blocks], exponents)[:, : ranges.size]
-        dual[:, columns] += apart  # (13)
+            part.exponents = s.exponents[:1, WORDS * blocks.start : WORDS * blocks.stop]
+        if x is not None:
+            part.x = x[:, columns]
+        if s.momentum is not None:
+            part.momentum = s.momentum[:, columns]
+        if ranges.has_kernels(dual) and (x is None or ranges.has_kernels(x)):
+            part.apply_fused()
+        else:
+            part.apply()
 
     def _ranges(self, size: int, hood: Neighborhood) -> Ranges:
         if hood.graph.n_agents == 1:  # Nothing is sent, so nothing is lost.
@@ -206,9 +246,58 @@ class CommonModel:
         return array[:, first : first + width]
 
 
+@dataclass(kw_only=True)
+class Pull:
+    """Equations (13) and (14), on views of one part. What is equal for all agents and is only read has one row."""
+
+    ranges: Ranges
+    received: Array
+    sent: Agents
+    gains: Array
+    exponents: Array | None = None
+    mask: Array | None
+    x: Agents | None = None
+    common: Agents
+    momentum: Agents | None = None
+    dual: Agents
+    outer_momentum: float
+
+    def apply(self) -> None:
+        size = self.ranges.size
+        q = self.ranges.decode(self.received)[:, :size]
+        apart = self.ranges.decode(self.sent)[:, :size]
+        apart -= q
+        if self.mask is not None:
+            q *= self.mask
+            apart *= self.mask
+        if self.x is not None:  # (14)
+            self.x -= apart
+            self.common += q
+            if self.momentum is not None:
+                self.momentum[...] = self.outer_momentum * self.momentum + q
+                further = self.outer_momentum * self.momentum[:1]
+                self.x += further
+                self.common += further
+        apart *= entry_gains.by_entry(self.gains, self.exponents)[:, :size]
+        self.dual += apart  # (13)
+
+    def apply_fused(self) -> None:
+        ranges = self.ranges
+        received = self.received.reshape(ranges.count, -1)
+        shared = self.gains[0], _words(self.exponents, 0), _row(self.mask, 0)
+        numbers = ranges.width, ranges.bits, ranges.share, self.outer_momentum
+        for i, sent in enumerate(self.sent):
+            own = _row(self.x, i), self.common[i], _row(self.momentum, i), self.dual[i]
+            if not kernels.eden.common_pull(received, sent.reshape(ranges.count, -1), *shared, *own, *numbers):
+                raise damaged("a scale is out of range")
+
+
 @dataclass
 class Averager:
-    """Computes (11) and (12) on the CPU, perhaps in another thread. Its arrays are copies, with a row for each own range."""
+    """Computes (11) and (12) on the CPU, perhaps in another thread.
+
+    Its arrays have a row for each own range. Nothing else may use them until the exchange has been received.
+    """
 
     ranges: Ranges
     key: Key
@@ -218,22 +307,48 @@ class Averager:
 
     def reply(self, payloads: Array, gains: Array, words: Array | None = None) -> list[Array]:
         """Return the means of these fields, whose first axis has the agents, and update `residual`."""
-        shape = self.residual.shape
         mean_gains = _mean(gains)  # (11)
         mean_gains[(gains == entry_gains.WITHDRAWN).any(axis=0)] = 0
         fields = [mean_gains]
         if self.exponents is not None:
             fields.append(entry_gains.mean_words(words))
             entry_gains.store_words(self.exponents.view(np.uint32), slice(None), self.word, fields[-1])
-        G = entry_gains.by_entry(mean_gains.astype(self.residual.dtype), self.exponents)[:, : shape[1]]
+        average = self._average
+        if self.ranges.has_kernels(self.residual):
+            average = self._average_fused
+        return [average(payloads, mean_gains.astype(self.residual.dtype)), *fields]
 
+    def _average(self, payloads: Array, gains: Array) -> Array:
+        shape = self.residual.shape
+        G = entry_gains.by_entry(gains, self.exponents)[:, : shape[1]]
         changes = self.ranges.decode(payloads)
         exact = _mean(changes).reshape(shape)
         limit = np.sqrt(_mean(np.square(changes, out=changes))).reshape(shape)  # A gain may fall almost to 0.
         feedback = np.divide(self.residual, G, out=np.zeros_like(exact), where=G > 0)
         payload = self.ranges.codec.encode(encodable(exact + feedback.clip(-limit, limit)), self.key)  # (12)
         self.residual += G * (exact - self.ranges.decode(payload))
-        return [payload, *fields]
+        return payload
+
+    def _average_fused(self, payloads: Array, gains: Array) -> Array:
+        replies = np.empty(payloads.shape[1:], np.uint8)
+        for i, seed in enumerate(self.key.words(1).ravel().tolist()):
+            inputs = np.ascontiguousarray(payloads[:, i]), gains[i], _words(self.exponents, i)
+            numbers = seed, self.ranges.bits, self.ranges.share
+            if not kernels.eden.common_average(*inputs, self.residual[i], replies[i], *numbers):
+                raise damaged("a scale is out of range")
+        return replies
+
+
+def _row(rows: Array | None, i: int) -> Any:
+    if rows is None:
+        return None
+    return rows[i]
+
+
+def _words(exponents: Array | None, i: int) -> Any:
+    if exponents is None:
+        return None
+    return exponents[i].view(np.uint32)
 
 
 def _mean(rows: Array) -> Array:

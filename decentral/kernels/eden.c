@@ -371,7 +371,10 @@ FUNCTION(eden_decode) {
     return done(call, PyBool_FromLong(!job.damaged));
 }
 
-static PyMethodDef methods[] = {METHOD(use_threads), METHOD(eden_encode), METHOD(eden_decode), {NULL, NULL, 0, NULL}};
+#include "common_model.h"
+
+static PyMethodDef methods[] = {METHOD(use_threads),    METHOD(eden_encode), METHOD(eden_decode),  METHOD(common_send),
+                                METHOD(common_average), METHOD(common_pull), {NULL, NULL, 0, NULL}};
 
 MODULE("decentral.kernels._eden", "Kernels for decentral.compressors.rotated.");
 
