@@ -1,4 +1,4 @@
-"""step_size = "auto" for neural networks."""
+"""The search for networks, other nonconvex losses and consensus."""
 
 from dataclasses import replace
 
@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.autotune import learning_rate
+from decentral.autotune import constants
+from decentral.autotune.own_models import FAILED, Score, Scorer, Stage
 from decentral.autotune.resolve import resolve
 from decentral.autotune.restarts import Searches
 from decentral.neighborhood.ranks import Ranks
@@ -39,22 +40,23 @@ def test_lt_admm_cc_leaves_the_plateau(algorithm):
 
 @pytest.mark.core
 def test_a_rate_that_diverges_late_is_rejected(monkeypatch):
-    def late_loss(trial, count):
-        step = trial.method.step_size
-        return np.inf if count > 10 and step > 0.3 else 1 / step
+    def by_loss(self, trial, count, *_):
+        if count > 10 and trial.method.step_size > 0.3:
+            return FAILED
+        return Score(Stage.LEARNED, 1 / trial.method.step_size)
 
-    monkeypatch.setattr(learning_rate, "_late_loss", late_loss)
+    monkeypatch.setattr(Scorer, "_by_loss", by_loss)
     assert decentral.setup(deep_network()).method.step_size == pytest.approx(0.15)
 
 
 def test_trials_begin_at_the_start_of_the_run(monkeypatch):
     starts = []
 
-    def late_loss(trial, count):
+    def by_loss(self, trial, *_):
         starts.append(trial.start)
-        return 1.0
+        return Score(Stage.LEARNED, 1.0)
 
-    monkeypatch.setattr(learning_rate, "_late_loss", late_loss)
+    monkeypatch.setattr(Scorer, "_by_loss", by_loss)
     given = decentral.setup(deep_network(step_size=0.1))
     unequal = given.start + np.arange(3, dtype="float32")[:, None]
     experiment = deep_network()
@@ -62,3 +64,65 @@ def test_trials_begin_at_the_start_of_the_run(monkeypatch):
     resolve(Searches(experiment, unresolved, given.facts, Ranks(), {}), None, formulas=False, restart=0)
     assert starts
     assert all(np.array_equal(start, unequal) for start in starts)
+
+
+def on_sorted_labels(**algorithm):
+    table = {"rounds": 60, "dtype": "float32", "graph": "path:3", "data": {"name": "iris", "split": "sorted"}}
+    table["data"]["scale"] = "standard"
+    table["problem"] = {"name": "torch", "model": "mlp", "params": {"hidden": [8]}}
+    return decentral.parse(table | {"algorithm": algorithm})
+
+
+def test_the_score_is_the_loss_of_the_agents_and_not_of_their_mean():
+    setup = decentral.setup(on_sorted_labels(name="choco-sgd", step_size=0.1, mixing_step=1.0))
+    scorer = Scorer(setup, setup.facts, setup.problem, trains_on_all=True)
+    models = {k: state.x.copy() for k, state in decentral.rounds(setup)}
+    scored = np.array([models[60][0], models[54][1], models[48][2]])
+    score = scorer.score(setup.method, ["mixing_step"], 60, agents=3)
+    assert score.value == pytest.approx(setup.problem.loss_sums(scored).mean() / 3, rel=1e-5)
+    apart = scorer.score(replace(setup.method, mixing_step=1e-6), ["mixing_step"], 60, agents=3)
+    assert (score.stage, apart.stage) == (Stage.LEARNED, Stage.ONLY_MEAN)
+
+
+@pytest.mark.parametrize("name", ["lt-admm-cc", "lead", "beer"])
+@pytest.mark.parametrize("is_large", [False, True])
+def test_all_methods_have_one_budget_and_a_large_model_none(name, is_large, monkeypatch):
+    tried = []
+
+    def ever_better(self, trial, count, *_):
+        self.rounds_spent += count
+        tried.append(trial.method)
+        return Score(Stage.LEARNED, 0.5 ** len(tried))
+
+    monkeypatch.setattr(Scorer, "_by_loss", ever_better)
+    if is_large:
+        monkeypatch.setattr(constants, "MAX_MODEL_ENTRIES", 10)
+    experiment = on_sorted_labels(name=name, step_size=0.1, compressor="top-k:5")
+    formulas = decentral.setup(experiment, formulas=True).method
+    chosen = decentral.setup(experiment).method
+    if is_large:
+        assert not tried and chosen == formulas
+    else:
+        assert len(tried) <= constants.REFINING_TRIALS
+        assert tried[0] == formulas != tried[-1] == chosen
+
+
+def test_gradient_tracking_on_a_nonconvex_loss_beats_its_formula():
+    experiment = decentral.configure(graph="ring:16", problem="nonconvex-logistic", algorithm="diging")
+
+    def worst_gradient(formulas):
+        setup = decentral.setup(experiment, formulas=formulas)
+        *_, (_, state) = decentral.rounds(setup, 300)
+        return np.square(setup.problem.evaluate(state.x)[1]).sum(axis=1).max()
+
+    assert worst_gradient(formulas=False) < worst_gradient(formulas=True) / 100
+
+
+@pytest.mark.mpi
+def test_ranks_choose_what_one_process_does_for_consensus():
+    algorithm = {"name": "choco-sgd", "compressor": "scaled-sign"}
+    experiment = decentral.configure(graph="ring:8", problem={"name": "consensus", "d": 100}, algorithm=algorithm)
+    together = decentral.setup(experiment)
+    together.close()
+    assert together.method == decentral.setup(experiment, ranks=Ranks()).method
+    assert together.method.mixing_step == 1

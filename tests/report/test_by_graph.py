@@ -53,3 +53,12 @@ def test_each_method_has_a_panel_with_a_curve_for_each_graph(outcomes, draw):
         for graph in GRAPHS:
             expected = outcomes[name, graph].trace["grad_norm_sq_worst"]
             np.testing.assert_allclose(lines[graph].get_ydata()[-5:], expected[-5:])
+
+
+def test_the_figure_has_the_error_of_the_agents_on_a_logarithmic_axis(tmp_path):
+    keys = {"rounds": 5, "data": {"name": "breast-cancer", "split": "sorted", "test": 0.3}, "out": str(tmp_path)}
+    keys |= {"algorithm": "nids", "step_size": 0.1, "record": {"metrics": ["test_error", "test_error_agents"]}}
+    runs = [decentral.run(keys | {"graph": f"{graph}:6"}) for graph in GRAPHS]
+    (picture,) = plots._by_graph(compared(runs), AUTOMATIC, None)
+    assert picture.caption.startswith("Mean test error of the agents")
+    assert picture.figure.axes[0].get_yscale() == "log"

@@ -55,3 +55,21 @@ def test_saved_states_keep_the_formulas_of_their_release(name, released):
     method = with_first_formulas(connection.method, experiment.algorithm, connection.facts)
     assert {key: getattr(method, key) for key in released} == released
     assert method != connection.method
+
+
+def test_only_a_new_training_measures_the_error_of_top_k():
+    from decentral.torch.loop.choice.releases import formula_marks, with_formulas
+    from decentral.torch.loop.ranks.connection import connect
+
+    table = {"name": "lead", "step_size": 1.0, "compressor": "top-k:300"}
+    experiment = decentral.configure(graph="star:5", algorithm=table)
+    connection = connect(experiment, Ranks.start(), 3000)
+    connection.hood.close()
+
+    def method_of(saved):
+        return with_formulas(formula_marks(saved), connection.method, experiment.algorithm, connection.facts)
+
+    released = method_of({"first_formulas": False, "block_gains": False})
+    assert (released.mixing_step, released.reference_step) == (1.0, 0.5)
+    assert method_of(formula_marks(None)) == method_of(None)
+    assert method_of(None).reference_step < 0.1

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.autotune import learning_rate
+from decentral.autotune import own_models
 from decentral.errors import ConfigError, RunWarning
 from decentral.kernels import devices
 from decentral.networks import tensors
@@ -78,22 +78,24 @@ def test_vmap_is_tried_and_metrics_run_on_the_device(on_gpu, monkeypatch):
 @pytest.mark.mpi
 @pytest.mark.usefixtures("cuda")
 @pytest.mark.parametrize("compressor", ["identity", "quantize:7"])
-def test_a_trial_that_diverges_on_one_rank_fails_on_all(compressor):
+def test_a_trial_that_diverges_on_one_rank_fails_on_all(compressor, monkeypatch):
     algorithm = {"name": "lt-admm-cc", "step_size": 0.1, "compressor": compressor}
     table = {"device": "cuda", "graph": {"topology": "ring:4"}, "algorithm": algorithm, "record": {"metrics": []}}
     trial = decentral.setup(decentral.parse(table), formulas=True)
 
-    class Poisoned(learning_rate.TrialOracle):
+    class Poisoned(own_models.TrialOracle):
         def __call__(self, *arguments):
             return super().__call__(*arguments) * (np.nan if 0 in trial.hood.agents else 1.0)
 
     def loss(oracle):
-        trial.oracle = oracle(trial.oracle.problem, trial.oracle.estimator, trial.hood.agents, seed=1)
-        return learning_rate._late_loss(trial, 5)
+        monkeypatch.setattr(own_models, "TrialOracle", oracle)
+        scorer = own_models.Scorer(trial, trial.facts.with_smoothness(np.nan), trial.problem, trains_on_all=True)
+        return scorer.score(trial.method, [], 5, agents=2).value
 
-    before = loss(learning_rate.TrialOracle)
+    sound = own_models.TrialOracle
+    before = loss(sound)
     assert loss(Poisoned) == np.inf
-    assert loss(learning_rate.TrialOracle) == before < np.inf
+    assert loss(sound) == before < np.inf
 
 
 def test_a_model_on_a_gpu_without_the_key_device_warns(on_gpu, tmp_path, monkeypatch):

@@ -1,0 +1,52 @@
+"""A run whose agents did not learn says so, and so does every verdict that rests on it."""
+
+import numpy as np
+import pytest
+
+import decentral
+from decentral.report.comparison import compared
+from decentral.report.note import Kind
+
+pytestmark = pytest.mark.filterwarnings("ignore::decentral.errors.RunWarning")
+RNG = np.random.default_rng(0)
+LABELS = np.repeat([0, 1], 20)
+FEATURES = RNG.normal(size=(40, 3)) + np.outer(2 * LABELS - 1, [1, 0, 0]) + [0, 3, 0]
+
+
+def run(out, name, problem="logistic", **keys):
+    """Each agent has one class, so it learns only by mixing."""
+    table = {"graph": "path:2", "data": (FEATURES, LABELS, LABELS), "problem": problem, "rounds": 60, "out": str(out)}
+    return decentral.run(table | {"algorithm": {"name": name, **keys}}, try_remedies=False)
+
+
+def loss(models):
+    return np.logaddexp(0, -(2 * LABELS - 1) * (models @ FEATURES.T)).mean()
+
+
+@pytest.mark.usefixtures("no_search")
+@pytest.mark.parametrize("problem", ["logistic", "nonconvex-logistic"])
+def test_agents_that_never_mix_decide_no_verdict(problem, tmp_path):
+    good = run(tmp_path, "nids", problem)
+    apart = run(tmp_path, "choco-sgd", problem, mixing_step=1e-6)
+    assert loss(apart.x.mean(axis=0)) < np.log(2) < loss(apart.x)
+    whose = "the given mixing_step and automatic values otherwise"
+    assert apart.advice.startswith(f"the run did not learn (with {whose}), except in its mean model")
+    assert not good.advice
+    for comparison in compared([good, apart]), compared([good, apart], to={"grad_norm_sq": 0.1}):
+        assert comparison.verdict().endswith(f"not be a fair result: runs of CHOCO-SGD did not learn with {whose}.")
+        assert [note.text for note in comparison.notes_of(Kind.DOUBT)] == [f"CHOCO-SGD did not learn, with {whose}"]
+
+
+def test_consensus_without_progress_did_not_learn(tmp_path):
+    algorithm = {"name": "choco-sgd", "mixing_step": 1e-6, "step_size": 0.1}
+    table = {"graph": "ring:4", "problem": "consensus", "rounds": 30, "algorithm": algorithm, "out": str(tmp_path)}
+    advice = decentral.run(table, try_remedies=False).advice
+    assert advice.startswith("the run did not learn (with the given step sizes)")
+
+
+@pytest.mark.usefixtures("no_search")
+def test_every_uneven_line_says_what_to_do(tmp_path):
+    ours = run(tmp_path, "lt-admm-cc", step_size=0.3, compressor="quantize:8", estimator="saga")
+    notes = compared([ours, run(tmp_path, "lead")]).notes_of(Kind.UNEVEN)
+    assert len(notes) >= 4
+    assert all(note.remedy or note.hint for note in notes)
