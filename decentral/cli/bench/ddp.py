@@ -1,11 +1,12 @@
 """Time, traffic and memory of a training step: `decentral.torch.join` against DistributedDataParallel and its hooks.
 
 The workload is a transformer of 12.6 M parameters with fused AdamW, on 128 tokens per rank.
+"join, common model" is the recommended call: LT-ADMM-CC with eden:2, exchange="mean", parts=6 and delay=2.
 
 s/step  The median interval between the times at which the last rank ends consecutive steps, after a warm-up. No barrier separates
         the steps, so an exchange that outlasts its step delays the next one. The ratios are of this column.
 mean    The time of all these steps, and of completing the last exchange, divided by their number.
-MB      What a rank sends per step, in the mean over all steps. `join` runs "pairs", whose first exchanges need more bits.
+MB      What a rank sends per step, in the mean over all steps. A plain `join` runs "pairs", whose first exchanges need more bits.
 copies  The peak resident memory from the creation of the model on, on the rank where it is largest, minus that of training alone,
         in copies of the model. It needs Linux and glibc.
 
@@ -31,7 +32,6 @@ from decentral.cli.bench.trainers import (
     DDP,
     FP16,
     POWER_SGD,
-    UNCOMPRESSED,
     VARIANTS,
     Stopwatch,
     Trainer,
@@ -44,8 +44,8 @@ from decentral.transport.collectives import all_gather_values
 LARGE, SMALL = (4, 512), (1, 128)
 """Layers and width of the transformer."""
 VOCABULARY, BATCH = 81, (2, 64)
-WARM_UP = UNCOMPRESSED + 2
-"""Steps until every variant has allocated its state and repeats the same work."""
+WARM_UP = 8
+"""Steps until every variant has allocated its state and repeats the same work: a cycle of parts, and their delay."""
 
 
 def rows(steps: int, small: bool) -> list[dict[str, Any]]:
