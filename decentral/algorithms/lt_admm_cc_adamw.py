@@ -283,13 +283,17 @@ class Gossip:
         passes.pull(s.xh, s.gains, *arcs, dual, s.b, x, self.mixing, self.has_penalty, s.exponents, columns)
 
 
+def label_with(optimizer: str) -> str:
+    return f"LT-ADMM-CC with {optimizer}"
+
+
 class _LabelWithOptimizer:
     """The label of `LTADMMCCInner`. It names the optimizer, so it differs between instances."""
 
     def __get__(self, method: LTADMMCCInner | None, owner: type) -> str:
         if method is not None and method.optimizer == "sgd":
-            return "LT-ADMM-CC with SGD in place of AdamW"
-        return "LT-ADMM-CC with AdamW"
+            return label_with("SGD in place of AdamW")
+        return label_with("AdamW")
 
 
 @dataclass(frozen=True)

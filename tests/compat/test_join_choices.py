@@ -2,9 +2,13 @@
 
 import json
 
+import pytest
+
 from decentral import logs
+from decentral.torch.loop.choice import rules
+from decentral.torch.loop.choice.method import choose
 from decentral.torch.loop.choice.options import Options
-from decentral.torch.loop.choice.releases import Release, choose_as
+from decentral.torch.loop.choice.releases import OtherRelease, Release, check_saved, choose_as
 from tests.compat import join_choices_cedcbcec
 from tests.compat.join_choices import CASES, LOOPS, RECORD, summary
 
@@ -27,3 +31,15 @@ def test_the_calls_of_0_11_keep_their_method():
         for loop, expected in zip(LOOPS, recorded, strict=True):
             if expected is not None:
                 assert join_choices_cedcbcec.chosen(keys, loop) == expected, (keys, loop)
+
+
+@pytest.mark.parametrize(("keys", "method"), [({}, "pairs"), ({"parts": 4}, "lt-admm-cc-inner")])
+def test_a_new_rule_does_not_change_how_a_state_resumes(keys, method, monkeypatch):
+    options = Options(has_optimizer=True, hooked=True, every=None, config="", keys=keys)
+    saved = choose(options, 4)
+    catch_all = rules.Rule(rules.always, "nids")
+    monkeypatch.setattr(rules, "RULES", (catch_all,) * 3 + rules.RULES)
+    other = choose(Options(True, True, None, "", {}), 4, rules.RULES)
+    with pytest.raises(OtherRelease) as found:
+        check_saved(type(saved)(options, other.experiment), method, Release.CURRENT.marks)
+    assert choose_as(found.value.release, options, 4).experiment == saved.experiment

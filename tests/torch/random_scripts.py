@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass, replace
 from enum import Enum
 
-from decentral.torch.loop.core.training import SHORT_GAP
+from decentral.torch.loop.ranks.membership import SHORT_GAP
 
 ALGORITHMS = ["pairs", "pairs", "primal-dual", "lt-admm-cc", "lt-admm-cc", "lead"]
 WITH_DELAY = ["pairs", "primal-dual", "lt-admm-cc"]

@@ -1,4 +1,4 @@
-"""The real `ElasticTraining` and the control flow of `PairsEngine`, with bookkeeping in place of their arithmetic."""
+"""The real `ElasticMembership` and the control flow of `PairsEngine`, with bookkeeping in place of their arithmetic."""
 
 from dataclasses import dataclass
 from functools import cache
@@ -8,10 +8,12 @@ import torch
 
 from decentral.experiment.graphs import topologies
 from decentral.graph import mixing
-from decentral.torch.loop.core.training import Attendance
+from decentral.torch.loop.core.saves import Saves
+from decentral.torch.loop.core.training import Training
 from decentral.torch.loop.optimizer.correction import Correction
-from decentral.torch.loop.pairs.elastic import ElasticTraining
+from decentral.torch.loop.pairs.elastic import ElasticMembership
 from decentral.torch.loop.pairs.engine import OPENING, PairsEngine
+from decentral.torch.loop.ranks.membership import Phase
 from decentral.torch.loop.ranks.roster import LOST, RESTING
 from decentral.torch.loop.ranks.sites import Sites
 from decentral.torch.loop.ranks.team import Partners
@@ -96,7 +98,7 @@ class SimulatedEngine(PairsEngine):
     def _open(self, link, number, slot, units):
         training = self.training
         pair = frozenset([self.team.own_name, link.partner])
-        terms = Terms(training.number, number, pair, tuple(self.team.names), training._departures)
+        terms = Terms(training.number, number, pair, tuple(self.team.names), training.membership._departures)
         losses = sum(times_true(training.roster, LOST, name) for name in pair)
         end = End(self.team.own_name, terms, losses, training.renewals, training.absences(link.partner))
         training.ends.append(end)
@@ -119,7 +121,7 @@ class SimulatedEngine(PairsEngine):
         agreement.end.applied = True
 
 
-class SimulatedTraining(ElasticTraining):
+class SimulatedTraining(Training):
     """A training whose model is a record of its origin.
 
     Attributes:
@@ -129,7 +131,7 @@ class SimulatedTraining(ElasticTraining):
     """
 
     def __init__(self, job, schedule):
-        self.sites = Sites(job.ranks.rank)
+        self.saves = Saves(Sites(job.ranks.rank))
         self.schedule = schedule
         self.sources = frozenset([job.ranks.rank])
         self.renewals = 0
@@ -143,20 +145,23 @@ class SimulatedTraining(ElasticTraining):
         self.every = schedule.every
         self.steps = 0
         self.iteration = None
-        self.attendance = Attendance()
-        self.started = self.closed = self.is_averaged = False
+        self.phase = Phase.STARTING
+        self.is_averaged = False
         self.survives = True
         self.model = torch.nn.Module()
         self.parameters = Inert(exchanged={}, named={"owner": self._owner}, model=self.model)
         self.copies = Inert(holders={}, found=set())
         self.hooks = Inert(handles={})
         self.shadow = Inert(holds_trained_weights=lambda: True)
-        self.monitor = self.regrouping = self.overlap = self.reloads = self.outsiders = Inert()
+        self.monitor = self.regrouping = self.overlap = self.reloads = self.outsiders = self.clipping = Inert()
         self.correction = Correction()
         self._checked = set()
         self._warned = set()
         self.start_check = Inert(detector=Inert(), refusal="")
-        self.team = self._make_team(SimpleNamespace(transport=schedule))
+        self.choice = SimpleNamespace(experiment=SimpleNamespace(transport=schedule))
+        self.membership = SimulatedMembership(self)
+        self.team = self.membership.team
+        self.roster = self.membership.roster
         self.team.hood = SimpleNamespace(vectors=0)
         self.connect()
         job.members[self.number] = self
@@ -168,24 +173,26 @@ class SimulatedTraining(ElasticTraining):
     def step(self):
         self.prepare(None)
         self.has_news = True
-        self._advance()
+        self.membership.end_step()
 
     def absences(self, name):
         """Return how often rank `name` is known to have dropped out. Its model is stale if it has fewer `renewals`."""
         return times_true(self.roster, LOST, name) + times_true(self.roster, RESTING, self.number, name)
 
+
+class SimulatedMembership(ElasticMembership):
     def _catch_up(self):
         name = self.roster.name
         nobody_trains = not self.team.names
         try:
             super()._catch_up()
-            if nobody_trains or self._owner.item() != name:
-                self.renewals = self.absences(name)
+            if nobody_trains or self.training._owner.item() != name:
+                self.training.renewals = self.training.absences(name)
         finally:
-            self._owner.fill_(name)
+            self.training._owner.fill_(name)
 
     def _freshest(self):
         names = super()._freshest()
         if self.roster.name in names:  # Nobody trains, so there is no better model.
-            self.renewals = self.absences(self.roster.name)
+            self.training.renewals = self.training.absences(self.roster.name)
         return names

@@ -16,7 +16,7 @@ pytest.importorskip("torch", reason="PyTorch is not installed")
 
 from decentral.neighborhood.ranks import Ranks
 from decentral.torch.loop.pairs import catch_up
-from decentral.torch.loop.pairs.elastic import ElasticTraining
+from decentral.torch.loop.pairs.elastic import ElasticMembership
 from decentral.torch.loop.pairs.matchmaking import ElasticLink
 from decentral.torch.loop.peers import Peers
 from decentral.torch.loop.ranks.calls import Calls
@@ -324,7 +324,7 @@ def test_the_wait_for_an_overdue_neighbor_is_limited():
             if step < 2:
                 self._average(trainings, 1 + step)
             if (process.name, step) == (0, 1):
-                assert trainings[0].matchmaker._overdue == {1}
+                assert trainings[0].membership.matchmaker._overdue == {1}
             if process.name == 0:
                 self.last_step = process.now()
 
@@ -394,7 +394,7 @@ def receive_and_forget(link, part):
 
 PLANTED = {
     "no timeout": (Wait, "_act_on_silence", never, "deadlock"),
-    "offers stay unanswered": (ElasticTraining, "answer_offer", never, "deadlock"),
+    "offers stay unanswered": (ElasticMembership, "answer_offer", never, "deadlock"),
     "a confirmation is forgotten": (ElasticLink, "receive", receive_and_forget, "disagreement: only rank"),
     "a missed call is repeated": (Calls, "_has_missed", never, "disagreement on which call"),
     "all models count": (Peers, "_averaging", average_of_all, "stale model in epoch"),

@@ -21,7 +21,7 @@ from tests.support.mpirun import MPIRUN, mpirun
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 
-from decentral.torch.loop.core.training import SHORT_GAP
+from decentral.torch.loop.ranks.membership import SHORT_GAP
 from tests.torch.models import RANK, RANKS
 from tests.torch.random_scripts import (
     Average,

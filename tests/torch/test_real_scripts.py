@@ -38,8 +38,8 @@ def hear_of_all_loads(peers):
     """Return a hook for the optimizer that waits until this rank knows that every rank has loaded weights."""
 
     def wait(*_):
-        while len(peers._training._facts(LOADED)) < RANKS:
-            peers._training.roster.poll()
+        while len(peers._training.membership._facts(LOADED)) < RANKS:
+            peers._training.membership.roster.poll()
 
     return wait
 

@@ -87,7 +87,7 @@ def test_an_empty_range_is_explained_unless_a_resume_has_passed_it(tmp_path, cap
 @pytest.mark.parametrize(("keep", "steps"), [(None, [6, 13, 20]), (lambda step: step % 10 == 0, [0, 7, 10, 17, 20])])
 def test_a_straggler_makes_the_steps_to_keep_or_is_warned(keep, steps, capfd):
     with joined(seeded())[1] as peers:
-        peers._training.skip_to = lambda step, stop: min(step + 6, stop)
+        peers._training.membership.skip_to = lambda step, stop: min(step + 6, stop)
         assert list(peers.range(25, keep=keep)) == steps
     assert capfd.readouterr().err.count("rank 0 is behind") == (keep is None)
 

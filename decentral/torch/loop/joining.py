@@ -8,39 +8,42 @@ from typing import Any
 import torch
 
 from decentral import logs
+from decentral.algorithms.lt_admm_cc_adamw import label_with
 from decentral.errors import ConfigError
 from decentral.torch import tensors
 from decentral.torch.loop.choice.method import Choice
+from decentral.torch.loop.choice.traits import EngineKind
 from decentral.torch.loop.core.listener import TrainingListener
+from decentral.torch.loop.core.synchronous import SynchronousMembership
 from decentral.torch.loop.core.training import Training
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.common_model import CommonModelEngine
 from decentral.torch.loop.engines.flat import FlatEngine
 from decentral.torch.loop.engines.gossip import GossipEngine
 from decentral.torch.loop.model.parameters import ModelParameters
-from decentral.torch.loop.pairs.elastic import ElasticTraining
+from decentral.torch.loop.pairs.elastic import ElasticMembership
 from decentral.torch.loop.pairs.engine import PairsEngine
 from decentral.torch.loop.ranks import agents
 from decentral.torch.loop.ranks.job import Job
+from decentral.torch.loop.ranks.membership import Membership
 
-INSIDE_OPTIMIZER: dict[str, type[Engine]] = {
-    "pairs": PairsEngine,
-    "primal-dual": GossipEngine,
-    "lt-admm-cc-inner": GossipEngine,
+ENGINES: dict[EngineKind, type[Engine]] = {
+    EngineKind.FLAT: FlatEngine,
+    EngineKind.PAIRS: PairsEngine,
+    EngineKind.GOSSIP: GossipEngine,
+    EngineKind.COMMON_MODEL: CommonModelEngine,
 }
 
 
 def engine_of(choice: Choice) -> type[Engine]:
-    if not choice.is_inside:
-        return FlatEngine
-    if choice.experiment.algorithm.get("exchange") == "mean":
-        return CommonModelEngine
-    return INSIDE_OPTIMIZER[choice.method_name]
+    return ENGINES[choice.engine_kind]
 
 
 def start(job: Job, number: int, parameters: ModelParameters, optimizer: Any, choice: Choice) -> Training:
-    kind = ElasticTraining if choice.is_elastic and job.ranks.size > 1 else Training
-    training = kind(job, number, parameters, optimizer, choice, engine_of(choice), TrainingListener)
+    membership: Callable[[Training], Membership] = SynchronousMembership
+    if choice.is_elastic and job.ranks.size > 1:
+        membership = ElasticMembership
+    training = Training(job, number, parameters, optimizer, choice, engine_of(choice), membership, TrainingListener)
     _introduce(training)
     return training
 
@@ -62,9 +65,10 @@ def _introduce(training: Training) -> None:
             f"which is slow. A CUDA device needs CuPy: {install_advice()}"
         )
     if training.engine is not None and (description := training.engine.describe()):
-        if not training.options.is_sgd:
-            description = description.replace("with AdamW", f"with {type(training.hooks.current).__name__}", 1)
-        training.info(description)
+        label = training.engine.method.label
+        if training.choice.traits.adapts_to_optimizer and not training.options.is_sgd:
+            label = label_with(type(training.hooks.current).__name__)
+        training.info(f"{label} {description}")
 
 
 def configure(job: Job, choose: Callable[[int], Choice]) -> Choice:

@@ -19,18 +19,20 @@ from decentral.errors import ConfigError
 from decentral.launcher import note_exit, refuse_torchrun
 from decentral.neighborhood import Neighborhood
 from decentral.torch import sharding, tensors
-from decentral.torch.loop import clipping, joining
+from decentral.torch.loop import joining
 from decentral.torch.loop.averaging import MeanInPlace, mean_model
 from decentral.torch.loop.checks import arguments as checks
 from decentral.torch.loop.checks import sharded_optimizers
 from decentral.torch.loop.choice import releases
 from decentral.torch.loop.choice.method import choose
 from decentral.torch.loop.choice.options import Options, checked_interval
+from decentral.torch.loop.core.clipping import Progress
 from decentral.torch.loop.core.training import Iteration, Training
 from decentral.torch.loop.model.parameters import ModelParameters
 from decentral.torch.loop.optimizer.optimizers import has_hooks, unwrapped
 from decentral.torch.loop.ranks import agents
 from decentral.torch.loop.ranks.job import the_job
+from decentral.torch.loop.ranks.membership import Phase
 from decentral.torch.loop.saving import checkpoint, resuming
 
 T = TypeVar("T")
@@ -79,13 +81,15 @@ def join(
         Start the script with `decentral launch -n 4 train.py`, and give each rank its own data.
 
         >>> import torch
-        >>> model = torch.nn.Linear(4, 1)
+        >>> model = torch.nn.Linear(4, 512)
         >>> optimizer = torch.optim.AdamW(model.parameters())
-        >>> peers = decentral.torch.join(model, optimizer)
+        >>> peers = decentral.torch.join(
+        ...     model, optimizer, algorithm="lt-admm-cc", compressor="eden:2", exchange="mean", parts=6, delay=2
+        ... )
         >>> for _ in range(3):
         ...     optimizer.zero_grad()
         ...     model(torch.randn(8, 4)).square().mean().backward()
-        ...     optimizer.step()  # also exchanges with a partner
+        ...     optimizer.step()  # also exchanges with the other ranks
         >>> peers.close(average=True)
     """
     refuse_torchrun()
@@ -170,7 +174,7 @@ class Peers:
         Under `decentral launch --min-hosts`, it is this rank's position in the whole list of hosts. Otherwise it is
         the launcher's rank, until `resume` finds the number that this disk has saved.
         """
-        return self._training.sites.own
+        return self._training.saves.sites.own
 
     @property
     def agent(self) -> int:
@@ -250,7 +254,8 @@ class Peers:
         with self._training.gradients.averaged(listed):
             if self._training.ranks.size == 1:
                 return torch.nn.utils.clip_grad_norm_(listed, max_norm)
-            return clipping.clip(self._training, listed, float(max_norm))
+            now = Progress(self.steps, self.every, self._training.phase)
+            return self._training.clipping.clip(listed, float(max_norm), now)
 
     def range(self, stop: int, schedule: Any = None, keep: Callable[[int], bool] | None = None) -> Iterator[int]:
         """Iterate over the step numbers up to `stop`, continuing after the previous loop or after `resume`.
@@ -277,7 +282,7 @@ class Peers:
         job.loops += 1
         loop = 2 * job.loops
         wanted = training.steps if training.iteration is None else training.iteration.resumes_at
-        if 0 < stop <= wanted and training.started:
+        if 0 < stop <= wanted and training.phase is Phase.TRAINING:
             training.warn_once(
                 f"peers.range({stop}) is empty, because it counts the steps of the whole training, which is at step {wanted}. "
                 "In a loop over epochs, write peers.range((epoch + 1) * steps_per_epoch)"
@@ -298,7 +303,7 @@ class Peers:
             job.move_to((loop + 1, 0))
 
     def _next_step(self, wanted: int, stop: int, keep: Callable[[int], bool] | None) -> int:
-        farthest = self._training.skip_to(wanted, stop)
+        farthest = self._training.membership.skip_to(wanted, stop)
         if keep is not None:
             return next(filter(keep, range(wanted, farthest)), farthest)
         if farthest > wanted:
@@ -461,19 +466,18 @@ class Peers:
         """
         training = self._training
         should_pause = self._settled("save", lambda: checkpoint.save(training, Path(folder), others, done, frozen))
-        if Path(folder).resolve() == training.resumed_from:
-            training.saved_at = training.steps
+        if Path(folder).resolve() == training.saves.resumed_from:
+            training.saves.saved_at = training.steps
             if should_pause:
                 self._pause()
 
     def _pause(self) -> None:
         """End the script for a restart with more hosts, once all its models are saved where it resumes them."""
         members: Any = self._training.job.members.values()
-        if any(member.resumed_from and member.saved_at != member.steps for member in members):
+        if any(member.saves.would_lose_steps(member.steps) for member in members):
             return
         for member in members:
-            member.sites.is_pausing = True
-            Path(member.sites.listed.pause).unlink(missing_ok=True)
+            member.saves.accept_pause()
         note_exit(0)
         raise SystemExit(0)
 
@@ -550,7 +554,7 @@ class Peers:
 
         def settled() -> T:
             sharding.reshard(self.model)
-            self._training.settle()
+            self._training.membership.settle()
             return work()
 
         return self._collective(call, settled)

@@ -11,7 +11,7 @@ import torch
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from decentral.torch import tensors
-from decentral.torch.loop import clipping
+from decentral.torch.loop.core.clipping import Clipping
 from decentral.torch.loop.core.listener import TrainingListener
 from decentral.torch.loop.engines import gossip_buckets
 from decentral.torch.loop.model import parameters
@@ -68,7 +68,7 @@ class Costs:
         for owner, name, part in (
             (TrainingListener, "before_step", "exchange"),
             (TrainingListener, "after_step", "exchange"),
-            (clipping, "clip", "clipping"),
+            (Clipping, "clip", "clipping"),
             (Correction, "before_step", "correction"),
             (Dual, "close_round", "correction"),
         ):

@@ -13,14 +13,14 @@ from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.experiment.graphs import topologies
 from decentral.problems import nonsmooth
-from decentral.torch.loop.choice.options import INNER, THEIR_KEYS, Options
+from decentral.torch.loop.choice.options import Options
 from decentral.torch.loop.choice.rules import PARTS, RULES, Rule, explain
+from decentral.torch.loop.choice.traits import INSIDE_KEYS, EngineKind, Traits, traits_of
 
 log = logs.Logger(__name__, stderr=True)
 
 STEP = 0.1
 """This is the default `step_size` of a method that receives gradients, because `join` was given no optimizer."""
-CORRECTING_METHODS = ("pairs", "primal-dual", INNER)
 
 
 @dataclass(frozen=True)
@@ -36,15 +36,27 @@ class Choice:
         return str(self.experiment.algorithm["name"]).rpartition(":")[2]
 
     @property
+    def traits(self) -> Traits:
+        return traits_of(self.experiment.algorithm["name"])
+
+    @property
+    def engine_kind(self) -> EngineKind:
+        if not self.is_inside:
+            return EngineKind.FLAT
+        if self.experiment.algorithm.get("exchange") == "mean":
+            return EngineKind.COMMON_MODEL
+        return self.traits.engine
+
+    @property
     def is_inside(self) -> bool:
         """Return whether the method works inside the optimizer, by adding a dual variable in its step hooks."""
-        return self.experiment.algorithm["name"] in CORRECTING_METHODS and self.options.hooked
+        return self.traits.engine is not EngineKind.FLAT and self.options.hooked
 
     @property
     def is_elastic(self) -> bool:
         """Return whether the other ranks continue without one that is slow, hangs or has crashed."""
         wanted = bool(self.experiment.transport.patience) or self.experiment.transport.on_loss == "continue"
-        return wanted and self.is_inside and self.method_name == "pairs"
+        return wanted and self.is_inside and self.traits.can_be_elastic
 
     @property
     def has_parts(self) -> bool:
@@ -64,8 +76,9 @@ def choose(options: Options, agents: int, rules: Sequence[Rule] = RULES) -> Choi
         raise ConfigError(f"{key} needs an optimizer with PyTorch's step hooks: call join(model, optimizer, {key}=...)")
     e = rule.experiment(options)
     explain(rule, options)
-    if e.algorithm["name"] == "pairs" and not options.names_graph(e):
-        e = replace(e, graph=replace(e.graph, topology="one-peer"))
+    topology = traits_of(e.algorithm["name"]).topology
+    if topology and not options.names_graph(e):
+        e = replace(e, graph=replace(e.graph, topology=topology))
     choice = Choice(options, e)
     _refuse_unsupported(choice)
     if agents == 1:
@@ -107,7 +120,7 @@ def _refuse_unsupported(choice: Choice) -> None:
 
 def _check_patience(choice: Choice) -> None:
     options, e = choice.options, choice.experiment
-    if e.algorithm["name"] in ("d-psgd", "atc-tracking"):  # They have a patience in configured runs.
+    if choice.traits.ignores_patience:
         log.warning(
             f'patience has no effect with "{choice.method_name}" under join, so each step waits for all neighbors. '
             'To skip slow ranks, call join(model, optimizer, algorithm="pairs", patience=...)'
@@ -134,7 +147,7 @@ def _with_defaults(choice: Choice) -> dict[str, Any]:
     # Only a method with a built-in optimizer has a usual step size.
     own_step = getattr(algorithms.load(method["name"]), "usual_step", None)
     if choice.is_inside:
-        if others := sorted(options.given & method.keys() - THEIR_KEYS):
+        if others := sorted(options.given & method.keys() - INSIDE_KEYS):
             raise ConfigError(
                 f'algorithm.{others[0]} is given, but "{method["name"]}" takes its steps from your optimizer: leave it out. '
                 "every=K exchanges after every K-th step"
@@ -150,13 +163,13 @@ def _with_defaults(choice: Choice) -> dict[str, Any]:
                 method[key] = value
     if method.get("step_size") == "auto":  # The formulas need a smoothness constant, which is unknown.
         method["step_size"] = 1.0 if options.has_optimizer else own_step or STEP
-    if method.get("delay") and not options.has_optimizer and method["name"] in CORRECTING_METHODS:
+    if method.get("delay") and not options.has_optimizer and choice.traits.engine is not EngineKind.FLAT:
         log.warning(
             "without an optimizer, each step waits for its exchange in spite of delay=True. To overlap them, call "
             "join(model, optimizer, delay=True)"
         )
-    if method["name"] == INNER and options.has_optimizer and options.every:
+    if choice.traits.adapts_to_optimizer and options.has_optimizer and options.every:
         method["local_steps"] = int(options.every)  # The default of mixing_step depends on them.
-    if method["name"] == INNER and options.is_sgd:
+    if choice.traits.adapts_to_optimizer and options.is_sgd:
         method["optimizer"] = "sgd"
     return method

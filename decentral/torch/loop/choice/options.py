@@ -13,15 +13,11 @@ from decentral.errors import ConfigError, nearest
 from decentral.experiment import Experiment, load
 from decentral.experiment.notebook import configure
 from decentral.experiment.parsing import read
+from decentral.torch.loop.choice.traits import PARTS_KEYS
 
-PATIENCE = 600.0
-"""This is the default of `transport.timeout` in seconds. It is long, because a rank may be busy with an evaluation."""
-THEIR_KEYS = {"name", "compressor", "dual_step", "mixing_momentum", "mixing_step", "penalty", "delay", "parts", "gains"}
-THEIR_KEYS |= {"exchange", "outer_momentum"}
-"""A method that works inside the optimizer accepts only these keys. The user's optimizer determines the others."""
+DEFAULT_TIMEOUT = 600.0
+"""The default of `transport.timeout` in seconds. It is long, because a rank may be busy with an evaluation."""
 AGENTS = ("host", "rank")
-INNER = "lt-admm-cc-inner"
-PARTS_KEYS = {"parts", "exchange"}
 
 
 def names_timeout(arguments: dict[str, Any]) -> bool:
@@ -114,7 +110,7 @@ class Options:
             e = configure(**{"algorithm": default, **self.keys, **overrides})
         if names_timeout(arguments):
             return e
-        return replace(e, transport=replace(e.transport, timeout=PATIENCE))
+        return replace(e, transport=replace(e.transport, timeout=DEFAULT_TIMEOUT))
 
     @cached_property
     def given(self) -> set[str]:
@@ -133,7 +129,11 @@ class Options:
 
     @property
     def key_of_parts(self) -> str:
-        return max(PARTS_KEYS & self.given, default="")
+        """Return the first of the `PARTS_KEYS` that the user has given, or an empty string."""
+        for key in PARTS_KEYS:
+            if key in self.given:
+                return key
+        return ""
 
     def not_given(self, defaults: dict[str, Any]) -> dict[str, Any]:
         return {key: value for key, value in defaults.items() if key not in self.given}

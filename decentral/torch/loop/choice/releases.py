@@ -18,7 +18,8 @@ from decentral.errors import ConfigError
 from decentral.experiment.published import capped, ceilings
 from decentral.torch.loop.choice import rules
 from decentral.torch.loop.choice.method import Choice, choose
-from decentral.torch.loop.choice.options import INNER, Options
+from decentral.torch.loop.choice.options import Options
+from decentral.torch.loop.choice.traits import INNER
 
 
 class Release(IntEnum):
@@ -32,7 +33,9 @@ class Release(IntEnum):
     """LT-ADMM-CC with AdamW had a mixing step of 0, and "lt-admm-cc" did not select it with `eden`."""
     V0_9 = 9
     """It had block gains, "lt-admm-cc" with `penalty` or `dual_step` was form E, and form A had another recursion."""
-    CURRENT = 10
+    V0_12 = 12
+    """It differs from `CURRENT` only by the rules that are added to `rules.RULES` after it."""
+    CURRENT = 13
 
     @property
     def marks(self) -> dict[str, bool]:
@@ -56,12 +59,10 @@ def choose_as(release: Release, options: Options, agents: int) -> Choice:
     """Return what `choose` returned in this release."""
     if release is Release.CURRENT:
         return choose(options, agents)
-    table = [rules.PARTS, replace(rules.IN_OPTIMIZER, applies=partial(_ran_in_optimizer, release)), *rules.RULES[2:]]
-    if release is Release.V0_2:
-        table.remove(rules.PAIRS)
-    if release is Release.V0_1:
-        table = [rules.PARTS, replace(rules.NAMED, applies=rules.always)]
+    table = _rules_of(release)
     choice = choose(options, agents, table)
+    if release is Release.V0_12:
+        return choice
     name = choice.experiment.algorithm["name"]
     if release is Release.V0_1 or (release <= Release.V0_4 and name == INNER):
         choice = choose(replace(options, every=None), agents, table)
@@ -74,6 +75,18 @@ def choose_as(release: Release, options: Options, agents: int) -> Choice:
         former["edge_reference"] = "damped"
     choice.experiment.algorithm.update(options.not_given(former))
     return replace(choice, options=options, former_marks=release.marks)
+
+
+def _rules_of(release: Release) -> list[rules.Rule]:
+    """Each table names all its rules, so that a new rule cannot change how a saved state resumes."""
+    if release is Release.V0_1:
+        return [rules.PARTS, replace(rules.NAMED, applies=rules.always)]
+    in_optimizer = rules.IN_OPTIMIZER
+    if release <= Release.V0_9:
+        in_optimizer = replace(in_optimizer, applies=partial(_ran_in_optimizer, release))
+    if release is Release.V0_2:
+        return [rules.PARTS, in_optimizer, rules.NAMED, rules.PRIMAL_DUAL, rules.LEAD]
+    return [rules.PARTS, in_optimizer, rules.NAMED, rules.PAIRS, rules.PRIMAL_DUAL, rules.LEAD]
 
 
 def _ran_in_optimizer(release: Release, options: Options) -> bool:
@@ -90,11 +103,11 @@ def marks_of(choice: Choice) -> dict[str, bool]:
 
 def check_saved(choice: Choice, method: str | None, marks: dict[str, bool]) -> None:
     """Raise OtherRelease if only other defaults select a saved method, and ConfigError if none do."""
-    candidates = [Release.CURRENT, Release.V0_9, Release.V0_4, Release.V0_2]
+    candidates = [Release.CURRENT, Release.V0_12, Release.V0_9, Release.V0_4, Release.V0_2]
     if marks["displacement"]:
         candidates = [Release.V0_1]
     elif method == "lt-admm-cc" and not marks["entry_gains"]:
-        candidates.remove(Release.CURRENT)
+        candidates = [release for release in candidates if release <= Release.V0_9]
     elif method == INNER:
         candidates = [release for release in candidates if release.marks == marks]
     if method in (None, choice.method_name) and any(release.marks == marks_of(choice) for release in candidates):

@@ -12,11 +12,10 @@ from decentral.algorithms.replicas import suits
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.experiment.graphs import topologies
-from decentral.torch.loop.choice.options import INNER, THEIR_KEYS, Options
+from decentral.torch.loop.choice.options import Options
+from decentral.torch.loop.choice.traits import INNER, INSIDE_KEYS, LEAD_KEYS
 
 log = logs.Logger(__name__, stderr=True)
-
-LEAD_KEYS = {"step_size", "mixing_step", "reference_step", "warm_start", "estimator"}
 
 
 @dataclass(frozen=True)
@@ -33,7 +32,7 @@ class Rule:
         try:
             return options.parsed(self.method)
         except ConfigError:
-            lacking = options.given & THEIR_KEYS & _keys_of(INNER) - _keys_of(self.method)
+            lacking = options.given & INSIDE_KEYS & _keys_of(INNER) - _keys_of(self.method)
             if not lacking or is_named_or_unhooked(options):
                 raise
             raise ConfigError(
@@ -51,12 +50,12 @@ def has_parts_but_no_name(options: Options) -> bool:
 
 
 def has_inner_keys(options: Options) -> bool:
-    return bool(options.given & THEIR_KEYS - _keys_of("lt-admm-cc") - {"name"})
+    return bool(options.given & INSIDE_KEYS - _keys_of("lt-admm-cc") - {"name"})
 
 
 def _paper_keys(options: Options, heeds_published: bool = True) -> list[str]:
     """Return the given keys that need one of the paper's forms of LT-ADMM-CC."""
-    keys = sorted(options.given & _keys_of("lt-admm-cc") - THEIR_KEYS)
+    keys = sorted(options.given & _keys_of("lt-admm-cc") - INSIDE_KEYS)
     if "estimator" in options.given and not has_inner_keys(options):
         keys.append("estimator")
     if heeds_published and options.arguments.get("published"):
@@ -104,7 +103,7 @@ PAIRS = Rule(fits_pairs, "pairs")
 PRIMAL_DUAL = Rule(fits_primal_dual, "primal-dual")
 LEAD = Rule(always, "lead")
 RULES = (PARTS, IN_OPTIMIZER, NAMED, PAIRS, PRIMAL_DUAL, LEAD)
-"""The first rule that applies decides."""
+"""The first rule that applies decides. Saved states fall back on the tables of `releases`, so add a rule only here."""
 
 
 def explain(rule: Rule, options: Options) -> None:

@@ -32,11 +32,11 @@ class TrainingListener:
         self._training.outsiders.note_step(optimizer, self._training.steps)
 
     def unscaling(self, optimizer: Any) -> AbstractContextManager[None]:
-        self._training.overflows.has_scaler = True
+        self._training.clipping.overflows.has_scaler = True
         return self._training.gradients.averaged(parameters_of(optimizer))
 
     def before_shift(self) -> None:
-        self._training.begin_step()
+        self._training.membership.begin_step()
 
     def weights(self) -> bytes:
         with unguarded():
@@ -72,7 +72,7 @@ class TrainingListener:
         self._training.overlap.finish()
 
     def before_load(self) -> None:
-        self._training.before_load()
+        self._training.membership.before_load()
 
 
 def _expectation(choice: Choice, optimizer: Any, rule: Rule | None) -> str:

@@ -39,7 +39,7 @@ class Engine(Protocol):
         """
 
     def describe(self) -> str:
-        """Return the summary of traffic and extra memory that `join` logs, or an empty string."""
+        """Return the summary of traffic and extra memory that `join` logs after the method's name, or an empty string."""
         return ""
 
     def exchange(self, step: int, idle: bool) -> None:

@@ -26,6 +26,7 @@ from decentral.kernels import primal_dual as passes
 from decentral.kernels.entry_gains import WITHDRAWN
 from decentral.logs import byte_text
 from decentral.torch import gpus, tensors
+from decentral.torch.loop.choice.traits import traits_of
 from decentral.torch.loop.engines.base import Engine
 from decentral.torch.loop.engines.gossip_buckets import Bucket, Layer, Piece, divide
 from decentral.torch.loop.engines.untrained import Announcements
@@ -174,7 +175,7 @@ class GossipEngine(Engine):
         model = sum(tensors.local(one.tensor).nbytes for one in self._parameters.values())
         sent = max(map(self.message_bytes, self.parts), default=0)
         return (
-            f"{self.method.label} {self._traffic_in_words(sent)} in an exchange. "
+            f"{self._traffic_in_words(sent)} in an exchange. "
             f"Extra memory on rank 0 (degree {self.hood.m}): {byte_text(self.nbytes())}, "
             f"or {self.nbytes() / max(model, 1):.1f} times the size of the model"
         )
@@ -452,7 +453,7 @@ class GossipEngine(Engine):
 
 
 def _rules_of(method: Any) -> tuple[Rule, ...]:
-    if method.name == "primal-dual":
+    if traits_of(method.name).has_muon_rule:
         return (*STOCK_RULES, MuonRule())
     if method.gains == "entry":
         swings = not method.common and method.parts * method.local_steps > 1

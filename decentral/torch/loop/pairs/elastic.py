@@ -12,18 +12,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from decentral import logs
-from decentral.experiment import Experiment
 from decentral.neighborhood.ranks import Ranks
 from decentral.torch.loop.core.reloads import Loaded
-from decentral.torch.loop.core.training import SHORT_GAP, Training
+from decentral.torch.loop.core.training import Training
 from decentral.torch.loop.model.parameters import Exchanged
 from decentral.torch.loop.pairs import catch_up
 from decentral.torch.loop.pairs.engine import PairsEngine
 from decentral.torch.loop.pairs.matchmaking import Matchmaker, Position, State
 from decentral.torch.loop.ranks.connection import Connection
+from decentral.torch.loop.ranks.membership import SHORT_GAP, Membership, Phase
 from decentral.torch.loop.ranks.roster import AWAY, CLOSED, COPY, LOADED, RESTING, SHARED, THAWED, Fact, Interrupted
 from decentral.torch.loop.ranks.team import Team
 
@@ -67,20 +67,24 @@ class Counters(NamedTuple):
     started: bool
 
 
-class ElasticTraining(Training):
-    """The training of one model with the method "pairs", which continues while ranks are slow, hang or crash.
+class ElasticMembership(Membership):
+    """The membership for the method "pairs", which continues while ranks are slow, hang or crash.
 
     The job's `Roster` determines which ranks are active, that is, currently train the model.
     """
 
-    synchronous = False
-    engine: PairsEngine
+    is_synchronous = False
 
-    def _make_team(self, experiment: Experiment) -> Team:
-        self.calls = self.job.become_elastic(experiment.transport.timeout, self.survives)
+    def __init__(self, training: Training):
+        experiment = training.choice.experiment
+        self.training = training
+        self.job = training.job
+        self.number = training.number
+        self.calls = self.job.become_elastic(experiment.transport.timeout, training.survives)
         self.roster = self.calls.roster
         self.roster.models.add(self.number)
         team = ElasticTeam(self.job, self.number, experiment, has_optimizer=True)
+        super().__init__(team)
         self.matchmaker = Matchmaker(self.roster, self.number, experiment.transport.patience, team.direct)
         self._departures = self._count_departures()
         self._trained_until = 0  # This is the last step that this rank made while it was active.
@@ -94,7 +98,13 @@ class ElasticTraining(Training):
         self._busy = False
         self._returned = False
         self._told_of_return = False
-        return team
+
+    @property
+    def engine(self) -> PairsEngine:
+        return cast(PairsEngine, self.training.engine)
+
+    def _counters(self, steps: int) -> Counters:
+        return Counters(steps, self.matchmaker.meeting, self.engine.round, self.training.phase is Phase.TRAINING)
 
     # --- following the membership view ---
 
@@ -113,13 +123,13 @@ class ElasticTraining(Training):
         An exchange in progress is completed first, with the dual variables that it began with. Then the dual variables
         are reset to zero if a rank has stopped training.
         """
-        if self.matchmaker.view == self.roster.view and self.connected:
+        if self.matchmaker.view == self.roster.view and self.training.connected:
             return
         self.settle()
         self.matchmaker.view = self.roster.view
         if self._departures != self._count_departures():
             self._departures = self._count_departures()
-            self.correction.reset()
+            self.training.correction.reset()
         self.roster.report_absences()
         self._rebuild(self._members())
 
@@ -128,34 +138,36 @@ class ElasticTraining(Training):
 
     def _rebuild(self, names: list[int]) -> None:
         """Create a new engine for training among the ranks `names`, unless these and the exchanged tensors are unchanged."""
-        parameters = {*self.parameters.exchanged, *(name for (name,) in self._facts(THAWED))}
-        copies = self.copies.holders.keys() | self._facts(COPY)
-        same = parameters == self.parameters.exchanged.keys() and copies == self.copies.holders.keys()
+        parameters = {*self.training.parameters.exchanged, *(name for (name,) in self._facts(THAWED))}
+        copies = self.training.copies.holders.keys() | self._facts(COPY)
+        same = parameters == self.training.parameters.exchanged.keys() and copies == self.training.copies.holders.keys()
         rotates = self.roster.holds(SHARED, self.number)
-        if same and (names, rotates) == (self.team.names, self.team.rotates) and self.connected:
+        if same and (names, rotates) == (self.team.names, self.team.rotates) and self.training.connected:
             return
         self.team.rotates = rotates
-        exchange = self.engine.round if self.connected else 0
-        self.parameters.exchange_only(parameters)
-        self.copies.exchange_only(copies, self.hooks.handles.values())  # type: ignore[arg-type]
+        exchange = 0
+        if self.training.connected:
+            exchange = self.engine.round
+        self.training.parameters.exchange_only(parameters)
+        self.training.copies.exchange_only(copies, self.training.hooks.handles.values())  # type: ignore[arg-type]
         self.team.names = names
         self._silent_since = {}
-        self.connect()
+        self.training.connect()
         self.engine.round = exchange
         # New neighbors would otherwise wait for exchanges that this rank has passed.
         self.matchmaker.announce(self.engine.partners.neighbors, exchange, State.COMPUTING)
 
-    def _review(self, stays: bool) -> None:
-        facts: list[Fact] = [(THAWED, self.number, name) for name in self.parameters.thawed()]
-        facts += [(COPY, self.number, *copy) for copy in self.copies.found]
-        if self.correction.is_shared:
+    def review(self, stays: bool) -> None:
+        facts: list[Fact] = [(THAWED, self.number, name) for name in self.training.parameters.thawed()]
+        facts += [(COPY, self.number, *copy) for copy in self.training.copies.found]
+        if self.training.correction.is_shared:
             facts.append((SHARED, self.number))
         self.roster.declare(dict.fromkeys(facts, True))
 
     # --- a step ---
 
     def begin_step(self) -> None:
-        if self.reloads.take() is Loaded.OTHER_WEIGHTS and self.steps:
+        if self.training.reloads.take() is Loaded.OTHER_WEIGHTS and self.training.steps:
             self._restart_alone()
         self.roster.poll()
         with self.job.guarded():
@@ -166,35 +178,35 @@ class ElasticTraining(Training):
 
     def _restart_alone(self) -> None:
         """Forget the earlier weights after a load, and make all ranks reset their dual variables."""
-        self.correction.leave_optimizers()
+        self.training.correction.leave_optimizers()
         self.settle()
-        self.correction.load_state_dict({}, {})
+        self.training.correction.load_state_dict({}, {})
         exchange = self.engine.round
-        self.connect()
+        self.training.connect()
         self.engine.round = exchange
         loads = sum(name == self.roster.name for name, _ in self._facts(LOADED))
         self.roster.declare({(LOADED, self.number, self.roster.name, loads): True})
 
-    def _advance(self, idle: bool = False, waiting: bool = False, is_marked: bool = False) -> None:
-        self.steps += 1
+    def end_step(self, is_marked: bool = False) -> None:
+        self.training.steps += 1
         self.matchmaker.note_step()
         self._since_exchange += 1
-        if self.matchmaker.patience and self.iteration is None:
-            self.warn_once(
+        if self.matchmaker.patience and self.training.iteration is None:
+            self.training.warn_once(
                 "patience lets a slow rank skip exchanges, but only `for step in peers.range(n)` lets it skip steps. In another "
                 "loop the other ranks finish first, and it trains on alone"
             )
         if not self.roster.holds(RESTING, self.number, self.roster.name):
-            self._trained_until = self.steps
+            self._trained_until = self.training.steps
         # A slow rank's step count jumps at each collective call, and may skip every multiple of `every`.
-        overdue = bool(self.matchmaker.patience) and self._since_exchange >= self.every
-        if self.steps % self.every and not overdue:
+        overdue = bool(self.matchmaker.patience) and self._since_exchange >= self.training.every
+        if self.training.steps % self.training.every and not overdue:
             return
         self._since_exchange = 0
-        self._review(stays=True)
+        self.review(stays=True)
         with self._occupied():
             self._exchange_or_catch_up()
-        self.shadow.mark()
+        self.training.shadow.mark()
 
     @contextmanager
     def _occupied(self) -> Iterator[None]:
@@ -227,14 +239,19 @@ class ElasticTraining(Training):
             Interrupted: If the record of which ranks are alive and training changes before a partner is found.
         """
         engine, matchmaker = self.engine, self.matchmaker
-        sample = self.monitor.sample()
+        sample = self.training.monitor.sample()
         try:
             engine.round, link = matchmaker.find(engine.partners, engine.round, sample, self._while_waiting)
             if link is not None:
-                self.monitor.compare(self.steps, sample, {link.partner: matchmaker.position(link.partner).sample})
+                self.training.monitor.compare(
+                    self.training.steps, sample, {link.partner: matchmaker.position(link.partner).sample}
+                )
             with suppress(Interrupted):
-                engine.exchange_over(link, self.steps, idle, self._skipped)
-            self._skipped = self._skipped + 1 if link is None and matchmaker.patience else 0
+                engine.exchange_over(link, self.training.steps, idle, self._skipped)
+            if link is None and matchmaker.patience:
+                self._skipped += 1
+            else:
+                self._skipped = 0
         finally:
             matchmaker.announce(engine.partners.neighbors, engine.round, State.COMPUTING)
 
@@ -246,26 +263,27 @@ class ElasticTraining(Training):
         passed to `join` before this one.
         """
         self._serve_requests()
-        for other in self._trainings():
-            if other.number < self.number and not self.matchmaker.patience:
+        if not self.matchmaker.patience:
+            for other in self._of_earlier_models():
                 other.answer_offer(partner)
 
-    def _trainings(self) -> list[ElasticTraining]:
-        return [member for member in self.job.members.values() if isinstance(member, ElasticTraining)]
+    def _of_earlier_models(self) -> list[ElasticMembership]:
+        earlier = [member.membership for number, member in self.job.members.items() if number < self.number]
+        return [other for other in earlier if isinstance(other, ElasticMembership)]
 
     def _awaits_earlier_model(self) -> bool:
         """Return whether this rank waits for another rank on behalf of a model that was joined before this one.
 
         It must then begin no wait for this model. Nested waits thus follow one order, and cannot form a cycle.
         """
-        return any(other._busy for other in self._trainings() if other.number < self.number)
+        return any(other._busy for other in self._of_earlier_models())
 
     def _requests_earlier_model(self) -> bool:
         """Return whether this rank waits for a copy of a model that was joined before this one.
 
         It must then refuse requests for this model, because the rank that it has asked may be asking in turn.
         """
-        return any(other._requesting for other in self._trainings() if other.number < self.number)
+        return any(other._requesting for other in self._of_earlier_models())
 
     def _rest_stalled_neighbors(self) -> None:
         """With `patience`, exclude a neighbor from the training if it has sent no status for many steps.
@@ -280,10 +298,10 @@ class ElasticTraining(Training):
             position = matchmaker.position(name)
             known, since = self._silent_since.get(name, (None, 0))
             if known is not position:
-                self._silent_since[name] = position, self.steps
+                self._silent_since[name] = position, self.training.steps
                 continue
             slowness = max(1.0, position.step_time / max(matchmaker.step_time, 1e-9))
-            if self.steps - since > max(SHORT_GAP, 4 * slowness * self.every):
+            if self.training.steps - since > max(SHORT_GAP, 4 * slowness * self.training.every):
                 self.roster.declare({(RESTING, self.number, name): True})
 
     def skip_to(self, step: int, stop: int) -> int:
@@ -298,7 +316,9 @@ class ElasticTraining(Training):
         self._returned = False
         if behind and self.roster.clock > (loop, step):
             job_loop, job_step = self.roster.clock
-            step = min(job_step, stop) if job_loop == loop else stop
+            if job_loop != loop:
+                return stop
+            return min(job_step, stop)
         return step
 
     # --- catching up ---
@@ -309,7 +329,7 @@ class ElasticTraining(Training):
         If no rank is training, this rank rejoins with its own state. If the request is refused, it stays excluded.
         """
         roster, matchmaker = self.roster, self.matchmaker
-        if self.iteration is None and roster.holds(AWAY, roster.name) and not self._told_of_return:
+        if self.training.iteration is None and roster.holds(AWAY, roster.name) and not self._told_of_return:
             self._told_of_return = True
             log.warning(
                 f"rank {roster.name} has returned, and makes all steps that it has missed, so the others may wait for it. "
@@ -328,15 +348,18 @@ class ElasticTraining(Training):
             link = matchmaker.link(giver, ("request", self._requests), gone)
             self._requesting = True
             try:
-                counters = link.run(catch_up.take(link, self.parameters, self.hooks.handles))
+                counters = link.run(catch_up.take(link, self.training.parameters, self.training.hooks.handles))
             finally:
                 self._requesting = False
                 matchmaker.announce([], 0, State.COMPUTING)
             if counters is None:
                 return
-            self.steps, matchmaker.meeting, self.engine.round, self.started = counters
-            self._trained_until = self.steps
-        self.correction.reset(in_momentum=False)
+            self.training.steps, matchmaker.meeting, self.engine.round, has_started = counters
+            self.training.phase = Phase.STARTING
+            if has_started:
+                self.training.phase = Phase.TRAINING
+            self._trained_until = self.training.steps
+        self.training.correction.reset(in_momentum=False)
         self._returned = True
         roster.declare({(RESTING, self.number, roster.name): False, (AWAY, roster.name): False})
 
@@ -365,7 +388,7 @@ class ElasticTraining(Training):
             return False
         if self._requests_earlier_model():
             return False
-        if outside_step and not self.shadow.holds_trained_weights():
+        if outside_step and not self.training.shadow.holds_trained_weights():
             return False
         return not roster.holds(RESTING, self.number, roster.name)
 
@@ -376,16 +399,16 @@ class ElasticTraining(Training):
             self.roster.tell(name)
             catch_up.refuse(link)
             return
-        counters = Counters(self.steps, matchmaker.meeting, self.engine.round, self.started)
+        counters = self._counters(self.training.steps)
         with suppress(Interrupted):
-            link.run(catch_up.give(link, self.parameters, self.hooks.handles.values(), counters))
+            link.run(catch_up.give(link, self.training.parameters, self.training.hooks.handles.values(), counters))
 
-    # --- as a member of the job ---
+    # --- during collective calls ---
 
     def poll(self, serving: bool) -> None:
-        if self._busy or not self.connected:
+        if self._busy or not self.training.connected:
             return
-        self.engine.poll(self.shadow)
+        self.engine.poll(self.training.shadow)
         if self._requests_earlier_model():
             self._serve_requests(outside_step=True)
         if not serving:
@@ -414,10 +437,10 @@ class ElasticTraining(Training):
         ready = self._since_exchange and not engine.pending() and matchmaker.view == self.roster.view
         self._since_exchange = 0
         if ready and matchmaker.offers(name, engine.round) and not self._awaits_earlier_model():
-            with suppress(Interrupted), self._occupied(), engine.outside_step(self.shadow):
+            with suppress(Interrupted), self._occupied(), engine.outside_step(self.training.shadow):
                 self._exchange_with_partner(idle=True)
             return
-        self.attendance.idle += (offer.exchange + 1 - engine.round) * self.every
+        self.attendance.idle += (offer.exchange + 1 - engine.round) * self.training.every
         self.attendance.finished = self.job.current_call == "close"
         matchmaker.meeting = offer.meeting
         self._sit_out(until=offer.exchange + 1)
@@ -433,13 +456,10 @@ class ElasticTraining(Training):
         """
         engine = self.engine
         if not self.matchmaker.patience and self.team.is_member:
-            with engine.outside_step(self.shadow):
+            with engine.outside_step(self.training.shadow):
                 while engine.round < until:
-                    engine.exchange_over(None, self.steps, idle=True)
+                    engine.exchange_over(None, self.training.steps, idle=True)
         engine.round = until
-
-    def is_awaited(self, name: int | None = None) -> bool:
-        return False
 
     def depart(self, steps: int) -> None:
         """Agree on which ranks train, on the step count and on the next exchange, once all have reached a collective call.
@@ -447,18 +467,18 @@ class ElasticTraining(Training):
         `steps` is the highest step count of the participants, all of which must call this method.
         """
         self.follow_view()
-        self._before_call = self.ranks.names, self.team.names
+        self._before_call = self.training.ranks.names, self.team.names
         if not self.team.names:
             self._rebuild(self._freshest())
-        own = Counters(steps, self.matchmaker.meeting, self.engine.round, self.started)
-        gathered = self.ranks.all_gather(own if self.team.is_member else None)
+        own = self._counters(steps)
+        gathered = self.training.ranks.all_gather(own if self.team.is_member else None)
         counted = [one for one in gathered if one is not None] or [own]
-        self.steps = max(one.steps for one in counted)
+        self.training.steps = max(one.steps for one in counted)
         self.matchmaker.meeting = 1 + max(one.meeting for one in counted)
         if self.matchmaker.patience:
             self.matchmaker.note_call(self.engine.partners)
             # A straggler may have offered later exchanges to ranks in this call. Those pairs must not lose their turn.
-            self.engine.round = self.steps // self.every
+            self.engine.round = self.training.steps // self.training.every
         else:
             self._sit_out(until=max(one.exchange for one in counted))
         self.attendance.finished = False
@@ -466,8 +486,10 @@ class ElasticTraining(Training):
 
     def _freshest(self) -> list[int]:
         """Return the ranks whose last training step is the latest. All participants of a collective call must call this."""
-        last_steps = self.ranks.all_gather(self._trained_until)
-        return [name for name, step in zip(self.ranks.names, last_steps, strict=True) if step == max(last_steps)]
+        last_steps = self.training.ranks.all_gather(self._trained_until)
+        return [
+            name for name, step in zip(self.training.ranks.names, last_steps, strict=True) if step == max(last_steps)
+        ]
 
     def conclude(self, attended: bool) -> None:
         """Record in the `Roster` which ranks train this model after a collective call, and update the training to match.
@@ -479,14 +501,14 @@ class ElasticTraining(Training):
         if attended and self.team.names != members:
             self.roster.declare({(RESTING, self.number, name): name not in self.team.names for name in present})
         if not attended:
-            self.started = True
-            self.start_check.detector.remove()
+            self.training.phase = Phase.TRAINING
+            self.training.start_check.detector.remove()
         self.follow_view()
         self._rebuild(self._members())
 
     def settle(self) -> None:
         with suppress(Interrupted), self._occupied():
-            self._finish_outside_step()
+            self.training.finish_outside_step()
 
     def before_load(self) -> None:
         self.settle()
@@ -498,4 +520,3 @@ class ElasticTraining(Training):
     def close(self) -> None:
         self.roster.declare({(CLOSED, self.number): True})
         self.roster.models.discard(self.number)
-        super().close()

@@ -103,7 +103,7 @@ class PairsEngine(Engine):
         model = sum(tensors.local(one.tensor).nbytes for one in self._parameters)
         sent = sum(bucket.blocks for bucket in self.buckets) * (buckets.BYTES_PER_BLOCK / self.team.siblings.size + 4)
         return (
-            f"{self.method.label} on {self.team.hood.graph.name} sends {byte_text(sent)} to one partner in an "
+            f"on {self.team.hood.graph.name} sends {byte_text(sent)} to one partner in an "
             "exchange, and more for blocks that need more than 4 bits. "
             f"Extra memory: {byte_text(self.nbytes())}, or {self.nbytes() / max(model, 1):.1f} times the size of the model"
         )

@@ -53,14 +53,9 @@ class CommonNorm:
 
 
 class Meeting:
-    """Finds out whether all ranks can take part in `Job.sum_sketches`: each wants to, or waits in a collective call.
-
-    Attributes:
-        is_stepping: Whether this rank has begun a step that is not counted yet.
-    """
+    """Finds out whether all ranks can take part in `Job.sum_sketches`: each wants to, or waits in a collective call."""
 
     def __init__(self, job: Job, number: int):
-        self.is_stepping = False
         self._job = job
         self._inquiry = Inquiry(job, ("norm", number), "in clip_grad_norm_(), which all ranks must call,")
         self._refused: set[Occasion] = set()
@@ -78,16 +73,16 @@ class Meeting:
             own = NO
         return bool(self._inquiry.ask(self._occasion(), own, others, lambda: job.awaited() is not None))
 
-    def answer(self) -> None:
-        self._inquiry.answer(self._answer_to)
+    def answer(self, is_stepping: bool) -> None:
+        self._inquiry.answer(lambda asked: self._answer_to(asked, is_stepping))
 
-    def _answer_to(self, asked: Occasion) -> int | None:
+    def _answer_to(self, asked: Occasion, is_stepping: bool) -> int | None:
         own = self._occasion()
         if asked[:-1] != own[:-1]:
             return None
         if asked < own:
             return NO
-        if self.is_stepping:
+        if is_stepping:
             self._refused.add(asked)
             return NO
         if self._job.current_call:

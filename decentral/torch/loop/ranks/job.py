@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from functools import cache
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import numpy as np
 
@@ -22,6 +22,7 @@ from decentral.state import Array
 from decentral.torch.loop.ranks import ending
 from decentral.torch.loop.ranks.agents import Layout
 from decentral.torch.loop.ranks.calls import Calls
+from decentral.torch.loop.ranks.membership import Member, Phase
 from decentral.torch.loop.ranks.roster import Clock, Roster, Wait
 from decentral.transport import collectives
 from decentral.transport.progress import POLL
@@ -60,73 +61,6 @@ class Script(Enum):
     ENDED = auto()
     FAILED = auto()
     ENDED_OR_FAILED = auto()
-
-
-class Member(Protocol):
-    """The interface through which a `Job` controls the training of one model; see `training.Training`."""
-
-    steps: int
-    started: bool
-    survives: bool
-    synchronous: bool
-
-    @property
-    def connected(self) -> bool:
-        """Return whether this rank currently takes part in the exchanges of the model."""
-
-    def start(self, stepping: bool) -> None:
-        """Check and synchronize the ranks before a first step.
-
-        `stepping` tells whether this rank is about to step. This call is COLLECTIVE.
-        """
-
-    def arrive(self) -> None:
-        """Complete any deferred updates of the parameters, before this rank waits in a collective call."""
-
-    def poll(self, serving: bool) -> None:
-        """Process the messages of other ranks without blocking, while this rank waits for something else.
-
-        `serving` means that this rank makes no step during the wait, so a fault-tolerant training also answers requests for exchanges.
-        """
-
-    def conclude(self, attended: bool) -> None:
-        """Update the training after a collective call.
-
-        `attended` is false if the other ranks completed the call without this rank, because it had timed out.
-        """
-
-    def is_awaited(self, name: int | None = None) -> bool:
-        """Return whether a neighbor has begun an exchange that this rank has not.
-
-        If `name` is given, only the neighbor to which the launcher gave that rank number is checked.
-        """
-
-    def idle_step(self, waiting: bool = True, finished: bool = False) -> None:
-        """Count a step without a gradient and take part in its exchange, so that the neighbors are not blocked.
-
-        `waiting` is true during a collective call, and false if the script has skipped a step. `finished` is true if
-        the collective call is `Peers.close`.
-        """
-
-    def depart(self, steps: int) -> None:
-        """Adopt `steps`, the largest step count of any rank, after all ranks have arrived at a collective call."""
-
-    def settle(self) -> None:
-        """Complete all messages in flight. All ranks must have made the same number of steps."""
-
-    def revoke(self) -> None:
-        """Revoke the training's MPI communicator after ranks have died, which wakes the ranks that are blocked on it."""
-
-    def abandon(self) -> None:
-        """Discard the exchange in progress after ranks have died. The next step restarts the method."""
-
-    def close(self) -> None:
-        """Remove the training from the job, and its hooks from the model and the optimizers.
-
-        Call `settle` first. This call is COLLECTIVE.
-        """
-
-    def owns(self, parameter: Any) -> bool: ...
 
 
 @cache
@@ -247,7 +181,7 @@ class Job:
         return self.calls
 
     def _elastic_calls(self) -> Calls | None:
-        return None if any(member.synchronous for member in self.members.values()) else self.calls
+        return None if any(member.membership.is_synchronous for member in self.members.values()) else self.calls
 
     def numbering(self) -> tuple[int, int]:
         """Return `Peers.rank` and `Peers.ranks`: this rank's index among the remaining ranks, and the number of those ranks.
@@ -267,13 +201,13 @@ class Job:
     def poll(self, serving: bool = False) -> None:
         """Let the trainings of all models answer other ranks while this rank waits; see `Member.poll`."""
         for member in list(self.members.values()):
-            member.poll(serving)
+            member.membership.poll(serving)
         if time.monotonic() > self._ended_at + GRACE:
             self._act_on_exit()
 
     def _settle(self) -> None:
         for member in self.members.values():
-            member.settle()
+            member.membership.settle()
 
     # --- calls that all ranks make ---
 
@@ -401,7 +335,7 @@ class Job:
 
     def _conclude(self, attended: bool) -> None:
         for member in list(self.members.values()):
-            member.conclude(attended)
+            member.membership.conclude(attended)
 
     def _call_on_all(self, call: str, number: int, work: Callable[[], T]) -> T:
         def attempt() -> tuple[T]:
@@ -421,7 +355,7 @@ class Job:
         If all trainings have started, this returns without communication. A rank that is in a collective call takes
         part with `stepping=False`. If no rank is about to step, the start is postponed.
         """
-        if all(member.started for member in self.members.values()):
+        if all(member.phase is Phase.TRAINING for member in self.members.values()):
             return
         if (calls := self._elastic_calls()) is not None:
             if stepping:
@@ -434,7 +368,7 @@ class Job:
 
     def _start(self, stepping: bool) -> None:
         """Call `Member.start` for each training that has not started on at least one rank. This call is COLLECTIVE."""
-        waiting = self.ranks.all_gather({key for key, member in self.members.items() if not member.started})
+        waiting = self.ranks.all_gather({key for key, member in self.members.items() if member.phase is Phase.STARTING})
         for key in sorted(set().union(*waiting)):
             self.members[key].start(stepping)
 
@@ -453,7 +387,7 @@ class Job:
     def _depart(self, every: Array) -> None:
         self.meetings += 1
         for key, member in self.members.items():
-            member.depart(int(every[:, 2 + key].max()))
+            member.membership.depart(int(every[:, 2 + key].max()))
         self._called = int(every[:, 1].max())
 
     def _meet(self, call: str, number: int) -> None:
@@ -481,7 +415,7 @@ class Job:
         while behind := {
             key: most[key] - m.steps
             for key, m in self.members.items()
-            if m.synchronous and m.connected and m.steps < most[key]
+            if m.membership.is_synchronous and m.connected and m.steps < most[key]
         }:
             self._idle(self.awaited() or self.members[max(behind, key=behind.__getitem__)], f"peers.{call}")
         every = rendezvous.close()
@@ -546,11 +480,11 @@ class Job:
 
     def awaited(self) -> Member | None:
         """Return a training in which a neighbor is waiting for this rank's next exchange, or None."""
-        return next((member for member in self.members.values() if member.is_awaited()), None)
+        return next((member for member in self.members.values() if member.membership.is_awaited()), None)
 
     def _idle(self, member: Member, call: str) -> None:
         self._act_on_exit()
-        member.idle_step(finished=call == "peers.close")
+        member.membership.idle_step(finished=call == "peers.close")
 
     def _act_on_exit(self) -> None:
         """Abort all ranks if this rank's script has failed.
@@ -579,7 +513,7 @@ class Job:
         except Exception as error:
             if self.ranks.lost(error):
                 for member in self.members.values():
-                    member.revoke()
+                    member.membership.team.revoke()
             raise
 
     @contextmanager
@@ -617,8 +551,8 @@ class Job:
             self.calls.roster.move(self.mailbox())
             self.calls.roster.report_absences(silently=self._elastic_calls() is None)
         for member in self.members.values():
-            member.revoke()
-            member.abandon()
+            member.membership.team.revoke()
+            member.membership.abandon()
 
     # --- the end ---
 
@@ -650,5 +584,5 @@ class Job:
 
     def _settle_called(self) -> int:
         for number in self.members.keys() if self._called == ANY else self.members.keys() & {self._called}:
-            self.members[number].settle()
+            self.members[number].membership.settle()
         return self._called

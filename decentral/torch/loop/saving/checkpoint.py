@@ -43,14 +43,14 @@ from decentral import formats
 from decentral.errors import ConfigError, DivergedError
 from decentral.torch import sharding, tensors
 from decentral.torch.loop.choice import releases
-from decentral.torch.loop.choice.options import INNER
+from decentral.torch.loop.choice.traits import INNER
 from decentral.torch.loop.core.monitor import Agenda
-from decentral.torch.loop.core.training import Attendance, Iteration, Training
+from decentral.torch.loop.core.training import Iteration, Training
 from decentral.torch.loop.engines.gossip import GossipEngine
 from decentral.torch.loop.model.load_detection import Change
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.iterations import Order
-from decentral.torch.loop.optimizer.spikes import SpikeGuard
+from decentral.torch.loop.ranks.membership import Attendance, Phase
 from decentral.torch.loop.saving import frozen, migration, model_state, storage
 from decentral.torch.loop.saving.storage import KIND
 from decentral.transport import status
@@ -80,7 +80,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "team": [ranks.names.index(name) for name in training.team.names if name in ranks.names],
         "rotates": training.team.rotates,
         "gap": training.gap,
-        "attendance": asdict(training.attendance),
+        "attendance": asdict(training.membership.attendance),
         "order": asdict(training.iterations.order),
         "weight_change": training.start_check.detector.change().value,
         "iteration": training.iteration and training.iteration.resumes_at,
@@ -88,7 +88,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "engine": None,
         "in_flight": _keys_of_messages(training),
         "division": _division(training),
-        "spikes": {selection: asdict(guard) for selection, guard in training.spike_guards.items()},
+        **training.clipping.state_dict(),
         "before_load": training.reloads.before and asdict(training.reloads.before),
         "shifting": sorted(training.hooks.shifting),
     }
@@ -97,8 +97,6 @@ def state_of(training: Training) -> dict[str, Any]:
         state["place"] = training.team.place()
         state["agenda"] = asdict(training.monitor.agenda)
         state["shadow"] = training.shadow.state_dict()
-        if training.relay is not None:
-            state |= training.relay.state_dict()
     return state
 
 
@@ -169,7 +167,7 @@ def load(training: Training, state: Any, obstacle: str = "") -> None:
 
 def watch_weights(training: Training, state: dict[str, Any]) -> None:
     earlier = Change(state.get("weight_change", Change.NONE.value))
-    training.started = False
+    training.phase = Phase.STARTING
     training.start_check.watch_again(fresh=not training.steps, earlier=earlier)
     training.reloads.resume(state)
 
@@ -208,12 +206,9 @@ def _load_parameters(training: Training, state: dict[str, Any]) -> None:
     training.team.rotates = state.get("rotates", False)
     training.gap = state["gap"]
     training.hooks.shifting = set(state.get("shifting", ()))
-    training.overflows.own = training.overflows.of_all = 0
-    training.spike_guards.clear()
-    for selection, guard in deepcopy(state.get("spikes", {})).items():
-        training.spike_guards[selection] = SpikeGuard(**guard)
+    training.clipping.load_norms(state)
     training.iteration = None if state.get("iteration") is None else Iteration(state["iteration"])
-    training.attendance = Attendance(**state["attendance"])
+    training.membership.attendance = Attendance(**state["attendance"])
     if "order" in state:
         training.iterations.load(Order(**deepcopy(state["order"])))
 
@@ -269,8 +264,7 @@ def _load_method(training: Training, state: dict[str, Any]) -> bool:
     if "agenda" in state:
         training.monitor.agenda = Agenda(**state["agenda"])
         training.shadow.load_state_dict(state["shadow"])
-    if "relay" in state and training.relay is not None:
-        training.relay.load_state_dict(state)
+    training.clipping.load_sketches(state)
     return fits
 
 
@@ -293,17 +287,17 @@ def save(training: Training, folder: Path, others: tuple[Any, ...], done: Any, w
     """
     ranks = training.job.world
     members: Any = training.job.members.values()
-    if any(other is not training and folder.resolve() in other.folders for other in members):
+    if any(other is not training and folder.resolve() in other.saves.folders for other in members):
         raise ConfigError(
             f'another model saves to "{folder}" too, and they would overwrite each other: give each a folder of its own'
         )
-    training.folders.add(folder.resolve())
+    training.saves.folders.add(folder.resolve())
     done = ranks.together(lambda: _checked_save(training, others, done))
-    sites = training.sites
+    sites = training.saves.sites
     sees_request = sites.listed is not None and os.path.exists(sites.listed.pause)
-    own = done, sites.own, os.uname().nodename, os.urandom(8).hex(), sees_request, training.overflows.own
+    own = done, sites.own, os.uname().nodename, os.urandom(8).hex(), sees_request, training.clipping.overflows.own
     given, numbers, hosts, tokens, requests, overflows = zip(*ranks.all_gather(own), strict=True)
-    training.overflows.check_save(list(overflows))
+    training.clipping.overflows.check_save(list(overflows))
     sites.hosts |= dict(zip(numbers, hosts, strict=True))
     if min(given) != max(given):
         training.warning(

@@ -34,15 +34,17 @@ Content = dict[str, Any]
 def resume(training: Training, folder: Path, others: tuple[Any, ...], allow_missing: bool) -> int:
     """Load the state to continue from, and return its `done` value, or 0 if there is none. This call is COLLECTIVE."""
     world = training.job.world
-    allow_missing = allow_missing or training.sites.listed is not None
+    allow_missing = allow_missing or training.saves.sites.listed is not None
     files = storage.Folder(folder, world)
     saved = files.newest(allow_missing)
-    training.resumed_from = folder.resolve()
+    training.saves.resumed_from = folder.resolve()
     if saved is not None:
         Resumption(training, files, saved, others, allow_missing).run()
         return saved.done
-    if training.sites.listed is not None:
-        training.sites.continue_with(dict(world.all_gather((training.sites.own, os.uname().nodename))), training.steps)
+    if training.saves.sites.listed is not None:
+        training.saves.sites.continue_with(
+            dict(world.all_gather((training.saves.sites.own, os.uname().nodename))), training.steps
+        )
     return 0
 
 
@@ -101,9 +103,9 @@ class Resumption:
     def _owned_files(self) -> dict[int, int]:
         if self.is_resized and len(self.of_lane) != self.ranks.size:
             return {}
-        if self.training.sites.listed is not None:
+        if self.training.saves.sites.listed is not None:
             by_site = {site: number for number, site in enumerate(self.sites)}
-            named = [by_site.get(site, -1) for site in self.ranks.all_gather(self.training.sites.own)]
+            named = [by_site.get(site, -1) for site in self.ranks.all_gather(self.training.saves.sites.own)]
             return {rank: number for rank, number in enumerate(named) if number in self.seen[rank]}
         owned: dict[int, int] = {}
         unclaimed = list(self.of_lane)
@@ -146,7 +148,7 @@ class Resumption:
 
     def _earlier_file(self) -> Content:
         """Return the file that this rank's site wrote before it left, if its disk has one. This call is not collective."""
-        sites = self.training.sites
+        sites = self.training.saves.sites
         for path in [] if self.is_resized else self.files.earlier_files(self.saved):
             with suppress(ConfigError):
                 content = _checked_file(storage.read(path), self.training, len(self.others))
@@ -156,7 +158,7 @@ class Resumption:
 
     def _follow_sites(self, earlier: Content, has_file: bool) -> None:
         """Take the number of this disk's site, and record and say who is absent or new."""
-        sites = self.training.sites = Sites.of_launcher()
+        sites = self.training.saves.sites = Sites.of_launcher()
         claim = earlier.get("site")
         if sites.listed is not None:
             claim = sites.own
@@ -180,7 +182,11 @@ class Resumption:
     def _take_saved_places(self, state: Content) -> None:
         """If the hosts are listed in another order, let each rank be the node of the graph that its site was."""
         team = self.training.team
-        is_whole = self.training.synchronous and team.is_complete and team.experiment.transport.placement == "block"
+        is_whole = (
+            self.training.membership.is_synchronous
+            and team.is_complete
+            and team.experiment.transport.placement == "block"
+        )
         agents = self.ranks.all_gather(state.get("place", [-1])[0] if is_whole else -1)
         if agents != sorted(agents) == list(range(self.ranks.size)):
             self.training.disconnect()
@@ -232,7 +238,7 @@ class Resumption:
             if own:
                 states[k] = own["others"][k]
             elif _belongs_to_site(other, differs=len({one[k] for one in every}) > 1):
-                if earlier.get("site") == self.training.sites.own:
+                if earlier.get("site") == self.training.saves.sites.own:
                     states[k] = earlier["others"][k]
                 else:
                     skipped.add(k)
@@ -248,7 +254,9 @@ class Resumption:
         if (
             not own or self.layout.lanes != self.training.job.layout.lanes
         ):  # The script's seed would repeat its first batches.
-            torch.manual_seed(crc32(repr((torch.initial_seed(), self.training.sites.own, self.saved.steps)).encode()))
+            torch.manual_seed(
+                crc32(repr((torch.initial_seed(), self.training.saves.sites.own, self.saved.steps)).encode())
+            )
             return
         torch.set_rng_state(own["random"])
         if "random_cuda" in own and torch.cuda.is_available():

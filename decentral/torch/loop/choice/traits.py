@@ -1,0 +1,58 @@
+"""What `join` knows about each method, beyond the method's own class."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+INNER = "lt-admm-cc-inner"
+PARTS_KEYS = ("parts", "exchange")
+"""Without the name of a method, these keys select `INNER`."""
+INSIDE_KEYS = {"name", "compressor", "dual_step", "mixing_momentum", "mixing_step", "penalty", "delay", "gains"}
+INSIDE_KEYS |= {"outer_momentum", *PARTS_KEYS}
+"""A method that works inside the optimizer accepts only these keys. The user's optimizer determines the others."""
+LEAD_KEYS = {"step_size", "mixing_step", "reference_step", "warm_start", "estimator"}
+"""Without the name of a method, these keys select LEAD."""
+
+
+class EngineKind(Enum):
+    """How a method exchanges. All but the first work inside the optimizer, by adding a dual variable in its step hooks."""
+
+    FLAT = auto()
+    PAIRS = auto()
+    GOSSIP = auto()
+    COMMON_MODEL = auto()
+
+
+@dataclass(frozen=True)
+class Traits:
+    """The defaults describe a method that runs its own rounds on the optimizer's displacement.
+
+    Attributes:
+        engine: Its engine, if the optimizer has step hooks.
+        topology: Its graph if the user names none, or "" for the general default.
+        can_be_elastic: Whether it can continue without a collective call when a rank is slow or lost.
+        ignores_patience: Whether it has a `patience` only in configured runs.
+        has_muon_rule: Whether it corrects Muon by a rule of its own. Otherwise its gains by entry correct any optimizer.
+        adapts_to_optimizer: Whether its defaults depend on `every` and on the kind of optimizer, which its label names.
+    """
+
+    engine: EngineKind = EngineKind.FLAT
+    topology: str = ""
+    can_be_elastic: bool = False
+    ignores_patience: bool = False
+    has_muon_rule: bool = False
+    adapts_to_optimizer: bool = False
+
+
+TRAITS = {
+    INNER: Traits(EngineKind.GOSSIP, adapts_to_optimizer=True),
+    "primal-dual": Traits(EngineKind.GOSSIP, has_muon_rule=True),
+    "pairs": Traits(EngineKind.PAIRS, topology="one-peer", can_be_elastic=True, has_muon_rule=True),
+    "d-psgd": Traits(ignores_patience=True),
+    "atc-tracking": Traits(ignores_patience=True),
+}
+
+
+def traits_of(name: str) -> Traits:
+    return TRAITS.get(name, Traits())

@@ -1,0 +1,306 @@
+"""Gradient clipping by the norm of the mean gradient, which no rank has.
+
+A batch with a rare label has a long gradient, so clipping by each rank's own norm would suppress that label. Instead each
+rank folds its gradient, with random signs, into a short vector. This *sketch* is linear and nearly keeps norms. So the mean
+of the ranks' sketches has about the norm of their mean gradient.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from copy import deepcopy
+from dataclasses import asdict, astuple, dataclass
+from typing import Any
+from zlib import crc32
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from decentral import logs
+from decentral.state import Array
+from decentral.torch import tensors
+from decentral.torch.loop.model.parameters import ModelParameters
+from decentral.torch.loop.optimizer.overflows import Overflows
+from decentral.torch.loop.optimizer.sketch import LENGTH, sketch_of
+from decentral.torch.loop.optimizer.spikes import SpikeGuard
+from decentral.torch.loop.ranks.common_norms import Meeting
+from decentral.torch.loop.ranks.job import Job, empty_message
+from decentral.torch.loop.ranks.membership import Phase
+from decentral.torch.loop.ranks.relay import Relay
+from decentral.torch.loop.ranks.team import Team
+
+log = logs.Logger(__name__, stderr=True)
+
+FINITE = LENGTH
+OVERFLOWED = LENGTH + 1
+"""A message is a sketch, followed by the numbers of ranks whose gradients are finite, and not finite."""
+
+
+@dataclass
+class Estimate:
+    """What a rank knows about the mean gradient.
+
+    Attributes:
+        norm: The norm of the mean of the finite gradients.
+        is_own_finite, is_any_finite: Whether the gradient of this rank is finite, and that of any rank.
+        returned: The norm that the script gets.
+        needs_meeting: Whether all ranks are about to compute the current norm instead.
+    """
+
+    norm: float = 0.0
+    is_own_finite: bool = True
+    is_any_finite: bool = True
+    returned: float = 0.0
+    needs_meeting: bool = False
+
+    @classmethod
+    def of(cls, own: Array, total: Array) -> Estimate:
+        norm = returned = _norm_of_mean(total)
+        if total[OVERFLOWED]:
+            returned = math.inf
+        return cls(norm, bool(own[FINITE]), bool(total[FINITE]), returned)
+
+
+@dataclass(frozen=True)
+class Progress:
+    """Where the training stands: its steps so far, the steps between two exchanges, and its phase."""
+
+    steps: int
+    every: int
+    phase: Phase
+
+
+class Clipping:
+    """The clipping of one training. With `hides_parts` it uses earlier sketches of the other ranks, and does not wait."""
+
+    def __init__(self, job: Job, team: Team, number: int, parameters: ModelParameters, hides_parts: bool):
+        self.overflows = Overflows()
+        self._job = job
+        self._team = team
+        self._number = number
+        self._parameters = parameters
+        self._relays_sketches = hides_parts and job.layout.lanes == job.siblings.size
+        self._relay: Relay | None = None  # It carries the sketches while this rank exchanges.
+        self._spike_guards: dict[int, SpikeGuard] = defaultdict(SpikeGuard)  # for each set of parameters
+        self._meeting = Meeting(job, number)
+
+    # --- beside the exchanges of the model ---
+
+    def connect(self) -> None:
+        if self._relays_sketches and self._team.siblings.lane == 0:
+            self._relay = Relay(self._team)
+
+    def disconnect(self) -> None:
+        self._relay = None
+
+    def send(self, step: int) -> None:
+        if self._relay is not None:
+            self._relay.send(f"in step {step}")
+
+    def receive(self) -> None:
+        if self._relay is not None:
+            self._relay.receive()
+
+    def answer(self, is_stepping: bool) -> None:
+        """Answer the ranks that ask for a meeting. `is_stepping` says that this rank has begun a step that is not counted yet."""
+        if self._relays_sketches and self._job.ranks.size > 1:
+            self._meeting.answer(is_stepping)
+
+    # --- entries of a saved state ---
+
+    def state_dict(self) -> dict[str, Any]:
+        state: dict[str, Any] = {
+            "spikes": {selection: asdict(guard) for selection, guard in self._spike_guards.items()}
+        }
+        if self._relay is not None:
+            state |= self._relay.state_dict()
+        return state
+
+    def load_norms(self, state: dict[str, Any]) -> None:
+        """Load the recent norms, which suit any ranks and any graph."""
+        self.overflows.own = 0
+        self.overflows.of_all = 0
+        self._spike_guards.clear()
+        for selection, guard in deepcopy(state.get("spikes", {})).items():
+            self._spike_guards[selection] = SpikeGuard(**guard)
+
+    def load_sketches(self, state: dict[str, Any]) -> None:
+        if "relay" in state and self._relay is not None:
+            self._relay.load_state_dict(state)
+
+    # --- a call of the script ---
+
+    @torch.no_grad()
+    def clip(self, parameters: list[Tensor], max_norm: float, now: Progress) -> Tensor:
+        """Implement `Peers.clip_grad_norm_`."""
+        starts = _starts([*self._parameters.named.values(), *parameters])
+        device = torch.device("cpu")
+        if parameters:
+            device = tensors.local(parameters[0]).device
+        numbered = [(starts[id(p)], p.grad) for p in parameters if p.grad is not None]
+        gradients = [tensors.local(gradient) for _, gradient in numbered]
+        if self._relays_sketches or self._team.experiment.transport.patience:
+            selection = crc32(repr([starts[id(p)] for p in parameters]).encode())
+            estimate = self._estimate_of_agent(numbered, selection, now)
+            if not estimate.is_own_finite:
+                self._drop(gradients, now)
+        else:
+            own = _message(sketch_of(numbered))
+            estimate = Estimate.of(own, self._sum_with_all(own))
+        self.overflows.count(estimate.is_own_finite, estimate.is_any_finite)
+
+        # The factor leaves out an overflow, because the GradScaler of another rank would not skip a step with NaN.
+        factor = max_norm / (estimate.norm + 1e-6)
+        if factor < 1 and gradients:
+            torch._foreach_mul_(gradients, factor)
+        return torch.full((), estimate.returned, device=device)
+
+    def _sum_with_all(self, own: Array) -> Array:
+        total = self._job.sum_sketches(own)
+        ranks = self._job.world.size
+        self._team.direct.sent += 2 * (ranks - 1) * own.nbytes // ranks
+        return total
+
+    def _estimate_of_agent(self, gradients: list[tuple[int, Tensor]], selection: int, now: Progress) -> Estimate:
+        """Let the first rank of this agent estimate the norm, without waiting. `selection` identifies the clipped parameters."""
+        siblings = self._team.siblings
+        estimate = Estimate()
+        own = empty_message()
+        if siblings.lane == 0:
+            own = _message(sketch_of(gradients))
+            estimate = self._estimate_with_earlier(own, selection, now)
+            if self._relays_sketches:
+                with self._job.guarded():
+                    self._return_common_norm(estimate, selection, now)
+        estimate = Estimate(*siblings.ranks.all_gather(astuple(estimate))[0])
+        if estimate.needs_meeting:
+            current = self._estimate_in_meeting(own, selection)
+            estimate.returned = current.returned
+            estimate.is_any_finite = current.is_any_finite
+        return estimate
+
+    def _return_common_norm(self, estimate: Estimate, selection: int, now: Progress) -> None:
+        """Replace the returned norm by one that is equal on all ranks, or ask for a meeting. See `common_norms`."""
+        if (relay := self._relay) is not None:
+            relay.settle_norms()
+            common = relay.norms[selection]
+            common.hear(relay.exchange, estimate.returned)
+            common.count_call(now.steps)
+            if common.value is not None:
+                estimate.returned = common.value
+                someone_may_return = now.phase is Phase.STARTING and not self._team.is_complete
+                if common.calls <= common.usual_calls and not someone_may_return:
+                    return
+        estimate.needs_meeting = self._meeting.is_possible()
+
+    def _estimate_in_meeting(self, own: Array, selection: int) -> Estimate:
+        total = self._sum_with_all(own)
+        current = Estimate.of(own, total)
+        have_all_clipped = total[FINITE] + total[OVERFLOWED] == self._job.ranks.size
+        if self._relay is not None and have_all_clipped:  # A rank in another collective call would not know the norm.
+            common = self._relay.norms[selection]
+            common.usual_calls = common.calls
+            if total[OVERFLOWED]:
+                common.settle(self._relay.exchange, None)
+            else:
+                common.settle(self._relay.exchange, current.norm)
+        return current
+
+    def _estimate_with_earlier(self, own: Array, selection: int, now: Progress) -> Estimate:
+        """Combine this rank's message with earlier ones of the other ranks.
+
+        The ranks draw their batches independently. So while the model changes slowly, an earlier batch of another rank gives
+        this rank's factor the same distribution as the current one would. `spikes` handles sudden changes.
+        """
+        route: Relay | Letters | None = self._relay
+        if not self._relays_sketches:
+            route = Letters(self._job, self._team, self._number)
+        own_norm = _norm_of_mean(own)
+        if route is None:  # This rank is returning from a long pause.
+            return Estimate.of(own, own)
+        guard = self._spike_guards[selection]
+        reports = -1 - selection  # A negative number reaches only the neighbors.
+        total = own.copy()
+        with self._job.guarded():
+            for others in route.of_others(selection):
+                total += others
+            for report in route.of_others(reports):
+                guard.hear(report)
+        estimate = Estimate.of(own, total)
+        if not estimate.is_own_finite:
+            if isinstance(route, Letters):  # The others would keep the last finite sketch.
+                route.offer(selection, empty_message())
+            return estimate
+        verdict = guard.judge(now.steps, own_norm, route.age * now.every)
+        route.offer(reports, guard.report())
+        if verdict.is_passed_on:
+            route.offer(selection, own)
+        else:
+            route.repeat(selection)
+        if verdict.is_common:
+            estimate.norm = estimate.returned = max(estimate.norm, own_norm)
+        return estimate
+
+    def _drop(self, gradients: list[Tensor], now: Progress) -> None:
+        """Set gradients that are not finite to zero. The script may learn of them only after its step."""
+        torch._foreach_zero_(gradients)
+        overflows = self.overflows
+        if overflows.has_scaler:
+            return
+        overflows.dropped += 1
+        if overflows.dropped.bit_count() == 1 and self._team.siblings.lane == 0:
+            log.warning(
+                f"step {now.steps + 1}: the gradient of rank {self._job.world.rank} is not finite, so "
+                f"clip_grad_norm_ has set it to zero ({overflows.dropped} so far)"
+            )
+
+
+def _starts(parameters: list[Tensor]) -> dict[int, int]:
+    """Number all entries consecutively, and return the number of each parameter's first one, by the parameter's id."""
+    starts: dict[int, int] = {}
+    count = 0
+    for p in parameters:
+        if id(p) not in starts:
+            starts[id(p)] = count
+            count += p.numel() * (2 if p.is_complex() else 1)
+    return starts
+
+
+def _message(sketch: Array) -> Array:
+    message = empty_message()
+    if np.isfinite(sketch).all():
+        message[:LENGTH] = sketch
+        message[FINITE] = 1
+    else:
+        message[OVERFLOWED] = 1
+    return message
+
+
+def _norm_of_mean(total: Array) -> float:
+    return math.hypot(*total[:LENGTH].tolist()) / max(float(total[FINITE]), 1)
+
+
+class Letters:
+    """What clipping needs of a `Relay`, under `patience`: each rank writes to all, and reads the latest of each."""
+
+    age = 2
+
+    def __init__(self, job: Job, team: Team, number: int):
+        self._team = team
+        self._topic = "sketch", number
+        self._others = [name for name in self._team.names if name != self._team.own_name]
+        self._mailbox = job.mailbox()
+        self._mailbox.advance()
+
+    def offer(self, number: int, term: Array) -> None:
+        for name in self._others:
+            self._team.direct.sent += self._mailbox.send(name, (*self._topic, number), term)
+
+    def repeat(self, number: int) -> None:
+        """Do nothing, because the others keep the last letter."""
+
+    def of_others(self, number: int) -> list[Array]:
+        latest = [self._mailbox.peek(name, (*self._topic, number)) for name in self._others]
+        return [letter.view(np.float32) for letter in latest if letter is not None]

@@ -1,0 +1,160 @@
+"""Which ranks train a model, and what a rank does for the others while it does not.
+
+A training holds a `Membership`: the synchronous one of `core/synchronous.py`, or the elastic one of `pairs/elastic.py`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+
+if TYPE_CHECKING:
+    from decentral.torch.loop.ranks.team import Team
+
+SHORT_GAP = 32
+"""A rank that waits in a collective call stays among the active ranks for at least this many steps of the others."""
+
+
+@dataclass
+class Attendance:
+    """Counts of the steps in which this rank has trained or been idle, which decide when the others continue without it.
+
+    An idle rank takes part in the exchanges without computing gradients, and its dual variable stands in for its data.
+    That suits a short pause at the end of each epoch, but would bias the other ranks' weights in the long run.
+
+    Attributes:
+        idle: The number of steps that the other ranks have made since this rank last trained.
+        active: The number of this rank's own steps since its last idle period.
+        last_gap: The length of that idle period, in steps.
+        finished: Whether this rank has called `close`, or its script has ended.
+    """
+
+    idle: int = 0
+    active: int = 0
+    last_gap: int = 0
+    finished: bool = False
+
+    def note_step(self) -> None:
+        if self.idle:
+            self.last_gap, self.idle, self.active = self.idle, 0, 0
+        self.active += 1
+
+    @property
+    def has_stopped(self) -> bool:
+        """Return whether the other ranks should continue without this one.
+
+        A rank that has returned from a long pause is awaited longer, because it probably pauses in every epoch. After a
+        pause of 50 steps and 200 steps of training, it is awaited for 100.
+        """
+        return self.finished or self.idle >= max(SHORT_GAP, 2 * min(self.last_gap, self.active))
+
+
+class Phase(Enum):
+    """Where a training stands. In any phase, a rank that is not `connected` rests while the others train."""
+
+    STARTING = auto()
+    """The next step begins with `Job.roll_call`: after `join`, after a load, and when ranks have died or may return."""
+    TRAINING = auto()
+    CLOSED = auto()
+
+
+class Membership:
+    """Decides when this rank exchanges and with whom. The `team` has the active ranks, which currently train the model."""
+
+    is_synchronous: ClassVar[bool]
+
+    def __init__(self, team: Team):
+        self.team = team
+        self.attendance = Attendance()
+
+    def after_join(self) -> None:
+        """Finish the set-up, once the training has its first engine. This call is COLLECTIVE."""
+
+    def end_gradient(self) -> None:
+        """Note that the backward pass has ended."""
+
+    def begin_step(self) -> None:
+        """Complete what must precede an update of the weights."""
+        raise NotImplementedError
+
+    def end_step(self, is_marked: bool = False) -> None:
+        """Count a step, and exchange if that is due. `is_marked` says that the `Shadow` has sampled the present weights."""
+        raise NotImplementedError
+
+    def idle_step(self, waiting: bool = True, finished: bool = False) -> None:
+        """Count a step without a gradient and take part in its exchange, so that the neighbors are not blocked.
+
+        `waiting` is true during a collective call, and false if the script has skipped a step. `finished` is true if
+        the collective call is `Peers.close`. Only a synchronous membership makes such steps.
+        """
+        raise NotImplementedError
+
+    def skip_to(self, step: int, stop: int) -> int:
+        """Return the step that `Peers.range` yields next, from `step` to `stop`."""
+        return step
+
+    def review(self, stays: bool) -> None:
+        """Restart the method if a rank has stopped, or if the tensors or optimizers have changed.
+
+        All active ranks must call it. `stays` tells whether this rank is still active after a restart.
+        """
+        raise NotImplementedError
+
+    def before_load(self) -> None:
+        """Complete the exchange in progress, before the script loads a state."""
+        raise NotImplementedError
+
+    def poll(self, serving: bool) -> None:
+        """Process the messages of other ranks without blocking. `serving` means that this rank makes no step meanwhile."""
+        raise NotImplementedError
+
+    def is_awaited(self, name: int | None = None) -> bool:
+        """Return whether a neighbor waits for an `idle_step`. `name` selects a neighbor by its rank at the launch."""
+        return False
+
+    def depart(self, steps: int) -> None:
+        """Adopt `steps`, the largest step count of any rank, after all ranks have arrived at a collective call."""
+        raise NotImplementedError
+
+    def conclude(self, attended: bool) -> None:
+        """Update the training after a collective call. `attended` is false if the others made it without this rank."""
+
+    def settle(self) -> None:
+        """Complete all messages in flight. All ranks must have made the same number of steps."""
+        raise NotImplementedError
+
+    def abandon(self) -> None:
+        """Discard the exchange in progress after ranks have died."""
+        raise NotImplementedError
+
+    def close(self) -> None:
+        """Tell the other ranks that this training ends."""
+
+
+class Member(Protocol):
+    """What a `Job` needs of the training of one model."""
+
+    steps: int
+    phase: Phase
+    survives: bool
+    membership: Membership
+
+    @property
+    def connected(self) -> bool:
+        """Return whether this rank currently takes part in the exchanges of the model."""
+
+    def start(self, stepping: bool) -> None:
+        """Check and synchronize the ranks before a first step.
+
+        `stepping` tells whether this rank is about to step. This call is COLLECTIVE.
+        """
+
+    def arrive(self) -> None:
+        """Complete any deferred updates of the parameters, before this rank waits in a collective call."""
+
+    def close(self) -> None:
+        """Remove the training from the job, and its hooks from the model. Settle it first. This call is COLLECTIVE."""
+
+    def owns(self, parameter: Any) -> bool:
+        """Return whether the model has this parameter."""
