@@ -24,7 +24,7 @@ def configurations():
 
 
 def trains_a_neural_network(table):
-    if "algorithm" not in table:
+    if "algorithm" not in table or "study" in table:  # A study compares methods, and recommends none.
         return False
     problem = table.get("problem", {})
     return "task" in problem or "model" in problem or RECIPE["name"] in str(table["algorithm"])
