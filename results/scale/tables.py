@@ -35,3 +35,30 @@ def data() -> str:
         share = growth.pop("share_bytes")
         rows.append([source, *(f"{grown / share:.1f}" for grown in growth.values())])
     return markdown(["source", "peak of other ranks", "peak of rank 0", "rank 0 at the end"], rows)
+
+
+def main_job() -> str:
+    measured = read("ranks.csv")
+    without_metrics = {(row["ranks"], row["rank"]): row for row in measured if row["every"] != "1"}
+    rows = []
+    for row in measured:
+        if row["every"] != "1":
+            continue
+        plain = without_metrics[row["ranks"], row["rank"]]
+        set_up = f"{float(row['setup_cpu']):.1f}", f"{float(row['setup_bytes']) / 1e6:.1f}"
+        memory = f"{float(row['setup_peak']) / 1e6:.0f} / {float(row['peak']) / 1e6:.0f}"
+        milliseconds = " / ".join(f"{1e3 * float(one['round_cpu']):.1f}" for one in (row, plain))
+        kilobytes = " / ".join(f"{float(one['round_bytes']) / 1e3:.1f}" for one in (row, plain))
+        rows.append([row["ranks"], row["rank"], *set_up, memory, milliseconds, kilobytes])
+    header = ["set-up: CPU s", "set-up: MB sent", "peak MB, set-up / run", "round: CPU ms", "round: kB sent"]
+    return markdown(["ranks", "rank", *header], rows, text_columns=2)
+
+
+def latency() -> str:
+    measured = read("latency.csv")
+    least = float(measured[-1]["round_wall"])
+    rows = [
+        [row["every"], f"{float(row['round_wall']) / least:.2f}", f"{float(row['round_bytes']) / 1e3:.1f}"]
+        for row in measured
+    ]
+    return markdown(["`record.every`", "relative time of a round", "kB sent per rank and round"], rows)
