@@ -6,24 +6,13 @@ typical one. So a run measures the error on its own vectors. Without a measureme
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from decentral.algorithms.facts import Facts
 from decentral.algorithms.stability import typical_variance
-
-if TYPE_CHECKING:
-    from decentral.algorithms.facts import Facts
 
 CLEARLY_MORE = 1.5
 """A measured variance replaces the typical one if it is this many times as large. Less may be chance."""
-
-
-@dataclass(frozen=True)
-class MeasuredError:
-    """`relative` is ‖C(v) − v‖² / ‖v‖² for this compressor."""
-
-    compressor: Any
-    relative: float
 
 
 def variance(compressor: Any, facts: Facts) -> float:

@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
 
-from decentral.algorithms.compression_error import MeasuredError
+
+class MeasuredError(NamedTuple):
+    """`relative` is ‖C(v) − v‖² / ‖v‖² for this compressor."""
+
+    compressor: Any
+    relative: float
 
 
 @dataclass(eq=False, repr=False)  # generating these methods would slow the start of every rank

@@ -8,8 +8,7 @@ from typing import Any
 import numpy as np
 
 from decentral.algorithms.base import compressor_of, is_auto
-from decentral.algorithms.compression_error import MeasuredError
-from decentral.algorithms.facts import Facts
+from decentral.algorithms.facts import Facts, MeasuredError
 from decentral.autotune.failures import TrialOracle
 from decentral.estimators import SGD, Full
 from decentral.loop import Setup

@@ -43,7 +43,7 @@ def test_an_even_comparison_says_nothing(ran):
 def test_other_problems(ran):
     weak, strong = ({"problem": {"l2": l2}} for l2 in (0.1, 10.0))
     lead, cedas = ran("lead", config=weak), ran("cedas", config=strong)
-    assert said(lead, cedas) == ["the methods ran with different values of problem.l2"]
+    assert said(lead, cedas) == ["the methods ran with different values of problem.l2: set the same for all methods"]
     assert not said(lead, ran("lead", config=strong))  # a study of one method
     assert not said(lead, ran("lead", config=strong), cedas, ran("cedas", config=weak))
 
@@ -101,7 +101,7 @@ def test_a_local_optimizer(ran):
     assert said(ran("lead", estimator={"name": "momentum", "steps": 5, "batch": 2}), ran("cedas")) == [
         "only LEAD used local steps and momentum: for lead, set algorithm.estimator.steps = 1 and "
         "algorithm.estimator.momentum = 0, unless the methods are to differ by design",
-        "algorithm.estimator differs (momentum for LEAD; saga for CEDAS)",
+        "algorithm.estimator differs (momentum for LEAD; saga for CEDAS): set the same for all methods",
     ]
 
 
@@ -109,7 +109,9 @@ def test_a_local_optimizer(ran):
 def test_other_estimators(ran, keys, words):
     other = {"name": "saga", "batch": 10} | keys
     runs = ran("lead"), ran("cedas", estimator=other)
-    assert said(*runs) == [f"algorithm.estimator differs (saga for LEAD; {words} for CEDAS)"]
+    assert said(*runs) == [
+        f"algorithm.estimator differs (saga for LEAD; {words} for CEDAS): set the same for all methods"
+    ]
     assert not said(*runs, ran("cedas"), ran("lead", estimator=other))
 
 
@@ -138,15 +140,15 @@ def test_a_freedom_that_the_search_did_not_take_was_had(ran):
 
 def test_tuned_against_untuned(ran):
     tuned = {"name": "x-tuned"}
-    assert said(ran("lead", config=tuned), ran("cedas")) == ["only LEAD was tuned"]
+    assert said(ran("lead", config=tuned), ran("cedas")) == ["only LEAD was tuned: run decentral tune for all methods"]
     assert not said(ran("lead", config=tuned), ran("cedas", config=tuned), ran("cedas", step_size=0.2))
 
 
 def test_compressed_against_uncompressed_whatever_the_outcome(ran):
     runs = ran("lead", compressor="quantize"), ran("cedas")
     text = "the bytes of CEDAS are uncompressed, and those of LEAD compressed"
-    assert said(*runs) == [text]
-    assert said(runs[0], ran("nids"))[0].endswith("the methods differ by design")
+    assert said(*runs) == [f"{text}: set the same algorithm.compressor for all methods"]
+    assert said(runs[0], ran("nids"))[0].endswith("the methods differ by design, so compare their rounds too")
     assert said(*runs, to={"grad_norm_sq_worst": 1e-30}) == said(*runs)
 
 
@@ -154,7 +156,8 @@ def test_a_run_that_crashed_at_its_start_counts(ran):
     lead, cedas = ran("lead", momentum=0.5), ran("cedas")
     crash = {"status": "failed", "refused": False, "label": "LEAD", "algorithm": "lead"}
     crashed = replace(lead, record=crash, trace={name: column[:0] for name, column in lead.trace.items()})
-    assert said(crashed, cedas) == ["only LEAD used momentum"]
+    (note,) = said(crashed, cedas)
+    assert note.startswith("only LEAD used momentum: allow that for all methods or for none")
 
 
 @pytest.mark.parametrize("searches", [[{}], [{"dual_step": 0.01}, {"dual_step": 0.02}]])
@@ -171,7 +174,10 @@ def test_a_searched_dual_step_counts_even_if_the_search_failed(ran, searches):
 
 def test_a_step_size_that_only_some_searched(ran):
     (note,) = said(ran("lead"), ran("cedas", step_size="auto"))
-    assert note == 'algorithm.step_size was "auto" only for CEDAS, and given for LEAD'
+    assert (
+        note
+        == 'algorithm.step_size was "auto" only for CEDAS, and given for LEAD: use "auto" for all methods, or tune all'
+    )
 
 
 @pytest.mark.parametrize("recorded", ["grad_norm_sq_worst", "consensus"])

@@ -47,7 +47,11 @@ def remedy_in(text):
         ("algorithm=lead algorithm.compressor=absolute", "compressor absolute", ["compressor"]),
         ("algorithm.dual_step=5 algorithm.step_size=0.05 network.loss=0.2", "dual_step = 5", ["dual_step"]),
         ("algorithm=extra algorithm.mixing_step=50 algorithm.step_size=99", "= 50", ["step_size", "mixing_step"]),
-        ("algorithm=nids algorithm.step_size=1e-7", "did not learn because of step_size", ["step_size"]),
+        (
+            "algorithm=nids algorithm.step_size=1e-7",
+            "did not learn (with the given step sizes) because of step_size",
+            ["step_size"],
+        ),
         ("algorithm=d2 graph=torus:16", "mixing matrix", ["weights"]),
         ("dtype=float32 target.grad_norm_sq_worst=1e-22", "stalled because of the rounding", ["dtype"]),
     ],

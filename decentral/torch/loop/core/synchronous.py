@@ -22,6 +22,7 @@ from decentral.transport.progress import progress
 
 class SynchronousMembership(Membership):
     is_synchronous = True
+    team: Team
 
     def __init__(self, training: Training):
         choice = training.choice

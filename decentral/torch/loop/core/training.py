@@ -34,6 +34,7 @@ from decentral.torch.loop.optimizer.weight_copies import WeightCopies
 from decentral.torch.loop.ranks.job import Job
 from decentral.torch.loop.ranks.membership import Membership, Phase
 from decentral.torch.loop.ranks.siblings import Siblings
+from decentral.torch.loop.ranks.team import Team
 from decentral.transport.watchdog import watch
 
 log = logs.Logger(__name__, stderr=True)
@@ -97,7 +98,7 @@ class Training:
         self.saves = Saves()
         self.survives = experiment.transport.on_loss == "continue"
         self.membership = membership_of(self)
-        self.team = self.membership.team
+        self.team: Team = self.membership.team
         self.team.model_size = sum(tensors.real(p).numel() for p in parameters.named.values())
         if job.world.size > 1:
             watch.limit = experiment.transport.timeout

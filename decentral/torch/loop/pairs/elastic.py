@@ -74,6 +74,7 @@ class ElasticMembership(Membership):
     """
 
     is_synchronous = False
+    team: ElasticTeam
 
     def __init__(self, training: Training):
         experiment = training.choice.experiment

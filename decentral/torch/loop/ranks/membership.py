@@ -7,10 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
-
-if TYPE_CHECKING:
-    from decentral.torch.loop.ranks.team import Team
+from typing import Any, ClassVar, Protocol
 
 SHORT_GAP = 32
 """A rank that waits in a collective call stays among the active ranks for at least this many steps of the others."""
@@ -64,8 +61,8 @@ class Membership:
 
     is_synchronous: ClassVar[bool]
 
-    def __init__(self, team: Team):
-        self.team = team
+    def __init__(self, team: Any):
+        self.team = team  # a `Team`, whose module builds on this one
         self.attendance = Attendance()
 
     def after_join(self) -> None:
