@@ -18,7 +18,7 @@ Then it exchanges part k mod K of the model. The other parts stay as they are:
 
 The dual variable λ has the units of the gradient, and enters before Adam's division. The gain in (8) is the same at both ends of an edge,
 so Σ λ_i = 0. At a fixed point m̂_i + λ_i = 0 for all i, hence Σ g_i = 0 (without weight decay). (2) gives v about the noise of the averaged
-gradient, so that the step size of all-reduce can be kept. Adam's division bounds the pull of p, so (9) is needed to keep agents with
+gradient, so that its steps are about as long as all-reduce's. Adam's division bounds the pull of p, so (9) is needed to keep agents with
 different data together.
 
 T is τ η, but falls by at most 5 % in K rounds, because the models need some exchanges to come closer when η decays.

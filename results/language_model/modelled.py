@@ -21,6 +21,7 @@ JOURNAL = Journal(Path(__file__).with_name("modelled.jsonl"))
 WORKERS = 2
 METHODS = (methods.COMMON, methods.RING, methods.DILOCO, methods.ALL_REDUCE)
 UNTUNED = f"{methods.COMMON.label}, not tuned"
+HALVED = f"{methods.COMMON.label}, half the step size"
 
 
 def final_row(keys: dict[str, Any], metrics: list[str]) -> Entry:
@@ -79,6 +80,11 @@ def untuned() -> Settings:
     return settings
 
 
+def halved() -> Settings:
+    settings = untuned()
+    return settings | {"step_size": settings["step_size"] / 2}
+
+
 def seed_losses(method: Method) -> list[float]:
     return [loss_of(method, tuned(method), seed) for seed in setting.SEEDS]
 
@@ -95,3 +101,4 @@ if __name__ == "__main__":
     with workers() as pool:
         list(pool.map(seed_losses, METHODS))
         list(pool.map(untuned_loss, setting.SEEDS))
+        list(pool.map(partial(loss_of, methods.COMMON, halved()), setting.SEEDS))

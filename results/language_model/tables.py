@@ -31,6 +31,7 @@ def against(values: Sequence[float], ours: Sequence[float]) -> str:
 def equal_seconds() -> str:
     runs = {method.label: (method, modelled.tuned(method)) for method in modelled.METHODS}
     runs[modelled.UNTUNED] = methods.COMMON, modelled.untuned()
+    runs[modelled.HALVED] = methods.COMMON, modelled.halved()
     return modelled_table(runs, modelled.loss_of)
 
 

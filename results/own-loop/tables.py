@@ -136,7 +136,8 @@ def time_to_loss_figure() -> None:
         for (variant, curve), color, marker in zip(curves.items(), PALETTE, "os^DvP*X<>", strict=False):
             steps, seconds, losses = zip(*curve, strict=True)
             reached = seconds_to(curve, target)
-            label = f"{variant}: {'not reached' if reached is None else f'{reached:.0f} s'}"
+            name = LABELS.get(variant, variant).replace("`", "")
+            label = f"{name}: {'not reached' if reached is None else f'{reached:.0f} s'}"
             dashes = "--" if variant.startswith("DDP") else "-"
             axes.plot(seconds, losses, dashes, color=color, marker=marker, markersize=3, label=label)
         axes.axhline(target, color="gray", linewidth=0.8, linestyle=":")

@@ -154,7 +154,7 @@ def test_table_of_compressors_has_their_bytes() -> None:
     [
         ("algorithms.md", "Gradient estimators", estimators.NAMES),
         ("data.md", "Problems", problems.NAMES),
-        ("datasets.md", "Built-in data sets", [*data.RECIPES, "synthetic"]),
+        ("data.md", "Named data sets", [*data.RECIPES, "synthetic"]),
         ("data.md", "Partitions", data.SPLITS),
         ("graphs.md", "Families", topologies.FAMILIES),
         ("graphs.md", "Time-varying graphs", topologies.CHANGING),

@@ -54,7 +54,7 @@ def join(
     training. The ranks that share a model through `fully_shard`, or through DDP on a subgroup, are one agent.
 
     On a slow link, start with `algorithm="lt-admm-cc", compressor="eden:2", exchange="mean", parts=6, delay=2`.
-    Without `algorithm`, the other arguments select the method: see docs/join-methods.md.
+    Without `algorithm`, the other arguments select the method: see docs/pytorch.md#methods-of-join.
 
     Args:
         model: The model of this rank. All ranks must have the same architecture.
