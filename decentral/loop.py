@@ -72,6 +72,7 @@ class Setup:
         rounds_per_epoch: For a network, or if the configuration has `epochs`, the rounds that an epoch takes.
         warnings: Settings that the convergence theory of the method does not cover.
         may_restart: Whether a run that fails with these step sizes restarts with smaller ones.
+        restarts_if_untrained: Whether it also restarts if its training loss has not fallen at the end.
         search_failed: Whether the step-size search found nothing that converges, so that formulas are used.
         forecast: The prediction of the step-size search in words, such as "120 rounds for gap = 1e-08", or "".
         compressor_report: If the compressor was "auto", a line for each candidate with its measured cost.
@@ -97,6 +98,7 @@ class Setup:
     rounds_per_epoch: float = field(init=False, default=0.0)
     warnings: list[str] = field(init=False, default_factory=list)
     may_restart: bool = field(init=False, default=False)
+    restarts_if_untrained: bool = field(init=False, default=False)
     search_failed: bool = field(init=False, default=False)
     forecast: str = field(init=False, default="")
     compressor_report: list[str] = field(init=False, default_factory=list)

@@ -186,7 +186,7 @@ def _diagnosis(e: Experiment, outcome: Outcome, what: str) -> tuple[str, list[li
     drift = _drift(e, outcome, SUSPECT)
     if not drift and record.agents_losses:
         first, last = record.agents_losses
-        what += f", except in its mean model: the agents' loss went from {first:.3g} to {last:.3g}"
+        what += f", as the loss of the agents' own models went from {first:.3g} to {last:.3g}"
     if drift and (changes := against_drift(e, record)):
         return f"{what} and {drift}", [changes, *options]
     return what, options

@@ -24,7 +24,7 @@ from decentral.runner import task_faults
 from decentral.runner.clock import Clock
 from decentral.runner.health import UNCHANGED, Health, finite
 from decentral.runner.heartbeat import Heartbeat, News
-from decentral.runner.learning import losses_if_unlearned
+from decentral.runner.learning import collapse, losses_if_unlearned
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.output import Output
 from decentral.runner.progress import Watch
@@ -429,6 +429,9 @@ class Attempt:
             return Ending(Reason.AGENTS_LOST, k)
         if ending := self.health.check_end(self.first_row, self.last_row, k):
             return ending
+        with self._counting("metrics"):
+            if ending := collapse(self.setup, self.metrics, k):
+                return ending
         self._save(keep=1)  # a run with more rounds can continue from it
         self.x = self.state.x
         if self.metrics.last_cycle is not None:
@@ -443,7 +446,7 @@ class Attempt:
         return Ending(Reason.FINISHED, k)
 
     def _note_unlearned_agents(self, index: int) -> None:
-        """Record the agents' losses at row `index` of the last flush, if only their mean has learned. COLLECTIVE."""
+        """Record the agents' losses at row `index` of the last flush, if they have not learned. COLLECTIVE."""
         if index < 0:  # A resumed run had no rounds left.
             return
         with self._counting("metrics"):

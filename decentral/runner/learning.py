@@ -8,9 +8,12 @@ from __future__ import annotations
 import numpy as np
 
 from decentral.algorithms.abilities import should_agree
+from decentral.autotune.constants import REFINING_ROUNDS
 from decentral.loop import Setup
 from decentral.metrics.mean_model import Travel
 from decentral.metrics.rows import Metrics, spread_agents
+from decentral.runner.health import UNCHANGED
+from decentral.runner.outcome import Ending, Reason
 from decentral.storage.records import Row
 
 ROUNDS_TO_LEARN = 20
@@ -18,10 +21,25 @@ CHECKED_AGENTS = 3
 """The agents whose models are evaluated on the training samples of all agents, if no test losses are at hand."""
 LEAST_GAIN = 0.1
 """The agents have not learned unless their loss has fallen by this share of what the mean model has gained."""
+FAR_WORSE = 0.5
+"""Nor have they if their loss exceeds both the first and the mean model's, by this share of the first."""
+
+
+def collapse(setup: Setup, metrics: Metrics, k: int) -> Ending | None:
+    """Return an ending that restarts the run, if searched values have left even the mean model untrained. COLLECTIVE.
+
+    They may lie so near instability that other minibatches than the trial's destroy a network, whose loss then stays finite.
+    """
+    if not setup.restarts_if_untrained or k < REFINING_ROUNDS or metrics.last_index < 0:
+        return None
+    first, last, _ = _training_losses(setup, metrics, metrics.last_index)
+    if first <= 0 or last <= UNCHANGED * first:
+        return None
+    return Ending(Reason.STALLED, k, f"the training loss went from {first:.3g} to {last:.3g}")
 
 
 def losses_if_unlearned(setup: Setup, metrics: Metrics, first_row: Row, last_row: Row, index: int) -> list[float]:
-    """Return the agents' first and last loss if only their mean model has learned, and otherwise []. COLLECTIVE.
+    """Return the agents' first and last loss if the metrics of the mean hide their failure, and otherwise []. COLLECTIVE.
 
     `index` is the position of `last_row` in the last flush of the metrics.
     """
@@ -37,7 +55,9 @@ def losses_if_unlearned(setup: Setup, metrics: Metrics, first_row: Row, last_row
     else:  # The run avoids sending whole models.
         return []
     gain = first - of_mean
-    if gain > 1e-3 * abs(first) and first - of_agents < LEAST_GAIN * gain:
+    only_mean_has_learned = gain > 1e-3 * abs(first) and first - of_agents < LEAST_GAIN * gain
+    are_far_worse = of_agents - max(first, of_mean) > FAR_WORSE * abs(first)
+    if only_mean_has_learned or are_far_worse:
         return [first, min(of_agents, float(np.finfo(float).max))]
     return []
 

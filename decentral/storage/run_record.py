@@ -252,7 +252,7 @@ class RunRecord(JsonObject):
     best: BestModel = optional(BestModel())
     final_losses: FinalLosses = optional(FinalLosses())
     training_losses: Sequence[float] = optional(())  # the first and the last, if the test loss did not fall
-    agents_losses: Sequence[float] = optional(())  # the first and the last, if only the mean model has learned
+    agents_losses: Sequence[float] = optional(())  # the first and the last, if the agents have not learned
     model_norm: float | None = optional(None)  # of the mean model, at the target
     worst_at_target: dict[str, float] = optional({})  # the metrics of the worst agent
     cost: Cost = Cost()

@@ -30,7 +30,7 @@ def test_agents_that_never_mix_decide_no_verdict(problem, tmp_path):
     apart = run(tmp_path, "choco-sgd", problem, mixing_step=1e-6)
     assert loss(apart.x.mean(axis=0)) < np.log(2) < loss(apart.x)
     whose = "the given mixing_step and automatic values otherwise"
-    assert apart.advice.startswith(f"the run did not learn (with {whose}), except in its mean model")
+    assert apart.advice.startswith(f"the run did not learn (with {whose}), as the loss of the agents' own models")
     assert not good.advice
     for comparison in compared([good, apart]), compared([good, apart], to={"grad_norm_sq": 0.1}):
         assert comparison.verdict().endswith(f"not be a fair result: runs of CHOCO-SGD did not learn with {whose}.")
