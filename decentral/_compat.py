@@ -14,7 +14,7 @@ from typing import Any
 MOVED = {
     "allocation": "host",
     "assembly": "experiment.assembly metrics.rows metrics.names metrics.held_out storage.records",
-    "autotune.learning_rate": "autotune.nonconvex",
+    "autotune.learning_rate": "autotune.nonconvex autotune.own_models autotune.constants",
     "changing": "graph.time_varying",
     "checkpoint": "storage.checkpoint runner.checkpoint_choice",
     "cli": "cli.parser cli.commands cli.comparing cli.reporting",

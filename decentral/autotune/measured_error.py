@@ -9,6 +9,7 @@ import numpy as np
 
 from decentral.algorithms.base import compressor_of, is_auto
 from decentral.algorithms.facts import Facts, MeasuredError
+from decentral.algorithms.stability import typical_variance
 from decentral.autotune.failures import TrialOracle
 from decentral.estimators import SGD, Full
 from decentral.loop import Setup
@@ -39,10 +40,12 @@ def on_first_vectors(setup: Setup, facts: Facts) -> Facts:
 
 
 def on_random_vector(method: Any, facts: Facts, dtype: str) -> Facts:
-    """Return the facts with the error of a biased compressor on normal entries, where no gradient is available."""
+    """Return the facts with the error of the compressor on normal entries, where no gradient is available."""
     compressor = compressor_of(method)
-    if compressor.omega(facts.d) is not None or not _is_needed(method, facts):
+    if not _is_needed(method, facts):
         return facts
+    if compressor.omega(facts.d) is not None:  # It declares its error on such vectors.
+        return _with_error(facts, compressor, typical_variance(compressor, facts.d))
     return _with_error(facts, compressor, _relative_error(compressor, _random_vector(facts.d, dtype)))
 
 

@@ -87,7 +87,7 @@ def search(setup: Setup, facts: Facts, problem: Problem) -> float:
         problem: The losses of this rank's agents, on the CPU.
     """
     scorer = Scorer(setup, facts, problem, trains_on_all=False)
-    local_steps = local_steps_of(setup.method.tuned(facts.with_smoothness(1.0)))  # they may be "auto"
+    local_steps = _local_steps(setup.method, facts)
     short, long = (max(gradients // local_steps, c.RATE_ROUNDS) for gradients in c.RATE_GRADIENTS)
     scored_agents = c.SCORED_AGENTS[_is_small(setup, facts)]
 
@@ -116,7 +116,7 @@ def refine(setup: Setup, facts: Facts, scorer: Scorer, names: list[str]) -> dict
     A key moves for as long as the score improves. Every method gets the rounds of `REFINING_TRIALS` whole trials.
     """
     method: Any = setup.method
-    gradients_per_round = local_steps_of(method) * getattr(setup.oracle.estimator, "steps", 1)
+    gradients_per_round = _local_steps(method, facts) * getattr(setup.oracle.estimator, "steps", 1)
     rounds = min(c.REFINING_ROUNDS, max(c.REFINING_GRADIENTS // gradients_per_round, c.RATE_ROUNDS))
 
     def score(factors: Factors, rival: Score) -> Score:
@@ -151,6 +151,13 @@ def refine(setup: Setup, facts: Facts, scorer: Scorer, names: list[str]) -> dict
                     moved = factors | {name: factors[name] * move}
     chosen = _candidate(method, facts, factors)
     return {field.name: getattr(chosen, field.name) for field in fields(method) if is_auto(method, field.name)}
+
+
+def _local_steps(method: Any, facts: Facts) -> int:
+    """Return the local steps of a round, which may depend on keys that are "auto"."""
+    if math.isnan(facts.L):
+        facts = facts.with_smoothness(1.0)
+    return local_steps_of(method.tuned(facts))
 
 
 def _candidate(method: Any, facts: Facts, factors: Factors) -> Any:

@@ -23,7 +23,6 @@ from decentral.errors import DivergedError, ProblemError
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.published import capped, ceilings
-from decentral.experiment.starts import is_file
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
 from decentral.neighborhood.ranks import Ranks
@@ -98,7 +97,8 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     setup.warnings = warnings
     setup.may_restart = may_restart(searches, chosen, restart)
     is_searched_network = np.isnan(problem_facts.L) and "step_size" in searches.varied_keys
-    begins_untrained = not is_file(searches.experiment.x0)
+    has_lost_agents = checkpoint is not None and bool(checkpoint.lost)
+    begins_untrained = searches.experiment.x0 in ("model", "random") and not has_lost_agents
     setup.restarts_if_untrained = setup.may_restart and bool(is_searched_network) and begins_untrained and restart == 0
     setup.search_failed = first is not None and not first.numbers
     setup.forecast = forecast

@@ -449,6 +449,8 @@ class Attempt:
         """Record the agents' losses at row `index` of the last flush, if they have not learned. COLLECTIVE."""
         if index < 0:  # A resumed run had no rounds left.
             return
+        if self.health.has_lost_agents:  # The attempt began with trained models.
+            return
         with self._counting("metrics"):
             losses = losses_if_unlearned(self.setup, self.metrics, self.first_row, self.last_row, index)
         if self.output.recorder and losses:

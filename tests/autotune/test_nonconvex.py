@@ -136,3 +136,9 @@ def test_searched_values_that_leave_a_network_untrained_get_one_restart(step_siz
     table = on_sorted_labels(name="choco-sgd", compressor="top-k:20").table() | {"out": str(tmp_path)}
     outcome = decentral.run(decentral.parse(table), watch=decentral.runner.Silent(), try_remedies=False)
     assert (outcome.status, len(outcome.record["attempts"])) == ("finished", attempts)
+
+
+@pytest.mark.usefixtures("short_search")
+def test_local_steps_that_depend_on_an_automatic_key():
+    experiment = decentral.configure(graph="complete:4", problem="nonconvex-logistic", algorithm="scaffnew")
+    assert 0 < decentral.setup(experiment).method.probability <= 1

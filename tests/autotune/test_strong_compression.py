@@ -48,7 +48,8 @@ def test_auto_does_not_lose_to_the_grid(seed):
 
 @pytest.fixture
 def unsearched(monkeypatch, tmp_path):
-    """A case that diverges with the mixing of the formulas."""
+    """A case that diverges with the mixing of the formulas, if they take top-k for exact."""
+    monkeypatch.setattr("decentral.autotune.measured_error.on_first_vectors", lambda setup, facts: facts)
     monkeypatch.setattr(step_sizes, "goal_of", lambda *_: None)
     keys = against_grid.case(26)
     keys["algorithm"]["compressor"] = "top-k:1"

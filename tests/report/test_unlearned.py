@@ -50,3 +50,9 @@ def test_every_uneven_line_says_what_to_do(tmp_path):
     notes = compared([ours, run(tmp_path, "lead")]).notes_of(Kind.UNEVEN)
     assert len(notes) >= 4
     assert all(note.remedy or note.hint for note in notes)
+
+
+def test_a_late_loss_of_agents_is_no_failure_to_learn(tmp_path):
+    table = {"graph": "ring:8", "problem": "quadratic", "algorithm": "d-psgd", "rounds": 300, "out": str(tmp_path)}
+    outcome = decentral.run(table | {"faults": [{"round": 200, "agents": [1]}]}, try_remedies=False)
+    assert not outcome.run_record.agents_losses

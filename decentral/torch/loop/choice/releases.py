@@ -13,7 +13,6 @@ from decentral.algorithms.base import compressor_of, contraction
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
 from decentral.algorithms.replicas import suits
-from decentral.autotune.constants import FIELDS
 from decentral.errors import ConfigError
 from decentral.experiment.published import capped, ceilings
 from decentral.torch.loop.choice import rules
@@ -152,6 +151,16 @@ def with_first_formulas(method: Any, table: dict[str, Any], facts: Facts) -> Any
     return replace(method, **{name: value for name, value in values.items() if table.get(name) == "auto"})
 
 
+def _with_declared_errors(method: Any, table: dict[str, Any], facts: Facts) -> Any:
+    """Return the method with the values of releases up to 0.11, whose formulas had no measured error of the compressor."""
+    automatic = [name for name, value in table.items() if value == "auto" and name not in method.auto_choices]
+    unresolved = replace(method, **dict.fromkeys(automatic, "auto"))
+    tuned = unresolved.tuned(facts)
+    if facts.published:
+        tuned = capped(tuned, ceilings(unresolved))
+    return replace(method, **{name: getattr(tuned, name) for name in automatic})
+
+
 def formula_marks(saved: dict[str, Any] | None) -> dict[str, bool]:
     """Return the entries by which the state of a `FlatEngine` asks for former formulas."""
     return {
@@ -161,12 +170,8 @@ def formula_marks(saved: dict[str, Any] | None) -> dict[str, bool]:
 
 def with_formulas(marks: dict[str, bool], method: Any, table: dict[str, Any], facts: Facts) -> Any:
     """Return the method of a state with these marks. Up to release 0.8, "lt-admm-cc-inner" had block gains here."""
-    if marks["declared_errors"] and compressor_of(method).omega(facts.d) is None:  # Up to 0.11, none was measured.
-        automatic = {name: "auto" for name in FIELDS if table.get(name) == "auto"}
-        unresolved = replace(method, **automatic)
-        method = unresolved.tuned(facts)
-        if facts.published:
-            method = capped(method, ceilings(unresolved))
+    if marks["declared_errors"]:
+        method = _with_declared_errors(method, table, facts)
     if marks["first_formulas"]:
         method = with_first_formulas(method, table, facts)
     if not marks["block_gains"] or not isinstance(method, LTADMMCCInner):
