@@ -64,7 +64,7 @@ MOVED = {
     "steps": "autotune.step_sizes",
     "steps.bias": "autotune.error_floor",
     "steps.copy": "autotune.surrogate",
-    "steps.rates": "autotune.learning_rate",
+    "steps.rates": "autotune.nonconvex",
     "steps.track": "autotune.trial",
     "study": "study.grid",
     "survivors": "runner.recovery",

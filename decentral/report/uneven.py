@@ -32,7 +32,7 @@ APART = 0.1
 CHECKED_APART = ("algorithm", "published", "schedule", "seed")
 PLAIN_WORDS = {"x0": "starting points", "dtype": "precision", "time": "time model", "faults": "lost agents"}
 BY_DESIGN = "unless the methods are to differ by design"
-SAME_VALUE = "set the same for all methods"
+SAME_VALUE = "use the same for all methods"
 
 Methods = Mapping[str, Sequence[Run]]
 
@@ -147,7 +147,7 @@ def _samples(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, No
     parts = [f"{text} for {listed(names)}" for text, names in alike.items()]
     shown = parts if len(parts) <= 4 else [*parts[:2], "…", parts[-1]]
     finding = f"samples per round differ ({'; '.join(shown)})"
-    in_words = "use a minibatch estimator for all methods, and set study.samples_per_round"
+    in_words = "use a minibatch estimator for all methods, with study.samples_per_round"
     yield "samples", _uneven(finding, remedies.equal_samples(started), in_words=in_words)
 
 
@@ -287,7 +287,7 @@ def _compression(methods: Methods) -> Iterator[tuple[str, Note]]:
     known = {name: runs for name, runs in methods.items() if all(run.settings for run in runs)}
     if names := _only(known, lambda run: bool(run.compressor)):
         plain = listed(name for name in known if name not in names)
-        in_words = "set the same algorithm.compressor for all methods"
+        in_words = "use the same algorithm.compressor for all methods"
         if any(COMPRESSOR not in run.settings for runs in known.values() for run in runs):
             in_words = "the methods differ by design, so compare their rounds too"
         finding = f"the bytes of {plain} are uncompressed, and those of {listed(names)} compressed"
@@ -317,7 +317,7 @@ def _disagreement(together: Sequence[Group], to: Mapping[str, float]) -> Iterato
             least = min(value for value, _ in far)
             who = listed(group.label for _, group in far)
             finding = f"the average model of {who} reached the target, but {words.format(least)}"
-            yield _uneven(finding, remedy, in_words="set a target for a metric that ends in _agents or _worst")
+            yield _uneven(finding, remedy, in_words="use a target for a metric that ends in _agents or _worst")
             return
 
 

@@ -35,7 +35,7 @@ def with_warning(verdict: str, rows: Sequence[Row]) -> str:
         if run.run_record.did_not_learn:
             event = "did not learn"
         labels_by_event.setdefault(f"{event} with {_whose([run])}", []).append(label)
-    events = [f"runs of {listed(labels)} {event}" for event, labels in labels_by_event.items()]
+    events = [f"runs of {listed(sorted(labels))} {event}" for event, labels in sorted(labels_by_event.items())]
     return f"{verdict} This may not be a fair result: {'; '.join(events)}."
 
 

@@ -165,7 +165,7 @@ def test_the_problem_is_described_without_code(made):
 
 def test_a_schedule_for_one_method_is_uneven(made):
     runs = [made("LEAD", "schedule.b = 9.0"), made("DPDC")]
-    assert "only LEAD used a step-size schedule" in uneven(groups(runs), TO)
+    assert "only LEAD used a step-size schedule: use the same for all methods" in uneven(groups(runs), TO)
 
 
 @pytest.mark.parametrize("key", ["decay", "warm_up", "cosine", "estimator.warm_up", "estimator.cosine"])
@@ -174,7 +174,9 @@ def test_a_schedule_of_the_method_or_its_estimator_counts(made, key):
         run = made("DPDC")
         return replace(run, config=run.config.replace("[algorithm]\n", f"[algorithm]\n{key} = {value}\n"))
 
-    assert "only DPDC used a step-size schedule" in uneven(groups([made("LEAD"), with_own(9)]), TO)
+    assert "only DPDC used a step-size schedule: use the same for all methods" in uneven(
+        groups([made("LEAD"), with_own(9)]), TO
+    )
     assert "schedule" not in str(uneven(groups([made("LEAD"), with_own(0)]), TO))
     assert "schedule" not in str(uneven(groups([made("LEAD", "schedule.b = 9.0"), with_own(9)]), TO))
 

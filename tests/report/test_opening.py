@@ -102,9 +102,10 @@ def test_only_notes_that_change_the_verdict_are_unfolded(runs):
     restarted = replace(slow, record=slow.record | {"attempts": [{"restart": 0}, {"restart": 1}]})
     comparison = compared([cut_short(fast), restarted, cut_short(small, "failed")])
     shown, folded = page_of(comparison, []).split('<details id="notes">')
-    for words in ("restarted with", "Small crashed", "are uncompressed"):
+    for words in ("restarted with", "Small crashed"):
         assert words in shown and words not in folded
-    for words in ("not reached", "compresses with", "same recursion"):
+    assert "are uncompressed" in shown
+    for words in ("not reached", "compresses with", "same recursion", "use the same algorithm.compressor"):
         assert words in folded and words not in shown
     assert {note["kind"] for note in to_json(comparison)["remarks"]} == {"setting", "outcome", "caution", "uneven"}
     assert '<details id="notes" open>' in page_of(compared(cut_short(fast)), [])

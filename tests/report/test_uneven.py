@@ -43,7 +43,7 @@ def test_an_even_comparison_says_nothing(ran):
 def test_other_problems(ran):
     weak, strong = ({"problem": {"l2": l2}} for l2 in (0.1, 10.0))
     lead, cedas = ran("lead", config=weak), ran("cedas", config=strong)
-    assert said(lead, cedas) == ["the methods ran with different values of problem.l2: set the same for all methods"]
+    assert said(lead, cedas) == ["the methods ran with different values of problem.l2: use the same for all methods"]
     assert not said(lead, ran("lead", config=strong))  # a study of one method
     assert not said(lead, ran("lead", config=strong), cedas, ran("cedas", config=weak))
 
@@ -101,7 +101,7 @@ def test_a_local_optimizer(ran):
     assert said(ran("lead", estimator={"name": "momentum", "steps": 5, "batch": 2}), ran("cedas")) == [
         "only LEAD used local steps and momentum: for lead, set algorithm.estimator.steps = 1 and "
         "algorithm.estimator.momentum = 0, unless the methods are to differ by design",
-        "algorithm.estimator differs (momentum for LEAD; saga for CEDAS): set the same for all methods",
+        "algorithm.estimator differs (momentum for LEAD; saga for CEDAS): use the same for all methods",
     ]
 
 
@@ -110,7 +110,7 @@ def test_other_estimators(ran, keys, words):
     other = {"name": "saga", "batch": 10} | keys
     runs = ran("lead"), ran("cedas", estimator=other)
     assert said(*runs) == [
-        f"algorithm.estimator differs (saga for LEAD; {words} for CEDAS): set the same for all methods"
+        f"algorithm.estimator differs (saga for LEAD; {words} for CEDAS): use the same for all methods"
     ]
     assert not said(*runs, ran("cedas"), ran("lead", estimator=other))
 
@@ -147,7 +147,7 @@ def test_tuned_against_untuned(ran):
 def test_compressed_against_uncompressed_whatever_the_outcome(ran):
     runs = ran("lead", compressor="quantize"), ran("cedas")
     text = "the bytes of CEDAS are uncompressed, and those of LEAD compressed"
-    assert said(*runs) == [f"{text}: set the same algorithm.compressor for all methods"]
+    assert said(*runs) == [f"{text}: use the same algorithm.compressor for all methods"]
     assert said(runs[0], ran("nids"))[0].endswith("the methods differ by design, so compare their rounds too")
     assert said(*runs, to={"grad_norm_sq_worst": 1e-30}) == said(*runs)
 

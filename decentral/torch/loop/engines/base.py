@@ -19,7 +19,7 @@ class Engine(Protocol):
     The active ranks are those that currently train the model. `Training` creates a new engine whenever either set
     changes. All active ranks then have equal parameters, except in the elastic mode of `pairs`. The dual variables are
     kept in the `Correction`, and outlive the engine.
-    To add a method, implement this protocol and list it in `joining.INSIDE_OPTIMIZER` and `CORRECTING_METHODS`.
+    To add a method, implement this protocol and list it in `joining.ENGINES` and `traits.TRAITS`.
 
     Attributes:
         method: The method, with a value in place of every "auto".
