@@ -12,6 +12,7 @@ from decentral.autotune.constants import REFINING_ROUNDS
 from decentral.loop import Setup
 from decentral.metrics.mean_model import Travel
 from decentral.metrics.rows import Metrics, spread_agents
+from decentral.problems.consensus import Consensus
 from decentral.runner.health import UNCHANGED
 from decentral.runner.outcome import Ending, Reason
 from decentral.storage.records import Row
@@ -44,6 +45,8 @@ def losses_if_unlearned(setup: Setup, metrics: Metrics, first_row: Row, last_row
     `index` is the position of `last_row` in the last flush of the metrics.
     """
     if not should_agree(setup.method) or last_row.get("round", 0) < ROUNDS_TO_LEARN:
+        return []
+    if isinstance(setup.problem, Consensus):  # It has no loss, and its metric is that of the agents.
         return []
     if metrics.final_losses and "test_loss" in first_row and last_row["round"] == metrics.last_round:
         first = first_row["test_loss"]
