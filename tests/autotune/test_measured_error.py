@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.algorithms.base import PLAIN
 
 pytestmark = pytest.mark.core
 D = 400
@@ -45,8 +44,10 @@ def test_a_biased_compressor_is_neither_exact_nor_its_worst_case(name, key):
 
 def test_a_measurement_does_not_apply_to_another_compressor():
     setup = by_formulas("lead", "top-k:4")
-    other = replace(setup, method=type(setup.method)(compressor=PLAIN))
-    assert other.method.reference_step == 0.5
+    other = replace(
+        setup, method=type(setup.method)(compressor=decentral.compressors.build({"name": "top-k", "k": D - 1}))
+    )
+    assert other.method.reference_step == 0.5 > setup.method.reference_step
 
 
 def test_given_values_need_no_measurement():

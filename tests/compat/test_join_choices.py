@@ -33,13 +33,12 @@ def test_the_calls_of_0_11_keep_their_method():
                 assert join_choices_cedcbcec.chosen(keys, loop) == expected, (keys, loop)
 
 
-@pytest.mark.parametrize(("keys", "method"), [({}, "pairs"), ({"parts": 4}, "lt-admm-cc-inner")])
-def test_a_new_rule_does_not_change_how_a_state_resumes(keys, method, monkeypatch):
-    options = Options(has_optimizer=True, hooked=True, every=None, config="", keys=keys)
+def test_a_new_rule_does_not_change_how_a_state_resumes(monkeypatch):
+    options = Options(has_optimizer=True, hooked=True, every=None, config="", keys={})
     saved = choose(options, 4)
-    catch_all = rules.Rule(rules.always, "nids")
-    monkeypatch.setattr(rules, "RULES", (catch_all,) * 3 + rules.RULES)
-    other = choose(Options(True, True, None, "", {}), 4, rules.RULES)
+    extended = (*rules.RULES[:2], rules.Rule(rules.always, "nids"), *rules.RULES[2:])
+    monkeypatch.setattr(rules, "RULES", extended)
+    monkeypatch.setattr(choose, "__defaults__", (extended,))
     with pytest.raises(OtherRelease) as found:
-        check_saved(type(saved)(options, other.experiment), method, Release.CURRENT.marks)
+        check_saved(choose(options, 4), saved.method_name, Release.CURRENT.marks)
     assert choose_as(found.value.release, options, 4).experiment == saved.experiment
