@@ -27,7 +27,7 @@ from typing import Any
 
 from decentral.errors import MAX_DIGITS, ConfigError, GraphError, integer_of, nearest, unknown
 from decentral.graph import Graph
-from decentral.registry import own_module
+from decentral.registry import is_trusted, own_module
 
 from . import changing, fixed, from_file, links, matrices, randomized
 
@@ -238,8 +238,11 @@ def _function(name: str) -> Callable[..., Any]:
     If the name refers to a graph, return a function without parameters that returns it.
     """
     if "/" in name and ":" not in name and ".py" not in name:
+        from_file.refuse_misspelled(name)
         raise GraphError(f'there is no graph file "{name}"')
     module, _, attribute = name.rpartition(":" if ":" in name else ".")
+    if ":" not in name and not is_trusted(module, known="networkx"):
+        from_file.refuse_misspelled(name)
     try:
         found = own_module(module, f'topology "{name}"', known="networkx")
     except ConfigError as error:

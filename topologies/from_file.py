@@ -229,9 +229,23 @@ def find(path: str) -> Path:
             return file
     if given := re.search(r",\s*(\w+)=([\w.-]+)$", path):
         raise GraphError(f'there is no graph file "{path}"; in a configuration, "{given[1]}" belongs in graph.params')
+    refuse_misspelled(path)
     known = sorted(file.name for file in FILES.iterdir() if file.suffix in READERS)
     bundled = f"the package includes: {', '.join(known)}{nearest(Path(path).name, known)}"
     raise GraphError(f'there is no graph file "{path}"; {bundled}')
+
+
+def refuse_misspelled(path: str) -> None:
+    """Raise GraphError if the folder of this missing file has a graph file with a similar name."""
+    folder, name = os.path.split(os.path.expanduser(path))
+    try:
+        entries = sorted(os.listdir(folder or "."))
+    except (OSError, ValueError):
+        return
+    files = [entry for entry in entries if entry != name and Path(entry).suffix.lower() in READERS]
+    completions = [file for file in files if Path(file).stem == name]
+    if guess := nearest(name, completions, cutoff=0) or nearest(name, files, cutoff=0.8):
+        raise GraphError(f'there is no graph file "{path}"{guess}')
 
 
 def _unpacked(file: Path, what: str) -> tuple[bytes, str, list[str]]:

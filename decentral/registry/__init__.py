@@ -223,6 +223,13 @@ def own_function(name: str, what: str, known: Iterable[str] = ()) -> Callable[..
     return function  # type: ignore[no-any-return]
 
 
+def is_trusted(module: str, known: str = "") -> bool:
+    """Return whether `own_module` may import this module or file."""
+    package = module.partition(".")[0]
+    trusted = {known, *os.environ.get(TRUST, "").replace(",", " ").split()}
+    return module.endswith(".py") or not package or package in trusted
+
+
 def own_module(module: str, what: str, known: str = "") -> Any:
     """Import "package.module", or a user's file "path/to/file.py".
 
@@ -233,8 +240,7 @@ def own_module(module: str, what: str, known: str = "") -> Any:
         ConfigError: If the module is not trusted or cannot be imported. The message begins with `what`.
     """
     package = module.partition(".")[0]
-    trusted = {known, *os.environ.get(TRUST, "").replace(",", " ").split()}
-    if not module.endswith(".py") and package and package not in trusted:
+    if not is_trusted(module, known):
         raise ConfigError(
             f'{what}: a configuration runs code of files that it names, as "file.py:name", and of packages that you trust. '
             f"To trust {package}: export {TRUST}={shlex.quote(package)}"

@@ -48,3 +48,20 @@ def test_a_path_without_a_suffix_is_a_file(tmp_path, monkeypatch):
 def test_show_warns_of_two_spellings(tmp_path, command):
     (tmp_path / "links.csv").write_text("source,target\nZurich,Milan\nMILAN,Lyon\nLyon,Zurich\n")
     assert '"Milan", "MILAN" differ only in case' in command("show", tmp_path / "links.csv").err
+
+
+@pytest.mark.parametrize("typo", ["sites.graphm", "site.graphml", "./sites", "./sites.grpahml"])
+def test_a_misspelled_path_suggests_the_file(typo, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    nx.write_graphml(nx.path_graph(3), "sites.graphml")
+    with pytest.raises(GraphError) as caught:
+        topologies.build(typo)
+    assert str(caught.value) == f'there is no graph file "{typo}" (did you mean "sites.graphml"?)'
+
+
+def test_a_similar_file_hides_no_fault_of_a_trusted_module(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DECENTRAL_TRUST", "sites")
+    nx.write_graphml(nx.path_graph(3), "sites.graphml")
+    with pytest.raises(GraphError, match="cannot import sites"):
+        topologies.build("sites.graph")
