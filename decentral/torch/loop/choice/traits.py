@@ -33,7 +33,7 @@ class Traits:
         topology: Its graph if the user names none, or "" for the general default.
         can_be_elastic: Whether it can continue without a collective call when a rank is slow or lost.
         ignores_patience: Whether it has a `patience` only in configured runs.
-        has_muon_rule: Whether it corrects Muon by a rule of its own. Otherwise its gains by entry correct any optimizer.
+        has_muon_rule: Whether the gossip engine corrects Muon by a special rule, and not by measured gains.
         adapts_to_optimizer: Whether its defaults depend on `every` and on the kind of optimizer, which its label names.
     """
 
@@ -48,7 +48,7 @@ class Traits:
 TRAITS = {
     INNER: Traits(EngineKind.GOSSIP, adapts_to_optimizer=True),
     "primal-dual": Traits(EngineKind.GOSSIP, has_muon_rule=True),
-    "pairs": Traits(EngineKind.PAIRS, topology="one-peer", can_be_elastic=True, has_muon_rule=True),
+    "pairs": Traits(EngineKind.PAIRS, topology="one-peer", can_be_elastic=True),
     "d-psgd": Traits(ignores_patience=True),
     "atc-tracking": Traits(ignores_patience=True),
 }
