@@ -283,15 +283,34 @@ def hash_factors(device: torch.device) -> torch.Tensor:
     return torch.from_numpy(odd).to(device)
 
 
+@cache
+def _wide_hash_factors(device: torch.device) -> torch.Tensor:
+    return hash_factors(device).long()
+
+
+def _weighted_sums(t: torch.Tensor) -> Iterator[torch.Tensor]:
+    """Yield a weighted sum for each block of a tensor's words.
+
+    All blocks share one buffer. With a temporary for each, the sums would fragment the heap by several times the tensor's size.
+    """
+    buffer = None
+    for part in chunks(t):
+        words = part.view(torch.int16 if part.element_size() > 1 else torch.uint8)
+        factors = _wide_hash_factors(part.device)
+        for block in words.split(FINGERPRINT_WORDS):
+            if buffer is None:  # The first block is the longest.
+                buffer = torch.empty_like(block, dtype=torch.int64)
+            products = buffer[: len(block)]
+            products.copy_(block)
+            products.mul_(factors[: len(block)])
+            yield products.sum()
+
+
 def fingerprint(tensors: Iterable[torch.Tensor], devices: bool = True) -> int:
     """Return a hash below 2^61 of the tensors' values and order. With `devices`, equal GPU and CPU tensors hash differently."""
     found = 0
     for t in tensors:
-        sums: list[torch.Tensor] = []
-        for part in chunks(t):
-            words = part.view(torch.int16 if part.element_size() > 1 else torch.uint8)
-            multipliers = hash_factors(part.device)
-            sums += [(block * multipliers[: len(block)]).sum() for block in words.split(FINGERPRINT_WORDS)]
+        sums = list(_weighted_sums(t))
         for number in torch.stack(sums).tolist() if sums else ():
             found = (found * 1_000_003 + number + (devices and sums[0].is_cuda)) % (2**61 - 1)
     return found
