@@ -24,17 +24,18 @@ def environment() -> dict[str, str]:
 
 
 def start(ranks: int, *arguments: str) -> subprocess.Popen[str]:
-    command = [str(MPIRUN), "-n", str(ranks), sys.executable, *arguments]
+    # Open MPI does not start if a killed mpirun with the same process ID has left its folder.
+    clean_start = 'rm -rf "${TMPDIR:-/tmp}/ompi.$$"; exec "$@"'
+    command = ["/bin/sh", "-c", clean_start, "sh", str(MPIRUN), "-n", str(ranks), sys.executable, *arguments]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment())
 
 
 def mpirun(ranks: int, *arguments: str, seconds: float = 60) -> tuple[int, str, str]:
-    process = start(ranks, *arguments)
-    try:
-        out, err = process.communicate(timeout=seconds)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        raise
+    with start(ranks, *arguments) as process:  # Open pipes would fail a later test, when they are collected.
+        try:
+            out, err = process.communicate(timeout=seconds)
+        finally:
+            process.kill()
     return process.returncode, out, err
 
 

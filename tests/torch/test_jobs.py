@@ -48,6 +48,7 @@ def run(ranks, script, launch=False):
         status, out, err = done.returncode, done.stdout, done.stderr
     else:
         status, out, err = mpirun(ranks, "script.py", seconds=240)
+    print(f"exit status {status}\n{err}")  # pytest shows this after a failure.
     assert "Traceback" not in err, err
     return (
         status,
