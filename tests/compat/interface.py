@@ -414,6 +414,7 @@ def python_items(modules):  # noqa: C901  it lists each kind of item in turn
         "decentral.cli:main",
         *(path for path in classes if path.startswith("decentral.errors:")),
     }
+    names.discard("decentral.runner.attempt:Attempt")  # It is internal. results/scale patches it to time the rounds.
 
     def mentioned(annotation, module):
         """Yield the classes in an annotation, including those that are imported for type checking only."""

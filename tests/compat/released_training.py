@@ -8,6 +8,7 @@ ends of the states that continue on another number of ranks. Never write them wi
 Four ranks are two hosts of two ranks.
 """
 
+import os
 import shutil
 import sys
 from dataclasses import dataclass, field
@@ -38,6 +39,8 @@ class Case:
     saved_after : the steps before the state is saved
     width : the hidden units. From 86 on, a tensor has more than one block
     max_norm : the limit for `peers.clip_grad_norm_`, which every step must exceed. None does not clip
+    masked : whether some weights never get a gradient
+    stale : whether the end is the common model, if there is one, or the mean of the current weights
     """
 
     ranks: tuple[int, ...]
@@ -47,6 +50,8 @@ class Case:
     saved_after: int = SAVED_AFTER
     width: int = 4
     max_norm: float | None = None
+    masked: bool = False
+    stale: bool = True
 
 
 CASES_793CD3E = {
@@ -181,6 +186,13 @@ CASES_CEDCBCEC = {
     "hosts": Case((4,), keys=MEAN | {"agent": "host"}, max_norm=0.1, width=130),  # Each rank has a share of a part.
     "hosts-pairs": Case((4,), keys={"algorithm": "pairs", "agent": "host"}, width=65),
 }
+CASES_F4DAFCE0 = {
+    "masked": Case((2,), keys=LATE_PARTS, width=65, masked=True),
+    "masked-mean": Case((1, 2), keys=MEAN, width=65, masked=True, stale=False),
+    # Its end includes the norms that clipping returns.
+    "norms": Case((2,), keys=LATE_PARTS | {"compressor": "quantize:8"}, max_norm=0.1, width=65),
+    "measured-error": Case((2,), "sgd", {"algorithm": "choco-sgd", "compressor": "quantize:8"}, width=33),
+}
 CASES = {
     "793cd3e": CASES_793CD3E,
     "054a11c": CASES_054A11C,
@@ -192,6 +204,7 @@ CASES = {
     "6d70ddb2": CASES_6D70DDB2,
     "78b93930": CASES_78B93930,
     "cedcbcec": CASES_CEDCBCEC,
+    "f4dafce0": CASES_F4DAFCE0,
 }
 RESIZED = {
     "793cd3e": {1: [("adamw", 2)], 2: [("adamw", 3), ("sgd", 1)], 3: [("adamw", 2), ("lead", 2)]},
@@ -199,6 +212,7 @@ RESIZED = {
     "6d70ddb2": {3: [("recipe-every", 2)]},
     "78b93930": {1: [("parts", 2)], 2: [("parts-clipped", 3)], 3: [("parts", 2), ("parts-rmsprop", 2)]},
     "cedcbcec": {1: [("mean", 2)], 2: [("mean-clipped", 3)], 3: [("absent-site", 2)]},
+    "f4dafce0": {1: [("masked-mean", 2)]},
 }
 """For each release and number of ranks, the states of another number that it continues."""
 
@@ -246,6 +260,9 @@ class Script:
         self.name = name
         self.saved_after = case.saved_after
         self.max_norm = case.max_norm
+        self.masked = case.masked
+        self.stale = case.stale
+        self.norms: list[float] = []
         self.model = make_model(name, seed, case.width)
         self.optimizers = make_optimizers(case.optimizer, self.model)
         self.others = list(self.optimizers)
@@ -267,9 +284,13 @@ class Script:
             self.model.zero_grad()
             loss = (self.model(inputs) - targets).square().mean()
             loss.backward()
+            if self.masked:
+                self.model[0].weight.grad[::2] = 0
             if self.max_norm is not None:
                 norm = self.peers.clip_grad_norm_(self.model.parameters(), self.max_norm)
                 assert norm > self.max_norm
+                if self.name == "norms" and step >= self.saved_after:
+                    self.norms.append(float(norm))
             for other in self.others:
                 other.step()
             if not self.optimizers or (self.name == "called" and step % 2 == 0):
@@ -308,10 +329,10 @@ class Script:
         self.train(self.saved_after, STEPS)
         keywords = {}
         if "stale" in signature(self.peers.average).parameters:  # It was the only choice in 0.11.0.
-            keywords["stale"] = True
+            keywords["stale"] = self.stale
         mean = self.peers.average(**keywords)
         entries = [tensor.double().reshape(-1) for tensor in mean.state_dict().values()]
-        end = torch.cat(entries).numpy()
+        end = np.append(torch.cat(entries).numpy(), self.norms)
         self.peers.close()
         return end
 
@@ -364,6 +385,8 @@ def main(action: str, release: str, ranks: int) -> None:
         failures = check(release, own + resized, ranks)
         assert not failures, "\n".join(failures)
         return
+    system, _, *rest = os.uname()
+    os.uname = lambda: os.uname_result((system, "host", *rest))  # A state stores the names of its hosts.
     if action == "write":
         states, compute_end = own, uninterrupted_end
     else:

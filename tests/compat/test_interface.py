@@ -43,6 +43,7 @@ LISTS = {
         "6d70ddb2",
         "78b93930",
         "cedcbcec",
+        "f4dafce0",
     )
 }
 FRAMEWORKS = {"accelerate": "accelerate", "lightning": "pytorch_lightning", "transformers": "transformers"}
@@ -97,6 +98,7 @@ MUTATIONS = [
     ('config graph.label=""', "label", "tag"),
     ("command launch --dry-run --restarts 1 --min-hosts 1 --host localhost true", "min-hosts", "min-sites"),
     ("attribute decentral.torch:Peers.site", "site", "place"),
+    ("call decentral.torch:Peers.average (*, stale=)", "stale", "rough"),
 ]
 
 

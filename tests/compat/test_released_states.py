@@ -11,7 +11,7 @@ from tests.support.mpirun import MPIRUN, mpirun
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 HERE = Path(__file__).parent
-RELEASES = "793cd3e 054a11c 8c025a1 0359691 f23449f2 c1652cce 1a41a84a 6d70ddb2 78b93930 cedcbcec".split()
+RELEASES = "793cd3e 054a11c 8c025a1 0359691 f23449f2 c1652cce 1a41a84a 6d70ddb2 78b93930 cedcbcec f4dafce0".split()
 CHECK_ALL = """
 import contextlib, sys
 from tests.compat.released_training import main

@@ -26,7 +26,7 @@ pytest.importorskip("torch", reason="PyTorch is not installed")
 
 EXAMPLES = {
     release: Path(__file__).parent / release / "runs"
-    for release in ("f23449f2", "c1652cce", "1a41a84a", "6d70ddb2", "78b93930", "cedcbcec")
+    for release in ("f23449f2", "c1652cce", "1a41a84a", "6d70ddb2", "78b93930", "cedcbcec", "f4dafce0")
 }
 EXPECTED = {release: json.loads((folder / "expected.json").read_text()) for release, folder in EXAMPLES.items()}
 NETWORKS = {
@@ -36,6 +36,7 @@ NETWORKS = {
     "6d70ddb2": ["recipe", "best", "diloco-parts", "all-reduce-delay"],
     "78b93930": ["recipe", "diloco-parts"],
     "cedcbcec": ["mean", "best"],
+    "f4dafce0": ["network-auto"],
 }
 METHODS = [
     "admm-A", "admm-B", "admm-C", "admm-D", "admm-E", "lt-admm", "inner-delay", "primal-dual", "primal-dual-delay",
@@ -47,6 +48,7 @@ METHODS_OF_0_8 = [
 METHODS_OF_0_9 = ["inner-falling", "primal-dual-falling", "pairs-falling", "diloco-delay", "admm-A"]
 METHODS_OF_0_10 = [*METHODS_OF_0_9, "recipe-clock", "diloco-parts-clock", "batch-list", "batch-proportional"]
 METHODS_OF_0_11 = ["mean-clock", "late-parts", "late-diloco", "alone", "top-k-auto"]
+METHODS_OF_0_12 = ["admm-saga", "admm-svrg", "lead-saga", "lead-svrg", "sparse-saga", "saga-auto"]
 NAMES = {
     "f23449f2": [*NETWORKS["f23449f2"], "uniform"],
     "c1652cce": [*NETWORKS["c1652cce"], "changed", *METHODS],
@@ -54,6 +56,7 @@ NAMES = {
     "6d70ddb2": [*NETWORKS["6d70ddb2"], *METHODS_OF_0_9],
     "78b93930": [*NETWORKS["78b93930"], *METHODS_OF_0_10],
     "cedcbcec": [*NETWORKS["cedcbcec"], *METHODS_OF_0_11],
+    "f4dafce0": [*NETWORKS["f4dafce0"], *METHODS_OF_0_12],
 }
 WRONG_STATISTICS = ("f23449f2", "sites")
 """See `pooled_by_samples`."""
@@ -61,6 +64,7 @@ WITH_SHARES = ("c1652cce", "epochs")
 """Its schedule has shares of the run, so another length is a change."""
 OF_0_6 = pytest.mark.parametrize("release", ["f23449f2"])
 OF_0_7 = pytest.mark.parametrize("release", ["c1652cce"])
+OF_0_12 = pytest.mark.parametrize("release", ["f4dafce0"])
 
 
 def for_each(names):
@@ -167,6 +171,24 @@ def test_a_run_with_another_ending_is_returned_whole(name, entry):
     outcome = decentral.run(f"{name}.toml")
     assert outcome.again
     assert_whole(outcome.record, stored)
+
+
+@OF_0_12
+def test_a_stopped_run_reaches_its_target_in_the_round_of_the_release():
+    reached = stored_folder("reached", "target")
+    watch = FirstRound()
+    outcome = decentral.run("target.toml", resume=True, watch=watch)
+    assert watch.first == 4 and outcome.status == stored_record(reached)["status"]
+    assert_close("target", read_trace(outcome.folder), read_trace(reached))
+    assert_close("target", read_final(outcome.folder), read_final(reached))
+
+
+@OF_0_12
+def test_a_run_whose_agents_did_not_learn_still_says_so(command):
+    stored = stored_record(stored_folder("results", "unlearned"))
+    outcome = decentral.run("unlearned.toml")
+    assert outcome.again and outcome.record["agents_losses"] == stored["agents_losses"]
+    assert "did not learn" in command("compare", str(outcome.folder)).out
 
 
 @pytest.mark.slow

@@ -1,0 +1,3 @@
+"""A file that own.py imports from beside it."""
+
+UNIT = 100
