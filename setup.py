@@ -120,13 +120,14 @@ setup(
             f"decentral.kernels._{name}",
             [f"decentral/kernels/{name}.c"],
             depends=[
-                f"decentral/kernels/{header}.h" for header in ("buffers", "common_model", "precisions", "threads")
+                f"decentral/kernels/{header}.h"
+                for header in ("buffers", "common_model", "exponential", "philox", "precisions", "threads")
             ],
             extra_compile_args=["-O3", "-g0", "-std=gnu11", "-ffp-contract=off", "-fno-math-errno", "-pthread"],
             extra_link_args=["-pthread"],
             optional=True,  # without a compiler the NumPy code of the same functions runs
         )
-        for name in ("dense", "sparse", "training", "pairs", "eden")
+        for name in ("dense", "sparse", "training", "pairs", "eden", "steps")
     ],
     classifiers=[
         "Programming Language :: Python :: 3",

@@ -36,6 +36,7 @@ from decentral.algorithms.checks import check_non_negative, warn_unbiased
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lead import LeadFamily, MomentumState, State
 from decentral.estimators import Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.roles import Role
 from decentral.state import Agents, aligned_copy
@@ -77,9 +78,7 @@ class CEDAS(LeadFamily):
         eta, tau, beta = self.step_size / (1 + self.decay * k), self.local_steps, self.momentum
         oracle.begin(s.memory, s.x, k)
         y = aligned_copy(s.x)
-        for step in range(tau):
-            y -= eta * oracle(s.memory, y, k, step)
-            y -= s.dual  # (1), (4)
+        take_steps(oracle, s.memory, y, k, tau, eta, s.dual)  # (1), (4)
         if isinstance(s, MomentumState):
             y += beta * s.v
         q = hood.to_neighbors(self.compressor, y, k, minus=s.h)  # (1)

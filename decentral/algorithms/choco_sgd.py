@@ -30,6 +30,7 @@ from decentral.algorithms.checks import check_non_negative, check_positive, warn
 from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.roles import Role
 from decentral.state import Agents, Known
@@ -77,7 +78,7 @@ class ChocoSGD(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        s.x -= self.step_size / (1 + self.decay * k) * oracle(s.memory, s.x, k)  # (1)
+        take_steps(oracle, s.memory, s.x, k, 1, self.step_size / (1 + self.decay * k))  # (1)
         q = hood.to_neighbors(self.compressor, s.x, k, minus=s.xh)  # (2)
         s.x -= self.mixing_step * hood.exchange(q, onto=s.xh, then=hood.disagreement)  # (3), (4)
         return s

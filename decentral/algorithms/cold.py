@@ -32,6 +32,7 @@ from decentral.algorithms.facts import Facts
 from decentral.algorithms.stability import largest_mixing
 from decentral.compressors import Absolute, Quantize
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Known
 
@@ -92,11 +93,11 @@ class COLD(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        y = s.x - self.step_size * oracle(s.memory, s.x, k) - s.dual
-        self.track(s.yh, y, k, hood)
+        take_steps(oracle, s.memory, s.x, k, 1, self.step_size, s.dual)  # y of (1), in place of x
+        self.track(s.yh, s.x, k, hood)
         t = self.mixing_step / 2 * hood.disagreement(s.yh)
         s.dual += t
-        s.x = np.subtract(y, t, out=s.x)  # (3)
+        s.x -= t  # (3)
         return s
 
 

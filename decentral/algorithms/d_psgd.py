@@ -28,6 +28,7 @@ from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, depa
 from decentral.algorithms.checks import check_non_negative, check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.roles import Role
 from decentral.state import Agents
@@ -109,6 +110,6 @@ class ATC(DPSGD):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        s.x -= self.step_size / (1 + self.decay * k) * oracle(s.memory, s.x, k)
+        take_steps(oracle, s.memory, s.x, k, 1, self.step_size / (1 + self.decay * k))
         s.x -= scaled(self.mixing_step, hood.exchange(hood.to_neighbors(PLAIN, s.x, k), then=hood.disagreement))
         return s

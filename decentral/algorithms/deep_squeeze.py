@@ -27,6 +27,7 @@ from decentral.algorithms.checks import check_positive, warn_contractive
 from decentral.algorithms.compression_error import kept_share
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents
 
@@ -72,7 +73,7 @@ class DeepSqueeze(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        s.x -= self.step_size * oracle(s.memory, s.x, k)
+        take_steps(oracle, s.memory, s.x, k, 1, self.step_size)
         v = s.x + s.e
         q = hood.exchange(hood.to_neighbors(self.compressor, v, k))  # (1)
         s.e = v - hood.own(q)  # (2)

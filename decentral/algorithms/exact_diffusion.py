@@ -32,6 +32,7 @@ from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, depa
 from decentral.algorithms.checks import check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents
 
@@ -80,14 +81,16 @@ class ExactDiffusion(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        y = s.x - self.step_size * oracle(s.memory, s.x, k) - s.dual  # (1)
+        take_steps(oracle, s.memory, s.x, k, 1, self.step_size, s.dual)  # (1)
+        y = s.x
         sent = y if s.shift is None else y + s.shift
         t = self.share * self.mixing_step * hood.exchange(hood.to_neighbors(PLAIN, sent, k), then=hood.disagreement)
         s.dual += t
-        s.x = np.subtract(y, t, out=s.x)  # (2)
+        s.x -= t  # (2)
         if s.shift is not None:
+            before = s.x.copy()
             proximal_step(oracle, s.x, self.step_size)
-            s.shift = s.x - (y - t)  # (3)
+            s.shift = s.x - before  # (3)
         return s
 
 

@@ -33,6 +33,7 @@ from decentral.algorithms.cohorts import check_cohort_rounds
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.floors import LOCAL_FLOOR
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.problems.pooled import weights_of
 from decentral.random import some_of
@@ -92,11 +93,13 @@ class FedAvg(Algorithm):
         rows = begin(self, s, k, hood, oracle, who)
         x = s.x[rows]
         y = x.copy()
-        for t in range(self.local_steps):
-            g = oracle(s.memory, y, k, t)
-            if self.penalty:
+        if self.penalty:
+            for t in range(self.local_steps):
+                g = oracle(s.memory, y, k, t)
                 g += self.penalty * (y - x)
-            y -= self.step_size * g  # (1)
+                y -= self.step_size * g  # (1)
+        else:
+            take_steps(oracle, s.memory, y, k, self.local_steps, self.step_size)  # (1)
         w = None
         pooled = weights_of(oracle.problem)
         if pooled is not None and who is not None:

@@ -33,6 +33,7 @@ from decentral.algorithms.floors import COMPRESSION_FLOOR
 from decentral.algorithms.scaffnew import Scaffnew, State
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 
 
@@ -74,11 +75,17 @@ class FedComLoc(Scaffnew):
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         rows, C, variant = begin(self, s, k, hood, oracle), self.compressor, self.variant
         y, h = s.x[rows].copy(), s.h[rows]
-        for t in range(self.steps(k, hood)):
-            at = hood.to_neighbors(C, y, k, 1, t=t).decode() if variant == "local" else y
-            y -= self.step_size * (oracle(s.memory, at, k, t) - h)  # (2)
-            if variant == "com" and self.every_step:
+        correction = -self.step_size * h
+        if variant == "local":
+            for t in range(self.steps(k, hood)):
+                y -= self.step_size * oracle(s.memory, hood.to_neighbors(C, y, k, 1, t=t).decode(), k, t)
+                y -= correction  # (2)
+        elif variant == "com" and self.every_step:
+            for t in range(self.steps(k, hood)):
+                take_steps(oracle, s.memory, y, k, 1, self.step_size, correction, first=t)  # (2)
                 y = hood.to_neighbors(C, y, k, 1, t=t).decode()
+        else:
+            take_steps(oracle, s.memory, y, k, self.steps(k, hood), self.step_size, correction)  # (2)
         q = hood.to_neighbors(C if variant == "com" else PLAIN, y, k)  # (3)
         if variant != "global":
             s.x[...] = mean = self.shared(q, hood)  # (4)

@@ -23,6 +23,7 @@ from decentral.algorithms.checks import check_positive
 from decentral.algorithms.d_psgd import State
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents
 
@@ -50,5 +51,5 @@ class NoCommunication(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        s.x -= self.step_size * oracle(s.memory, s.x, k)
+        take_steps(oracle, s.memory, s.x, k, 1, self.step_size)
         return s

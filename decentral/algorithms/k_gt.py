@@ -28,6 +28,7 @@ from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Count
 from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import is_compiled, take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents
 
@@ -70,9 +71,14 @@ class KGT(Algorithm):
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         K, eta = self.local_steps, self.step_size
         oracle.begin(s.memory, s.x, k)
-        total = np.zeros_like(s.x)  # (x − φ)/η, accumulated because subtracting iterates would lose digits
-        for step in range(K):
-            total += oracle(s.memory, s.x - eta * total, k, step) + s.c  # (1)
+        if is_compiled(oracle, K):
+            phi = s.x.copy()
+            take_steps(oracle, s.memory, phi, k, K, eta, s.c, eta)  # (1)
+            total = (s.x - phi) / eta
+        else:
+            total = np.zeros_like(s.x)  # (x − φ)/η, accumulated because rounding φ in every step would lose digits
+            for step in range(K):
+                total += oracle(s.memory, s.x - eta * total, k, step) + s.c  # (1)
         s.x -= self.outer_step * eta * total
         qz, qu = hood.to_neighbors(PLAIN, total / K, k), hood.to_neighbors(PLAIN, s.x, k, stream=1)  # (2)
         tz, tu = hood.exchange(qz, qu, then=hood.disagreement)

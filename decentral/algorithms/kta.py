@@ -33,6 +33,7 @@ from decentral.algorithms.checks import check_local_steps, check_non_negative, c
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.problems.base import softmax
 from decentral.state import Agents, Array, Known
@@ -81,8 +82,7 @@ class KTA(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        for t in range(self.local_steps):
-            s.x -= self.step_size * oracle(s.memory, s.x, k, t)  # (1)
+        take_steps(oracle, s.memory, s.x, k, self.local_steps, self.step_size)  # (1)
         assert oracle.problem.public is not None
         samples, classes = oracle.problem.public
         Z = oracle.problem.outputs(s.x, samples)

@@ -59,8 +59,9 @@ from decentral.algorithms.compression_error import lag, variance
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.stability import largest_mixing
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
-from decentral.state import Agents, Known, aligned_copy, blend
+from decentral.state import Agents, Known, aligned_copy
 
 
 @dataclass
@@ -171,7 +172,7 @@ class LEAD(LeadFamily):
             return self._variant_round(s, k, hood, oracle)
         eta = self.step_size
         oracle.begin(s.memory, s.x, k)
-        s.x -= eta * oracle(s.memory, s.x, k)
+        take_steps(oracle, s.memory, s.x, k, 1, eta)
         y = s.x - eta * s.dual  # (1)
         q = hood.to_neighbors(self.compressor, y, k, minus=s.h)  # (2)
         t = hood.exchange(q, onto=s.h, step=self.reference_step, then=hood.disagreement)  # (3)
@@ -184,9 +185,7 @@ class LEAD(LeadFamily):
         eta, tau, beta = self.step_size, self.local_steps, self.momentum
         oracle.begin(s.memory, s.x, k)
         y = aligned_copy(s.x)
-        for step in range(tau):
-            blend(-eta, oracle(s.memory, y, k, step), -eta, s.dual, 1.0, y, out=y)  # (6)
-            proximal_step(oracle, y, eta)
+        take_steps(oracle, s.memory, y, k, tau, eta, s.dual, eta, proximal=True)  # (6)
         if isinstance(s, MomentumState):
             y += beta * s.v
         q = hood.to_neighbors(self.compressor, y, k, minus=s.h)  # (2)

@@ -29,8 +29,9 @@ from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lead import largest_mixing_step
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
-from decentral.state import Agents, blend
+from decentral.state import Agents
 
 
 @dataclass
@@ -81,8 +82,7 @@ class LED(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        for step in range(self.local_steps):
-            blend(-self.step_size, oracle(s.memory, s.x, k, step), -self.dual_step, s.y, 1.0, s.x, out=s.x)  # (1)
+        take_steps(oracle, s.memory, s.x, k, self.local_steps, self.step_size, s.y, self.dual_step)  # (1)
         t = self.mixing_step / 2 * hood.exchange(hood.to_neighbors(PLAIN, s.x, k), then=hood.disagreement)
         s.x -= t  # (2)
         s.y += t  # (3)

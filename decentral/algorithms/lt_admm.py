@@ -37,6 +37,7 @@ from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
 from decentral.estimators.oracle import in_parts
+from decentral.estimators.steps import is_compiled, take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Arcs, blend
 
@@ -58,12 +59,18 @@ def local_training(
 ) -> None:
     """(2), (3): τ steps φ ← φ − γ g(φ) − β c from x, in place on s.x.
 
-    `correction` returns c, which needs the previous exchange. The first gradient does not, so it comes first.
+    `correction` returns c, which needs the previous exchange. The first gradient does not, so it comes first,
+    unless one compiled call makes all steps.
     """
     c = None
     if hood.in_user_loop:  # c belongs to the x of the round's start.
         c = hood.per_mass(correction())
     oracle.begin(s.memory, s.x, k)
+    if is_compiled(oracle, method.local_steps):
+        hood.settle()
+        c = hood.per_mass(correction())
+        take_steps(oracle, s.memory, s.x, k, method.local_steps, method.step_size, c, method.dual_step)
+        return
     for t in range(method.local_steps):
         for part, g in in_parts(oracle, s.memory, s.x, k, t):
             if c is None:

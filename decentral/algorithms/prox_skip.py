@@ -30,6 +30,7 @@ from decentral.algorithms.checks import check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.random import Key, Purpose
 from decentral.state import Agents
@@ -82,11 +83,11 @@ class ProxSkip(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        z = s.x - self.step_size * oracle(s.memory, s.x, k) - s.y  # (1)
+        take_steps(oracle, s.memory, s.x, k, 1, self.step_size, s.y)  # (1)
+        z = s.x
         if Key(hood.seed, Purpose.COIN + 16, k, EVERYBODY).uniform(1)[0, 0] < self.probability:
             disagreement = hood.exchange(hood.to_neighbors(PLAIN, z, k), then=hood.disagreement)
             t = disagreement / (2 * self.chi / self.mixing_step)
             s.y += self.probability * t
-            z -= t  # (2)
-        s.x = z
+            s.x -= t  # (2)
         return s

@@ -31,6 +31,7 @@ from decentral.algorithms.checks import check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Arcs
 
@@ -74,7 +75,8 @@ class RelaySGD(Algorithm):
 
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         oracle.begin(s.memory, s.x, k)
-        y = _with_count(s.x - self.step_size * oracle(s.memory, s.x, k))  # (1)
+        take_steps(oracle, s.memory, s.x, k, 1, self.step_size)
+        y = _with_count(s.x)  # (1)
         m = hood.spread(y + hood.total(s.heard)) - s.heard  # (2)
         s.heard = hood.exchange(hood.along_arcs(PLAIN, m, k))
         y += hood.total(s.heard)  # (3)

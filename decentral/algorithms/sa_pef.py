@@ -35,6 +35,7 @@ from decentral.algorithms.facts import Facts
 from decentral.algorithms.floors import LOCAL_FLOOR
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents
 
@@ -87,8 +88,7 @@ class SAPEF(Algorithm):
         rows = begin(self, s, k, hood, oracle)
         x, e = s.x[rows], s.e[rows]
         y = x + self.step_ahead * e
-        for t in range(self.local_steps):
-            y -= self.step_size * oracle(s.memory, y, k, t)  # (1)
+        take_steps(oracle, s.memory, y, k, self.local_steps, self.step_size)  # (1)
         u = y - x + (1 - self.step_ahead) * e  # (2)
         q = hood.to_neighbors(self.compressor, u, k)
         sent = q.decode()

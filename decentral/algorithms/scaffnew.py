@@ -33,6 +33,7 @@ from decentral.algorithms.checks import check_clients, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.message import Message
 from decentral.random import Key, Purpose
@@ -103,8 +104,7 @@ class Scaffnew(Algorithm):
     def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> State:
         rows = begin(self, s, k, hood, oracle)
         y, h = s.x[rows].copy(), s.h[rows]
-        for t in range(self.steps(k, hood)):
-            y -= self.step_size * (oracle(s.memory, y, k, t) - h)  # (2)
+        take_steps(oracle, s.memory, y, k, self.steps(k, hood), self.step_size, -self.step_size * h)  # (2)
         s.x[...] = self.shared(hood.to_neighbors(PLAIN, y, k), hood)  # (3)
         s.h[rows] += self.probability / self.step_size * (s.x[rows] - y)  # (4)
         return s

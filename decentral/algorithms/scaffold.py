@@ -28,6 +28,7 @@ from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Count
 from decentral.algorithms.checks import check_clients, check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
 from decentral.estimators import Memory, Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents
 
@@ -72,11 +73,13 @@ class Scaffold(Algorithm):
         rows = begin(self, s, k, hood, oracle)
         x, own, common = s.x[rows], s.own[rows], s.common[rows]
         y = x.copy()
-        for t in range(self.local_steps):
-            g = oracle(s.memory, y, k, t)
-            if t == 0:
-                first = g
-            y -= self.step_size * (g - own + common)  # (1)
+        correction = self.step_size * (common - own)
+        taken = 0
+        if self.option == "I":  # It needs the first gradient.
+            first = oracle(s.memory, y, k)
+            y -= self.step_size * first + correction
+            taken = 1
+        take_steps(oracle, s.memory, y, k, self.local_steps - taken, self.step_size, correction, first=taken)  # (1)
         y -= x
         change = first - own if self.option == "I" else -common - y / (self.local_steps * self.step_size)  # (2)
         dx, dc = hood.mean(hood.to_neighbors(PLAIN, y, k), hood.to_neighbors(PLAIN, change, k, 1))

@@ -133,6 +133,13 @@ def blocks(X: Any) -> Iterator[Sparse]:
     return (X[rows] for rows in _row_ranges(X.indptr))
 
 
+def squared_norms(X: Any) -> Any:
+    """Return the squared norm of each row of a dense or a CSR matrix."""
+    if not is_sparse(X):
+        return np.einsum("sd,sd->s", X, X)
+    return np.concatenate([np.ravel(rows.power(2).sum(axis=1)) for rows in blocks(X)])
+
+
 def joined(parts: Iterable[Sparse]) -> Sparse:
     """Stack one or more blocks of rows, of which only one is in memory at a time."""
     from scipy.sparse import csr_array

@@ -7,6 +7,7 @@ from typing import Any, ClassVar, Protocol
 
 import numpy as np
 
+from decentral.estimators.sampling import weighted_estimate
 from decentral.estimators.site_batches import is_built_in_key
 from decentral.estimators.training import Training
 from decentral.problems.base import Problem
@@ -83,16 +84,20 @@ def sampled(
     table: Array | None = None,
     mean: Agents | None = None,
     renew: bool = False,
+    weighted: bool = False,
 ) -> tuple[Agents, Evaluations]:
     """Return `Problem.estimate` on a random minibatch of each agent, and the number of samples that each agent used.
 
     An agent with fewer than `batch` samples uses all of them. Only a `Training` takes a batch size for each agent.
+    With `weighted`, the samples are drawn by their smoothness.
     """
     if isinstance(problem, Training):
         return problem.sampled(x, key, batch)
     sizes = problem.sizes
     small = sizes < batch
     n_small = np.count_nonzero(small)
+    if not n_small and weighted:
+        return weighted_estimate(problem, x, key, batch, table, mean, renew), batch
     if not n_small:
         return problem.estimate(x, sample_batches(key, sizes, batch), table, mean, renew), batch
     if n_small == problem.n:
@@ -106,8 +111,11 @@ def sampled(
     small_table = None if table is None else table[small_samples]
     small_mean = None if mean is None else mean[small]
     # All agents draw a batch, and the gradients of the small ones are then replaced.
-    index = sample_batches(key, np.maximum(sizes, batch), batch) % sizes[:, None]
-    g = problem.estimate(x, index, table, mean, renew)
+    if weighted:
+        g = weighted_estimate(problem, x, key, batch, table, mean, renew)
+    else:
+        index = sample_batches(key, np.maximum(sizes, batch), batch) % sizes[:, None]
+        g = problem.estimate(x, index, table, mean, renew)
     g[small] = small_problem.estimate(x[small], None, small_table, small_mean, renew)
     if renew:
         assert table is not None and mean is not None

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar
 
 from decentral.estimators.base import Evaluations, Memory, sampled
+from decentral.estimators.sampling import Sampling, by_smoothness, check_sampling
 from decentral.estimators.site_batches import check_batch
 from decentral.problems.base import Problem
 from decentral.random import Key
@@ -23,14 +24,17 @@ class SAGA:
     Attributes:
         reset: Whether to refill the table at the start of every round (LT-ADMM-VR of arXiv 2501.13516). This costs m evaluations,
             and the first step of the round then uses the full gradient.
+        sampling: "uniform", or "smoothness" to draw samples in proportion to their smoothness, with weights that remove the bias.
     """
 
     batch: int = 1
     reset: bool = False
+    sampling: Sampling = field(default="uniform", kw_only=True)
     name: ClassVar[str] = "saga"
 
     def __post_init__(self) -> None:
         check_batch(self.batch)
+        check_sampling(self)
 
     def init(self, problem: Problem, x: Agents) -> tuple[Memory, Evaluations]:
         table = problem.coefficients(x)
@@ -49,7 +53,7 @@ class SAGA:
         if self.reset and t == 0:
             assert memory.mean is not None
             return memory.mean + problem.regularizer(x), 0  # x is where the table was filled
-        return sampled(problem, x, key, self.batch, memory.table, memory.mean, renew=True)
+        return sampled(problem, x, key, self.batch, memory.table, memory.mean, renew=True, weighted=by_smoothness(self))
 
     def cost(self, sizes: float, local_steps: int, small_coefficients: bool = True) -> float:
         batch = min(self.batch, sizes)

@@ -9,6 +9,7 @@ import numpy as np
 
 from decentral.errors import ConfigError
 from decentral.estimators.base import Evaluations, Memory, sampled
+from decentral.estimators.sampling import Sampling, by_smoothness, check_sampling
 from decentral.estimators.site_batches import Batch, check_batch, of_agents, samples_of
 from decentral.estimators.training import Training, mode_of
 from decentral.problems.base import Problem
@@ -30,7 +31,7 @@ class SVRG:
     Johnson, Zhang. NeurIPS 2013.
 
     For a neural network, `snapshot_samples` random samples can stand for all m in each snapshot; 0 takes all. The
-    estimate stays unbiased, but keeps the variance of that sample.
+    estimate stays unbiased, but keeps the variance of that sample. `sampling` is that of SAGA.
     """
 
     batch: Batch = 1
@@ -38,10 +39,12 @@ class SVRG:
     snapshot_samples: int = field(default=0, kw_only=True)
     replacement: bool = field(default=True, kw_only=True)
     proportional: bool = field(default=False, kw_only=True)
+    sampling: Sampling = field(default="uniform", kw_only=True)
     name: ClassVar[str] = "svrg"
 
     def __post_init__(self) -> None:
         check_batch(self.batch)
+        check_sampling(self)
         if self.every < 1:
             raise ConfigError(f"estimator.every = {self.every}: give an integer, at least 1")
         if self.snapshot_samples < 0:
@@ -120,7 +123,7 @@ class SVRG:
 
     def estimate(self, problem: Problem, memory: Memory, x: Agents, t: int, key: Key) -> tuple[Agents, Evaluations]:
         if memory.point is None:
-            return sampled(problem, x, key, self.batch, memory.table, memory.mean)
+            return sampled(problem, x, key, self.batch, memory.table, memory.mean, weighted=by_smoothness(self))
         assert memory.mean is not None
         if isinstance(problem, Training):
             return problem.reduced(x, memory.point, memory.mean, key, self.batch)

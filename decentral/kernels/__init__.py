@@ -28,6 +28,7 @@ sparse: Any = None
 training: Any = None
 exchange: Any = None
 eden: Any = None
+steps: Any = None
 why = ""
 """The extensions above are None if they are not in use. `why` then holds the reason."""
 device: Any = None
@@ -41,8 +42,9 @@ if disabled:
     why = "DECENTRAL_KERNELS=numpy"
 else:
     try:
-        c, sparse, training, exchange, eden = (
-            import_module(f"decentral.kernels._{name}") for name in ("dense", "sparse", "training", "pairs", "eden")
+        c, sparse, training, exchange, eden, steps = (
+            import_module(f"decentral.kernels._{name}")
+            for name in ("dense", "sparse", "training", "pairs", "eden", "steps")
         )
     except ImportError as error:  # no compiler at installation
         why = f"the compiled kernels are not installed ({error})"
@@ -76,6 +78,7 @@ def use_threads(count: int) -> None:
     training.use_threads(count)
     exchange.use_threads(count)
     eden.use_threads(count)
+    steps.use_threads(count)
     threads = count
 
 

@@ -26,7 +26,7 @@
 #define PASTE(a, b) PASTE2(a, b)
 #define NAME(x) PASTE(x, SUFFIX)
 
-enum { LANES = 32, TILE = 1024, MAX_BUFFERS = 12 };
+enum { LANES = 32, TILE = 1024, MAX_BUFFERS = 16 };
 static const float SMALLEST_SCALE = 0x1p-110f, LARGEST_SCALE = 0x1p126f;
 
 /* Sums by pairs as a binary counter: after `done` terms, two that are over equally many become one; in the end all do. */

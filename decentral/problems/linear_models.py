@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, ClassVar
 import numpy as np
 
 from decentral import kernels
+from decentral.data.sparse import squared_norms
 from decentral.errors import ProblemError
 from decentral.problems.base import Problem, eigenvalues, largest_eigenvalue, samples_of, sizes_of, softmax
+from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.state import Agents, Array, Samples
 
 if TYPE_CHECKING:
@@ -80,9 +82,28 @@ class LinearModel(Problem):
         kernels.c.glm_entries(self.X, entries, places)
         return entries, places
 
+    @cached_property
+    def linear_samples(self) -> LinearSamples | None:
+        """The samples for the compiled local steps, or None if these do not have the loss."""
+        loss = {"logistic": Loss.LOGISTIC, "least-squares": Loss.SQUARES}.get(self.name)
+        if loss is None or not is_built_in(self):
+            return None
+        samples = LinearSamples.of(self.X, self.y, self.ptr, loss)
+        if samples.starts is not None:
+            return samples
+        entries, places = self._samples
+        if places is None:
+            return samples
+        return samples._replace(values=entries.reshape(-1), columns=places.reshape(-1))
+
+    def sample_smoothness(self) -> Samples:
+        """Return the smoothness constant of each sample's loss, without the regularizer."""
+        return self.largest_curvature * squared_norms(self.X)
+
     def to_device(self, device: Device) -> LinearModel:
         moved: LinearModel = super().to_device(device)
         moved._logistic = None
+        moved.sample_smoothness = self.sample_smoothness  # type: ignore[method-assign]  # on the CPU
         if (self.sizes == self.sizes[0]).all():  # Otherwise each agent needs its own product.
             moved._stacked = moved.X.reshape(self.n, -1, self.d)
         return moved
@@ -232,8 +253,7 @@ class LinearModel(Problem):
     def constants(self) -> tuple[Array, Array, Array]:
         grams = [self._gram(s) for s in self.slices()]
         smooth = np.array([self.largest_curvature * largest_eigenvalue(g) for g in grams]) + self.l2
-        squared_norms = np.einsum("sd,sd->s", self.X, self.X)
-        single = np.maximum.reduceat(squared_norms, self.ptr[:-1]) * self.largest_curvature + self.l2
+        single = np.maximum.reduceat(self.sample_smoothness(), self.ptr[:-1]) + self.l2
         return smooth, np.full(self.n, self.l2), single
 
     def _gram(self, samples: slice) -> Array:

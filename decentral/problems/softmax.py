@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import itertools
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
 from decentral import kernels
+from decentral.data.sparse import squared_norms
 from decentral.errors import ProblemError
 from decentral.problems.base import Problem, largest_eigenvalue, samples_of, sizes_of, softmax
+from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.state import Agents, Array, Samples
 
 if TYPE_CHECKING:
@@ -76,8 +79,20 @@ class Softmax(Problem):
     def size(cls, table: dict[str, Any], features: int, classes: int) -> tuple[int, int]:
         return features * classes, 0
 
+    @cached_property
+    def linear_samples(self) -> LinearSamples | None:
+        """The samples for the compiled local steps, or None if these do not have the loss."""
+        if not is_built_in(self):
+            return None
+        return LinearSamples.of(self.X, self._labels, self.ptr, Loss.SOFTMAX)
+
+    def sample_smoothness(self) -> Samples:
+        """Return the smoothness constant of each sample's loss, without the regularizer."""
+        return 0.5 * squared_norms(self.X)
+
     def to_device(self, device: Device) -> Softmax:
         moved: Softmax = super().to_device(device)
+        moved.sample_smoothness = self.sample_smoothness  # type: ignore[method-assign]  # on the CPU
         moved._one_hot = device.give(np.eye(self.classes, dtype=self.X.dtype)[self.y])
         return moved
 
@@ -222,5 +237,5 @@ class Softmax(Problem):
         parts = (self.X[own] for own in self.slices())
         grams = ((X @ X.T if X.shape[1] > max(len(X), WIDE) else X.T @ X) / len(X) for X in parts)
         smooth = np.array([0.5 * largest_eigenvalue(g) for g in grams]) + self.l2
-        per_sample = 0.5 * np.einsum("sd,sd->s", self.X, self.X)
+        per_sample = self.sample_smoothness()
         return smooth, np.full(self.n, self.l2), np.maximum.reduceat(per_sample, self.ptr[:-1]) + self.l2

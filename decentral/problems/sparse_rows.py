@@ -59,7 +59,7 @@ class SparseRows:
 
     def largest_squares(self) -> Array:
         """Return the largest squared norm of each agent's samples, shape (n,)."""
-        largest = [max(rows.power(2).sum(axis=1).max() for rows in sparse.blocks(own)) for _, own, _ in self.blocks]
+        largest = [sparse.squared_norms(own).max() for _, own, _ in self.blocks]
         return np.array(largest, np.float64)
 
     def largest_eigenvalues(self) -> Array:

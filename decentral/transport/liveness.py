@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 
 WORKS, WAITS = 0, 1
+STEPS = 2
+"""A rank sends this without a request while its `local_work` takes long."""
 LONGEST_RETRY = 120.0
 """Linux waits at most this many seconds before it sends a lost TCP segment again."""
 
@@ -16,6 +19,21 @@ def silence_of_outage(seconds: float) -> float:
     """
     resumption = 3.0  # for address resolution, and for the answer of the other watchdog
     return seconds + min(seconds, LONGEST_RETRY) + resumption
+
+
+class LocalWork:
+    """Marks a block that is certain to end, such as compiled local steps. No rank takes its duration for a hang."""
+
+    since: float | None = None
+
+    def __enter__(self) -> None:
+        self.since = time.monotonic()
+
+    def __exit__(self, *error: object) -> None:
+        self.since = None
+
+
+local_work = LocalWork()
 
 
 @dataclass

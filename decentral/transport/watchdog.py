@@ -10,6 +10,8 @@ waits. The timeout depends on what this rank waits for:
 On several hosts, a message may also be late because of an outage, here or further along the graph. There the run ends only
 when a rank has been silent for longer than an outage of `limit` seconds explains, or when the sender has worked all the time.
 
+The time that any rank spends in compiled local steps does not count toward the wait for a message.
+
 Below MPI_THREAD_MULTIPLE the thread makes no MPI call. Then only the first limit holds, and the second for ranks of this machine.
 """
 
@@ -29,7 +31,7 @@ import numpy as np
 
 from decentral.launcher import launched_here, launched_rank, survivable
 from decentral.transport.host_names import HostNames
-from decentral.transport.liveness import WAITS, WORKS, Liveness, silence_of_outage
+from decentral.transport.liveness import STEPS, WAITS, WORKS, Liveness, local_work, silence_of_outage
 from decentral.transport.status import Event, Status, report_of_script
 from decentral.transport.tags import Tag
 from decentral.transport.thread_gpu import thread_gpu
@@ -76,6 +78,7 @@ class Watchdog(threading.Thread):
         self._liveness = Liveness()
         self._long_wait: Any = None  # This is the latest wait in which heartbeats were requested.
         self._first_asked = 0.0
+        self._last_steps = 0.0  # when another rank was last heard to be in its local steps
         self._has_warned = False
         self._sent: list[Any] = []  # Buffers are kept until sent, and a stopped rank never receives them.
         self._over = threading.Event()
@@ -103,6 +106,7 @@ class Watchdog(threading.Thread):
                     look = self._look
                     thread_gpu.select()
                     self._listen()
+                    self._announce_steps()
                 else:
                     look = self._look_without_mpi
                 if self.limit and (waiting := self.waiting) is not None:
@@ -136,7 +140,7 @@ class Watchdog(threading.Thread):
         if exchange is None:
             is_overdue = knows_all and not (working or silent) and waited >= GRACE_FACTOR * self.limit
         else:
-            is_overdue = self._is_message_overdue(late, waited - exchange.slowest)
+            is_overdue = self._is_message_overdue(late, min(waited - exchange.slowest, now - self._last_steps))
         if not is_overdue and not any(self._is_lost(rank, now) for rank in silent):
             is_witness = bool(awaited) or self.comm.rank == 0
             if is_witness and missing[0] in silent and self._is_remote(missing[0]) and not self._has_warned:
@@ -164,6 +168,8 @@ class Watchdog(threading.Thread):
 
     def _is_message_overdue(self, late: dict[int, str], waited: float) -> bool:
         """Return whether no outage explains a wait for the ranks `late` that has passed the timeout."""
+        if waited < self.limit:
+            return False
         if not self.hosts.are_several() or waited >= GRACE_FACTOR * self.limit:
             return True
         return any(self._liveness.works(rank, at_least=self.limit * 3 / 4) for rank in late)
@@ -296,8 +302,19 @@ class Watchdog(threading.Thread):
             self._send(int(box[0]), Tag.WATCHDOG_ANSWER, self._activity())
         while self.comm.Iprobe(tag=Tag.WATCHDOG_ANSWER):
             self.comm.Recv(box, tag=Tag.WATCHDOG_ANSWER)
+            if box[1] == STEPS:
+                self._last_steps = time.monotonic()
+                continue
             self._liveness.record(int(box[0]), int(box[1]), time.monotonic(), promptly=self.limit / 4)
             self.answers[self.names[int(box[0])]] += 1
+
+    def _announce_steps(self) -> None:
+        """Tell all ranks of long local steps, because the neighbors' neighbors wait for them too."""
+        since = local_work.since
+        if self.limit and since is not None and time.monotonic() - since > self.limit / 2:
+            for rank in range(self.comm.size):
+                if rank != self.comm.rank:
+                    self._send(rank, Tag.WATCHDOG_ANSWER, STEPS)
 
     def _send(self, rank: int, tag: int, state: int) -> None:
         box = np.array([self.comm.rank, state], np.int32)
