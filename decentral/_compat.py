@@ -13,7 +13,7 @@ from typing import Any
 
 MOVED = {
     "allocation": "host",
-    "assembly": "experiment.assembly metrics.rows metrics.names metrics.held_out storage.records",
+    "assembly": "experiment.assembly metrics.rows metrics.snapshots metrics.names metrics.held_out storage.records",
     "autotune.learning_rate": "autotune.nonconvex autotune.own_models autotune.constants",
     "changing": "graph.time_varying",
     "checkpoint": "storage.checkpoint runner.checkpoint_choice",
@@ -26,14 +26,14 @@ MOVED = {
     "device": "kernels.devices",
     "experiment": "experiment.schema experiment.parsing",
     "experiment.checkpoint": "storage.checkpoint runner.checkpoint_choice",
-    "experiment.metrics": "metrics.rows metrics.names metrics.held_out storage.records",
+    "experiment.metrics": "metrics.rows metrics.snapshots metrics.names metrics.held_out storage.records",
     "experiment.relabel": "runner.relabel",
     "experiment.site_metrics": "metrics.held_out",
     "experiment.task_metrics": "networks.task_evaluator",
     "experiment.tasks": "networks.task_loading",
     "folder": "storage.folder",
     "graph": "graph.graph graph.weights",
-    "metrics": "metrics.rows metrics.names metrics.held_out storage.records",
+    "metrics": "metrics.rows metrics.snapshots metrics.names metrics.held_out storage.records",
     "mixing": "graph.weights graph.summary",
     "neighborhood.base": "neighborhood.neighborhood neighborhood.layout neighborhood.exchange neighborhood.means "
     "neighborhood.encoding neighborhood.turns",

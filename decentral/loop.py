@@ -35,6 +35,7 @@ from decentral.estimators.scaled import for_method
 from decentral.neighborhood import Neighborhood
 from decentral.problems.network import Network
 from decentral.state import Agents, Array, aligned_copy, drop_later_fields, rows, rows_of
+from decentral.storage.run_record import UNLIMITED
 
 if TYPE_CHECKING:
     from decentral.algorithms.base import Algorithm
@@ -119,6 +120,13 @@ class Setup:
         self.hood.close()
         if isinstance(self.problem, Network):
             self.problem.close()
+
+    @property
+    def planned_rounds(self) -> int:
+        """The rounds for which a configured run's costs are estimated: its limit, or without one the expected rounds."""
+        if self.resolved.rounds < UNLIMITED:
+            return self.resolved.rounds
+        return max(1, round(self.expected or 1000))
 
     @property
     def graph(self) -> Graph:

@@ -27,6 +27,7 @@ THRESHOLDS = [
     ("data.libsvm", "CHUNK", 100),
     ("data.sparse", "MAX_DENSE_CELLS", 0),
     ("data.synthetic", "AT_ONCE", 50),
+    ("estimators.steps", "ENTRIES_PER_CALL", 0),
     ("estimators.svrg", "MAX_WASTED_ENTRIES", 0),
     ("graph.effective", "DENSE", 500),  # not lowered, because the other path is a random estimate
     ("graph.graph", "DENSE", 3),
@@ -36,8 +37,9 @@ THRESHOLDS = [
     ("kernels.columns", "ENTRIES", 0),
     ("kernels.columns", "NARROWEST", 256),  # a multiple of the kernels' block
     ("metrics.held_out", "PIECE", 50),
-    ("metrics.rows", "BUFFER", 0),
-    ("metrics.rows", "COLUMNS", 7),
+    ("metrics.objective", "COLUMNS", 7),
+    ("metrics.shared_models", "COLUMNS", 7),
+    ("metrics.snapshots", "BUFFER", 0),
     ("neighborhood.exchange", "PIECE", 16),
     ("neighborhood.neighborhood", "PIECE", 16),
     ("transport.fragments", "FRAGMENT", 100),

@@ -20,7 +20,8 @@ from decentral.autotune import constants as c
 from decentral.autotune import direct
 from decentral.autotune.failures import FAILURES, TrialOracle, deferring_errors, has_failed
 from decentral.loop import Setup, rounds
-from decentral.metrics.rows import Metrics, spread_agents
+from decentral.metrics.rows import spread_agents
+from decentral.metrics.shared_models import SharedModels
 from decentral.problems import Problem
 from decentral.problems.pooled import objective
 from decentral.state import Array
@@ -152,17 +153,17 @@ class Scorer:
 
     @cached_property
     def _first_loss(self) -> float:
-        return self._loss_at(Metrics(self.sample, self.setup.hood, ()).mean_model(self.setup.start))
+        return self._loss_at(SharedModels(self.sample, self.setup.hood).mean_model(self.setup.start))
 
     def _loss(self, state: Any, agent: int | None) -> float:
         """Return the loss of an agent's model, or of the mean model for None."""
-        metrics = Metrics(self.sample, self.setup.hood, ())
+        shared = SharedModels(self.sample, self.setup.hood)
         x = self.setup.hood.take(state.x)
         if agent is None:
-            return self._loss_at(metrics.mean_model(x, state))
-        metrics.statistics.take(state)
-        metrics.statistics.flush()
-        return self._loss_at(metrics.model_of(agent, x, metrics.statistics.snapshot(-1)))
+            return self._loss_at(shared.mean_model(x, state))
+        shared.statistics.take(state)
+        shared.statistics.flush()
+        return self._loss_at(shared.model_of(agent, x, shared.statistics.snapshot(-1)))
 
     def _loss_at(self, model: Array) -> float:
         try:

@@ -16,7 +16,7 @@ from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices, with_defaults
 from decentral.algorithms.cohorts import vector_price
 from decentral.algorithms.facts import Facts
-from decentral.autotune import compression, measured_error, nonconvex, step_sizes
+from decentral.autotune import compression, measured_error, nonconvex, step_sizes, workload
 from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe, may_restart
 from decentral.compressors.auto import Auto
 from decentral.errors import DivergedError, ProblemError
@@ -32,6 +32,8 @@ from decentral.timing.plan import Hardware, try_rounds
 from decentral.timing.rates import Rates
 
 log = logs.Logger(__name__)
+COMPONENTS = ("compressor", "estimator")
+"""The chosen parameters that are tables."""
 MANY_ROUNDS = 10_000
 """If more rounds than this are predicted and the features are unscaled, a warning suggests scaling them."""
 GAIN = 0.95
@@ -54,23 +56,28 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     searches = _with(searches, **choices)
     if problem_facts.estimator in LOCAL and is_auto(searches.setup.method, "step_size"):
         searches = _with(searches, step_size=1.0)
-    table = stored.get("compressor")
-    compressor_report: list[str] = []
-    if table is None and compressor_of(searches.setup.method).name == "auto":
-        table, compressor_report = _choose_compressor(searches)
-    for line in compressor_report:
-        log.info(f"compressor auto: {line}")
-    if table is not None:
-        searches = _with(searches, compressor=compressors.build(table))
+    searches, components, compressor_report = _with_compressor(searches, stored)
     if not stored:
         problem_facts = _with_compression_error(searches)
         searches = replace(searches, facts=problem_facts)
     if not stored and nonconvex.needs_scale(searches.setup.method, problem_facts):
         searches = replace(searches, facts=_with_learning_rate(searches), has_tried_smoothness=True)
-    if choices and not stored and not formulas:
+    work = None
+    estimator = stored.get("estimator")
+    if searches.experiment.has_auto_rounds and not stored:
+        work = workload.choose(searches)
+        estimator = work.estimator
+        searches = _with(searches, **work.steps)
+        for name in sorted(choices.keys() - work.steps.keys()):
+            log.info(f'using the default {name} = {json.dumps(choices[name])}: rounds = "auto" does not choose it')
+    elif choices and not stored and not formulas:
         searches = _cheapest(searches, [*choices])
+    if estimator is not None:
+        searches = workload.with_estimator(searches, estimator)
+        problem_facts = searches.facts
+        components["estimator"] = estimator
     searches = _with(searches, **{name: stored[name] for name in choices if name in stored})
-    stored_numbers = {name: value for name, value in stored.items() if name != "compressor"}
+    stored_numbers = {name: value for name, value in stored.items() if name not in COMPONENTS}
     method: Any = _with(searches, **stored_numbers).setup.method
     numbers = ranks.share(lambda: _formulas(method, searches.facts, str(searches.setup.hood.dtype)))
     warnings = _theory_warnings(replace(method, **numbers), searches.facts)  # searched values are not checked
@@ -83,7 +90,9 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
         chosen = Candidate(stored_numbers, checkpoint.expected)
         failed = checkpoint.attempts[0].parameters if checkpoint.attempts else {}
     elif not formulas:
-        if (first := searches.first()) is not None:
+        if work is not None:
+            first = work.step_sizes
+        elif (first := searches.first()) is not None:
             forecast, search_warnings = _report(searches, first)
             warnings += search_warnings
         *_, chosen = islice(candidates(searches, first or FORMULAS, numbers), restart + 1)
@@ -91,7 +100,7 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     numbers |= chosen.numbers
     if restart:
         warnings.append(describe(failed, numbers))
-    parameters = numbers | ({} if table is None else {"compressor": table})
+    parameters = numbers | components
     method = replace(method, **numbers)
     setup = replace(searches.setup, method=method, parameters=parameters, facts=problem_facts, expected=chosen.expected)
     setup.warnings = warnings
@@ -100,10 +109,23 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     has_lost_agents = checkpoint is not None and bool(checkpoint.lost)
     begins_untrained = searches.experiment.x0 in ("model", "random") and not has_lost_agents
     setup.restarts_if_untrained = setup.may_restart and bool(is_searched_network) and begins_untrained and restart == 0
-    setup.search_failed = first is not None and not first.numbers
+    setup.search_failed = work is None and first is not None and not first.numbers
     setup.forecast = forecast
     setup.compressor_report = compressor_report
     return setup
+
+
+def _with_compressor(searches: Searches, stored: dict[str, Any]) -> tuple[Searches, dict[str, Any], list[str]]:
+    """Replace the compressor "auto". Also return the entry for the parameters, and a report on the choice. COLLECTIVE."""
+    table = stored.get("compressor")
+    report: list[str] = []
+    if table is None and compressor_of(searches.setup.method).name == "auto":
+        table, report = _choose_compressor(searches)
+    for line in report:
+        log.info(f"compressor auto: {line}")
+    if table is None:
+        return searches, {}, report
+    return _with(searches, compressor=compressors.build(table)), {"compressor": table}, report
 
 
 def kept_parameters(e: Experiment, method: Any, checkpoint: Checkpoint | None) -> dict[str, Any]:

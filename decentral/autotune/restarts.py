@@ -98,7 +98,7 @@ class Searches:
             return None
         e, method = self.experiment, self.setup.method
         # The canonical form covers the content of users' files. With an error floor, the search depends on the rounds.
-        key = f"{method} {json.loads(e.essence)['algorithm']} {e.target} {self.goal}"
+        key = f"{method} {json.loads(e.essence)['algorithm']} {self.facts.estimator} {e.target} {self.goal}"
         if self.has_floor:
             key += f" {self.setup.rounds}"
         if e.published:

@@ -203,9 +203,7 @@ def choose(
     trials = model
     if facts.stochastic:  # the reduction of sparse data keeps all samples, and has far shorter rows
         trials = trials_on(problem if surrogate.has_sparse_samples(problem) else losses(agents, 1))
-    L = model.oracle.L
-    if made.weights.masses is not None:
-        L = float((model.oracle.constants()[0] / made.weights.masses).max())
+    L = _smoothness(made, model)
     surrogate_facts = replace(facts, L=L, L_max=facts.L_max * L / facts.L, mu=min(facts.mu, L))
     surrogate_facts.compression_error = None  # These searches begin at the mixing for uncompressed messages.
     if goal is not None:
@@ -228,6 +226,24 @@ def choose(
         return None
     search.method = made.method  # with its own compressor
     return _found(method, search.tuned(search.scale, search.factors), search.rounds, model)
+
+
+@np.errstate(all="ignore")
+def curvature(made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float]) -> tuple[float, float] | None:
+    """Return the fields of `surrogate.Curvature`, or None if zero is the optimum. Call it on rank 0 only."""
+    problem = _reduced(made, facts, losses)
+    if not grad_norm_sq(problem, np.zeros(problem.d)) > 0:
+        return None
+    model, _, _ = _on_surrogate(made, facts, problem, target, Budget(seconds(facts.agents)))
+    level = float(np.clip(model.level, 1e-20, 0.1))
+    mu = -math.log(level) / (2 * model.oracle.flow_time(model.metric, level * model.initial))
+    return min(_smoothness(made, model), facts.L), max(mu, facts.mu)
+
+
+def _smoothness(made: Setup, model: Trials) -> float:
+    if made.weights.masses is None:
+        return float(model.oracle.L)
+    return float((model.oracle.constants()[0] / made.weights.masses).max())
 
 
 def _found(method: Any, tuned: Any, rounds: float | None, model: Trials) -> Found:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -42,6 +42,13 @@ from decentral.state import Agents, Array
 Losses = Callable[[Array, int], Problem]
 """Builds the float64 losses of the given agents on every k-th of their samples. Its arguments are the agents and k."""
 LINEAR_MODELS = (LeastSquares, Logistic, Softmax)
+
+
+class Curvature(NamedTuple):
+    """`L` is the largest curvature of an agent near the optimum, and `mu` the mean rate of the gradient flow to the target."""
+
+    L: float
+    mu: float
 
 
 class ExactOracle:
@@ -127,6 +134,12 @@ class Quadratics(ExactOracle):
             rest = x - y @ self.modes
             parts[-1] = self.m**2 * (rest @ rest)
         return parts / (2 * self.curvatures) if metric == "gap" else parts
+
+    def flow_time(self, metric: str, level: float) -> float:
+        """Return the time in which the gradient flow from zero brings the error down to this level."""
+        times = np.geomspace(1, 1e12, 500) / self.L
+        errors = np.exp(-2 * np.outer(times, self.curvatures)) @ self.error_parts(np.zeros(self.d), metric)
+        return float(times[errors <= level].min(initial=times[-1]))
 
     def worst_errors(self, x: Agents, metric: str) -> tuple[float, float]:
         """Return the largest error among the rows of x, and the same after shifting their mean to the optimum."""

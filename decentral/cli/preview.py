@@ -90,6 +90,8 @@ def _plan(
     levels = " and ".join(f"{metric} {signs.get(metric, '≤')} {level:g}" for metric, level in experiment.target.items())
     stops = f"at {levels}, or after" if levels else "after"
     lines = [f"runs       {what}", f"stops      {stops} {resolved.rounds} rounds"]
+    if experiment.has_auto_rounds:
+        lines[1] = f"stops      at {levels}, or when it stalls"
     lines += [f"{name:<11}{text}" for name, text in recipe.described(recipe.entries(experiment, resolved)).items()]
     if forecast:
         lines.append(f"expects    {forecast}")
@@ -114,7 +116,9 @@ def _cost_lines(experiment: Experiment, prepared: Setup, trial: Trial, timing: T
     remark = "headers included, on average" if trial.is_average else "headers included"
     limit = "at most " if experiment.target else ""
     unit = "client" if plan.turns.averages else "arc"
-    rounds = prepared.resolved.rounds
+    if experiment.has_auto_rounds:
+        limit = "assuming "
+    rounds = prepared.planned_rounds
     all_gradients, all_bytes = plan.mean_round()
     gradients = all_gradients / prepared.graph.n_agents
     per_round = f"{gradients:,.0f} gradients per agent, {all_bytes / _senders(plan):,.0f} bytes per {unit} ({remark})"
@@ -308,7 +312,9 @@ def preview(experiment: Experiment, ranks: int = 1, network: str | None = None, 
         *_cost_lines(experiment, prepared, trial, timing),
         _memory_line(experiment, prepared, costs, placement),
         *_gpu_lines(experiment, costs, prepared.problem),
-        *costs.lines(experiment, resolved.rounds, resolved.every, averages_start=True),
+        *costs.lines(experiment, prepared.planned_rounds, resolved.every, averages_start=True),
         *(f"warning    {text}" for text in warnings),
     ]
+    if record.choice:
+        summary.insert(2, f"chosen     {record.choice}")
     return "\n".join([*summary, "", *lines, f"folder     {experiment.folder}"])

@@ -15,7 +15,7 @@ from decentral.launcher import launched
 from decentral.runner import Outcome, recipe
 from decentral.runner.outcome import Reason
 from decentral.runner.provenance import constants
-from decentral.storage.run_record import RunRecord
+from decentral.storage.run_record import UNLIMITED, RunRecord
 from decentral.storage.upgrade import upgrade
 from decentral.transport.status import Event, Status, report
 
@@ -61,11 +61,13 @@ class Printer:
             from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
             counter = TextColumn(unit + " {task.completed:.0f}/{task.total:.0f}")
+            if total >= UNLIMITED:
+                counter = TextColumn(unit + " {task.completed:.0f}")
             columns = counter, BarColumn(), TextColumn("{task.fields[what]}", markup=False), TimeRemainingColumn()
             # refreshed by `at` instead of a thread, because this process may fork
             self.live = Progress(*columns, transient=True, auto_refresh=False)
             self.live.start()
-            self.live.add_task("", total=total, completed=first, what="")
+            self.live.add_task("", total=total if total < UNLIMITED else None, completed=first, what="")
 
     def training(self, row: dict[str, float]) -> None:
         self.training_row = row
@@ -106,7 +108,9 @@ class Printer:
         elif self._is_due():
             self.printed = time.monotonic()
             parts = [f"{self.unit} {k} of {self.total}", what]
-            if k > self.first:
+            if self.total >= UNLIMITED:
+                parts[0] = f"{self.unit} {k}"
+            elif k > self.first:
                 parts.append(f"{duration((self.total - k) / self._rate(k))} left")
             print(", ".join(filter(None, parts)), flush=True)
 

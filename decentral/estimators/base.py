@@ -94,7 +94,7 @@ def sampled(
     if isinstance(problem, Training):
         return problem.sampled(x, key, batch)
     sizes = problem.sizes
-    small = sizes < batch
+    small = sizes < batch + weighted  # As many tickets as samples would be noisier than all samples.
     n_small = np.count_nonzero(small)
     if not n_small and weighted:
         return weighted_estimate(problem, x, key, batch, table, mean, renew), batch
@@ -105,8 +105,8 @@ def sampled(
     cached = vars(problem).get(
         "_few"
     )  # copying the small agents' samples in each step would take longer than the gradient
-    if cached is None or cached[0] is not sizes or cached[1] != batch:
-        cached = vars(problem)["_few"] = sizes, batch, np.repeat(small, sizes), problem.some(small)
+    if cached is None or cached[0] is not sizes or cached[1] != (batch, weighted):
+        cached = vars(problem)["_few"] = sizes, (batch, weighted), np.repeat(small, sizes), problem.some(small)
     small_samples, small_problem = cached[2:]
     small_table = None if table is None else table[small_samples]
     small_mean = None if mean is None else mean[small]

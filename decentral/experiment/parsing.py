@@ -23,6 +23,7 @@ from decentral.algorithms.abilities import exchanges_mean
 from decentral.data import decoding
 from decentral.errors import MAX_DIGITS, ConfigError, DataError, integer_of, nearest, unknown_key
 from decentral.estimators.base import has_replacement
+from decentral.experiment import auto_rounds
 from decentral.experiment.graphs import topologies
 from decentral.experiment.published import paper_values
 from decentral.experiment.schema import TABLES, Experiment, Fault, TopKeys, toml_values
@@ -179,7 +180,10 @@ def parse(
         del top["data"]["weighting"]
     kind.apply_defaults(top)
     outer = construct(TopKeys, top, "")
-    defaults = kind.record_defaults(outer, built["record"].metrics)
+    defaults: dict[str, Any] = {}
+    if outer.has_auto_rounds:  # The gap needs F*, for which the problem would be solved twice.
+        defaults = {"every": 0, "metrics": ["grad_norm_sq", "consensus"]}
+    defaults |= kind.record_defaults(outer, defaults.get("metrics", built["record"].metrics))
     missing = {key: value for key, value in defaults.items() if key not in content.get("record", {})}
     if "every" in missing and "adaptive" not in content.get("record", {}):
         missing["adaptive"] = True
@@ -300,6 +304,10 @@ def _with_defaults(experiment: Experiment) -> Experiment:
     drop_new_defaults(filled, algorithm, "algorithm")
     filled["estimator"] = _component(estimator, table.get("estimator"))
     drop_new_defaults(filled["estimator"], estimator, "estimator")
+    if experiment.has_auto_rounds:
+        if reason := auto_rounds.why_not(experiment):
+            raise auto_rounds.refusal(reason)
+        auto_rounds.leave_open(filled, table)
     if experiment.device != "cpu":
         devices.check(experiment.device)
     return replace(experiment, algorithm=toml_values(filled))

@@ -83,6 +83,8 @@ def with_samples(experiment: Experiment, samples: int, option: str) -> Experimen
     """Set the batch size so that an agent uses `samples` samples per round. Raises ConfigError, which names the `option`."""
     method, estimator = experiment.method()
     given = f"{option} = {samples}"
+    if experiment.has_auto_rounds:
+        raise ConfigError(f'{given} and rounds = "auto" both set the samples of a round: leave one out')
     if isinstance(experiment.algorithm["estimator"].get("batch"), list | tuple):
         raise ConfigError(f"{given} sets the batch size of all agents: give estimator.batch one integer, not a list")
     if not isinstance(experiment.algorithm["estimator"].get("batch"), int):

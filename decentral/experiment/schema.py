@@ -25,11 +25,12 @@ from decentral.experiment.network_tables import TimeTable as TimeTable
 from decentral.experiment.site_files import SiteTable, combined, file_digest, site_digests
 from decentral.first_keys import drop_new_defaults
 from decentral.metrics import own_metrics
-from decentral.metrics.names import METRICS, TEST_GROUPS
+from decentral.metrics.names import METRICS, TEST_GROUPS, WORST
 from decentral.problems.kind import ProblemKind
 from decentral.registry import from_here, named
 from decentral.roles import Declaration, Hashed, Role, Roles, declared, flat, put
 from decentral.storage.records import COLUMNS
+from decentral.storage.run_record import UNLIMITED
 
 
 class GraphTable(Struct, frozen=True):
@@ -129,7 +130,7 @@ class Top(Struct, frozen=True):
 
     name: Annotated[str, Role.OUTPUT] = ""
     seed: Annotated[int, Role.FROM_THE_START] = 0
-    rounds: Annotated[int, Role.STOPPING] = 1000
+    rounds: Annotated[int | Literal["auto"], Role.STOPPING] = 1000
     out: Annotated[str, Role.OUTPUT] = "results"
     target: Annotated[dict[str, float], Role.STOPPING] = field(default_factory=dict)
     dtype: Annotated[Literal["float64", "float32", "model"], Role.FROM_THE_START] = "float64"
@@ -138,6 +139,18 @@ class Top(Struct, frozen=True):
     problem: Annotated[dict[str, Any], Role.FROM_THE_START] = field(default_factory=dict)
     data: Annotated[dict[str, Any], Role.FROM_THE_START] = field(default_factory=dict)
     algorithm: Annotated[dict[str, Any], Role.FROM_THE_START] = field(default_factory=dict)
+
+    @property
+    def has_auto_rounds(self) -> bool:
+        """Whether the run goes on until its target, and chooses the work of its rounds."""
+        return self.rounds == "auto"
+
+    @property
+    def most_rounds(self) -> int:
+        """`rounds` as a number."""
+        if self.rounds == "auto":
+            return UNLIMITED
+        return self.rounds
 
 
 class TopKeys(Top, frozen=True):
@@ -154,7 +167,7 @@ class Experiment(Top, frozen=True, dict=True):
         name: The name of the run. Its folder is out/name-digest.
         out: The folder that holds the run folders.
         seed: The seed of all random draws.
-        rounds: The maximum number of rounds.
+        rounds: The maximum number of rounds, or "auto" to solve a smooth convex problem to its target.
         target: A level for each of some metrics. The run stops when all are at or below their level.
         dtype: The floating-point type of models and data. "model" is that of a task's module.
         device: "cpu", "cuda" or "cuda:N".
@@ -187,8 +200,12 @@ class Experiment(Top, frozen=True, dict=True):
     def __post_init__(self) -> None:
         starts.check(self.x0)
         for key, value, least in (
-            ("rounds", self.rounds, 0),
-            ("record.every", self.record.every, int(not self.epochs)),  # With epochs, 0 leaves it to the set-up.
+            ("rounds", self.most_rounds, 0),
+            (
+                "record.every",
+                self.record.every,
+                int(not (self.epochs or self.has_auto_rounds)),
+            ),  # 0 leaves it to the set-up.
             ("record.early_stopping", self.record.early_stopping, 0),
             ("record.log_every", self.record.log_every, 1),
             ("record.checkpoint", self.record.checkpoint, 0),
@@ -228,7 +245,10 @@ class Experiment(Top, frozen=True, dict=True):
     @property
     def metrics(self) -> tuple[str, ...]:
         """The names of the metrics that the run computes, which are those in `record.metrics`, `record.best` and `target`."""
-        built_in = [m for m in METRICS if m in (*self.record.metrics, *self.target, self.record.best)]
+        wanted = [*self.record.metrics, *self.target, self.record.best]
+        if self.has_auto_rounds:  # These show a stall, and give the curves.
+            wanted += ["grad_norm_sq", "consensus", *(mean for mean, worst in WORST.items() if worst in self.target)]
+        built_in = [m for m in METRICS if m in wanted]
         of_task = [name for name in self.test_metrics if name not in METRICS]
         return (*of_task, *built_in, *own_metrics.by_column(self.record.metrics))
 

@@ -9,6 +9,8 @@ import math
 from typing import Any
 
 from decentral.algorithms.abilities import has_one_model
+from decentral.algorithms.base import local_steps_of
+from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import mean_part_bytes, parts_of
 from decentral.experiment.resolved import ResolvedRun
 from decentral.experiment.schema import Experiment
@@ -54,6 +56,18 @@ def row_spacing(
     if parts_of(method) > 1:
         spacing = min(spacing, resolved.every * max(1, math.ceil(resolved.rounds / FEW / resolved.every)))
     return spacing
+
+
+def spacing_by_work(method: Any, estimator: Any, facts: Facts, dtype: str, weights: MixingMatrix) -> int:
+    """Return the rounds beside which a row with rounds = "auto" costs at most `SHARE`, in gradients and in bytes.
+
+    Such a row sums the models and one gradient. Near the target it evaluates an agent too, and costs twice as much.
+    """
+    gradients = max(1.0, estimator.cost(facts.samples, local_steps_of(method)))
+    spacing = facts.samples / (SHARE * gradients)
+    if allowed := _allowed_per_round(method, facts.d, dtype, weights):
+        spacing = max(spacing, _all_reduce(SCALARS + 2 * 8 * facts.d, weights) / allowed)
+    return max(1, math.ceil(spacing))
 
 
 def log_spacing(e: Experiment, resolved: ResolvedRun, method: Any, d: int, weights: MixingMatrix) -> int:

@@ -62,7 +62,7 @@ class TaskKind(ModuleKind):
                 )
 
     def record_defaults(self, top: Configuration, metrics: list[str]) -> dict[str, Any]:
-        return {"metrics": ["test", "consensus"], "every": max(sparse_interval(top.rounds), LEAST_INTERVAL)}
+        return {"metrics": ["test", "consensus"], "every": max(sparse_interval(top.most_rounds), LEAST_INTERVAL)}
 
     def describe(self, table: Mapping[str, Any]) -> str:
         arguments = [f"{key} = {value}" for key, value in table["params"].items()]

@@ -17,17 +17,19 @@ import numpy as np
 from decentral import host, kernels, logs
 from decentral.algorithms.base import open_choices
 from decentral.algorithms.facts import Facts
-from decentral.autotune.resolve import kept_parameters, resolve
+from decentral.autotune.resolve import COMPONENTS, kept_parameters, resolve
 from decentral.autotune.restarts import Searches
 from decentral.data import sparse
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle, site_batches
+from decentral.estimators.sampling import by_smoothness, tickets_of
 from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.training import least_batch
 from decentral.experiment import Experiment, epochs, memory, starts
 from decentral.experiment.assembly import Data, build_graph
 from decentral.experiment.resolved import ResolvedRun, resolve_run
 from decentral.experiment.site_files import SiteTable
+from decentral.experiment.spacing import spacing_by_work
 from decentral.graph import Graph, MixingMatrix
 from decentral.loop import Setup
 from decentral.metrics.names import GAPS
@@ -139,7 +141,7 @@ class Loaded:
     def resolved(self, parameters: dict[str, Any]) -> ResolvedRun:
         """Resolve the run, given these values for "auto". Local steps that they leave open have their defaults."""
         method: Any = self.setup.method
-        numbers = {name: value for name, value in parameters.items() if name != "compressor"}
+        numbers = {name: value for name, value in parameters.items() if name not in COMPONENTS}
         method = dataclasses.replace(method, **open_choices(method) | numbers)
         if self.experiment.epochs and epochs.has_open_steps(method):
             method = method.tuned(self.facts if self.facts.L > 0 else self.facts.with_smoothness(1.0))
@@ -209,6 +211,8 @@ def load_problem(
         # What is known about the optimum.
         cache.inherit()
         curvatures = cache.once("constants", lambda: _curvatures(problem, ranks))
+        if by_smoothness(estimator):
+            curvatures = *curvatures[:2], tickets_of(problem).smoothness
         constants = _constants(curvatures, method, problem, hood)
         f_star = None
         if with_optimum and _needs_f_star(e, problem):
@@ -263,6 +267,9 @@ def complete(
         setup = resolve(Searches(e, setup, loaded.facts, ranks, results), checkpoint, formulas, restart)
         if e.epochs and epochs.has_open_steps(loaded.setup.method):  # "auto" has chosen the length of an epoch.
             resolved = loaded.resolved(setup.parameters)
+        if resolved.thins_out:
+            every = spacing_by_work(setup.method, setup.oracle.estimator, loaded.facts, resolved.dtype, setup.weights)
+            resolved = dataclasses.replace(resolved, every=every)
         _use(setup, resolved, e, first)
         if e.epochs:
             setup.warnings = setup.warnings + epochs.coverage_warnings(e, setup, loaded.sizes.tolist())

@@ -12,7 +12,9 @@ from decentral.loop import Setup
 from decentral.metrics import own_metrics
 from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import WORST
-from decentral.metrics.rows import Metrics, Prices, Thinning
+from decentral.metrics.objective import Objective
+from decentral.metrics.rows import Metrics, Prices
+from decentral.metrics.shared_models import SharedModels
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import checks
 
@@ -30,33 +32,36 @@ def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
     mapping_step = 1.0
     if setup.facts is not None and setup.facts.L > 0:
         mapping_step = 1 / setup.facts.L
-    thinning = None
-    rows_per_evaluation = math.ceil(setup.graph.n_agents / FEW_AGENTS)
-    if rows_per_evaluation > 1 and set(WORST.values()).isdisjoint(e.record.metrics):
-        thinning = Thinning(e.target, rows_per_evaluation * setup.resolved.every, last_round)
     start = None
     if setup.first == 0:
         start = setup.start
     last_cycle = None
     if exchanges_mean(setup.method):
         last_cycle = compressor_of(setup.method) if setup.graph.n_arcs else PLAIN
+    travel = Travel.of(setup.method, e.kind.has_own_test_metrics, setup.problem.d)
     return Metrics(
-        setup.problem,
-        setup.hood,
+        Objective(setup.problem, setup.hood, setup.f_star, setup.x_star, mapping_step),
+        SharedModels(
+            setup.problem, setup.hood, last_round=last_round, last_cycle=last_cycle, travel=travel, start=start
+        ),
         checks.columns(e, setup.problem, setup.data),
-        setup.f_star,
         evaluator=evaluator,
         maximized=e.kind.maximized(setup.problem),
         keeps_mean=bool(e.record.best),
         prices=Prices(e.time.t_g, e.time.t_c, e.time.t_server, cohort_rounds_of(setup.method)),
-        x_star=setup.x_star,
         own=own_metrics.load(e.record.metrics),
-        mapping_step=mapping_step,
-        thinning=thinning,
+        worst_every=_worst_every(e, setup),
         is_isolated=is_isolated(setup.method),
-        last_round=last_round,
-        last_cycle=last_cycle,
         compares_final=not e.kind.seeks_exact_optimum and not has_one_model(setup.method),  # The agents may end apart.
-        travel=Travel.of(setup.method, e.kind.has_own_test_metrics, setup.problem.d),
-        start=start,
     )
+
+
+def _worst_every(e: Experiment, setup: Setup) -> int:
+    """Return `Metrics.worst_every`. In the other rows, `Stopping` evaluates as many agents as the target needs."""
+    if set(WORST.values()) & {*e.record.metrics, e.record.best}:
+        return 1
+    if e.has_auto_rounds:
+        return 0
+    if setup.graph.n_agents <= FEW_AGENTS:
+        return 1
+    return math.ceil(setup.graph.n_agents / FEW_AGENTS) * setup.resolved.every

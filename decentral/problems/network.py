@@ -154,7 +154,7 @@ class NetworkKind(ProblemKind):
             metrics = ["test_loss"]
         else:
             metrics = ["loss"]
-        return {"metrics": [*metrics, "consensus"], "every": sparse_interval(top.rounds)}
+        return {"metrics": [*metrics, "consensus"], "every": sparse_interval(top.most_rounds)}
 
     def prepare(self, problem: Any, e: Configuration, ranks: Ranks, device: Device | None) -> None:
         host.map_large_arrays(np.asarray(problem.start).nbytes)

@@ -15,7 +15,7 @@ from decentral.report.note import Kind, Note
 from decentral.report.notes import notes_on
 from decentral.report.rows import Row, table
 from decentral.report.runs import Run, Source, as_runs, cost_named, maximized, networks_of
-from decentral.report.targets import chosen, shared_target, target_text, why_not, with_accuracy
+from decentral.report.targets import chosen, shared_target, target_text, why_not, with_accuracy, with_curve
 from decentral.report.verdict import summary
 
 __all__ = ["Budget", "Column", "Comparison", "Kind", "Note", "compared"]
@@ -45,6 +45,11 @@ class Comparison:
     def metrics(self) -> tuple[str, ...]:
         """The metrics of the target, or those that are compared at the budget. The main one comes first."""
         return self.rows[0].metrics
+
+    @property
+    def curve_metric(self) -> str:
+        """The metric that the curves show by default."""
+        return with_curve(self.runs, self.metrics[0])
 
     @property
     def aim(self) -> str:

@@ -19,7 +19,16 @@ from decentral.report.note import Kind, Note
 from decentral.report.remedies import Remedies
 from decentral.report.rows import Row
 from decentral.report.runs import COMPRESSOR, SIZES, Run, flat, networks_of
-from decentral.report.targets import AT_FLOOR, direction_notes, finite, grown, shared_target, stays, why_not
+from decentral.report.targets import (
+    AT_FLOOR,
+    direction_notes,
+    finite,
+    grown,
+    resolution_notes,
+    shared_target,
+    stays,
+    why_not,
+)
 from decentral.report.tuned import how_tuned
 from decentral.report.twins import twins
 from decentral.report.uneven import uneven_notes
@@ -38,6 +47,7 @@ def notes_on(rows: Sequence[Row], to: Mapping[str, float]) -> list[Note]:
     notes += sentences(rows, to)
     notes += _cautions(rows, to)
     notes += _special_rows(together)
+    notes += resolution_notes([run for group in together for run in group.runs], to)
     return notes + uneven_notes(together, to)
 
 

@@ -91,7 +91,7 @@ def draw(
         plots.require_rounds(found)
         if not metric and at is None and not how_tuned(found[0]).metric:
             metric = next(iter(chosen(found, to)))
-        panels = _curves(figure, rows, metric or comparison.metrics[0], comparison.to, scales)
+        panels = _curves(figure, rows, metric or comparison.curve_metric, comparison.to, scales)
     axes = list(np.ravel(np.array(ax, dtype=object)))
     if len(axes) != len(panels):
         titles = "; ".join(panel.title for panel in panels if panel.title)

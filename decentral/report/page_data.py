@@ -14,6 +14,7 @@ from decentral.report.groups import Group, value_in_words
 from decentral.report.plots import EXPECTED, thin
 from decentral.report.rows import Row
 from decentral.report.runs import COSTS, FloatArray, cost_in_words, networks_of
+from decentral.report.targets import with_curve
 
 POINTS = 200  # of a curve, at most
 CELLS = 250_000  # numbers of all curves together, at most: a page of 600 different runs stays small
@@ -42,7 +43,8 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
             metrics.append(name)
     width = sum(2 + len(metrics) * (3 if len(group.runs) > 1 else 1) for group in groups)
     points = int(np.clip(CELLS // max(width, 1), 16, POINTS))
-    metric = next(iter(to))
+    metric = with_curve([group.middle for group in groups], next(iter(to)))
+    to = {metric: None, **to}  # The page begins with the first.
     varied = cost_plots.numbers(rows)
     content = {
         "target": {name: level if level and level > 0 else None for name, level in to.items()},  # on a logarithmic axis

@@ -155,7 +155,7 @@ def progress_pictures(
     curves = curves_of(shown_rows(comparison))
     by_name = {f"{safe_name(plot.metric)}-{plot.cost}": plot for plot in chosen}
     drawings = []
-    for name, plot in (by_name or _usual_plots(curves, comparison.metrics[0])).items():
+    for name, plot in (by_name or _usual_plots(curves, comparison.curve_metric)).items():
         caption = _caption(curves, plot.metric, cost_in_words(plot.cost, networks_of(comparison.runs)))
         if forecasts and _expects(curves, plot.cost, plot.metric):
             caption += " Thin dashed lines: rates predicted by the step-size search."
@@ -203,7 +203,7 @@ def _by_graph(comparison: Comparison, scales: Scales, width: float | None) -> li
 
 def _of_own_models(comparison: Comparison) -> str:
     """Return the main metric, for the agents' own models if that was recorded. The mean model hardly depends on the graph."""
-    metric = comparison.metrics[0]
+    metric = comparison.curve_metric
     if not comparison.to and metric.startswith("test_"):
         for own in (f"{metric}_agents", f"{metric}_worst"):
             if all(finite(run, own).size for run in comparison.runs if run.rows):
@@ -212,7 +212,7 @@ def _of_own_models(comparison: Comparison) -> str:
 
 
 def _overview_picture(comparison: Comparison, scales: Scales) -> Picture:
-    curves, metric = curves_of(shown_rows(comparison)), comparison.metrics[0]
+    curves, metric = curves_of(shown_rows(comparison)), comparison.curve_metric
     costs = "four costs"
     if len({group.where for group in curves}) > 1:
         costs = COST_WORDS["bytes_per_agent"]
@@ -224,6 +224,10 @@ def _caption(curves: Sequence[Group], metric: str, cost: str, panels: str = "gra
     caption = f"{metric_as_subject(metric)} against {cost}."
     if seeds := medians([len(group.runs) for group in curves]):
         caption += f" Lines are {seeds}, and bands are quartiles."
+    thinned = [group.middle for group in curves if group.middle.run_record.choice]
+    spacing = max((np.diff(run.trace["round"]).max(initial=0) for run in thinned), default=0)
+    if spacing > 1:
+        caption += f" Points are up to {spacing:,.0f} rounds apart."
     places = len({group.where for group in curves})
     if places > PANELS:
         caption += f" {PANELS} of {places} {panels} are shown."

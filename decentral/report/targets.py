@@ -183,6 +183,39 @@ def finite(run: Run, metric: str) -> FloatArray:
     return values[np.isfinite(values)]
 
 
+def with_curve(runs: Sequence[Run], metric: str) -> str:
+    """Return the metric, or its counterpart for the mean model if some run evaluated all agents only at its end."""
+    for of_mean, of_worst in WORST.items():
+        if metric == of_worst and any(finite(run, metric).size <= 2 < finite(run, of_mean).size for run in runs):
+            return of_mean
+    return metric
+
+
+def resolution(run: Run, target: Mapping[str, float]) -> int:
+    """Return the rounds between the first row at the target and the last row that is known to miss it, or 0."""
+    row = first_row(run, target)
+    if not row:
+        return 0
+    misses = np.zeros(row, dtype=bool)
+    for metric, level in target.items():
+        for bound in (metric, with_curve([run], metric)):
+            misses |= run.sign(metric) * (run.trace[bound][:row] - level) > 0
+    own = run.run_record.target
+    if own and all(run.sign(metric) * (target.get(metric, np.nan) - own[metric]) <= 0 for metric in own):
+        misses[:] = True  # The run would have stopped.
+    rounds = run.trace["round"]
+    return int(rounds[row] - rounds[:row][misses].max(initial=0))
+
+
+def resolution_notes(runs: Sequence[Run], target: Mapping[str, float]) -> list[Note]:
+    """Say by how much the rows of the traces may overstate the costs."""
+    shares = [(gap - 1) / spent(run, target)["rounds"] for run in runs if (gap := resolution(run, target))]
+    if max(shares, default=0) < 0.01:
+        return []
+    finding = f"the target was checked only in some rounds, so the true costs may be up to {max(shares):.0%} lower"
+    return [Note("", finding, kind=Kind.ASIDE)]
+
+
 def best_value(run: Run, metric: str) -> float | None:
     """Return the smallest finite value of a metric, or the largest if it is maximized. None if it has none."""
     values = finite(run, metric)
@@ -245,7 +278,11 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
     worst = max(target, key=shortfall)
     values = finite(run, worst)
     named = f" of {worst}" if len(target) > 1 else ""
-    missing = [metric for metric in target if metric not in run.trace]
+    if run.status in ("running", "interrupted", "diverged") and with_curve([run], worst) != worst:
+        worst = with_curve([run], worst)
+        values = finite(run, worst)
+        named = f" of {worst}"
+    missing = [metric for metric in target if with_curve([run], metric) not in run.trace]
     if not run.rows and run.status == "failed":
         return f"{'refused' if run.refused else 'failed'}: {run.run_record.why}"
     if missing:
@@ -273,6 +310,8 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
         case "target":
             own = target_text(run.run_record.target or {}, run.maximize)
             return f"not reached: stopped after {rounds} at its own target, {own}"
+    if run.run_record.choice and not run.run_record.best:
+        return f"not reached: stalled after {rounds}: {best}"
     if run.run_record.stopped_early:
         return f"not reached: stopped early after {rounds}: {best}"
     if grown(run, worst):

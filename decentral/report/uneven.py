@@ -18,7 +18,7 @@ from decentral.report.keys import ROLES
 from decentral.report.note import Kind, Note
 from decentral.report.remedies import DUAL_STEP, STEP, Remedies
 from decentral.report.runs import COMPRESSOR, Run
-from decentral.report.targets import first_row
+from decentral.report.targets import first_row, resolution, with_curve
 from decentral.roles import Role
 
 ALIKE = 1.05
@@ -104,7 +104,10 @@ def _coarse_records(together: Sequence[Group], to: Mapping[str, float]) -> Itera
     """Name the groups whose costs may be much too high, because no round shortly before their arrival was recorded."""
     coarse = [group for group in together if _median(_unrecorded_share(run, to) for run in group.runs) > COARSE]
     if coarse and len(together) > 1:
-        remedy = remedies.for_methods((run for group in coarse for run in group.runs), "record.every", 1)
+        runs = [run for group in coarse for run in group.runs]
+        remedy = remedies.for_methods(runs, "record.every", 1)
+        if to != runs[0].run_record.target and any(with_curve(runs, metric) != metric for metric in to):
+            remedy += remedies.for_methods(runs, "record.metrics", list(to))
         who = listed(group.label for group in coarse)
         yield _uneven(
             "may have reached the target well before it was recorded", remedy, who, in_words="lower record.every"
@@ -116,8 +119,7 @@ def _unrecorded_share(run: Run, to: Mapping[str, float]) -> float | None:
     row = first_row(run, to)
     if not row:
         return None
-    before, arrival = run.trace["round"][row - 1 : row + 1]
-    return float((arrival - before - 1) / arrival)
+    return float((resolution(run, to) - 1) / run.trace["round"][row])
 
 
 def _samples(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, Note]]:
@@ -136,6 +138,8 @@ def _samples(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, No
     if skipping and len(skipping) < len(methods):
         finding = "counts rounds without an exchange too, by design"
         yield "rounds", _uneven(finding, who=listed(skipping), in_words="compare bytes, not rounds")
+    if all(run.run_record.choice and "algorithm.estimator.batch" not in run.settings for run in started):
+        return  # Each method has taken the samples that it needs.
     counts = {count for own in drawn.values() for count in own}
     if all(any(1 / ALIKE <= count / one <= ALIKE for one in own) for count in counts for own in drawn.values()):
         return
@@ -166,6 +170,8 @@ def _estimators(methods: Methods) -> Iterator[tuple[str, Note]]:
 
 def _estimator(run: Run) -> str:
     name = str(run.settings.get("algorithm.estimator.name", "full"))
+    if run.run_record.parameters.get("estimator", {}).get("sampling") == "smoothness":
+        name += " by smoothness"
     return f"{name} with reset" if run.settings.get("algorithm.estimator.reset") else name
 
 

@@ -23,7 +23,7 @@ from decentral import logs
 from decentral.algorithms.abilities import evaluates_common, is_isolated
 from decentral.algorithms.base import whose_step_sizes
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment, parse
+from decentral.experiment import Experiment, auto_rounds, parse
 from decentral.experiment.remedy import as_options
 from decentral.runner.health import UNCHANGED
 from decentral.runner.learning import ROUNDS_TO_LEARN
@@ -72,6 +72,8 @@ def symptom(e: Experiment, outcome: Outcome) -> str:
         return DID_NOT_LEARN
     if outcome.status != "finished" or is_isolated(e.method()[0]):
         return ""
+    if e.has_auto_rounds and not outcome.run_record.best:  # It has no other reason to finish.
+        return "stalled"
     metric = _metric(e, outcome)
     if not metric:
         return ""
@@ -116,6 +118,17 @@ def _overfitting_advice(outcome: Outcome) -> Advice:
     return _entry(
         f"{text}. To keep the best model, use", [Change("record.best", "test_loss", "overfitting")], tried=False
     )
+
+
+def _out_of_rounds_advice(e: Experiment, outcome: Outcome) -> Advice | None:
+    """Advise rounds = "auto" if the run has ended on its way to the target, and that value applies."""
+    record = outcome.run_record
+    if outcome.status != "finished" or record.stopped_early or e.epochs or not record.problem.L:
+        return None
+    if auto_rounds.why_not(e) or not e.target.keys() <= {*ERRORS, "consensus"}:
+        return None
+    text = "ran out of rounds on its way to the target. To run until it is reached, use"
+    return _entry(text, [Change("rounds", "auto", "too few rounds")], tried=False)
 
 
 def _metric(e: Experiment, outcome: Outcome) -> str:
@@ -205,7 +218,7 @@ def untried(e: Experiment, outcome: Outcome) -> Advice | None:
     if not what and _overfits(outcome):
         return _overfitting_advice(outcome)
     if not what:
-        return _drift_advice(e, outcome)
+        return _out_of_rounds_advice(e, outcome) or _drift_advice(e, outcome)
     what, options = _diagnosis(e, outcome, what)
     if not options and outcome.status == "diverged":
         return None
@@ -223,6 +236,8 @@ def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> Advic
     if pace * least_rounds >= seconds or _overfits(outcome):
         return None
     what = symptom(e, outcome)
+    if not what and not _drift(e, outcome):
+        return None
     if not what:
         log.info(f"the agents drifted apart: testing a remedy for up to {seconds:g} s ({SECONDS})")
         return _drift_advice(e, outcome, Trials(e, run, time.process_time() + seconds, math.inf))

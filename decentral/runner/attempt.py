@@ -30,6 +30,7 @@ from decentral.runner.output import Output
 from decentral.runner.progress import Watch
 from decentral.runner.recovery import Left, OwnTraffic, Progress
 from decentral.runner.signals import Interrupts
+from decentral.runner.stopping import Stopping
 from decentral.runner.training_log import TrainingLog
 from decentral.runner.user_log import UserLog
 from decentral.state import Array, rows
@@ -95,6 +96,7 @@ class Attempt:
         self.first_row: Row = output.first_row
         self.last_row: Row = {}
         self.health = Health(experiment, setup, self.metrics, start)
+        self.stopping = Stopping(experiment.target, self.metrics.maximized, self.metrics.objective)
         log_every = log_spacing(experiment, setup.resolved, setup.method, setup.problem.d, setup.weights)
         self.training = TrainingLog(setup, self.ranks, log_every, setup.graph.n_agents + len(experiment.gone))
 
@@ -144,7 +146,7 @@ class Attempt:
 
     def _check_buffers(self, ending: Ending) -> None:
         if self.experiment.kind.has_own_test_metrics and self.x is not None:
-            mean_of = partial(self.metrics.final_mean, self.x, ending.round)
+            mean_of = partial(self.metrics.shared.final_mean, self.x, ending.round)
             self._buffer_warnings = task_faults.buffer_warnings(
                 self.setup, self.metrics, self.output.statistics, mean_of
             )
@@ -162,7 +164,7 @@ class Attempt:
         self.k, self.state = next(states)
         self.training.begin(self.k, self.output.start)
         self._first_peak = largest(self._take_first_state())
-        if self.metrics.full and (ending := self._flush()):
+        if self._rows_are_due() and (ending := self._flush()):
             return ending
         since = self._flushed_at = time.perf_counter()
         if not every:
@@ -180,7 +182,7 @@ class Attempt:
             must_save = every > 0 and k % every == 0 and k < self.until
             if not (is_recorded or must_save or k >= self._next_beat):
                 continue
-            if is_recorded and self.metrics.travel is Travel.COMMON:
+            if is_recorded and self.metrics.shared.travel is Travel.COMMON:
                 self.hood.settle()  # A delayed mean changes the common model.
             if is_recorded:
                 x = self.hood.take(state.x)  # waits for a device, which belongs to the time of the rounds
@@ -195,7 +197,7 @@ class Attempt:
     def _between_rounds(self, must_save: bool) -> Ending | None:
         """Hear from the other ranks if that is due, and then write the trace or a checkpoint if needed. COLLECTIVE."""
         is_last = self.k == self.until
-        is_meeting = self.metrics.full or must_save or is_last
+        is_meeting = self._rows_are_due() or must_save or is_last
         if not is_meeting and self.k < self._next_beat:
             return None
         if is_meeting:
@@ -214,6 +216,13 @@ class Attempt:
         if news.signal:
             return self._interrupted(news.signal)
         return None
+
+    def _rows_are_due(self) -> bool:
+        """Whether the pending rows must be evaluated before the next round."""
+        snapshots = self.metrics.snapshots
+        if not snapshots.pending:
+            return False
+        return snapshots.full or self.stopping.is_due(snapshots.pending[0].round, self.output.row_rounds.after(self.k))
 
     def _settle(self) -> None:
         """Finish the exchange that is in flight. Its time belongs to the rounds, and must not hide behind an evaluation."""
@@ -255,7 +264,7 @@ class Attempt:
     def _own_news(self) -> News:
         now = time.perf_counter()
         recorder = self.output.recorder
-        has_rows = self.metrics.pending or bool(recorder and recorder.trouble)
+        has_rows = bool(self.metrics.snapshots.pending) or bool(recorder and recorder.trouble)
         rows_are_due = has_rows and now - self._flushed_at > FLUSH
         peak = 0.0
         if self.k == self.setup.first + 1:
@@ -304,7 +313,7 @@ class Attempt:
         self._next_beat = k + int(np.clip(rounds_per_beat, stragglers.rounds, 10_000))
         self._last_beat = Moment(k, self.seconds)
         # A pending row may end the run at its round, and then no later row counts.
-        if not self.metrics.pending and (training := self.training.take_rows(k)):
+        if not self.metrics.snapshots.pending and (training := self.training.take_rows(k)):
             self._write([], training)
         if self.ranks.rank == 0:
             self.watch.progress(k, self.last_row)
@@ -322,12 +331,13 @@ class Attempt:
         if self.clock:
             for row in pending:
                 row["modelled_seconds"] = self._times.pop(row["round"])
-        if pending and (latest := self.metrics.latest):
+        if pending:
+            latest = self.metrics.snapshots.flushed[-1]
             self._sent_by_all = Sent(pending[-1]["wire_bytes"], pending[-1]["ideal_bits"])
             self._sent_by_this = Sent(latest.sums["wire_bytes"], latest.sums["ideal_bits"])
         valid = [row for row in pending if failure is None or row["round"] <= failure.round]
         for index, row in enumerate(valid):
-            ending = self.health.check(index, row)
+            ending = self.health.check(index, row) or self._stop_at(index, row)
             if ending is None or ending.reason is Reason.TARGET_REACHED:
                 early_stop = self._follow_best(row)
                 ending = ending or early_stop
@@ -345,16 +355,38 @@ class Attempt:
             last = failure.round
         self._write(valid, self.training.take_rows(last))
         if valid and self.k < self.end:
-            self.metrics.forget_mean()
+            self.metrics.shared.forget_mean()
         return failure
+
+    def _stop_at(self, index: int, row: Row) -> Ending | None:
+        """Return the ending if row `index` reaches the target or shows a stall. The row then gets its worst agent. COLLECTIVE."""
+        stopping = self.stopping
+        if stopping.lacking(row):
+            with self._counting("metrics"):
+                row |= stopping.confirm(row, self._models_of(index))
+        if stopping.is_reached(row):
+            return Ending(Reason.TARGET_REACHED, int(row["round"]))
+        ending = self.health.check_progress(row)
+        if ending and ending.reason is Reason.OUT_OF_REACH:
+            with self._counting("metrics"):
+                row |= stopping.worst(row, self._models_of(index))
+        return ending
+
+    def _models_of(self, index: int) -> Array:
+        """Return the models behind a row of the last flush, with their running statistics."""
+        x = self.metrics.snapshots.models(index)
+        statistics = self.metrics.statistics.snapshot(index)
+        if statistics is None:
+            return x
+        return np.hstack((x, statistics))
 
     def _follow_best(self, row: Row) -> Ending | None:
         """Keep the mean model if this row is the best so far, and return the ending of early stopping if it is due."""
         best = self.output.best
-        if not self.metrics.keeps_mean or self.metrics.mean is None:
+        if not self.metrics.keeps_mean or self.metrics.shared.mean is None:
             return None
         if best.update(row):
-            self.output.keep_best(self.metrics.mean.models)
+            self.output.keep_best(self.metrics.shared.mean.models)
         if not best.ends_run:
             return None
         why = f"stopped early: {best.metric} has not improved since round {best.round}"
@@ -362,7 +394,7 @@ class Attempt:
 
     def _end_at_row(self, index: int, later: list[Row], can_continue: bool) -> None:
         """Take the models behind row `index` as the final ones. The state is that of the last `later` row. COLLECTIVE."""
-        self.x = self.metrics.final_models(index)
+        self.x = self.metrics.snapshots.final_models(index)
         if can_continue and not any(self.metrics.beyond) and all(map(finite, later)):
             if later:
                 self._later_rows = later
@@ -385,7 +417,7 @@ class Attempt:
         """If the target concerns the average model, record how far the worst agent is at that row. COLLECTIVE."""
         if self.setup.problem.convex and self.experiment.target.keys() & WORST.keys():
             with self._counting("metrics"):
-                worst = self.metrics.worst(self.metrics.snapshot(index)[None])
+                worst = self.metrics.objective.worst(self.metrics.snapshots.models(index)[None])
             if self.output.recorder:
                 self.output.recorder.record.worst_at_target = {name: float(v[0]) for name, v in worst.items()}
 
@@ -434,14 +466,14 @@ class Attempt:
                 return ending
         self._save(keep=1)  # a run with more rounds can continue from it
         self.x = self.state.x
-        if self.metrics.last_cycle is not None:
-            self.x = self.metrics.final_models(-1)
-        elif self.metrics.travel is Travel.COMMON:
+        if self.metrics.shared.last_cycle is not None:
+            self.x = self.metrics.snapshots.final_models(-1)
+        elif self.metrics.shared.travel is Travel.COMMON:
             self.x = self.state.common
         self.output.statistics = self.metrics.statistics.snapshot(-1)
         if self.output.recorder and self.metrics.final_losses:
             self.output.recorder.record.final_losses = FinalLosses.of(self.metrics.final_losses)
-        self._note_unlearned_agents(self.metrics.last_index)
+        self._note_unlearned_agents(self.metrics.snapshots.last_index)
         self._note_training_losses()
         return Ending(Reason.FINISHED, k)
 
@@ -463,8 +495,8 @@ class Attempt:
             return
         assert self.x is not None
         with self._counting("metrics"):
-            at_end = self.metrics.training_loss(self.metrics.mean_of_end(self.x, self.k))
-            losses = [self.metrics.training_loss(self.metrics.mean_model(self.setup.start)), at_end]
+            at_end = self.metrics.objective.training_loss(self.metrics.shared.mean_of_end(self.x, self.k))
+            losses = [self.metrics.objective.training_loss(self.metrics.shared.mean_model(self.setup.start)), at_end]
         if self.output.recorder and np.isfinite(losses).all():
             self.output.recorder.record.training_losses = losses
 

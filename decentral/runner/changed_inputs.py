@@ -38,6 +38,8 @@ def origin(e: Experiment, other_values: Mapping[str, Any] | None = None) -> str:
 
 def role_of(e: Experiment, key: str) -> Role | None:
     """Return the declared role of a key. The exception is a target for which step sizes may be searched."""
+    if e.has_auto_rounds and key.partition(".")[0] in ("rounds", "target"):  # They decide the work of a round.
+        return Role.FROM_THE_START
     if key.partition(".")[0] == "target" and "auto" in e.algorithm.values():
         is_network = e.problem["name"] in ("torch", "task")
         if not is_network and e.method()[1].name not in ("sgd", *LOCAL):
@@ -95,6 +97,8 @@ class StoredRun:
     @property
     def is_other_run(self) -> bool:
         """Whether a decisive key differs. If it names a file, only `has_same_files` can tell."""
+        if self.settings.get("rounds") == "auto" and not self.e.has_auto_rounds:
+            return True
         return any(key not in self.e.contents for key in self.keys(Role.FROM_THE_START))
 
     def has_same_files(self, checkpoint: Checkpoint) -> bool:

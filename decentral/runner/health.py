@@ -11,7 +11,7 @@ from decentral.metrics.names import WORST
 from decentral.metrics.rows import Metrics, largest
 from decentral.runner.outcome import Ending, Reason
 from decentral.storage.checkpoint import Checkpoint
-from decentral.storage.records import Row, reached
+from decentral.storage.records import Row
 
 GROWTH = 1e10
 """A run has blown up when an entry is this many times larger than both 1 and the largest entry after the first round.
@@ -28,6 +28,10 @@ WARM_UP = 100
 """Rounds before the error is expected to fall."""
 REGROWN = 100.0
 """The error has grown again when it is this many times its maximum over a recent span of rounds from k to 2k."""
+STALL_WARM_UP, MIXING_TIMES = 512, 50
+"""A run with rounds = "auto" is not taken for stalled before this round, nor before this multiple of 1 / the spectral gap."""
+SLOW_ROUNDS = 1 << 15
+"""If its error falls steadily, however slowly, it gets this many rounds to leave the plateau."""
 DIVERGED = ": the method diverged"
 
 
@@ -44,7 +48,6 @@ class Health:
 
     def __init__(self, experiment: Experiment, setup: Setup, metrics: Metrics, checkpoint: Checkpoint | None):
         self.experiment, self.setup, self.metrics = experiment, setup, metrics
-        self.maximized = experiment.kind.maximized(setup.problem)
         self.has_lost_agents = checkpoint is not None and bool(checkpoint.lost)
         self.watched = _watched(experiment)
         self.spans = {b: (least, most) for b, least, most in (checkpoint.errors if checkpoint else ())}
@@ -55,15 +58,19 @@ class Health:
         self.limit = GROWTH * self.scale
 
     def check(self, index: int, row: Row) -> Ending | None:
-        """Whether row `index` of the last evaluation of the metrics ends the attempt. COLLECTIVE."""
+        """Whether row `index` of the last evaluation of the metrics shows a divergence. COLLECTIVE."""
         k = int(row["round"])
         if self.metrics.beyond[index]:
             return self._blow_up(index, k)
         if not finite(row):
             return Ending(Reason.NON_FINITE, k, f"round {k}: the metrics are no longer finite{DIVERGED}")
-        if reached(row, self.experiment.target, self.maximized):
-            return Ending(Reason.TARGET_REACHED, k)
-        return self._progress(k, row.get(self.watched))
+        return None
+
+    def check_progress(self, row: Row) -> Ending | None:
+        """Whether a row that misses the target shows that more rounds will not help."""
+        if self.experiment.has_auto_rounds:
+            return self._stall(row)
+        return self._progress(int(row["round"]), row.get(self.watched))
 
     def check_end(self, first: Row, last: Row, k: int) -> Ending | None:
         """Whether an attempt that has made all its k rounds has diverged."""
@@ -88,10 +95,50 @@ class Health:
     def _blow_up(self, index: int, k: int) -> Ending:
         """Name the first agent whose model is beyond the limit. COLLECTIVE."""
         hood, limit = self.setup.hood, self.limit
-        own = zip(hood.graph.ids[hood.agents], self.metrics.snapshot(index), strict=True)
+        own = zip(hood.graph.ids[hood.agents], self.metrics.snapshots.models(index), strict=True)
         first = min((float(agent) for agent, x in own if not largest(x) <= limit), default=np.inf)
         agent = -hood.max(np.array([-first]))[0]
         return Ending(Reason.BLOW_UP, k, f"round {k}: agent {agent:.0f} has entries beyond {limit:.0e}{DIVERGED}")
+
+    def _note(self, k: int, error: float) -> bool:
+        """Add the error of round k to the `spans`, and return whether it begins one."""
+        b = k.bit_length()
+        is_new = b not in self.spans
+        least, most = self.spans.get(b, (error, error))
+        self.spans[b] = min(least, error), max(most, error)
+        return is_new
+
+    def _stall(self, row: Row) -> Ending | None:
+        """End an attempt without a limit on its rounds, if the later half of them has hardly lowered the error."""
+        setup = self.setup
+        assert setup.facts is not None
+        k = int(row["round"])
+        error = row["grad_norm_sq"] + setup.facts.L**2 * row["consensus"]
+        age = k - setup.first
+        if not self._note(age, error) or age < STALL_WARM_UP or len(self.spans) < 4:
+            return None
+        first, *_, before, recent, _ = (self.spans[b] for b in sorted(self.spans))
+        if recent[0] < 0.9 * before[0]:
+            return None
+        stalled = f"round {k}: grad_norm_sq stays at {row['grad_norm_sq']:.1e}, and consensus at {row['consensus']:.1e}"
+        dtype = setup.resolved.dtype
+        rounding = float(np.finfo(dtype).eps) * first[0]
+        if recent[0] <= rounding:
+            cause = f"the models are as near to the optimum as {dtype} allows, so loosen the target"
+            if dtype != "float64":
+                cause += ', or set dtype = "float64"'
+            return Ending(Reason.OUT_OF_REACH, k, f"{stalled}: {cause}")
+        if error < recent[0] and recent[1] < before[0]:  # It falls steadily, so smaller steps would be slower still.
+            if age < SLOW_ROUNDS:
+                return None
+            cause = "the step sizes are too small for a problem of this condition number"
+            return Ending(Reason.OUT_OF_REACH, k, f"{stalled}: {cause}")
+        if age * setup.facts.gap < MIXING_TIMES and age < SLOW_ROUNDS:  # Distant agents may still be drifting apart.
+            return None
+        if setup.may_restart or error > WORSE * first[0]:
+            return Ending(Reason.STALLED, k, stalled)
+        cause = "the error fluctuates, so the step sizes are too large for this batch or compressor"
+        return Ending(Reason.OUT_OF_REACH, k, f"{stalled}: {cause}")
 
     def _progress(self, k: int, error: float | None) -> Ending | None:
         """Detect step sizes from a search that lead to a cycle, or to oscillations that grow slowly."""
@@ -102,15 +149,16 @@ class Health:
         if not is_searched or not is_linear or error is None:
             return None
         spans, b = self.spans, k.bit_length()
-        new_span, (least, most) = b not in spans, spans.get(b, (error, error))
-        spans[b] = min(least, error), max(most, error)
+        new_span = self._note(k, error)
         if k <= WARM_UP or not {0, b - 2, b - 1} <= spans.keys():
             return None
         eps = float(np.finfo(self.setup.resolved.dtype).eps)
         rounding = max(eps * spans[0][0], 1e3 * eps**2)
         # With few rows in a span, all of them may lie where an oscillating error is low.
-        thinning = self.metrics.thinning if self.watched in WORST.values() else None
-        dense = k >= 32 * (thinning.every if thinning else self.setup.resolved.every)
+        every = self.setup.resolved.every
+        if self.watched in WORST.values():
+            every = max(every, self.metrics.worst_every)
+        dense = k >= 32 * every
         expected, recent = self.setup.expected, min(spans[b - 1][1], spans[b - 2][1])
         if expected is None:  # Under strong compression, a run may converge in spite of bursts.
             expected, recent = self.setup.resolved.rounds / 4, spans[0][0]

@@ -12,6 +12,7 @@ from decentral.autotune.constants import REFINING_ROUNDS
 from decentral.loop import Setup
 from decentral.metrics.mean_model import Travel
 from decentral.metrics.rows import Metrics, spread_agents
+from decentral.metrics.shared_models import SharedModels
 from decentral.problems.consensus import Consensus
 from decentral.runner.health import UNCHANGED
 from decentral.runner.outcome import Ending, Reason
@@ -31,9 +32,9 @@ def collapse(setup: Setup, metrics: Metrics, k: int) -> Ending | None:
 
     They may lie so near instability that other minibatches than the trial's destroy a network, whose loss then stays finite.
     """
-    if not setup.restarts_if_untrained or k < REFINING_ROUNDS or metrics.last_index < 0:
+    if not setup.restarts_if_untrained or k < REFINING_ROUNDS or metrics.snapshots.last_index < 0:
         return None
-    first, last, _ = _training_losses(setup, metrics, metrics.last_index)
+    first, last, _ = _training_losses(setup, metrics, metrics.snapshots.last_index)
     if first <= 0 or last <= UNCHANGED * first:
         return None
     return Ending(Reason.STALLED, k, f"the training loss went from {first:.3g} to {last:.3g}")
@@ -48,12 +49,12 @@ def losses_if_unlearned(setup: Setup, metrics: Metrics, first_row: Row, last_row
         return []
     if isinstance(setup.problem, Consensus):  # It has no loss, and its metric is that of the agents.
         return []
-    if metrics.final_losses and "test_loss" in first_row and last_row["round"] == metrics.last_round:
+    if metrics.final_losses and "test_loss" in first_row and last_row["round"] == metrics.shared.last_round:
         first = first_row["test_loss"]
         of_mean = last_row.get("test_loss", np.inf)
         # The final losses are those of fewer samples, so only their difference is comparable.
         of_agents = of_mean + metrics.final_losses["agents"] - metrics.final_losses["mean_model"]
-    elif metrics.sends_models and metrics.travel is not Travel.COMPRESSED:
+    elif metrics.sends_models and metrics.shared.travel is not Travel.COMPRESSED:
         first, of_mean, of_agents = _training_losses(setup, metrics, index)
     else:  # The run avoids sending whole models.
         return []
@@ -67,13 +68,13 @@ def losses_if_unlearned(setup: Setup, metrics: Metrics, first_row: Row, last_row
 
 def _training_losses(setup: Setup, metrics: Metrics, index: int) -> tuple[float, float, float]:
     """Return the loss at the start, that of the mean model, and the mean loss of some agents' models. COLLECTIVE."""
-    x = metrics.snapshot(index)
+    x = metrics.snapshots.models(index)
     statistics = metrics.statistics.snapshot(index)
-    separate = Metrics(setup.problem, setup.hood, ())  # The run's metrics keep their statistics and their mean.
-    first = separate.training_loss(separate.mean_model(setup.start))
+    separate = SharedModels(setup.problem, setup.hood)  # The run's metrics keep their statistics and their mean.
+    first = metrics.objective.training_loss(separate.mean_model(setup.start))
     agents = spread_agents(setup.graph.n_agents, CHECKED_AGENTS)
-    of_agents = [separate.training_loss(separate.model_of(agent, x, statistics)) for agent in agents]
+    of_agents = [metrics.objective.training_loss(separate.model_of(agent, x, statistics)) for agent in agents]
     mean = separate.mean_model(x)
     if statistics is not None:
         mean[0, setup.problem.d :] = metrics.statistics.pooled()[index]
-    return first, separate.training_loss(mean), float(np.mean(of_agents))
+    return first, metrics.objective.training_loss(mean), float(np.mean(of_agents))

@@ -39,6 +39,8 @@ class Reason(StrEnum):
     """The error fell, and has grown again."""
     STALLED = "stalled"
     """The error has stopped falling, although the method has no error floor."""
+    OUT_OF_REACH = "out_of_reach"
+    """With rounds = "auto", the error has stopped falling, and no restart would help. The run keeps its models."""
     AGENTS_LOST = "agents_lost"
     """Ranks died, or [[faults]] removed agents. The other agents continue in the next attempt."""
     INTERRUPTED = "interrupted"
@@ -62,6 +64,7 @@ class Reason(StrEnum):
 _STATUSES = {
     Reason.FINISHED: "finished",
     Reason.STOPPED_EARLY: "finished",
+    Reason.OUT_OF_REACH: "finished",
     Reason.TARGET_REACHED: "target",
     Reason.AGENTS_LOST: "lost",
     Reason.INTERRUPTED: "interrupted",
@@ -91,7 +94,7 @@ class Outcome:
         folder: The run folder.
         status: How the run ended. It is "finished" after the last round or early stopping, "target" if the target was reached,
             "diverged", "interrupted", or "failed" if the folder could not be written or a task's loss was NaN for a batch.
-        why: The explanation of early stopping, and of the status "diverged", "interrupted" or "failed".
+        why: The explanation of early stopping, of a stall, and of the status "diverged", "interrupted" or "failed".
         rounds: The round at which the run ended.
         row: The last row of the trace, by column name.
         x: The final models of the agents that have not crashed or been removed, one row each in the order of their ids.

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -86,6 +86,7 @@ class Output:
         self._spacing = row_spacing(
             experiment, setup.resolved, setup.method, setup.problem.d, setup.weights, metrics.other_bytes()
         )
+        self.row_rounds = replace(setup.resolved.row_rounds, every=self._spacing)
         if self._spacing > setup.resolved.every:
             log.info(f"metrics every {self._spacing} rounds, to save traffic: record.every sets another interval")
         self.recorder: Recorder | None = None
@@ -122,7 +123,7 @@ class Output:
         if start is not None:
             if start.kinds and (begun_by := start.begun_by or start.version or formats.UNNAMED) != version():
                 record.begun_by = begun_by
-            if not start.lost and len(past.rows) < math.ceil(start.round / self._spacing):
+            if not start.lost and len(past.rows) < len(self.row_rounds.before(start.round)):
                 log.warning(
                     f"the trace lacks rows of the first {start.round} rounds, so `decentral compare` is unreliable for those rounds"
                 )
@@ -200,7 +201,7 @@ class Output:
 
     def records(self, k: int) -> bool:
         """Whether the trace has a row for round k."""
-        return k % self._spacing == 0 or k == self.setup.first + self.setup.resolved.rounds
+        return k in self.row_rounds or k == self.setup.first + self.setup.resolved.rounds
 
     def traffic(self) -> Traffic:
         """Sum the traffic counters over all ranks. COLLECTIVE."""
@@ -338,8 +339,8 @@ class Output:
         mean = None
         if x is not None and (keeps_only_mean or not self.copies.disks.is_shared):
             with self.overhead.counting("storage"):
-                mean = self.metrics.final_mean(x, ending.round)
-        self.metrics.forget_mean()
+                mean = self.metrics.shared.final_mean(x, ending.round)
+        self.metrics.shared.forget_mean()
         models: Array | npz.Stream | None
         statistics: Array | npz.Stream | None
         if mean is not None and keeps_only_mean:

@@ -13,7 +13,7 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
-from decentral.experiment.resolved import ResolvedRun
+from decentral.experiment.resolved import ResolvedRun, RowRounds
 from decentral.loop import Setup
 from decentral.metrics.rows import Metrics
 from decentral.neighborhood.ranks import Ranks
@@ -29,14 +29,14 @@ SAME_VALUE = 1e-5
 """The relative difference up to which a metric counts as unchanged. The stored model may have been rounded."""
 
 
-def stored_rows(checkpoint: Checkpoint, last: int, every: int) -> dict[int, Row]:
-    """Return the rows before round `last` that a run with this record.every takes over from a checkpoint, by round.
+def stored_rows(checkpoint: Checkpoint, last: int, row_rounds: RowRounds) -> dict[int, Row]:
+    """Return the rows before round `last` that a run with these rows takes over from a checkpoint, by round.
 
     These are the rows that it would have written itself. If the stored run lacks some of them, it takes all.
     """
     found = chain(read_rows(checkpoint.folder / "trace.csv", last), checkpoint.rows)
     rows = {int(row["round"]): row for row in found if row["round"] < last}
-    own_rounds = range(0, last, every)
+    own_rounds = row_rounds.before(last)
     if all(k in rows for k in own_rounds):
         return {k: rows[k] for k in own_rounds}
     return rows
@@ -70,8 +70,8 @@ def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: Resolved
     needs_patience = best.patience > 0 and not is_as_patient
     if not e.target and not needs_patience:
         return ""
-    rows = stored_rows(checkpoint, last, resolved.every)
-    missing = [k for k in range(0, last, resolved.every) if k >= changed_at and k not in rows]
+    rows = stored_rows(checkpoint, last, resolved.row_rounds)
+    missing = [k for k in resolved.row_rounds.before(last) if k >= changed_at and k not in rows]
     if missing and not e.record.adaptive:  # A default of record.every follows the length, and must not cost the run.
         return f"its trace has no row for round {missing[0]}, where this run may stop (its record.every is {every})"
     for k, row in rows.items():
@@ -117,19 +117,19 @@ def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start
         last = start.round  # The attempt evaluates the row of this round again,
         if not start.kinds:  # unless agents were lost in it.
             last += 1
-        past.rows = list(stored_rows(start, last, setup.resolved.every).values())
+        past.rows = list(stored_rows(start, last, setup.resolved.row_rounds).values())
         if e.record.best:
             past.best_model = _best_model(start)
         return next(iter(past.rows), {})
 
     past.first_row = ranks.share(read)
     if past.changes and past.first_row.get("round") == 0:
-        again = metrics.of_model(metrics.mean_model(setup.start))
+        again = metrics.of_model(metrics.shared.mean_model(setup.start))
         past.first_row = past.first_row | {name: again[name] for name in again if name in past.first_row}
     if start.has_just_changed and e.record.best:
         _evaluate_best_again(past, start, metrics, ranks)
     past.best = Best(**ranks.share(lambda: vars(_followed(past))))
-    if metrics.last_cycle is None:  # Otherwise the stored row may be that of a final model.
+    if metrics.shared.last_cycle is None:  # Otherwise the stored row may be that of a final model.
         ranks.share(lambda: _keep_own_row(past, start, setup))
     return past
 
@@ -137,9 +137,9 @@ def take_over(e: Experiment, setup: Setup, metrics: Metrics, ranks: Ranks, start
 def _keep_own_row(past: Past, start: Checkpoint, setup: Setup) -> None:
     """Keep the stored row of the checkpoint's round in the trace. Evaluated again, it may differ in its last digits."""
     k = start.round
-    is_recorded = k % setup.resolved.every == 0 or k == setup.first + setup.resolved.rounds
+    is_recorded = k in setup.resolved.row_rounds or k == setup.first + setup.resolved.rounds
     if start.kinds and is_recorded and not start.has_just_changed:
-        rows = stored_rows(start, k + 1, every=1)
+        rows = stored_rows(start, k + 1, RowRounds(1))
         if k in rows:
             past.rows.append(rows[k])
 

@@ -6,11 +6,15 @@ from types import SimpleNamespace
 
 from msgspec import to_builtins
 
+from decentral.algorithms.base import local_steps_of
 from decentral.algorithms.schedule import Schedule
+from decentral.errors import counted
 from decentral.estimators import LOCAL
 from decentral.estimators.optimizers import scheduled
+from decentral.estimators.sampling import by_smoothness
 from decentral.experiment import Experiment
-from decentral.experiment.resolved import ResolvedRun
+from decentral.experiment.resolved import LATE_SPACING, ResolvedRun
+from decentral.loop import Setup
 from decentral.storage.run_record import Patience, RunRecord
 
 OWN_SCHEDULE = ("warm_up", "cosine", "decay")
@@ -27,9 +31,28 @@ def entries(e: Experiment, resolved: ResolvedRun) -> RunRecord:
     return record
 
 
+def choice(e: Experiment, setup: Setup) -> str:
+    """Describe the rounds and the rows of a run with rounds = "auto". For another run, return ""."""
+    if not e.has_auto_rounds:
+        return ""
+    estimator = setup.oracle.estimator
+    text = f"{counted(local_steps_of(setup.method), 'local step')} per round"
+    if by_smoothness(estimator):
+        text += f" on batches of {estimator.batch}, drawn by smoothness (importance sampling)"  # type: ignore[attr-defined]
+    elif hasattr(estimator, "batch"):
+        text += f" on batches of {estimator.batch}, drawn uniformly"
+    elif estimator.name == "full":
+        text += " on all samples"
+    if setup.resolved.thins_out:
+        text += f"; rows up to {setup.resolved.every} rounds or {LATE_SPACING:.0%} apart"
+    return text
+
+
 def described(record: RunRecord) -> dict[str, str]:
-    """Return the text of the lines "schedule" and "patience", where they apply."""
+    """Return the text of the lines "chosen", "schedule" and "patience", where they apply."""
     lines = {}
+    if record.choice:
+        lines["chosen"] = record.choice
     if record.schedule:
         lines["schedule"] = _schedule_text(Schedule(**record.schedule))
     if patience := record.early_stopping:

@@ -92,7 +92,7 @@ def buffer_warnings(
     if not names:
         return []
     parameters = mean_of()[0]
-    with_mean = metrics.training_loss(np.append(parameters, averaged.astype(parameters.dtype))[None])
+    with_mean = metrics.objective.training_loss(np.append(parameters, averaged.astype(parameters.dtype))[None])
     own_losses = 0.0
     for own, row in zip(problem.merged(), statistics, strict=True):
         mixed = averaged.astype(parameters.dtype)

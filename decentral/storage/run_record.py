@@ -12,6 +12,8 @@ from typing import Any
 from decentral import formats
 from decentral.storage.typed_json import JsonObject, optional
 
+UNLIMITED = 10**9
+"""The limit of a run with rounds = "auto"."""
 DID_NOT_LEARN = "did not learn"
 """How the advice for such a run begins, in the records of all releases."""
 
@@ -219,6 +221,7 @@ class RunRecord(JsonObject):
     floor_reason: str | None = None  # why it does not
     expected_rounds: float | None = None  # the prediction of the step-size search
     search_failed: bool = False
+    choice: str = optional("")  # the work of a round and the rows with rounds = "auto", in words
     cite: Sequence[str] = ()  # BibTeX entries
 
     # What was asked for

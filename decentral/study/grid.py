@@ -375,7 +375,8 @@ def unsettled(runs: Sequence[Run]) -> Counter[str]:
         if asked and used and used != asked:
             notes[f'used the data "{used}" because "{asked}" was unavailable: run the same command to retry'] += 1
         needed = record.expected_rounds or 0
-        if run.status == "finished" and record.target and not record.advice and needed > run.rounds:
+        has_other_fault = record.advice and list(record.advice.set) != ["rounds=auto"]
+        if run.status == "finished" and record.target and not has_other_fault and needed > run.rounds:
             expected[run.label] = max(needed, expected.get(run.label, 0))
             short += 1
     if short:
@@ -412,8 +413,8 @@ def estimates(runs: Iterable[Planned], tried: float = 0.05) -> Iterator[tuple[Pl
 def _estimate(e: Experiment, tried: float) -> Estimate:
     begin = time.process_time()  # CPU time, which other processes do not distort
     try:
-        prepared = setup(e, ranks=Ranks(), formulas=True)
-        last = prepared.resolved.rounds
+        prepared = setup(e, ranks=Ranks(), formulas=not e.has_auto_rounds)
+        last = prepared.planned_rounds
         start, sent = time.process_time(), [0, 0]  # bytes after each round
         for ran, _ in rounds(prepared, last):
             if ran == 1:  # the first round includes one-time costs
@@ -426,6 +427,8 @@ def _estimate(e: Experiment, tried: float) -> Estimate:
     pace = (time.process_time() - start) / max(ran - 1, 1)
     seconds = start - begin + pace * (last - 1)
     prepared.method = e.method()[0]  # with "auto" still unresolved
+    if e.has_auto_rounds:  # Its set-up has included the choice.
+        prepared.facts = None
     if prepared.facts and nonconvex.varied_keys(prepared, prepared.facts):
         seconds += pace * REFINING_TRIALS * REFINING_ROUNDS
     elif prepared.facts and step_sizes.goal_of(prepared, prepared.facts, e.target):

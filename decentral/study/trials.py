@@ -95,6 +95,8 @@ class Tuning:
     """The trials of one method."""
 
     def __init__(self, e: Experiment, method: str, trials: int, goal: str, alone: bool, prices: Prices = (None, None)):
+        if e.has_auto_rounds:
+            raise ConfigError('rounds = "auto": the trials of a tuning need a limit, so give a number of rounds')
         self.given, self.trials, self.goal, self.prices = e, trials, goal, prices
         network, t_g = prices
         self.options = [f"{flag}={one}" for flag, one in (("--network", network), ("--t-g", t_g)) if one is not None]

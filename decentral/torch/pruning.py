@@ -37,8 +37,10 @@ from msgspec.structs import replace
 from decentral.errors import ConfigError, unknown
 from decentral.estimators import Memory
 from decentral.experiment import Experiment, load
+from decentral.metrics.objective import Objective
 from decentral.metrics.rows import Metrics
 from decentral.metrics.running_statistics import final_statistics
+from decentral.metrics.shared_models import SharedModels
 from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.networks.array_problem import TorchModule
 from decentral.networks.tensors import import_torch, tensor_of
@@ -431,7 +433,7 @@ def prune_run(
         names.append(error)
     if text and held_out is not None:
         names.append("test_perplexity")
-    metrics = Metrics(problem, hood, names, evaluator=held_out)
+    metrics = Metrics(Objective(problem, hood), SharedModels(problem, hood), names, evaluator=held_out)
     every = max(1, int(hood.sum(problem.sizes.sum(keepdims=True))[0]) // SAMPLES)
     batches = [part for own in problem.slices() for part in tensor_of(problem.X[own][::every]).split(BATCH)]
     batches = [problem.inputs(batch) for batch in batches]

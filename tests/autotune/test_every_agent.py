@@ -48,12 +48,12 @@ def test_a_method_with_an_error_floor_gets_every_agent_to_the_target(tmp_path):
 def test_agents_that_stay_apart_end_the_attempt(recorded):
     class Metrics:
         beyond = (0,)
-        thinning = None
+        worst_every = 1
 
     e = parsed({"grad_norm_sq_worst": 1e-9}, record={"metrics": ["consensus", *recorded]})
     health = Health(e, decentral.setup(e), Metrics(), None)
     rows = ({"round": k, "grad_norm_sq": 0.5**k, "grad_norm_sq_worst": 1e-3 + 0.5**k} for k in range(3000))
-    ending = next(filter(None, (health.check(0, row) for row in rows)))
+    ending = next(filter(None, (health.check_progress(row) for row in rows)))
     assert ending.reason is Reason.STALLED and "grad_norm_sq_worst" in ending.detail
 
 

@@ -78,7 +78,7 @@ def test_the_clock_charges_each_vector_in_arbitrary_units(tmp_path):
 def test_the_gradient_norm_is_the_same_in_pieces(tmp_path, monkeypatch):
     record = {"every": 1, "metrics": ["grad_norm_sq"]}
     whole = run(tmp_path / "whole", record=record).trace["grad_norm_sq"]
-    monkeypatch.setattr("decentral.metrics.rows.COLUMNS", 2)
+    monkeypatch.setattr("decentral.metrics.objective.COLUMNS", 2)
     monkeypatch.setattr("decentral.metrics.mean_model.COLUMNS", 2)
     np.testing.assert_allclose(run(tmp_path / "pieces", record=record).trace["grad_norm_sq"], whole, rtol=1e-12)
 

@@ -20,7 +20,9 @@ from decentral.compressors import Quantize
 from decentral.estimators import SAGA, Estimator, Full, Oracle
 from decentral.graph.weights import mixing
 from decentral.loop import Setup, rounds
+from decentral.metrics.objective import Objective
 from decentral.metrics.rows import Metrics
+from decentral.metrics.shared_models import SharedModels
 from decentral.neighborhood import InProcess
 
 MOST = 2000
@@ -83,9 +85,9 @@ def around() -> list[dict[str, Any]]:
     hood, problem = InProcess(graph, mixing(graph)), workload(np.arange(10))
     x = np.random.default_rng(0).normal(size=(10, 100))
     start = time.perf_counter()
-    metrics = Metrics(problem, hood, ["grad_norm_sq", "consensus", "gap"], 0.0)
+    metrics = Metrics(Objective(problem, hood, 0.0), SharedModels(problem, hood), ["grad_norm_sq", "consensus", "gap"])
     for k in range(1000):
-        if metrics.full:
+        if metrics.snapshots.full:
             metrics.flush()
         metrics.take(k, x, np.zeros(10), 0.0)
     metrics.flush()
