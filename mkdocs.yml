@@ -65,6 +65,7 @@ nav:
       - unreliable.md
       - data.md
       - step-sizes.md
+      - solving.md
       - metrics.md
       - studies.md
       - tuning.md

@@ -310,8 +310,6 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
         case "target":
             own = target_text(run.run_record.target or {}, run.maximize)
             return f"not reached: stopped after {rounds} at its own target, {own}"
-    if run.run_record.choice and not run.run_record.best:
-        return f"not reached: stalled after {rounds}: {best}"
     if run.run_record.stopped_early:
         return f"not reached: stopped early after {rounds}: {best}"
     if grown(run, worst):

@@ -58,6 +58,7 @@ JOBS = {
         # These have a search, for their length and for their target. The last evaluates its rows in batches.
         CONVEX | {"algorithm": {"name": "d-psgd"}, "target": {"grad_norm_sq": 1e-9}},
         CONVEX | {"algorithm": {"name": "nids"}, "record": {"checkpoint": 3}},
+        CONVEX | {"algorithm": {"name": "led", "estimator": "saga"}, "rounds": "auto", "target": {"gap_worst": 1e-4}},
     ],
     "task": [
         TASK | {"algorithm": {"name": "lt-admm-cc-inner", "step_size": 0.3, "compressor": "eden:4", "estimator": BATCHES}},
@@ -74,7 +75,7 @@ def each(key, *values, **needed):
 
 
 EDITS = {
-    "rounds": [{"rounds": rounds, "epochs": None} for rounds in (14, 0, 5, 6, 21)],
+    "rounds": [{"rounds": rounds, "epochs": None} for rounds in (14, 0, 5, 6, 21, "auto")],
     "epochs": [{"epochs": epochs, "rounds": None} for epochs in (12, 2, 3.5, 7)],
     "target": [{"target": target} for target in ({"test_loss": 0.3}, {"test_loss": 0.55}, {"consensus": 1e-4}, None)],
     **each("record.early_stopping", 9, 1, 2, 4, None, best="test_loss"),
@@ -138,6 +139,7 @@ EDITS = {
         {"algorithm.parts": 1},
         {"algorithm.gains": "block"},
         {"algorithm.delay": 2},
+        {"algorithm.estimator": {"name": "saga", "sampling": "smoothness"}},
         {"algorithm.exchange": "mean", "algorithm.outer_momentum": 0.5, "graph.topology": "complete"},
     ],
     "problem": [{"problem.l1": 0.01}],
