@@ -35,6 +35,7 @@ from decentral.algorithms.base import PLAIN, begin
 from decentral.algorithms.facts import Facts
 from decentral.errors import ConfigError
 from decentral.estimators import Oracle
+from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
 from decentral.problems.pooled import objective
 from decentral.state import Agents
@@ -119,14 +120,15 @@ class Scafflix(scaffnew.Scaffnew):
             oracle.begin(s.memory, s.x, k)
             # A user-defined training loop keeps its model in the array of the first point, and overwrites it later.
             z = s.own.copy()
-            for t in range(self.alone):
-                z -= s.step * oracle(s.memory, z, k, t)  # (1)
+            take_steps(oracle, s.memory, z, k, self.alone, s.step)  # (1)
             s.own[...] = z
             s.x[...] = s.personal(s.common)
         rows = begin(self, s, k, hood, oracle)
         y, h, step, part = s.common[rows].copy(), s.h[rows], s.step[rows], s.part[rows]
-        for t in range(self.steps(k, hood)):
-            y -= step / part * (oracle(s.memory, s.personal(y, rows), k, t) - h)  # (3)
+        personal = s.personal(y, rows)  # Without own models, it is y itself.
+        take_steps(oracle, s.memory, personal, k, self.steps(k, hood), step, -step * h)  # (3), times α
+        if s.own is not None:
+            y += (personal - s.personal(y, rows)) / part
         q = hood.to_neighbors(PLAIN, y, k)
         if self.gossip:
             s.common[...] = self.shared(q, hood, s.mixing)  # (4)

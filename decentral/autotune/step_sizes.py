@@ -234,7 +234,8 @@ def curvature(made: Setup, facts: Facts, losses: Losses, target: Mapping[str, fl
     problem = _reduced(made, facts, losses)
     if not grad_norm_sq(problem, np.zeros(problem.d)) > 0:
         return None
-    model, _, _ = _on_surrogate(made, facts, problem, target, Budget(seconds(facts.agents)))
+    # The flat directions show only near the optimum, so L-BFGS gets all its gradients.
+    model, _, _ = _on_surrogate(made, facts, problem, target, Budget(math.inf))
     level = float(np.clip(model.level, 1e-20, 0.1))
     mu = -math.log(level) / (2 * model.oracle.flow_time(model.metric, level * model.initial))
     return min(_smoothness(made, model), facts.L), max(mu, facts.mu)

@@ -7,7 +7,7 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError
-from decentral.metrics import rows as metrics
+from decentral.metrics import names, snapshots
 from decentral.neighborhood.ranks import Ranks
 from decentral.report import Run, table
 
@@ -26,10 +26,10 @@ def ran(experiment):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("buffer", [metrics.BUFFER, 500, 1], ids=["many snapshots", "few points", "one point"])
+@pytest.mark.parametrize("buffer", [snapshots.BUFFER, 500, 1], ids=["many snapshots", "few points", "one point"])
 @pytest.mark.parametrize("method", ["nids", "fedavg"])
 def test_they_are_the_largest_of_the_global_loss_at_each_model(tmp_path, monkeypatch, buffer, method):
-    monkeypatch.setattr(metrics, "BUFFER", buffer)
+    monkeypatch.setattr(snapshots, "BUFFER", buffer)
     experiment = config(tmp_path, algorithm={"name": method, "step_size": 0.3})
     result, problem = decentral.run(experiment), decentral.setup(decentral.configure(**experiment)).problem
     run, (losses, gradients) = Run.read(result.folder), problem.evaluate(result.x)
@@ -38,7 +38,7 @@ def test_they_are_the_largest_of_the_global_loss_at_each_model(tmp_path, monkeyp
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("average", "worst"), metrics.WORST.items())
+@pytest.mark.parametrize(("average", "worst"), names.WORST.items())
 def test_every_agent_arrives_later_than_the_average(tmp_path, average, worst):
     graph = {"topology": "ring", "agents": 16}
     run = ran(config(tmp_path, rounds=2000, graph=graph, record={}, target={worst: 1e-6}))

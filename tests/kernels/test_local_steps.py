@@ -100,7 +100,8 @@ def test_the_bits_of_an_agent_do_not_depend_on_the_others(form, dtype, batch):
 
 
 @pytest.mark.parametrize(
-    "name", "lt-admm-cc lead cedas cold led k-gt nids proxskip choco-sgd fedavg scaffold scaffnew fedcomloc".split()
+    "name",
+    "lt-admm-cc lead cedas cold led k-gt nids proxskip choco-sgd fedavg scaffold scaffnew scafflix fedcomloc".split(),
 )
 def test_the_methods_use_the_kernel(name, tmp_path, monkeypatch):
     problem = problem_of(form="sparse")

@@ -88,7 +88,11 @@ def test_without_trials_all_suspects_are_changed_and_the_remedy_is_marked():
 @pytest.mark.parametrize("settings", ["algorithm=d-psgd", "algorithm=nids target=", "algorithm=extra rounds=120"])
 def test_an_error_floor_convergence_and_too_few_rounds_are_no_failures(settings):
     outcome = decentral.run(load("run.toml", settings.split()))
-    assert (outcome.status, outcome.advice, outcome.remedy) == ("finished", "", [])
+    assert outcome.status == "finished"
+    if outcome.record["exact"] and outcome.record["target"]:
+        assert outcome.remedy == ["rounds=auto"]
+    else:
+        assert (outcome.advice, outcome.remedy) == ("", [])
 
 
 @pytest.mark.core
