@@ -18,7 +18,7 @@ import scipy.sparse  # noqa: F401  Under tracemalloc, this import would take sec
 import decentral
 from decentral.autotune import constants
 from decentral.data import lazy
-from decentral.metrics import rows as metrics
+from decentral.metrics import objective, shared_models, snapshots
 from decentral.neighborhood import mpi_neighborhood
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner import attempt, metrics_traffic, output
@@ -120,8 +120,8 @@ def memory_of_options():
 def main():
     warnings.simplefilter("ignore")
     # These limits treat a model of 400 kB as large.
-    output.LARGE = final.SMALL = metrics.BUFFER = attempt.HEARTBEAT = metrics_traffic.NOTABLE = 0
-    npz.PIECE = metrics.COLUMNS = 4096
+    output.LARGE = final.SMALL = snapshots.BUFFER = attempt.HEARTBEAT = metrics_traffic.NOTABLE = 0
+    npz.PIECE = objective.COLUMNS = shared_models.COLUMNS = 4096
     straight = decentral.run(configured("straight"))
     mpi.Watched.__getattr__ = counted
     checkpoint.opened = counted_file

@@ -6,7 +6,7 @@ import pytest
 
 import decentral
 from decentral.autotune import step_sizes
-from decentral.metrics import rows
+from decentral.metrics import snapshots
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import cache
 from decentral.runner import output
@@ -31,7 +31,7 @@ def kill_everywhere(ending, folder, ranks, monkeypatch):
     e = decentral.parse(table | {"rounds": 200, "record": {"checkpoint": 5}}, list(keys.items()))
     monkeypatch.setattr(cache, "_last", cache.Cache())
     if ending == "reaches its target row by row":
-        monkeypatch.setattr(rows, "MOST", 1)
+        monkeypatch.setattr(snapshots, "MOST", 1)
     if ending == "restarts":
         monkeypatch.setattr(step_sizes, "choose", lambda *_: ({"step_size": 8.0}, 20.0, None))
     if ending == "is extended":

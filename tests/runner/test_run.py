@@ -391,7 +391,7 @@ def test_bibtex() -> None:
 
 def test_large_iterates_are_measured_without_a_copy(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     many = runner.run(experiment.load(config, ["out=many"]))
-    monkeypatch.setattr(metrics, "BUFFER", 0)
+    monkeypatch.setattr("decentral.metrics.snapshots.BUFFER", 0)
     one = runner.run(experiment.load(config, ["out=one"]))
     np.testing.assert_array_equal(one.x, many.x)
     for a, b in zip(trace(one.folder), trace(many.folder), strict=True):

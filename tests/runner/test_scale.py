@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.metrics import rows as metrics
+from decentral.metrics import objective, shared_models
 from decentral.neighborhood import launched
 from decentral.storage import final
 from decentral.transport.watchdog import Watchdog
@@ -78,7 +78,8 @@ def test_large_models_give_the_same_metrics_and_are_read_on_first_use(tmp_path, 
     keys = {"graph": "star:5", "problem": "quadratic", "algorithm": "nids", "step_size": 0.01, "x0": "random"}
     experiment = decentral.configure(rounds=3, record={"metrics": names}, out=str(tmp_path), **keys)
     whole = decentral.run(experiment)
-    monkeypatch.setattr(metrics, "COLUMNS", 3)
+    monkeypatch.setattr(objective, "COLUMNS", 3)
+    monkeypatch.setattr(shared_models, "COLUMNS", 3)
     monkeypatch.setattr(final, "SMALL", 0)
     stored = decentral.run(experiment)
     assert isinstance(vars(stored)["x"], final.Unread)
