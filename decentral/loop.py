@@ -72,6 +72,8 @@ class Setup:
         resolved: The type and the length of a configured run.
         rounds_per_epoch: For a network, or if the configuration has `epochs`, the rounds that an epoch takes.
         warnings: Settings that the convergence theory of the method does not cover.
+        plan: How the step sizes were chosen, and why, in a line.
+        is_rough: Whether no trial was long enough to support `expected`.
         may_restart: Whether a run that fails with these step sizes restarts with smaller ones.
         restarts_if_untrained: Whether it also restarts if its training loss has not fallen at the end.
         search_failed: Whether the step-size search found nothing that converges, so that formulas are used.
@@ -98,6 +100,8 @@ class Setup:
     resolved: ResolvedRun = None  # type: ignore[assignment]
     rounds_per_epoch: float = field(init=False, default=0.0)
     warnings: list[str] = field(init=False, default_factory=list)
+    plan: str = field(init=False, default="")
+    is_rough: bool = field(init=False, default=False)
     may_restart: bool = field(init=False, default=False)
     restarts_if_untrained: bool = field(init=False, default=False)
     search_failed: bool = field(init=False, default=False)

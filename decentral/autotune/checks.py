@@ -10,6 +10,13 @@ from decentral.autotune import constants as c
 from decentral.autotune.forecast import columns, forecast
 from decentral.autotune.search import Search
 
+FORECAST_MISS, SURROGATE_MISS = 1.5, 1.3
+"""If measured / predicted rounds exceeds these, the forecast or the surrogate was wrong, and smaller scales are tried."""
+NOISE_BOUND, NOISE_MARGIN = 2.0, 1.1
+"""Sampling noise dominates if it multiplies the rounds by more than `NOISE_BOUND`. If not, the scale falls by `NOISE_MARGIN`."""
+GRAPH_BOUND_GAP, GRAPH_BOUND = 0.1, 3
+"""The graph limits convergence if its spectral gap is below the first, and disagreement multiplies the rounds by the second."""
+
 
 def confirm_forecast(search: Search) -> None:
     """Run the best candidate for the predicted rounds with another seed, and try other values if it is much slower.
@@ -23,7 +30,7 @@ def confirm_forecast(search: Search) -> None:
         horizon = min(max(2 * predicted, c.SHORT_HORIZON), affordable)
         if horizon < min(search.horizon, predicted) or not search.rescore(horizon):
             return
-        if search.rounds < c.FORECAST_MISS * predicted:
+        if search.rounds < FORECAST_MISS * predicted:
             if not search.compressed:
                 search.poll_scale(2**0.5)  # large step sizes start slowly, and may have been rejected too early
             return
@@ -42,7 +49,7 @@ def check_on_problem(search: Search) -> None:
         return
     search.extrapolate = False
     if search.rescore(min(3 * predicted + c.SHORT_HORIZON, affordable / 2.3)):
-        if search.rounds > c.SURROGATE_MISS * predicted and not search.method.floor:
+        if search.rounds > SURROGATE_MISS * predicted and not search.method.floor:
             if search.compressed:
                 search.accept(search.scale, {name: 0.7 * search.factors.get(name, 1.0) for name in search.fields})
             elif search.rounds <= search.horizon:  # it reaches the target, so the stability limit may be close
@@ -61,8 +68,8 @@ def shrink_for_noise(search: Search) -> None:
     if search.bound is None or not search.horizon < search.rounds < math.inf:
         return
     ratio = search.rounds / search.bound.score(search.scale, search.factors).rounds
-    divisor = c.NOISE_MARGIN
-    if ratio > c.NOISE_BOUND:
+    divisor = NOISE_MARGIN
+    if ratio > NOISE_BOUND:
         divisor = ratio**0.5
     search.scale = max(min(search.scale, c.FIRST_SCALE), search.scale / divisor)
 
@@ -73,7 +80,7 @@ def flow_time(search: Search) -> float:
     The result is inf if `shrink_for_graph` does not apply, for example on a well-connected graph.
     """
     trials = search.trials
-    slow_mixing = search.facts.gap < c.GRAPH_BOUND_GAP and not trials.hood.down_bytes  # a server bypasses the graph
+    slow_mixing = search.facts.gap < GRAPH_BOUND_GAP and not trials.hood.down_bytes  # a server bypasses the graph
     given = getattr(search.method, "step_size", "auto") != "auto"
     if not slow_mixing or given or search.compressed or not trials.metric:
         return math.inf
@@ -92,10 +99,10 @@ def shrink_for_graph(search: Search, flow: float) -> None:
     scale. The new scale balances the two.
     """
     ratio = search.rounds * search.scale / flow
-    if search.bound is not None and ratio > c.GRAPH_BOUND:  # the rounds that noise adds are not due to the graph
+    if search.bound is not None and ratio > GRAPH_BOUND:  # the rounds that noise adds are not due to the graph
         rounds = search.bound.score(search.scale, search.factors).rounds
         ratio = min(ratio, rounds * search.scale / flow) if rounds < math.inf else 0.0
     if search.bound is None and search.horizon * search.facts.gap < c.MIXING_TIMES:  # the slowest mode barely shows
         ratio = min(ratio**3, 2 * ratio)
-    if max(c.SHORT_HORIZON, search.horizon / c.HOLD) < search.rounds < math.inf and ratio > c.GRAPH_BOUND:
+    if max(c.SHORT_HORIZON, search.horizon / c.HOLD) < search.rounds < math.inf and ratio > GRAPH_BOUND:
         search.scale /= ratio**0.5

@@ -28,7 +28,6 @@ from decentral import compressors
 from decentral.algorithms.base import Algorithm
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.parts import parts_of
-from decentral.autotune import constants as c
 from decentral.autotune.forecast import crossing
 from decentral.autotune.surrogate import ExactOracle
 from decentral.compressors.auto import Auto
@@ -45,9 +44,24 @@ from decentral.state import Agents, Array
 from decentral.timing.links import Switch
 from decentral.timing.plan import Hardware, try_rounds
 
-SECONDS = c.COMPRESSOR_SECONDS
 Rounds = list[tuple[float, bool]]
 """For each candidate, the `rounds` and `stopped` of its `Prediction`."""
+SECONDS, FIRST_CANDIDATE_SHARE = 1.0, 1 / 3
+"""The seconds for the whole choice, and the first candidate's share of what is left after timing the rounds."""
+TIMING_SECONDS, TIMING_TURNS, TIMING_WINDOW = 0.08, 3, 0.0005
+"""The seconds of timing per candidate, the most passes over all candidates, and the seconds of one timing window."""
+TIMED_ROUNDS = 64
+"""The timing restarts a method after this many rounds: some methods shrink a scale in every round, and would fail later."""
+MIN_MEASURED_ROUNDS = 4
+"""Convergence is measured on the real problem only if there is time for this many rounds."""
+ERROR_DIGITS, LOSS_DIGITS = (4, 6), (1, 2)
+"""The minimum and maximum digits that are measured, of the error and of F. Fewer could hide a late divergence."""
+COST_TIE = 0.01
+"""The relative difference in cost that timing cannot resolve."""
+CANDIDATE_DIVERGED, MAX_SQUARED_NORM = 100.0, 1e20
+"""A compressor has diverged at this relative error times the number of agents, or at this Σ ‖x_i‖², long before an overflow."""
+SYNTHETIC_WIDTH, SYNTHETIC_ROUNDS, SYNTHETIC_AGENTS, SYNTHETIC_CONDITION = 512, 120, 64, 50.0
+"""The limits of the synthetic surrogate's dimension, rounds, agents and L/μ, which keep its run short."""
 
 
 def candidates(method: Any, facts: Facts) -> tuple[list[dict[str, Any]], list[Any], list[str]]:
@@ -111,7 +125,7 @@ def describe(table: dict[str, Any]) -> str:
 def choose(predictions: list[Prediction]) -> Prediction:
     """Return the cheapest candidate. If costs tie within `COST_TIE`, return the last, which sends the fewest bytes."""
     least = min(predictions, key=lambda p: p.cost)
-    close = [p for p in predictions if not p.stopped and p.cost <= least.cost * (1 + c.COST_TIE) < np.inf]
+    close = [p for p in predictions if not p.stopped and p.cost <= least.cost * (1 + COST_TIE) < np.inf]
     return close[-1] if close else least
 
 
@@ -128,7 +142,7 @@ def predict(
     """
     hood = made.hood
     seconds, needed = measure(made, methods, auto, facts.L)
-    if not needed and not np.isnan(facts.L) and hood.graph.n_agents <= c.SYNTHETIC_AGENTS:
+    if not needed and not np.isnan(facts.L) and hood.graph.n_agents <= SYNTHETIC_AGENTS:
         # A given step size above 1/L suits the curvature at the optimum, which is smaller.
         given: Any = getattr(made.method, "step_size", "auto")
         L = facts.L if given == "auto" else min(facts.L, 1 / given)
@@ -161,8 +175,8 @@ def measure(made: Setup, methods: list[Any], auto: Auto | Hardware, L: float) ->
         seconds = _modelled(made, methods, auto).tolist()
     elif auto != Auto():
         seconds = (local + _modelled(made, methods, switch_of(auto, made.graph))).tolist()
-    allowed = c.FIRST_CANDIDATE_SHARE * (SECONDS - _elapsed(made.hood, began))
-    needed = _rounds(made, methods, seconds, L, allowed) if c.MIN_MEASURED_ROUNDS * local[0] < allowed else []
+    allowed = FIRST_CANDIDATE_SHARE * (SECONDS - _elapsed(made.hood, began))
+    needed = _rounds(made, methods, seconds, L, allowed) if MIN_MEASURED_ROUNDS * local[0] < allowed else []
     made.hood.forget()
     return seconds, needed
 
@@ -200,7 +214,7 @@ def _seconds(setup: Setup, methods: list[Any]) -> Array:
     timed = _TimedOracle(setup)
     gradients, rest = np.inf, np.full(len(methods), np.inf)
     used, turn = 0.0, 0
-    while turn < 2 or (turn < c.TIMING_TURNS and used < c.TIMING_SECONDS * len(methods)):
+    while turn < 2 or (turn < TIMING_TURNS and used < TIMING_SECONDS * len(methods)):
         for i, method in enumerate(methods):
             windows = _windows(replace(setup, method=method, oracle=timed), timed, turn > 0)
             gradients = min(gradients, *(g for _, g in windows))
@@ -220,12 +234,12 @@ def _windows(setup: Setup, timed: _TimedOracle, warm: bool) -> list[tuple[float,
     """
     hood = setup.hood
     done = 0
-    k, count = c.TIMED_ROUNDS, 1  # this k makes the first window start the method
-    left = c.TIMING_SECONDS / c.TIMING_TURNS
+    k, count = TIMED_ROUNDS, 1  # this k makes the first window start the method
+    left = TIMING_SECONDS / TIMING_TURNS
     windows: list[tuple[float, float]] = []
     while not windows or left > 0:
-        if k + count > c.TIMED_ROUNDS:
-            running = rounds(setup, c.TIMED_ROUNDS)
+        if k + count > TIMED_ROUNDS:
+            running = rounds(setup, TIMED_ROUNDS)
             k, _ = next(running)
         hood.max(np.zeros(1))  # a barrier
         timed.spent, start = 0.0, time.perf_counter()
@@ -234,10 +248,10 @@ def _windows(setup: Setup, timed: _TimedOracle, warm: bool) -> list[tuple[float,
         hood.take(state.x)  # waits for a device
         total, gradients = hood.max(np.array([time.perf_counter() - start, timed.spent]) / count).tolist()
         done += count
-        if done > 1 or (warm and total > c.TIMING_WINDOW):
+        if done > 1 or (warm and total > TIMING_WINDOW):
             windows.append((total, gradients))
             left -= total * count
-        count = int(np.clip(c.TIMING_WINDOW / max(total, 1e-9), 1, c.TIMED_ROUNDS))
+        count = int(np.clip(TIMING_WINDOW / max(total, 1e-9), 1, TIMED_ROUNDS))
     return windows
 
 
@@ -270,7 +284,7 @@ class _TimedOracle(Oracle):
 
 def _rounds(setup: Setup, methods: list[Any], seconds: list[float], L: float, allowed: float) -> Rounds:
     """Each method's rounds per digit on the run's problem. The first may take `allowed` seconds. COLLECTIVE."""
-    fewest, digits = c.LOSS_DIGITS if np.isnan(L) else c.ERROR_DIGITS
+    fewest, digits = LOSS_DIGITS if np.isnan(L) else ERROR_DIGITS
     hood, best, start = setup.hood, np.inf, 0.0
     results: Rounds = []
     for method, per_round in zip(methods, seconds, strict=True):
@@ -278,7 +292,7 @@ def _rounds(setup: Setup, methods: list[Any], seconds: list[float], L: float, al
         stopped = False
         for k, value in progress(replace(setup, method=method), L):
             trace.append((k, value))
-            if value <= 10.0**-digits or not value < c.CANDIDATE_DIVERGED * hood.graph.n_agents:
+            if value <= 10.0**-digits or not value < CANDIDATE_DIVERGED * hood.graph.n_agents:
                 break
             if stopped := per_round * k > best:
                 break
@@ -321,7 +335,7 @@ def progress(made: Setup, L: float, looks: int = 4) -> Iterator[tuple[int, float
             *gradient, disagreement = sums / agents
             value = error(gradient, disagreement, L)
         first = first or value
-        yield k, value / first if first > 0 and total[-1] < c.MAX_SQUARED_NORM else np.inf
+        yield k, value / first if first > 0 and total[-1] < MAX_SQUARED_NORM else np.inf
 
 
 def error(gradient: Any, disagreement: float, L: float) -> float:
@@ -331,17 +345,15 @@ def error(gradient: Any, disagreement: float, L: float) -> float:
 
 def rounds_of(method: Algorithm, facts: Facts, graph: Graph, weights: MixingMatrix) -> float:
     """Rounds per digit of the error on the synthetic surrogate; inf if it does not shrink."""
-    d, mu = min(facts.d, c.SYNTHETIC_WIDTH), max(facts.mu, facts.L / c.SYNTHETIC_CONDITION)
+    d, mu = min(facts.d, SYNTHETIC_WIDTH), max(facts.mu, facts.L / SYNTHETIC_CONDITION)
     if parts_of(method) > 1:  # Each part needs a block.
         d = min(facts.d, max(d, BLOCK * parts_of(method)))
     oracle: Any = DiagonalQuadratics(graph.n_agents, d, facts.L, mu)
     tuned = method.tuned(replace(facts, mu=mu, d=d, L_max=facts.L, estimator="full", batch=1, samples=1.0))
     try:
         with np.errstate(all="ignore"):
-            for k, value in progress(
-                Setup(tuned, InProcess(graph, weights), oracle, rounds=c.SYNTHETIC_ROUNDS), facts.L
-            ):
-                if not 1e-20 < value < np.inf or k >= c.SYNTHETIC_ROUNDS:
+            for k, value in progress(Setup(tuned, InProcess(graph, weights), oracle, rounds=SYNTHETIC_ROUNDS), facts.L):
+                if not 1e-20 < value < np.inf or k >= SYNTHETIC_ROUNDS:
                     break
     except DecentralError:
         return np.inf

@@ -27,13 +27,24 @@ from decentral.autotune.search import Search
 from decentral.autotune.trial import Trials
 from decentral.state import Array
 
+FLOOR_MARGIN = 0.85
+"""The share of the floor that a trial from the optimum is assumed to show."""
+STABILITY_MARGIN = 0.85
+"""The factor by which the best scale of the short trials is reduced, because it may be marginally unstable."""
+NEAR_TARGET = 4
+"""If the typical error is at most this multiple of the target, noise occasionally takes it below the target."""
+FLOOR_TRIALS = 4
+"""The most trials from the optimum; a power law interpolates between them."""
+TINY_STEP = 300
+"""A divisor that makes steps so small that a method follows the gradient flow."""
+
 
 def balance(search: Search, surrogate: Trials, max_rounds: int) -> None:
     """Set the scale that reaches the target first by (1), or comes nearest to it within `max_rounds`."""
     factors, trials = search.factors, search.trials
     given = getattr(search.method, "step_size", "auto") != "auto"
     times, flow, pace = _gradient_flow(search, surrogate, given)
-    scale = search.scale * (1.0 if given else c.STABILITY_MARGIN)
+    scale = search.scale * (1.0 if given else STABILITY_MARGIN)
     if search.compressed and not given and (larger := _damp_noise(search, scale)) > scale:
         rounds = np.interp(-trials.level / 2, -flow, times) / (pace * larger)
         search.scale, search.rounds = larger, float(np.clip(rounds, 1, max_rounds))
@@ -41,7 +52,7 @@ def balance(search: Search, surrogate: Trials, max_rounds: int) -> None:
     scales = scale * 2.0 ** (-np.arange(1 if given else 160) / 8)
     measured: dict[float, float] = {}  # log s -> log b
     may_grow = not given
-    for _ in range(c.FLOOR_TRIALS):
+    for _ in range(FLOOR_TRIALS):
         horizon = max(c.WARM_UP, min(max_rounds, trials.affordable // (1 if measured else 3)))
         trace = _drift(search, scale, horizon)
         last = trace[-1]
@@ -56,7 +67,7 @@ def balance(search: Search, surrogate: Trials, max_rounds: int) -> None:
             continue
         measured[math.log(scale)] = math.log(max(_floor(trace, max_rounds), 1e-300))
         floors = _interpolate(measured, scales)
-        floors /= c.FLOOR_MARGIN * (surrogate.oracle.captured if trials.on_surrogate else 1.0)
+        floors /= FLOOR_MARGIN * (surrogate.oracle.captured if trials.on_surrogate else 1.0)
         needed = np.interp(floors - trials.level, -flow, times, right=math.inf) / (pace * scales)
         final = floors + np.interp(pace * scales * max_rounds, times, flow)
         best = int(np.argmin(needed if needed.min() <= max_rounds else final))
@@ -64,7 +75,7 @@ def balance(search: Search, surrogate: Trials, max_rounds: int) -> None:
         room = best == 0 and 4 * floors[0] < trials.level  # for twice the scale, which quadruples the floor
         if may_grow and room and search.rounds > search.horizon and trials.affordable > last.k:
             scale, scales = 2 * scales[0], 2 * scales  # the short trials of the search may have favored small ones
-            trace = list(surrogate.run(search.tuned(scale / c.STABILITY_MARGIN, factors), 2 * c.SHORT_HORIZON))
+            trace = list(surrogate.run(search.tuned(scale / STABILITY_MARGIN, factors), 2 * c.SHORT_HORIZON))
             if grows(trace) or trials.affordable < c.WARM_UP:
                 return
             continue
@@ -75,13 +86,13 @@ def balance(search: Search, surrogate: Trials, max_rounds: int) -> None:
 
 def _gradient_flow(search: Search, surrogate: Trials, given: bool) -> tuple[Array, Array, float]:
     """Return a grid of flow times, the sum in (1) at each, and p. `given` is True if `step_size` is not "auto"."""
-    quadratics, scale = surrogate.oracle, search.scale / c.TINY_STEP
+    quadratics, scale = surrogate.oracle, search.scale / TINY_STEP
     times = np.logspace(-5, 9, 700) / quadratics.L
     parts = quadratics.error_parts(np.zeros(quadratics.d), surrogate.metric)
     flow = np.exp(-2 * np.outer(times, quadratics.curvatures)) @ parts / surrogate.initial
     method = search.tuned(search.scale if given else scale, search.factors)
     if given:
-        method = replace(method, step_size=method.step_size / c.TINY_STEP)
+        method = replace(method, step_size=method.step_size / TINY_STEP)
     *_, last = replace(surrogate, compressor=PLAIN if search.compressed else None).run(method, c.WARM_UP)
     pace = float(np.interp(-last.error, -flow, times)) / (last.k * scale)
     # The real loss is steeper at the start, so the flow begins at its error.
@@ -127,7 +138,7 @@ def _damp_noise(search: Search, scale: float) -> float:
     Return the scale unchanged if compression alone does not move x̄, or if no scale brings the error near the target.
     """
     trials, factors = search.trials, search.factors
-    first, *_, last = trials.run(search.tuned(scale / c.TINY_STEP, factors), 4, start=trials.optimum)
+    first, *_, last = trials.run(search.tuned(scale / TINY_STEP, factors), 4, start=trials.optimum)
     if not trials.level / 10 < last.error - 2 * first.error < 100 * trials.level:
         return scale
     horizon = int(np.clip(trials.affordable / 6, c.WARM_UP / 2, c.LONG_HORIZON))
@@ -141,4 +152,4 @@ def _damp_noise(search: Search, scale: float) -> float:
     best, least = scale, log_error(scale)
     while (doubled := log_error(2 * best)) < least:
         best, least = 2 * best, doubled
-    return best if least < math.log(c.NEAR_TARGET * trials.level) else scale
+    return best if least < math.log(NEAR_TARGET * trials.level) else scale

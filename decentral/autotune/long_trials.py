@@ -8,32 +8,36 @@ against the final noise. All methods get the same coarse grid, the same moves an
 from __future__ import annotations
 
 import math
+import time
 from dataclasses import replace
-from enum import Enum, auto
 from itertools import product
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from decentral.algorithms.base import PLAIN, compressor_of, is_auto
-from decentral.algorithms.stability import typical_variance
+from decentral import logs
+from decentral.algorithms.base import PLAIN, is_auto
 from decentral.autotune import constants as c
-from decentral.autotune.search import Factors, Search, biased_gossip
+from decentral.autotune.plan import Goal, is_strong, mixing_field
+from decentral.autotune.search import Factors, Search
 from decentral.errors import DecentralError
 
+log = logs.Logger(__name__)
+PROGRESS_SECONDS = 3
 STALLED = 1e-7
 """The rate of convergence that stands in for none, so that stalled trials are ranked by their error."""
-
-
-class Goal(Enum):
-    """What the trials minimize."""
-
-    ROUNDS = auto()
-    """The rounds to the target, for an exact method."""
-    FINAL_ERROR = auto()
-    """The worst agent's error at the end of the run, or the rounds to a target that it reaches."""
-    STABILITY = auto()
-    """The same error after `STABILITY_HORIZON` rounds. The step size is not searched."""
+GRID_SCALES = ((1, 4), (1, 1 / 5))
+"""The scales of the coarse grid, for an exact method and with `sgd`."""
+GRID_MIXINGS = (1, 1 / 4, 1 / 16, 1 / 64, 1 / 256)
+"""Its shares of the mixing that suits uncompressed messages."""
+GRID_REFERENCES = (1, 1 / 8)
+"""Its shares of the fastest reference step. A slow reference damps the oscillations that top-k causes."""
+SCREENING, FINALISTS = 4, 4
+"""The divisor of the horizon on the grid, and the number of its points that get a full trial."""
+LONG_MOVES = (2, 2**0.5)
+"""The ratios of the moves from the best point, coarse and then fine."""
+LONG_GAIN = 0.93
+"""A move must bring the cost below this share, since trials are noisy."""
 
 
 class Result(NamedTuple):
@@ -42,19 +46,6 @@ class Result(NamedTuple):
     cost: float
     factors: Factors
     errors: dict[int, float]
-
-
-def is_strong(method: Any, d: int) -> bool:
-    """Whether a method gossips with so much compression that its usual mixing may be unstable."""
-    compressor = compressor_of(method)
-    if biased_gossip(method, d):
-        return (compressor.delta(d) or 0.0) < 1 - c.NEGLIGIBLE_VARIANCE
-    return not method.common and compressor.relative and typical_variance(compressor, d) >= c.STRONG_VARIANCE
-
-
-def mixing_field(method: Any) -> str:
-    """Return the field on "auto" that weighs the neighbors' messages, or ""."""
-    return next((name for name in ("mixing_step", "dual_step") if is_auto(method, name)), "")
 
 
 class LongTrials:
@@ -68,6 +59,7 @@ class LongTrials:
         self.mixing = mixing_field(search.method) if self.is_strong else ""
         self.has_scale = is_auto(search.method, "step_size")
         self.rounds_spent = 0
+        self._reported_at = time.monotonic()
         self.results: dict[Any, Result] = {}
 
     def tuned(self, factors: Factors) -> Any:
@@ -77,13 +69,13 @@ class LongTrials:
     def best(self, horizon: int) -> Result:
         """Screen a grid with short trials, and improve on its best point with trials of `horizon` rounds."""
         best = nothing = Result(math.inf, {}, {})
-        screened = [self._trial(factors, horizon // c.SCREENING, nothing) for factors in self._grid()]
-        for result in sorted(screened, key=lambda result: result.cost)[: c.FINALISTS]:
+        screened = [self._trial(factors, horizon // SCREENING, nothing) for factors in self._grid()]
+        for result in sorted(screened, key=lambda result: result.cost)[:FINALISTS]:
             if result.cost < math.inf:
                 best = self._better(best, result.factors, horizon)
         if best.cost == math.inf and self.mixing:
-            best = self._better(best, {self.mixing: c.GRID_MIXINGS[-1] / 4}, horizon)
-        for ratio in c.LONG_MOVES:
+            best = self._better(best, {self.mixing: GRID_MIXINGS[-1] / 4}, horizon)
+        for ratio in LONG_MOVES:
             before = nothing
             while best is not before:
                 before = best
@@ -102,14 +94,14 @@ class LongTrials:
         formulas = self.tuned({})
         axes: dict[str, Any] = {}
         if self.has_scale:
-            axes["step_size"] = c.GRID_SCALES[self.goal is Goal.FINAL_ERROR]
+            axes["step_size"] = GRID_SCALES[self.goal is Goal.FINAL_ERROR]
         if self.mixing:
             uncompressed = replace(search.method, compressor=PLAIN).tuned(search.facts)
             full = getattr(uncompressed, self.mixing) / getattr(formulas, self.mixing)
-            axes[self.mixing] = [full * share for share in c.GRID_MIXINGS]
+            axes[self.mixing] = [full * share for share in GRID_MIXINGS]
         if self.is_strong and search.max_reference_step < math.inf:
             fastest = min(1.0, search.max_reference_step / c.REFERENCE_LIMIT) / formulas.reference_step
-            axes["reference_step"] = [fastest * share for share in c.GRID_REFERENCES]
+            axes["reference_step"] = [fastest * share for share in GRID_REFERENCES]
         return [{}, *(dict(zip(axes, point, strict=True)) for point in product(*axes.values()))]
 
     def _directions(self) -> list[tuple[str, ...]]:
@@ -136,7 +128,7 @@ class LongTrials:
         if self.rounds_spent >= c.LONG_TRIALS * horizon:
             return best
         result = self._trial(factors, horizon, best)
-        return result if result.cost < c.LONG_GAIN * best.cost else best
+        return result if result.cost < LONG_GAIN * best.cost else best
 
     def _trial(self, factors: Factors, horizon: int, best: Result) -> Result:
         """Run these values, unless they have been run or are not allowed."""
@@ -154,6 +146,9 @@ class LongTrials:
             errors: dict[int, float] = {}
             self.results[key] = Result(self._cost(method, horizon, best, errors), factors, errors)
             self.rounds_spent += max(errors)
+            if time.monotonic() - self._reported_at > PROGRESS_SECONDS:
+                self._reported_at = time.monotonic()
+                log.info(f"searching for step sizes: {len(self.results)} trials of {self.rounds_spent:,} rounds so far")
         return self.results[key]
 
     def _cost(self, method: Any, horizon: int, best: Result, errors: dict[int, float]) -> float:

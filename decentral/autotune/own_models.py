@@ -17,16 +17,18 @@ from decentral import logs
 from decentral.algorithms.abilities import should_agree
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
-from decentral.autotune import direct
 from decentral.autotune.failures import FAILURES, TrialOracle, deferring_errors, has_failed
+from decentral.autotune.surrogate import gradients_at
 from decentral.loop import Setup, rounds
 from decentral.metrics.rows import spread_agents
 from decentral.metrics.shared_models import SharedModels
 from decentral.problems import Problem
 from decentral.problems.pooled import objective
-from decentral.state import Array
+from decentral.state import Agents, Array
 
 log = logs.Logger(__name__)
+LEARNED, FAR_BEHIND = 0.1, 0.5
+"""The share by which the agents' loss must fall, and that by which it may exceed the best trial's after a third of the rounds."""
 
 
 class Stage(IntEnum):
@@ -63,7 +65,7 @@ class Scorer:
 
     Args:
         setup: Trials use its ranks, its device and its `start`.
-        facts: If they have an L, the score is the error of `direct.error`, and otherwise the loss.
+        facts: If they have an L, the score is the error of `error`, and otherwise the loss.
         sample: The losses of this rank's agents on the CPU, on which models are scored.
         trains_on_all: Whether gradients come from all samples of `setup`, and not from `sample`.
     """
@@ -119,7 +121,7 @@ class Scorer:
                 return FAILED
             if rival is not None and scored and k == count // 3:
                 early = float(np.mean([self._loss(state, agent) for agent in scored]))
-                if rival.stage is Stage.LEARNED and early > rival.early + c.FAR_BEHIND * abs(rival.early):
+                if rival.stage is Stage.LEARNED and early > rival.early + FAR_BEHIND * abs(rival.early):
                     return FAILED
             if k in late_rounds and scored:
                 losses += [self._loss(state, agent) for agent in scored[late_rounds.index(k) :: 3]]
@@ -130,7 +132,7 @@ class Scorer:
             return FAILED
         if not scored:
             return Score(Stage.ONLY_MEAN, loss)
-        if loss < self._first_loss - c.LEARNED * abs(self._first_loss):
+        if loss < self._first_loss - LEARNED * abs(self._first_loss):
             return Score(Stage.LEARNED, loss, early)
         if loss > c.GROWTH * max(abs(self._first_loss), 1.0):
             return FAILED
@@ -138,13 +140,13 @@ class Scorer:
 
     def _by_error(self, trial: Setup, count: int) -> Score:
         """Average the error over the last fifth of the rounds, unless it vanishes before."""
-        first = direct.error(trial, trial.start, self.L) or 1.0
+        first = error(trial, trial.start, self.L) or 1.0
         errors = []
         for k, state in rounds(trial, count):
             self.rounds_spent += 1
             if (count - k) % 5:
                 continue
-            errors.append(direct.error(trial, trial.hood.take(state.x), self.L) / first)
+            errors.append(error(trial, trial.hood.take(state.x), self.L) / first)
             if not errors[-1] < c.DIVERGED * trial.graph.n_agents:
                 return FAILED
             if errors[-1] < 10**-c.DIGITS:
@@ -185,3 +187,21 @@ class Scorer:
         if math.isnan(self.L):
             return f"loss {score.value:.4g} of the agents"
         return f"relative error {score.value:.3g}"
+
+
+def error(setup: Setup, x: Agents, L: float) -> float:
+    """Return the squared norm of the gradient mapping at the mean model, plus L² times the consensus error. COLLECTIVE."""
+    hood = setup.hood
+    agents = hood.graph.n_agents
+    mean = hood.sum(x.sum(axis=0, dtype=np.float64)) / agents
+    try:
+        own_gradient = gradients_at(setup.problem, mean.astype(x.dtype)).sum(axis=0, dtype=np.float64)
+    except FAILURES:
+        own_gradient = np.full_like(mean, np.inf)
+    gradient = hood.sum(own_gradient) / agents
+    if (term := setup.problem.nonsmooth_term) is not None:
+        gradient = term.gradient_mapping(mean[None], gradient[None], 1 / L)
+    own_error = math.inf if has_failed(setup) else L**2 * np.square(x - mean).sum() / agents
+    if hood.rank == 0:  # Other processors may round differently, and all ranks must decide alike.
+        own_error += np.square(gradient).sum()
+    return float(hood.sum(np.array([own_error]))[0])

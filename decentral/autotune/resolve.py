@@ -16,8 +16,9 @@ from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices, with_defaults
 from decentral.algorithms.cohorts import vector_price
 from decentral.algorithms.facts import Facts
-from decentral.autotune import compression, measured_error, nonconvex, step_sizes, workload
-from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe, may_restart
+from decentral.autotune import climb, compression, measured_error, workload
+from decentral.autotune.plan import STEP, Goal
+from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe
 from decentral.compressors.auto import Auto
 from decentral.errors import DivergedError, ProblemError
 from decentral.estimators import LOCAL
@@ -26,6 +27,7 @@ from decentral.experiment.published import capped, ceilings
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
 from decentral.neighborhood.ranks import Ranks
+from decentral.registry.sources import is_reference
 from decentral.roles import Role
 from decentral.storage.checkpoint import Checkpoint
 from decentral.timing.plan import Hardware, try_rounds
@@ -50,6 +52,7 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
         restart: How many earlier attempts of the run have failed.
     """
     searches = replace(searches, facts=replace(searches.facts, published=searches.experiment.published))
+    began = time.perf_counter()
     ranks, problem_facts = searches.ranks, searches.facts
     stored = kept_parameters(searches.experiment, searches.setup.method, checkpoint)
     choices = open_choices(searches.setup.method)
@@ -60,7 +63,7 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     if not stored:
         problem_facts = _with_compression_error(searches)
         searches = replace(searches, facts=problem_facts)
-    if not stored and nonconvex.needs_scale(searches.setup.method, problem_facts):
+    if not stored and searches.plan.finds_rate:
         searches = replace(searches, facts=_with_learning_rate(searches), has_tried_smoothness=True)
     work = None
     estimator = stored.get("estimator")
@@ -86,14 +89,18 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     chosen, first = FORMULAS, None
     failed: dict[str, Any] = {}  # the values of the first attempt
     forecast = ""
+    plan = str(searches.plan)
     if checkpoint is not None and stored:
-        chosen = Candidate(stored_numbers, checkpoint.expected)
+        chosen = Candidate(stored_numbers, checkpoint.expected, is_rough=checkpoint.is_rough)
+        plan = checkpoint.plan or "the values of the checkpoint"
         failed = checkpoint.attempts[0].parameters if checkpoint.attempts else {}
     elif not formulas:
         if work is not None:
             first = work.step_sizes
+            plan = work.plan
         elif (first := searches.first()) is not None:
-            forecast, search_warnings = _report(searches, first)
+            forecast, search_warnings = _report(searches, first, time.perf_counter() - began)
+            plan = searches.account(first)
             warnings += search_warnings
         *_, chosen = islice(candidates(searches, first or FORMULAS, numbers), restart + 1)
         failed = numbers | (first or FORMULAS).numbers
@@ -104,15 +111,33 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
     method = replace(method, **numbers)
     setup = replace(searches.setup, method=method, parameters=parameters, facts=problem_facts, expected=chosen.expected)
     setup.warnings = warnings
-    setup.may_restart = may_restart(searches, chosen, restart)
-    is_searched_network = np.isnan(problem_facts.L) and "step_size" in searches.varied_keys
-    has_lost_agents = checkpoint is not None and bool(checkpoint.lost)
-    begins_untrained = searches.experiment.x0 in ("model", "random") and not has_lost_agents
-    setup.restarts_if_untrained = setup.may_restart and bool(is_searched_network) and begins_untrained and restart == 0
+    setup.plan = plan
+    setup.is_rough = chosen.is_rough
+    setup.may_restart = restart < searches.plan.restarts and _has_other_values(searches, numbers)
+    is_searched_network = bool(np.isnan(problem_facts.L)) and STEP in searches.plan.keys
+    begins_untrained = _begins_untrained(searches.experiment, checkpoint)
+    setup.restarts_if_untrained = setup.may_restart and is_searched_network and begins_untrained and restart == 0
     setup.search_failed = work is None and first is not None and not first.numbers
     setup.forecast = forecast
     setup.compressor_report = compressor_report
     return setup
+
+
+def _has_other_values(searches: Searches, numbers: dict[str, Any]) -> bool:
+    """Whether a restart would change these values. Its last resort is the formulas. COLLECTIVE."""
+    if searches.plan.fragile_key or searches.plan.finds_rate:
+        return True
+    setup = searches.setup
+    formulas = searches.ranks.share(lambda: _formulas(setup.method, searches.facts, str(setup.hood.dtype)))
+    return any(numbers[name] != value for name, value in formulas.items() if is_auto(setup.method, name))
+
+
+def _begins_untrained(e: Experiment, checkpoint: Checkpoint | None) -> bool:
+    """Whether the attempt is known to start from a random initialization. A user's module may be pretrained."""
+    if checkpoint is not None and checkpoint.lost:
+        return False
+    is_built_in = "model" in e.problem and not is_reference(e.problem["model"])
+    return e.x0 == "random" or (e.x0 == "model" and is_built_in)
 
 
 def _with_compressor(searches: Searches, stored: dict[str, Any]) -> tuple[Searches, dict[str, Any], list[str]]:
@@ -180,7 +205,7 @@ def _theory_warnings(method: Any, facts: Facts) -> list[str]:
     return warnings
 
 
-def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
+def _report(searches: Searches, chosen: Candidate, seconds: float) -> tuple[str, list[str]]:
     """Log the result of the first search. Return its prediction in words, or "" if it has none, and warnings about it."""
     e, method = searches.experiment, searches.setup.method
     unscaled = searches.setup.data is not None and searches.facts.L > 100 and e.data.get("scale") is None
@@ -195,7 +220,12 @@ def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
             failure = f'with step_size = {given:g}, the search found no values for the keys on "auto" with which the method {succeeds}'
         return "", [f"{failure}, so their defaults are used: better ones may exist{hint}"]
     if chosen.expected is None or searches.facts.estimator == "sgd":
-        log.info(f"step sizes chosen in {chosen.seconds:.1f} s: they had the lowest error at the end of the trials")
+        log.info(f"step sizes chosen in {seconds:.1f} s: they had the lowest error at the end of the trials")
+        return "", []
+    if chosen.is_rough:
+        log.info(f"step sizes chosen in {seconds:.1f} s")
+        if unscaled and chosen.expected > MANY_ROUNDS:
+            return "", [f"the step-size search expects slow convergence{hint}"]
         return "", []
     goal, rounds = "an error reduction by a factor of 1e10", chosen.expected
     if chosen.to_target is not None:
@@ -204,10 +234,10 @@ def _report(searches: Searches, chosen: Candidate) -> tuple[str, list[str]]:
         goal, rounds = ", ".join(f"{name} = {e.target[name]:g}" for name in metrics), chosen.to_target
     if method.floor and searches.setup.rounds is not None and rounds >= searches.setup.rounds:
         too_few = f"{searches.setup.rounds:,} rounds are probably too few to reach {goal}"
-        log.info(f"step sizes chosen in {chosen.seconds:.1f} s: {too_few}, so they are chosen to come nearest to it")
+        log.info(f"step sizes chosen in {seconds:.1f} s: {too_few}, so they are chosen to come nearest to it")
         return "", [too_few + hint] if unscaled else []
     forecast = f"{rounds:.0f} rounds for {goal}"
-    log.info(f"step sizes chosen in {chosen.seconds:.1f} s: the search expects {forecast}")
+    log.info(f"step sizes chosen in {seconds:.1f} s: the search expects {forecast}")
     if unscaled and rounds > MANY_ROUNDS:
         return forecast, [f"the step-size search expects {rounds:,.0f} rounds for {goal}{hint}"]
     return forecast, []
@@ -225,9 +255,9 @@ def _with_learning_rate(searches: Searches) -> Facts:
     """Return the facts with L = 1 / the best learning rate, for a loss whose smoothness is unknown. COLLECTIVE."""
     began = time.perf_counter()
     with searches.ranks.aborting(ProblemError, DivergedError):
-        L = nonconvex.search(searches.setup, searches.facts, searches.sample())
+        rate = climb.learning_rate(searches.setup, searches.facts, searches.sample())
     log.info(f"step sizes chosen in {time.perf_counter() - began:.1f} s: they reduce the loss most in the first rounds")
-    return searches.facts.with_smoothness(L)
+    return searches.facts.with_smoothness(1 / rate)
 
 
 def _hardware(searches: Searches) -> Hardware:
@@ -253,7 +283,7 @@ def _cheapest(searches: Searches, names: list[str]) -> Searches:
     e, best, began = searches.experiment, searches, time.perf_counter()
 
     def seconds(option: Searches) -> float:
-        if step_sizes.why_not(option.setup, option.facts, e.target):
+        if option.plan.goal is not Goal.ROUNDS:
             return np.inf
         setup, rounds = option.setup, (option.first() or FORMULAS).expected
         if rounds is None:
@@ -277,10 +307,9 @@ def _cheapest(searches: Searches, names: list[str]) -> Searches:
                 best = other
     chosen = ", ".join(f"{name} = {json.dumps(getattr(best.setup.method, name))}" for name in names)
     if seconds(best) == np.inf:
-        why = (
-            step_sizes.why_not(searches.setup, searches.facts, e.target)
-            or "none of the values that were tried converges"
-        )
+        why = searches.plan.why
+        if searches.plan.goal is Goal.ROUNDS:
+            why = "none of the values that were tried converges"
         log.info(
             f'using the default {chosen}: "auto" cannot choose because {why}. Use decentral tune --vary to compare values'
         )

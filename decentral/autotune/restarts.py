@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import json
 import math
-import time
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
-from typing import Any, NamedTuple
+from dataclasses import astuple, dataclass
+from functools import cached_property
+from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
 
 from decentral import logs
 from decentral.algorithms.facts import Facts
-from decentral.autotune import direct, nonconvex, step_sizes
-from decentral.autotune.constants import MAX_DATA_ENTRIES, STRONG_RESTART_DIVISOR, STRONG_RESTARTS
-from decentral.autotune.long_trials import Goal, is_strong, mixing_field
+from decentral.autotune import climb, step_sizes
+from decentral.autotune.constants import MAX_DATA_ENTRIES, STRONG_RESTART_DIVISOR
 from decentral.autotune.own_models import Scorer
+from decentral.autotune.plan import Place, Plan, Strategy, make_plan
 from decentral.autotune.served import Service
+from decentral.autotune.step_sizes import Candidate
 from decentral.autotune.surrogate import Losses
 from decentral.autotune.trial import gradient_counts
 from decentral.data.lazy import Rows
@@ -32,25 +33,6 @@ from decentral.problems.pooled import with_mean_size
 from decentral.state import Array
 
 log = logs.Logger(__name__)
-MAX_RESTARTS = 3
-
-
-class Candidate(NamedTuple):
-    """The step sizes of one attempt.
-
-    Attributes:
-        numbers: Values for the fields that are "auto". If it is empty, the default formulas of the method apply.
-        expected: The predicted rounds for the error to fall by a factor of 1e10, or None.
-        to_target: The predicted rounds to reach the target, or None.
-        seconds: The duration of the search.
-    """
-
-    numbers: dict[str, Any]
-    expected: float | None = None
-    to_target: float | None = None
-    seconds: float = 0.0
-
-
 FORMULAS = Candidate({})
 
 
@@ -75,14 +57,9 @@ class Searches:
             return self.facts.with_smoothness(math.nan)
         return self.facts
 
-    @property
-    def varied_keys(self) -> list[str]:
-        """The keys that the long trials of `nonconvex` vary."""
-        return nonconvex.varied_keys(self.setup, self.problem_facts)
-
-    @property
-    def goal(self) -> Goal | None:
-        return step_sizes.goal_of(self.setup, self.facts, self.experiment.target)
+    @cached_property
+    def plan(self) -> Plan:
+        return make_plan(self.setup, self.problem_facts, self.experiment.target)
 
     @property
     def has_floor(self) -> bool:
@@ -91,48 +68,54 @@ class Searches:
     def first(self) -> Candidate | None:
         """Return the step sizes of the first attempt. COLLECTIVE.
 
-        The result is `FORMULAS` if nothing converged, and None if the method gets no search (see `step_sizes.why_not`).
+        The result is `FORMULAS` if nothing converged, and None if the plan has no trials.
         """
-        has_surrogate = not step_sizes.why_not(self.setup, self.facts, self.experiment.target) or self.goal is not None
-        if not has_surrogate and not self.varied_keys:
+        if self.plan.place is None:
             return None
         e, method = self.experiment, self.setup.method
         # The canonical form covers the content of users' files. With an error floor, the search depends on the rounds.
-        key = f"{method} {json.loads(e.essence)['algorithm']} {self.facts.estimator} {e.target} {self.goal}"
+        key = f"{method} {json.loads(e.essence)['algorithm']} {self.facts.estimator} {e.target} {self.plan}"
         if self.has_floor:
             key += f" {self.setup.rounds}"
         if e.published:
             key += " published"
-        if self.varied_keys:  # These trials depend on the seed and the starting points.
+        if self.plan.place is Place.RANKS:  # These trials depend on the seed and the starting points.
             key += e.essence
         elif e.x0 != "zero":
             key += repr(self.facts.compression_error)
         if key not in self.cache:
-            began = time.perf_counter()
-            best = self._search()
-            seconds = time.perf_counter() - began
-            self.cache[key] = Candidate(best[0], best[1] and float(best[1]), best[2], seconds) if best else FORMULAS
+            self.cache[key] = self._search()
         candidate: Candidate = self.cache[key]
         return candidate
 
-    def _search(self) -> Any:
-        """Return what `step_sizes.choose` does, on every rank. COLLECTIVE."""
-        if self.varied_keys:
+    def account(self, found: Candidate | None) -> str:
+        """Return the plan in a line, with what became of it."""
+        if found is not None and not found.numbers:
+            return f"{self.plan}; nothing converged, so the formulas stayed"
+        if found is not None and found.remark:
+            return f"{self.plan}; {found.remark}"
+        return str(self.plan)
+
+    def _search(self) -> Candidate:
+        """Run the trials of the plan. COLLECTIVE."""
+        if self.plan.place is Place.RANKS:
             scorer = Scorer(self.setup, self.problem_facts, self.sample(), trains_on_all=self.facts.stochastic)
             with self.ranks.aborting(ProblemError, DivergedError):
-                return nonconvex.refine(self.setup, self.facts, scorer, self.varied_keys), None, None
-        if step_sizes.exceeds_one_rank(self.setup, self.facts):
-            log.info("the problem is large, so trials choose only step_size; decentral tune searches the other keys")
-            with self.ranks.aborting(ProblemError, DivergedError):
-                return direct.choose(self.setup, self.facts)
-        target = self.experiment.target
-        return self.on_rank_zero(lambda losses: step_sizes.choose(self.setup, self.facts, losses, target))
+                return Candidate(climb.refine(self.setup, self.facts, scorer, self.plan))
+
+        def fields_of_best(losses: Losses) -> Any:
+            best = step_sizes.choose(self.setup, self.facts, losses, self.experiment.target) or FORMULAS
+            if isinstance(best, tuple):  # from a replacement of `choose`
+                return best
+            return astuple(best)
+
+        return Candidate(*self.on_rank_zero(fields_of_best))
 
     def sample(self) -> Problem:
-        """Return the losses of this rank's agents on the samples that the trials of `nonconvex` score."""
+        """Return the losses of this rank's agents on the samples that the trials of `climb` score."""
         setup = self.setup
-        stride = nonconvex.sample_stride(self.problem_facts)
-        if setup.data is None or stride == 1:
+        stride = climb.sample_stride(self.problem_facts)
+        if setup.data is None or stride == 1 or (setup.problem.convex and self.problem_facts.L > 0):
             return setup.problem
         problem = setup.data.problem(self.experiment, setup.graph.ids[setup.hood.agents], stride)
         return with_mean_size(problem, setup.problem, stride)
@@ -151,7 +134,7 @@ class Searches:
             return mapped.run(lambda _: search(losses))
         if self.setup.data is None or self.setup.data.shares is None:
             return self.ranks.share(lambda: search(self.losses))
-        if self.ranks.size > 1 and self.facts.stochastic and self.goal is None:
+        if self.ranks.size > 1 and self.facts.stochastic and self.plan.place is Place.ONE_PROCESS:
             log.warning(
                 f"the step-size search sends minibatch gradients (batch = {self.facts.batch}) to rank 0, and they can "
                 'reveal samples: to avoid this, set the step sizes to numbers in place of "auto"'
@@ -185,43 +168,25 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
     """
     yield first
     method, d = searches.setup.method, searches.facts.d
-    if mixing := _fragile_mixing(searches):
+    plan = searches.plan
+    if mixing := plan.fragile_key:
         values = {**formulas, **first.numbers}
-        for restart in range(1, STRONG_RESTARTS + 1):
+        for restart in range(1, plan.restarts + 1):
             smaller = {mixing: values[mixing] / STRONG_RESTART_DIVISOR**restart}
             if "step_size" in first.numbers:  # Only the gradient steps damp the errors, so they shrink less.
                 least = formulas["step_size"]
-                if searches.has_floor or searches.varied_keys:
+                if searches.has_floor or plan.strategy in (Strategy.CLIMB, Strategy.BALANCE):
                     least = min(least, values["step_size"])
                 smaller["step_size"] = max(values["step_size"] / 1.5**restart, least)
-            yield Candidate(first.numbers | smaller, first.expected and first.expected * 2**restart)
+            yield Candidate(first.numbers | smaller, first.expected and first.expected * 2**restart, is_rough=True)
         return
-    if first.expected is None:
-        if searches.varied_keys:
-            yield FORMULAS
-        return
-    for restart in range(1, MAX_RESTARTS + 1):
+    for restart in range(1, plan.restarts):
         smaller = step_sizes.more_careful(first.numbers, method, d, restart)
         if not smaller:
-            yield FORMULAS
-            return
+            break
         slowdown = max(first.numbers[name] / value for name, value in smaller.items())
-        yield Candidate(first.numbers | smaller, first.expected * slowdown if restart < MAX_RESTARTS else None)
-
-
-def _fragile_mixing(searches: Searches) -> str:
-    """Return the field on "auto" that amplifies the errors of strong compression, or "". It needs no search."""
-    method = searches.setup.method
-    return mixing_field(method) if is_strong(method, searches.facts.d) else ""
-
-
-def may_restart(searches: Searches, chosen: Candidate, restart: int) -> bool:
-    """Whether `candidates` has another after `chosen`, which is that of this restart."""
-    if _fragile_mixing(searches):
-        return restart < STRONG_RESTARTS
-    if searches.varied_keys:
-        return restart == 0
-    return chosen.expected is not None and restart < MAX_RESTARTS
+        yield Candidate(first.numbers | smaller, first.expected and first.expected * slowdown, is_rough=True)
+    yield FORMULAS
 
 
 def describe(first: Mapping[str, Any], now: Mapping[str, Any]) -> str:

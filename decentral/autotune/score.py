@@ -12,12 +12,15 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from decentral.algorithms.base import Algorithm
-from decentral.autotune.constants import HOLD, SHORT_HORIZON, STEADY, WARM_UP
+from decentral.autotune.constants import HOLD, SHORT_HORIZON, WARM_UP
 from decentral.autotune.forecast import Point, columns, crossing, flat, forecast, grows
 from decentral.autotune.trial import Trials
 
+STEADY = 0.03
+"""A trial ends when successive forecasts differ by less than this share: more rounds would add nothing."""
 
-class Score(NamedTuple):
+
+class RoundsNeeded(NamedTuple):
     """The result of a trial.
 
     Attributes:
@@ -45,7 +48,7 @@ class _Race:
         ratios: The last two forecasts, each divided by the incumbent's.
     """
 
-    incumbent: Score
+    incumbent: RoundsNeeded
     min_rounds: float
     forecasts: dict[int, float] = field(default_factory=dict)
     predicted: float = math.inf
@@ -83,12 +86,12 @@ def score(
     trials: Trials,
     method: Algorithm,
     horizon: int,
-    incumbent: Score,
+    incumbent: RoundsNeeded,
     *,
     seed: int,
     extrapolate: bool,
     min_rounds: float,
-) -> Score:
+) -> RoundsNeeded:
     """Run a method for at most `horizon` rounds. If it loses to the incumbent, the score is only a lower bound.
 
     With `extrapolate`, the rounds are forecast from the parts of the error, and otherwise from its mean rate of decrease.
@@ -108,26 +111,26 @@ def score(
         if reached < math.inf:
             continue
         if error == math.inf or k > limit:
-            return Score(math.inf if error == math.inf or grows(trace) else k, race.forecasts, tuple(trace))
+            return RoundsNeeded(math.inf if error == math.inf or grows(trace) else k, race.forecasts, tuple(trace))
         if not extrapolate and flat(trace):
             break
         if not extrapolate or k < WARM_UP:
             continue
         race.record(k, *_predict(trials, trace))
         if (rounds := race.conceded(k)) is not None:
-            return Score(rounds, race.forecasts, tuple(trace))
+            return RoundsNeeded(rounds, race.forecasts, tuple(trace))
         if race.settled(k):
             break
     else:
         if k < horizon and limit < math.inf:  # the budget ran out, so the two cannot be compared
-            return Score(math.inf, race.forecasts, tuple(trace))
+            return RoundsNeeded(math.inf, race.forecasts, tuple(trace))
     if grows(trace):
         rounds = math.inf
     elif reached < math.inf:
         rounds = _interpolated(trace, reached, level)
     else:
         rounds = race.predicted if extrapolate else _at_mean_rate(trace, horizon, level)
-    return Score(rounds, race.forecasts, tuple(trace))
+    return RoundsNeeded(rounds, race.forecasts, tuple(trace))
 
 
 def _interpolated(trace: list[Point], reached: float, level: float) -> float:

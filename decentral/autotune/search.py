@@ -17,13 +17,30 @@ from decentral.algorithms.base import PLAIN, UNRELAXED, compressor_of, is_auto
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
 from decentral.autotune.forecast import grows
-from decentral.autotune.score import Score, score
+from decentral.autotune.score import RoundsNeeded, score
 from decentral.autotune.trial import Trials
 from decentral.errors import DecentralError
 from decentral.experiment.published import capped, ceilings
 
 Factors = dict[str, float]
 """Multipliers of single fields, by name."""
+SNAPSHOT_EPOCHS = 5
+"""Epochs after which nearly every agent of L-SVRG has renewed its first snapshot."""
+CEILING_OVERSHOOT = 1.4
+"""A move that exceeds a ceiling by at most this factor is clipped to it. Being below √2, it rejects moves up from a ceiling."""
+UNMIXED_GAIN = 0.62
+"""The same fraction for raising a field in a trial shorter than the mixing time, where an unstable mode may not show yet.
+
+It does not apply to a target for the worst agent, whose error shows every mode of the disagreement.
+"""
+TIE = 1.1
+"""A move of a field that raises the rounds by at most this factor is also tried with a larger scale, which it may stabilize."""
+SLOW_GAP = 1e-3
+"""The spectral gap below which many scales score alike, so a far smaller one is tried too."""
+LADDER = ((1.0, 1.0), (2**0.25, 1.0), (2**0.75, 0.5), (4.0, 0.0), (16.0, 0.0))
+"""Fallbacks without compression: a divisor of the scale, and an exponent that takes the fields back to the formulas."""
+COMPRESSED_LADDER = (1.0, 1.5, 3.0, 10.0, 100.0)
+"""Fallbacks with compression: divisors of the mixing, which amplifies the compression error. The scale falls by a root of them."""
 
 
 def biased_gossip(method: Any, d: int) -> bool:
@@ -79,7 +96,7 @@ class Search:
     def reset(self, horizon: float) -> None:
         """Forget all scores, and set the horizon."""
         self.horizon, self.rounds = int(horizon), math.inf
-        self._scores: dict[Any, Score] = {}
+        self._scores: dict[Any, RoundsNeeded] = {}
 
     def tuned(self, scale: float, factors: Factors) -> Any:
         """The method with the step sizes of a candidate."""
@@ -106,7 +123,7 @@ class Search:
             return True
         excess = self._dual_step_excess(capped(method, self.ceilings))
         if "dual_step" in self.fields:
-            return excess > c.CEILING_OVERSHOOT
+            return excess > CEILING_OVERSHOOT
         return excess > 1
 
     def _uncapped(self, scale: float, factors: Factors) -> Any:
@@ -117,29 +134,29 @@ class Search:
 
     # --- One candidate ------------------------------------------------------------------------------------------------
 
-    def score(self, scale: float, factors: Factors, limit: float = math.inf) -> Score:
+    def score(self, scale: float, factors: Factors, limit: float = math.inf) -> RoundsNeeded:
         """The score of a candidate, inf if it is not allowed. Above `limit` it is only a lower bound."""
         try:
             method = self._uncapped(scale, factors)
         except (DecentralError, ArithmeticError, ValueError):  # a field is out of its range
-            return Score(math.inf, {})
-        if any(getattr(method, name) > c.CEILING_OVERSHOOT * ceiling for name, ceiling in self.ceilings.items()):
-            return Score(math.inf, {})
+            return RoundsNeeded(math.inf, {})
+        if any(getattr(method, name) > CEILING_OVERSHOOT * ceiling for name, ceiling in self.ceilings.items()):
+            return RoundsNeeded(math.inf, {})
         if self._skips_relaxation(method):
-            return Score(math.inf, {})
+            return RoundsNeeded(math.inf, {})
         method = self._limited(method)
         out_of_budget = self.trials.affordable < min(c.WARM_UP, limit)
         if out_of_budget or getattr(method, "reference_step", 0.0) > self.max_reference_step:
-            return Score(math.inf, {})
+            return RoundsNeeded(math.inf, {})
         # A few noisy rounds hide the flat directions and favor small step sizes. The bound shows these directions.
         lower_bound = 0.0 if self.bound is None or limit < self.horizon else self.bound.score(scale, factors).rounds
         if lower_bound >= limit:
-            return Score(lower_bound, {})
+            return RoundsNeeded(lower_bound, {})
         rounds, forecasts, trace = score(
             self.trials,
             method,
             self.horizon,
-            Score(limit, self._forecasts),
+            RoundsNeeded(limit, self._forecasts),
             seed=self.seed,
             extrapolate=self.extrapolate,
             min_rounds=self.min_rounds,
@@ -152,7 +169,7 @@ class Search:
             and not grows(list(trace))
         ):
             rounds = min(rounds, 2 * lower_bound)
-        return Score(rounds if rounds <= self.horizon else max(rounds, lower_bound), forecasts)
+        return RoundsNeeded(rounds if rounds <= self.horizon else max(rounds, lower_bound), forecasts)
 
     def _stale_snapshots(self) -> bool:
         """Whether a trial may end before all agents have renewed their first snapshot.
@@ -160,7 +177,7 @@ class Search:
         Until then the error of L-SVRG stays level, which says nothing against the step sizes of the formulas.
         """
         facts = self.facts
-        return facts.estimator == "l-svrg" and self.horizon * facts.batch < c.SNAPSHOT_EPOCHS * facts.samples
+        return facts.estimator == "l-svrg" and self.horizon * facts.batch < SNAPSHOT_EPOCHS * facts.samples
 
     def accept(self, scale: float, factors: Factors, gain: float = c.SCALE_GAIN) -> bool:
         """Move to a candidate if it needs less than `gain` times the best rounds. Each candidate runs only once."""
@@ -204,11 +221,11 @@ class Search:
         if not self.compressed:
             return [
                 (scale / divisor, {name: factor**power for name, factor in factors.items()})
-                for divisor, power in c.LADDER
+                for divisor, power in LADDER
             ]
         return [
             (scale / divisor**0.5, factors | {name: factors.get(name, 1.0) / divisor for name in self.mixing_fields})
-            for divisor in c.COMPRESSED_LADDER
+            for divisor in COMPRESSED_LADDER
         ]
 
     # --- The starting point -------------------------------------------------------------------------------------------
@@ -273,7 +290,7 @@ class Search:
             horizon = min(affordable / candidates, c.MAX_HORIZON if reachable else c.LONG_HORIZON)
         if horizon > 1.5 * self.horizon and c.HOLD * self.rounds + c.WARM_UP > self.horizon and self.rescore(horizon):
             self.poll_scale(0.5)
-            if self.facts.gap < c.SLOW_GAP:
+            if self.facts.gap < SLOW_GAP:
                 self.accept(self.scale / 16, self.factors, 0.8)
             self.poll_scale(2.0, 0.5)
 
@@ -293,7 +310,7 @@ class Search:
         """Return the `gain` of `accept` for multiplying a field by this ratio."""
         unmixed = self.rounds > 2 * self.horizon and self.horizon * self.facts.gap < c.MIXING_TIMES
         if ratio > 1 and unmixed and not (self.compressed or self.method.floor or self.trials.worst):
-            return c.UNMIXED_GAIN
+            return UNMIXED_GAIN
         return c.CLEAR_GAIN if self.trials.sampled else c.FIELD_GAIN
 
     def _coarse_move(self, name: str, ratio: float) -> bool:
@@ -303,7 +320,7 @@ class Search:
         if not moved and self.rounds < math.inf and math.isclose(self._last, self.rounds, rel_tol=1e-6):
             self.fields.remove(name)  # the method does not use it
             return False
-        tied = self.compressed and self._last < c.TIE * self.rounds
+        tied = self.compressed and self._last < TIE * self.rounds
         others = (0.5,) if self._last == math.inf else (2.0, 0.5) if tied else (2.0,)
         return any(self.accept(scale * other, factors, self._gain(ratio)) for other in others) or moved
 
@@ -313,7 +330,7 @@ class Search:
         up = 2**0.25
         if self.accept(scale, factors, self._gain(ratio)):
             return True
-        if self.biased or self._last > c.TIE * self.rounds:
+        if self.biased or self._last > TIE * self.rounds:
             return False
         if not self.accept(scale * up, factors, min(c.CLEAR_GAIN, self._gain(ratio))):
             return False

@@ -6,9 +6,8 @@ multiple of 1/L depends on the method, the graph, the compressor and the data. S
 
 `choose` builds the surrogate (`surrogate`), runs a pattern search on it (`search`, `score`), and checks the result on
 the real problem (`checks`). The surrogate has no sampling noise, so with sampled gradients the search runs on the real
-problem, and the surrogate bounds the rounds from below. Rank 0 does all of it, so the result does not depend on the
-number of ranks. A problem that is too large for that gets the simpler search of `direct`. Strong compression
-and `sgd` get that of `long_trials`, and problems without a surrogate that of `nonconvex`.
+problem, and the surrogate bounds the rounds from below. If those trials are too short to tell, the surrogate decides, and a
+formula accounts for the noise. Rank 0 does all of it, so the result does not depend on the number of ranks.
 """
 
 from __future__ import annotations
@@ -16,129 +15,112 @@ from __future__ import annotations
 import bisect
 import math
 from collections.abc import Mapping
-from dataclasses import fields, replace
+from dataclasses import dataclass, fields, replace
 from typing import Any
 
 import numpy as np
 
-from decentral.algorithms.abilities import exchanges_mean, is_isolated
-from decentral.algorithms.base import PLAIN, compressor_of, is_auto
+from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.parts import parts_of
-from decentral.autotune import checks, error_floor, proximal, surrogate
+from decentral.autotune import checks, climb, error_floor, surrogate
 from decentral.autotune import constants as c
-from decentral.autotune.long_trials import STALLED, Goal, LongTrials, is_strong, mixing_field
-from decentral.autotune.nonconvex import applies_to, raced
+from decentral.autotune.climb import raced
+from decentral.autotune.long_trials import STALLED, LongTrials
+from decentral.autotune.own_models import Scorer
+from decentral.autotune.plan import (
+    TELLING_PASSES,
+    Goal,
+    Place,
+    Plan,
+    Strategy,
+    aimed_metrics,
+    is_strong,
+    levels_of,
+    make_plan,
+    seconds,
+    tuned_steps,
+)
 from decentral.autotune.search import Search, biased_gossip
 from decentral.autotune.served import Served, ServedOracle
 from decentral.autotune.surrogate import Losses, grad_norm_sq
 from decentral.autotune.trial import Budget, CountingOracle, Trials, gradient_price
-from decentral.estimators import LOCAL
+from decentral.estimators import Full, Oracle
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
 from decentral.neighborhood import InProcess
 from decentral.problems import Problem
 from decentral.problems.pooled import objective
-from decentral.problems.quadratic import Quadratic
 from decentral.random import Key, Purpose
 from decentral.state import Array
 
 __all__ = ["SINGLE", "choose", "late", "more_careful", "raced", "searched_again", "seconds", "why_not"]
 
-Found = tuple[dict[str, Any], float | None, float | None]
+TELLING_FORECAST = 4
+"""Trials with minibatches decide only if they reach the target within this multiple of their length."""
+PRINTED_FORECAST = 1.5
+"""Their forecast is shown only within this multiple."""
+TRIAL_PASSES = 30
+"""Long trials with variance reduction run on so few samples that they pass over them this often."""
 
 # Aliases that earlier releases exported.
 SINGLE = c.FIELDS
 late = biased_gossip
+MIN_BUDGET_ROUNDS = (300, 1500)
+"""The budget is raised to cover at least this many rounds: with up to `FEW_AGENTS` agents, and with more."""
+SEARCH_SHARE, CONFIRM_SHARE = (0.6, 0.75), (0.45, 0.9)
+"""The shares of the remaining budget for the pattern search and for `confirm_forecast`.
+
+The first of each pair applies on the surrogate. The second applies with stochastic gradients, where no check follows.
+"""
+FLOOR_SEARCH_SHARE = 0.35
+"""The pattern search's share for a method with an error floor: most of the budget goes to measuring the floor."""
+LBFGS_SHARE, LBFGS_GRADIENTS = 0.12, (15, 100)
+"""The share of the budget for finding the optimum, and the fewest and most gradients whatever they cost."""
+LBFGS_CHARGE, SURROGATE_CHARGE = 1 / 6, 1 / 3
+"""The largest shares of the budget that are charged for L-BFGS and for the fit, so that some is left for the search."""
+BOUND_GRADIENT_SECONDS = 1e-3
+"""If the surrogate only gives a lower bound (stochastic gradients), data are subsampled until a gradient costs this."""
+RESTART_FACTORS = (0.5, 0.125, 0.0)
+"""Factors of the step size in successive restarts; 0 stands for the formulas, the last resort."""
+LONG_SECONDS = 10.0
+"""The most seconds of a search by long trials. Beyond that its trials get shorter, or move to the surrogate."""
+LEAST_HORIZON = 150
+"""The fewest rounds of a long trial that show an instability."""
+GRADIENT_OVERHEAD = 1.5e-4
+"""Seconds of linear algebra around each gradient while the surrogate is built."""
 
 
-def seconds(agents: int) -> float:
-    """Return the budget of a search, in the estimated seconds of `trial.price`."""
-    return float(c.SEARCH_SECONDS * max(1.0, agents / c.FEW_AGENTS) ** c.BUDGET_EXPONENT)
+@dataclass(frozen=True)
+class Candidate:
+    """The step sizes of one attempt. It unpacks to its first three fields.
+
+    Attributes:
+        numbers: Values for the fields that are "auto". If it is empty, the default formulas of the method apply.
+        expected: The predicted rounds for the error to fall by a factor of 1e10, or None.
+        to_target: The predicted rounds to reach the target, or None.
+        is_rough: Whether the trials were too short to support these predictions, which then only rank candidates.
+        remark: Where the search has departed from its plan, or "".
+    """
+
+    numbers: dict[str, Any]
+    expected: float | None = None
+    to_target: float | None = None
+    is_rough: bool = False
+    remark: str = ""
+
+    def __getitem__(self, index: Any) -> Any:
+        return (self.numbers, self.expected, self.to_target)[index]
+
+    def __len__(self) -> int:
+        return 3
 
 
 def why_not(made: Setup, facts: Facts, target: Mapping[str, float]) -> str:
-    """Return the reason why no search can predict the rounds of the method, or "". See also `goal_of`.
-
-    `target` maps metrics to the levels at which the run ends.
-    """
-    method = made.method
-    if made.schedule is not None:
-        return "the step-size search assumes a constant step size"
-    if reason := _why_no_trials(made, facts):
-        return reason
-    if (method.floor and not _levels(target).keys() & _metrics(method, facts)) or facts.estimator == "sgd":
-        return "the method has an error floor"
-    return ""
-
-
-def goal_of(made: Setup, facts: Facts, target: Mapping[str, float]) -> Goal | None:
-    """Return the goal of the method's search by long trials, or None if it gets no such search."""
-    method = made.method
-    if _why_no_trials(made, facts) or made.problem.nonsmooth_term is not None or exceeds_one_rank(made, facts):
-        return None
-    strong = is_strong(method, facts.d)
-    if not why_not(made, facts, target):
-        return Goal.ROUNDS if strong and not method.floor else None
-    is_free = is_auto(method, "step_size") and made.schedule is None and method.usual_step is None
-    is_measured = _levels(target).keys() <= {"grad_norm_sq", "gap"} and not _is_private(made)
-    is_noisy = facts.estimator == "sgd" and (made.rounds or 0) >= c.NOISY_ROUNDS
-    if is_free and is_measured and is_noisy and not getattr(method, "personalized", False):
-        return Goal.FINAL_ERROR
-    return Goal.STABILITY if strong and mixing_field(method) else None
-
-
-def _is_private(made: Setup) -> bool:
-    return made.data is not None and made.data.shares is not None
-
-
-def _why_no_trials(made: Setup, facts: Facts) -> str:
-    method = made.method
-    if not any(is_auto(method, name) for name in ("step_size", *c.FIELDS)):
-        return 'no step size is "auto"'
-    if is_isolated(method):
-        return "the agents have no common optimum"
-    if parts_of(method) > 1:
-        return "the step-size search does not support parts"
-    if exchanges_mean(method):
-        return 'the step-size search does not support exchange = "mean"'
-    if math.isnan(facts.L) or applies_to(made.problem):
-        return "the losses are not known to be smooth and convex"
-    if facts.estimator in LOCAL:
-        return "the method has an error floor"
-    if method.public:
-        return "the method uses public samples, which the step-size search does not support"
-    if facts.agents > c.MAX_AGENTS:
-        return f"the step-size search supports at most {c.MAX_AGENTS} agents"
-    if facts.stochastic and _data_entries(made, facts) > c.MAX_SAMPLED_ENTRIES:
-        return "the data set is too large for a step-size search with stochastic gradients"
-    if made.problem.nonsmooth_term is not None:
-        if method.floor or not is_auto(method, "step_size"):
-            return "with a nonsmooth term, only the step size of an exact method is searched"
-        if _data_entries(made, facts) > c.MAX_SAMPLED_ENTRIES or (made.data and made.data.shares):
-            return "with a nonsmooth term, the search needs a small data set that one rank can read"
-    if exceeds_one_rank(made, facts) and (method.floor or not is_auto(method, "step_size")):
-        return "on a problem of this size, only the step size of an exact method is searched"
-    return ""
-
-
-def exceeds_one_rank(made: Setup, facts: Facts) -> bool:
-    """Return whether `choose` would hold too much on rank 0. The answer does not depend on the number of ranks."""
-    problem = made.problem
-    if isinstance(problem, Quadratic) and facts.agents * facts.d**2 > c.MAX_SAMPLED_ENTRIES:
-        return True
-    width = facts.d
-    if problem.nonsmooth_term is not None:
-        if _data_entries(made, facts) > c.MAX_DATA_ENTRIES:
-            return True
-    elif made.data is not None and made.data.shares is None:
-        width = surrogate.reduced_width(problem, facts)
-    return facts.agents * width > c.MAX_MODEL_ENTRIES
-
-
-def _data_entries(made: Setup, facts: Facts) -> float:
-    width = min(facts.d, c.SPARSE_ROW) if surrogate.has_sparse_samples(made.problem) else facts.d
-    return facts.agents * facts.samples * width
+    """Return the reason why no search can predict the rounds of the method to this target, or ""."""
+    plan = make_plan(made, facts, target)
+    if plan.goal is Goal.ROUNDS:
+        return ""
+    return plan.why
 
 
 def searched_again(method: Any, facts: Facts) -> bool:
@@ -151,7 +133,7 @@ def more_careful(numbers: dict[str, Any], method: Any, d: int, again: int) -> di
 
     An empty result means that the default formulas apply. Mixing amplifies compression noise, so it shrinks too.
     """
-    factors = {"step_size": c.RESTART_FACTORS[again - 1]}
+    factors = {"step_size": RESTART_FACTORS[again - 1]}
     omega = compressor_of(method).omega(d)
     if omega is None or omega > c.NEGLIGIBLE_VARIANCE:
         factors |= dict.fromkeys(("mixing_step", "dual_step"), factors["step_size"])
@@ -163,7 +145,7 @@ def more_careful(numbers: dict[str, Any], method: Any, d: int, again: int) -> di
 @np.errstate(all="ignore")
 def choose(
     made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float], second: bool = False
-) -> Found | None:
+) -> Candidate | None:
     """Search for the step sizes of a method. Call it on rank 0 only.
 
     Args:
@@ -178,10 +160,39 @@ def choose(
         by a factor of 1e10, and the predicted rounds to the target. The last is None unless the target is ‖∇F‖² or
         F − F*, of x̄ or of the worst agent, with or without consensus. Both are None if trials give no prediction.
     """
+    plan = make_plan(made, facts, target)
     if made.problem.nonsmooth_term is not None:
-        return proximal.choose(made, facts, losses(np.arange(facts.agents), 1))
+        return _by_climbing(made, facts, losses(np.arange(facts.agents), 1), plan)
+    if not facts.stochastic or plan.strategy is Strategy.GRID:
+        return _by_trials(made, facts, losses, target, plan)
+    remark = ""
+    if plan.place is not Place.SURROGATE:
+        found = _by_trials(made, facts, losses, target, plan)
+        if found is not None or made.method.floor:
+            return found
+        remark = "these trials were too short to tell, so the quadratic model decided"
+    exact = replace(made, oracle=Oracle(made.problem, Full(), made.oracle.agents))
+    found = _by_trials(exact, replace(facts, estimator="full", batch=1), losses, target, plan, sampled=facts)
+    if found is None:
+        return None
+    return replace(found, remark=remark)
+
+
+def _by_climbing(made: Setup, facts: Facts, problem: Problem, plan: Plan) -> Candidate | None:
+    """Run `climb` in this process, given the losses of all agents."""
+    if not plan.keys:
+        return None
+    hood = InProcess(made.graph, made.weights)
+    alone = Setup(made.method, hood, Oracle(problem, made.oracle.estimator, hood.agents))
+    return Candidate(climb.refine(alone, facts, Scorer(alone, facts, problem, trains_on_all=True), plan))
+
+
+def _by_trials(
+    made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float], plan: Plan, sampled: Facts | None = None
+) -> Candidate | None:
+    """Fit the surrogate and search. `sampled` has the facts of a run with minibatches, if exact gradients stand in."""
     method: Any = made.method
-    goal = goal_of(made, facts, target)
+    goal = plan.goal
     if goal in (Goal.FINAL_ERROR, Goal.STABILITY):
         target = _target_above_floor(target, goal, facts.mu)
     budget = Budget(seconds(facts.agents))
@@ -201,18 +212,18 @@ def choose(
         return replace(model, oracle=oracle, initial=initial, f_star=real_f_star, optimum=optimum)
 
     trials = model
-    if facts.stochastic:  # the reduction of sparse data keeps all samples, and has far shorter rows
-        trials = trials_on(problem if surrogate.has_sparse_samples(problem) else losses(agents, 1))
+    if facts.stochastic and plan.place is not Place.SURROGATE:
+        trials = trials_on(_sampled_problem(method, facts, plan, losses, problem))
     L = _smoothness(made, model)
     surrogate_facts = replace(facts, L=L, L_max=facts.L_max * L / facts.L, mu=min(facts.mu, L))
     surrogate_facts.compression_error = None  # These searches begin at the mixing for uncompressed messages.
-    if goal is not None:
+    if plan.strategy is Strategy.GRID:
         real = trials if facts.stochastic else trials_on(problem)
-        return _by_long_trials(made, facts, goal, real, model, surrogate_facts)
+        return _by_long_trials(made, facts, plan, real, model, surrogate_facts)
     search = Search(method, surrogate_facts, trials, _max_reference_step(method, facts.d))
     if trials.round_price == math.inf:  # not even the first round runs
         return None
-    min_rounds = c.MIN_BUDGET_ROUNDS[facts.agents > c.FEW_AGENTS]
+    min_rounds = MIN_BUDGET_ROUNDS[facts.agents > c.FEW_AGENTS]
     budget.seconds = max(budget.seconds, budget.spent + min_rounds * trials.round_price)
     if method.floor:
         _search_with_floor(search, model, trials_on(problem), made.rounds or 10 * c.MAX_HORIZON)
@@ -225,7 +236,50 @@ def choose(
     if search.rounds == math.inf:
         return None
     search.method = made.method  # with its own compressor
-    return _found(method, search.tuned(search.scale, search.factors), search.rounds, model)
+    tuned = search.tuned(search.scale, search.factors)
+    if sampled is not None:
+        noise = sampled.L_max
+        if problem.sizes.mean() > 0.9 * facts.samples:  # A subsample may lack the steepest samples.
+            noise = min(noise, surrogate.sample_curvature(problem, optimum))
+        return _with_noise(_found(method, tuned, search.rounds, model), tuned, sampled, noise)
+    reach = search.rounds / search.horizon
+    if not facts.stochastic or method.floor:
+        return _found(method, tuned, search.rounds, model, is_rough=reach > c.RELIABLE_FORECAST and not method.floor)
+    passes = search.horizon * local_steps_of(tuned) * facts.batch / facts.samples
+    has_stale_table = facts.estimator == "saga" and passes < TELLING_PASSES
+    if reach > TELLING_FORECAST or (has_stale_table and reach > 1):
+        return None
+    return _found(method, tuned, search.rounds, model, is_rough=reach > PRINTED_FORECAST)
+
+
+def _sampled_problem(method: Any, facts: Facts, plan: Plan, losses: Losses, reduced: Problem) -> Any:
+    """Return the losses on which trials draw their minibatches."""
+    every = 1
+    if plan.strategy is Strategy.GRID and plan.goal is Goal.ROUNDS:
+        drawn = plan.rounds * tuned_steps(method, facts) * facts.batch
+        every = max(1, int(TRIAL_PASSES * facts.samples / drawn))
+    if surrogate.has_sparse_samples(reduced):  # That reduction keeps all samples, and has far shorter rows.
+        return surrogate.subsample(reduced, every)
+    return losses(np.arange(facts.agents), every)
+
+
+def _with_noise(found: Candidate, tuned: Any, facts: Facts, sample_smoothness: float) -> Candidate:
+    """Shorten a step size that suits exact gradients, so that minibatches keep it stable.
+
+    The smoothness of a batch is about that of the loss plus that of a sample over the batch size. Momentum lengthens the steps.
+    """
+    assert found.expected is not None
+    numbers = dict(found.numbers)
+    slowdown = 1.0
+    if "step_size" in numbers:
+        noise = sample_smoothness * max(0.0, 1 / facts.batch - 1 / facts.samples)
+        momentum = min(getattr(tuned, "momentum", 0.0), 0.99)
+        slowdown += noise * tuned.step_size / (1 - momentum)
+        numbers["step_size"] /= slowdown
+    renewal = 0.0
+    if facts.estimator == "saga":  # Each pass over its table lowers the error by a factor of e at most.
+        renewal = c.DIGITS * math.log(10) * facts.samples / (local_steps_of(tuned) * facts.batch)
+    return Candidate(numbers, max(found.expected * slowdown, renewal), is_rough=True)
 
 
 @np.errstate(all="ignore")
@@ -247,53 +301,58 @@ def _smoothness(made: Setup, model: Trials) -> float:
     return float((model.oracle.constants()[0] / made.weights.masses).max())
 
 
-def _found(method: Any, tuned: Any, rounds: float | None, model: Trials) -> Found:
+def _found(method: Any, tuned: Any, rounds: float | None, model: Trials, is_rough: bool = False) -> Candidate:
     numbers = {field.name: getattr(tuned, field.name) for field in fields(method) if is_auto(method, field.name)}
     if rounds is None:
-        return numbers, None, None
+        return Candidate(numbers)
     expected = min(rounds * c.DIGITS / -math.log10(model.level), 1e9)
-    return numbers, expected, rounds if model.metric else None
+    return Candidate(numbers, float(expected), float(rounds) if model.metric else None, bool(is_rough))
 
 
 def _target_above_floor(target: Mapping[str, float], goal: Goal, mu: float) -> Mapping[str, float]:
     """Return the target of trials that may end at an error floor. ‖∇F‖² ≤ 2με implies a gap of at most ε."""
-    if goal is Goal.FINAL_ERROR and _levels(target).keys() == {"grad_norm_sq"}:
+    if goal is Goal.FINAL_ERROR and levels_of(target).keys() == {"grad_norm_sq"}:
         return target
     level = 0.0
-    if goal is Goal.FINAL_ERROR and _levels(target).keys() == {"gap"}:
+    if goal is Goal.FINAL_ERROR and levels_of(target).keys() == {"gap"}:
         level = 2 * mu * min(target.values())
     return {"grad_norm_sq_worst": level or 10**-c.DIGITS}
 
 
 def _by_long_trials(
-    made: Setup, facts: Facts, goal: Goal, real: Trials, model: Trials, surrogate_facts: Facts
-) -> Found | None:
+    made: Setup, facts: Facts, plan: Plan, real: Trials, model: Trials, surrogate_facts: Facts
+) -> Candidate | None:
     """Run `long_trials` on the real problem if that is cheap and needs no other rank's samples, or else on the surrogate."""
     method: Any = made.method
+    goal = plan.goal
+    assert goal is not None
     run_rounds = made.rounds or 0
+    remark = ""
     max_reference_step = _max_reference_step(method, facts.d)
-    model.budget.seconds = 100 * c.LONG_SECONDS  # This search counts rounds, so that no method gets fewer.
+    model.budget.seconds = 100 * LONG_SECONDS  # This search counts rounds, so that no method gets fewer.
 
     def affordable(trials: Trials) -> int:
         Search(method, facts, trials)  # It measures the price of a round.
-        return trials.horizon_within(c.LONG_SECONDS / c.LONG_TRIALS, c.LONG_POINTS)
+        return trials.horizon_within(LONG_SECONDS / plan.trials, c.LONG_POINTS)
 
     trials, max_scale = real, math.inf
-    least = c.LEAST_HORIZON if facts.stochastic else min(c.FULL_HORIZON, affordable(model)) / 2
-    if _is_private(made) or affordable(real) < least:
+    least = LEAST_HORIZON if facts.stochastic else min(plan.rounds, affordable(model)) / 2
+    if plan.place is Place.SURROGATE or affordable(real) < least:
+        if plan.place is not Place.SURROGATE:
+            remark = "rounds on the problem were too costly, so the trials ran on a quadratic model"
         trials = model
         if facts.stochastic:  # The surrogate has no sampling noise, which limits the step size.
             max_scale = 1.0
         if goal is Goal.FINAL_ERROR:
             goal = Goal.STABILITY
-    horizon = int(np.clip(affordable(trials), c.LEAST_HORIZON, c.FULL_HORIZON))
-    if goal is Goal.FINAL_ERROR:
-        horizon = min(horizon, run_rounds)
+    horizon = min(max(affordable(trials), LEAST_HORIZON), plan.rounds)
     if goal is Goal.STABILITY:
         horizon = min(horizon, c.STABILITY_HORIZON)
         formulas = method.tuned(facts)
         if not is_strong(method, facts.d):
-            return _found(method, formulas, None, model)
+            return replace(
+                _found(method, formulas, None, model), remark="rounds were too costly, so the formulas stayed"
+            )
         if is_auto(method, "step_size"):
             method = replace(method, step_size=formulas.step_size)
     search = LongTrials(Search(method, surrogate_facts, trials, max_reference_step), goal, max_scale)
@@ -307,7 +366,9 @@ def _by_long_trials(
         rounds = cost
         if cost > horizon:  # The best constant step size for T rounds is about log(T) / T.
             rounds, factors = run_rounds, search.slowed(factors, (horizon / run_rounds) ** 0.75)
-    return _found(made.method, search.tuned(factors), rounds, model)
+    has_all_noise = trials is real and real.oracle.problem.sizes.mean() > 0.9 * facts.samples
+    is_rough = cost > PRINTED_FORECAST * horizon or (facts.stochastic and not has_all_noise)
+    return replace(_found(made.method, search.tuned(factors), rounds, model, is_rough), remark=remark)
 
 
 def _reduced(setup: Setup, facts: Facts, losses: Losses) -> Problem:
@@ -325,13 +386,13 @@ def _reduced(setup: Setup, facts: Facts, losses: Losses) -> Problem:
 def _search_exact(search: Search, real: Trials) -> None:
     """Run the phases of the search for a method that converges to the optimum."""
     trials, budget = search.trials, search.trials.budget
-    budget.allow(c.SEARCH_SHARE[not trials.on_surrogate])
+    budget.allow(SEARCH_SHARE[not trials.on_surrogate])
     search.start()
     search.extend_horizon()
     if search.rounds == math.inf:
         return
     search.poll_fields()
-    budget.allow(c.CONFIRM_SHARE[not trials.on_surrogate])
+    budget.allow(CONFIRM_SHARE[not trials.on_surrogate])
     checks.confirm_forecast(search)
     budget.allow(1.0)
     checks.shrink_for_noise(search)
@@ -346,7 +407,7 @@ def _search_exact(search: Search, real: Trials) -> None:
 
 def _search_with_floor(search: Search, model: Trials, real: Trials, max_rounds: int) -> None:
     """Run the phases of the search for a method with an error floor, whose run has `max_rounds` rounds."""
-    model.budget.allow(c.FLOOR_SEARCH_SHARE)
+    model.budget.allow(FLOOR_SEARCH_SHARE)
     search.start()
     if search.rounds == math.inf:
         return
@@ -366,18 +427,6 @@ def _search_with_floor(search: Search, model: Trials, real: Trials, max_rounds: 
         checks.check_on_problem(search)
 
 
-def _metrics(method: Any, facts: Facts) -> tuple[str, ...]:
-    """The metrics that a search can aim at. The gap may be known only on the surrogate, which has no sampling noise."""
-    samples_clients = method.floor and getattr(method, "clients", 0)
-    return ("grad_norm_sq",) if facts.stochastic or samples_clients else ("grad_norm_sq", "gap")
-
-
-def _levels(target: Mapping[str, float]) -> dict[str, float]:
-    """Rename the worst-agent metrics of a target to those of x̄. If the target has both, keep the lower level."""
-    levels = {name: level for name, level in target.items() if name not in WORST.values()}
-    return levels | {name: min(target[own], target.get(name, math.inf)) for name, own in WORST.items() if own in target}
-
-
 def _on_surrogate(
     setup: Setup, facts: Facts, problem: Problem, target: Mapping[str, float], budget: Budget
 ) -> tuple[Trials, Array, float | None]:
@@ -388,25 +437,25 @@ def _on_surrogate(
     """
     method: Any = setup.method
     worst = {name for name, own in WORST.items() if own in target}
-    target = _levels(target)
-    eligible = (name for name in _metrics(method, facts) if method.floor or target.keys() <= {name, "consensus"})
+    target = levels_of(target)
+    eligible = (name for name in aimed_metrics(method, facts) if method.floor or target.keys() <= {name, "consensus"})
     metric = next((name for name in eligible if name in target), "")
     initial, f_star = grad_norm_sq(problem, np.zeros(problem.d)), None
     bound_only = facts.stochastic and not method.floor and not is_strong(method, facts.d)
-    every = math.ceil(gradient_price(problem) / c.BOUND_GRADIENT_SECONDS) if bound_only else 1
+    every = math.ceil(gradient_price(problem) / BOUND_GRADIENT_SECONDS) if bound_only else 1
     source = surrogate.subsample(problem, every)
-    price = gradient_price(source) + c.GRADIENT_OVERHEAD
+    price = gradient_price(source) + GRADIENT_OVERHEAD
 
     tolerance = target[metric] / (100 if method.floor else 1) if metric == "grad_norm_sq" else 0.0
-    gradients = int(np.clip(c.LBFGS_SHARE * budget.seconds / price, *c.LBFGS_GRADIENTS))
+    gradients = int(np.clip(LBFGS_SHARE * budget.seconds / price, *LBFGS_GRADIENTS))
     path, gradients = surrogate.lbfgs_path(source, facts.L, tolerance, gradients)
-    budget.spent += min(gradients * price, c.LBFGS_CHARGE * budget.seconds)
+    budget.spent += min(gradients * price, LBFGS_CHARGE * budget.seconds)
     optimum = path[-1]
     if metric == "gap":
         path, initial, f_star = _until_gap(problem, path, target[metric], facts.mu)
 
     rank = min(c.DIRECTIONS[-1], problem.d) if bound_only else surrogate.directions(problem.n, problem.d)
-    budget.spent += min((c.POWER_ITERATIONS + rank + 2) * price, c.SURROGATE_CHARGE * budget.seconds)
+    budget.spent += min((c.POWER_ITERATIONS + rank + 2) * price, SURROGATE_CHARGE * budget.seconds)
     width = min(problem.d, c.WIDTH * (4 if problem.n <= c.WIDE_AGENTS else 1))
     uncompressed = bound_only or compressor_of(method).name == "identity"
     model = surrogate.fit(source, path, rank, rank if uncompressed else width)

@@ -20,17 +20,7 @@ import numpy as np
 
 from decentral import kernels
 from decentral.algorithms.facts import Facts
-from decentral.autotune.constants import (
-    DIRECTIONS,
-    LBFGS_MEMORY,
-    MAX_COLUMNS,
-    MAX_DATA_ENTRIES,
-    MAX_HESSIAN_ENTRIES,
-    MIN_COLUMNS,
-    POWER_ITERATIONS,
-    SKETCH_COLUMNS,
-    WIDTH,
-)
+from decentral.autotune.constants import DIRECTIONS, MAX_COLUMNS, MAX_DATA_ENTRIES, MIN_COLUMNS, POWER_ITERATIONS, WIDTH
 from decentral.data import sparse
 from decentral.problems import Problem
 from decentral.problems.linear_models import LeastSquares, Logistic
@@ -42,6 +32,12 @@ from decentral.state import Agents, Array
 Losses = Callable[[Array, int], Problem]
 """Builds the float64 losses of the given agents on every k-th of their samples. Its arguments are the agents and k."""
 LINEAR_MODELS = (LeastSquares, Logistic, Softmax)
+MAX_HESSIAN_ENTRIES = 70_000
+"""The most entries of all the surrogate's Hessians together, so that a gradient takes microseconds."""
+LBFGS_MEMORY = 12
+"""The number of curvature pairs that L-BFGS keeps."""
+SKETCH_COLUMNS = (1024, 8192)
+"""The minimum and maximum number of columns into which the features of sparse data are hashed."""
 
 
 class Curvature(NamedTuple):
@@ -249,6 +245,21 @@ def fit(problem: Problem, path: list[Array], r: int, width: int) -> Quadratics:
     c, deviations = np.einsum("nkl,l->nk", B, V @ x) - g @ V.T, g - g.mean(axis=0)
     captured = float(np.square(deviations @ V.T).sum() / max(np.square(deviations).sum(), 1e-300)) or 1.0
     return Quadratics(B, c, random_basis(r, width) if width < d else V, m, captured)
+
+
+def sample_curvature(problem: Any, x: Array) -> float:
+    """Return the curvature of the samples' losses at x that limits a step size, or infinity if that is unknown.
+
+    Long samples tend to be classified with a wide margin, and then add little noise. A rare steep sample may
+    overshoot by a factor of two, but the typical ones need a margin.
+    """
+    if not isinstance(problem, Logistic | Softmax):
+        return math.inf
+    errors = problem.coefficients(np.repeat(x[None], problem.n, axis=0))
+    doubt = np.abs(errors).reshape(len(errors), -1).max(axis=1).clip(max=0.5)
+    curvatures = 4 * doubt * (1 - doubt) * problem.sample_smoothness() + problem.l2
+    typical = np.square(curvatures).sum() / curvatures.sum()
+    return float(max(curvatures.max() / 2, 1.5 * typical))
 
 
 def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from decentral.algorithms.base import compressor_of
-from decentral.autotune.constants import DIVERGED, PRICES
+from decentral.autotune.constants import DIVERGED
 from decentral.autotune.forecast import Point
 from decentral.autotune.served import Served
 from decentral.autotune.surrogate import Quadratics, grad_norm_sq
@@ -24,6 +24,31 @@ from decentral.loop import Setup, rounds
 from decentral.neighborhood import Neighborhood
 from decentral.problems.pooled import objective
 from decentral.state import Array
+
+PRICES = {
+    "evaluation": 150.0,  # of the error, with its forecast
+    "round": 12.0,  # Python's overhead
+    "state entry": 0.0055,  # per round
+    "gradient": 13.0,  # per call of the oracle
+    "model entry": 0.0065,  # per gradient
+    "hessian entry": 0.00015,  # per gradient of the surrogate
+    "rotated entry": 0.00075,  # per gradient of a surrogate in a subspace
+    "sample": 0.015,  # per full gradient: the link function
+    "data entry": 0.0011,  # per full gradient: the products with X
+    "class entry": 0.0003,  # the same with several classes, where BLAS is faster
+    "batch": 40.0,  # drawing the minibatches of all agents
+    "drawn sample": 0.1,  # gathering its row
+    "snapshot": 70.0,  # per round of SVRG
+    "snapshot sample": 0.012,  # per round of SVRG
+    "message": 19.0,  # per exchanged vector
+    "mean": 40.0,  # per vector that a server averages
+    "arc entry": 0.0006,  # per exchanged vector
+    "kernel message": 27.0,  # quantizers, signs and top-k, which have C kernels
+    "kernel entry": 0.002,  # per state entry and round with these
+    "other message": 120.0,  # compressors in NumPy
+    "other entry": 0.01,  # per state entry and round with these
+}
+"""Microseconds on one core of a 2 GHz Intel Xeon, fitted to cases like those of `decentral bench steps`. Few are slower."""
 
 
 def price(counts: dict[str, float]) -> float:

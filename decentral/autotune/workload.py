@@ -13,7 +13,6 @@ takes as many samples as keep these steps stable, and renew the estimator's tabl
 from __future__ import annotations
 
 import math
-import time
 from dataclasses import dataclass, fields, replace
 from typing import Any, NamedTuple
 
@@ -23,7 +22,7 @@ from decentral import estimators
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.autotune import step_sizes
 from decentral.autotune.constants import DIGITS, MAX_AGENTS
-from decentral.autotune.long_trials import mixing_field
+from decentral.autotune.plan import exceeds_one_rank, has_long_rounds, mixing_field
 from decentral.autotune.restarts import Candidate, Searches
 from decentral.autotune.surrogate import Curvature
 from decentral.estimators import Oracle
@@ -53,6 +52,7 @@ class Workload:
     steps: dict[str, int]
     estimator: dict[str, Any]
     step_sizes: Candidate
+    plan: str
 
 
 class Round(NamedTuple):
@@ -61,6 +61,7 @@ class Round(NamedTuple):
     method: Any
     batch: int
     rounds: float
+    plan: str
 
 
 def choose(searches: Searches) -> Workload:
@@ -69,7 +70,6 @@ def choose(searches: Searches) -> Workload:
     method: Any = searches.setup.method
     if not searches.facts.L > 0 or searches.setup.problem.nonsmooth_term is not None:
         raise auto_rounds.refusal("it needs a smooth problem whose method constants() gives its smoothness")
-    began = time.perf_counter()
     open_keys = auto_rounds.open_estimator_keys(e)
     table = dict(e.algorithm["estimator"])
     if "sampling" in open_keys:
@@ -78,7 +78,9 @@ def choose(searches: Searches) -> Workload:
             table["sampling"] = "smoothness"
     searches = with_estimator(searches, table)
 
-    if "local_steps" in method.__dataclass_fields__ and (auto_rounds.has_open_steps(e) or method.local_steps > 1):
+    if auto_rounds.has_open_steps(e):  # Any number above one gives the same plan.
+        searches = replace(searches, setup=replace(searches.setup, method=replace(method, local_steps=5)))
+    if has_long_rounds(searches.setup):
         chosen = _local_round(searches, "batch" in open_keys)
     else:
         chosen = _searched_round(searches, "batch" in open_keys)
@@ -94,7 +96,7 @@ def choose(searches: Searches) -> Workload:
         steps["local_steps"] = chosen.method.local_steps
     numbers = {one.name: getattr(chosen.method, one.name) for one in fields(method) if is_auto(method, one.name)}
     steps, table, numbers, rounds = searches.ranks.share(lambda: (steps, table, numbers, chosen.rounds))
-    return Workload(steps, table, Candidate(numbers, rounds if numbers else None, None, time.perf_counter() - began))
+    return Workload(steps, table, Candidate(numbers, rounds if numbers else None, is_rough=True), chosen.plan)
 
 
 def with_estimator(searches: Searches, table: dict[str, Any]) -> Searches:
@@ -150,31 +152,32 @@ def _local_round(searches: Searches, has_open_batch: bool) -> Round:
     tuned = method.tuned(replace(facts, estimator="full", L=1 / (steps * step_size)))
     if facts.published:
         tuned = capped(tuned, ceilings(method))
-    return Round(tuned, batch, DIGITS * math.log(10) / (2 * min(balanced, steps * step_size) * curvature.mu))
+    return Round(
+        tuned, batch, DIGITS * math.log(10) / (2 * min(balanced, steps * step_size) * curvature.mu), str(searches.plan)
+    )
 
 
 def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
-    """Take the step sizes that suit exact gradients, and a batch that allows them. COLLECTIVE."""
+    """Search for the step sizes. An open batch gets those of exact gradients, and is made to allow them. COLLECTIVE."""
     facts = searches.facts
     method: Any = searches.setup.method
-    exact = with_estimator(searches, {"name": "full"})
-    found = exact.first() or Candidate({})
-    tuned = replace(method, **found.numbers).tuned(exact.facts)
+    searched = searches
+    if has_open_batch:
+        searched = with_estimator(searches, {"name": "full"})
+    found = searched.first()
+    plan = searched.account(found)
+    found = found or Candidate({})
+    tuned = replace(method, **found.numbers).tuned(searched.facts)
     if facts.published:
         tuned = capped(tuned, ceilings(method))
-    step_size = getattr(tuned, "step_size", None)
-    if not isinstance(step_size, float):
-        step_size = 1 / facts.L
+    step_size = getattr(tuned, "step_size", 1 / facts.L)
     steps = local_steps_of(tuned)
     rounds = found.expected or DIGITS * math.log(10) / (2 * steps * step_size * _curvature(searches).mu)
+    batch = facts.batch
     if has_open_batch:
         rate = DIGITS * math.log(10) / (2 * rounds)
-        batch = max(SINGLE_MARGIN * step_size * facts.L_max, _renewal(searches, rate) / steps)
-        return Round(tuned, math.ceil(batch), rounds)
-    if facts.stochastic and is_auto(method, "step_size") and facts.batch < facts.samples:
-        slowdown = 1 + step_size * facts.L_max / facts.batch
-        return Round(replace(tuned, step_size=step_size / slowdown), facts.batch, rounds * slowdown)
-    return Round(tuned, facts.batch, rounds)
+        batch = math.ceil(max(SINGLE_MARGIN * step_size * facts.L_max, _renewal(searches, rate) / steps))
+    return Round(tuned, batch, rounds, plan)
 
 
 def _renewal(searches: Searches, rate: float) -> float:
@@ -190,7 +193,7 @@ def _curvature(searches: Searches) -> Curvature:
     facts = exact.facts
     target = searches.experiment.target
     measured = None
-    if facts.agents <= MAX_AGENTS and not step_sizes.exceeds_one_rank(exact.setup, facts):
+    if facts.agents <= MAX_AGENTS and not exceeds_one_rank(exact.setup, facts):
         measured = exact.on_rank_zero(lambda losses: step_sizes.curvature(exact.setup, facts, losses, target))
     if measured is None:
         return Curvature(facts.L, max(2 * facts.mu, facts.L / UNKNOWN_CONDITION))

@@ -309,6 +309,7 @@ def preview(experiment: Experiment, ranks: int = 1, network: str | None = None, 
     lines += _rank_lines(prepared, placement, ranks)
     summary = [
         *_plan(experiment, resolved, f"{title(record)} on {graph.name}, {graph.n_agents} agents", forecast),
+        f"step sizes {prepared.plan}",
         *_cost_lines(experiment, prepared, trial, timing),
         _memory_line(experiment, prepared, costs, placement),
         *_gpu_lines(experiment, costs, prepared.problem),

@@ -125,7 +125,7 @@ def _out_of_rounds_advice(e: Experiment, outcome: Outcome) -> Advice | None:
     record = outcome.run_record
     if outcome.status != "finished" or record.stopped_early or e.epochs or not record.problem.L:
         return None
-    if auto_rounds.why_not(e) or not e.target.keys() <= {*ERRORS, "consensus"}:
+    if record.search_failed or auto_rounds.why_not(e) or not e.target.keys() <= {*ERRORS, "consensus"}:
         return None
     text = "ran out of rounds on its way to the target. To run until it is reached, use"
     return _entry(text, [Change("rounds", "auto", "too few rounds")], tried=False)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+from decentral.algorithms.base import local_steps_of
 from decentral.estimators import LOCAL
 from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
@@ -28,10 +29,10 @@ WARM_UP = 100
 """Rounds before the error is expected to fall."""
 REGROWN = 100.0
 """The error has grown again when it is this many times its maximum over a recent span of rounds from k to 2k."""
-STALL_WARM_UP, MIXING_TIMES = 512, 50
-"""A run with rounds = "auto" is not taken for stalled before this round, nor before this multiple of 1 / the spectral gap."""
+STALL_WARM_UP, MIXING_TIMES, SETTLING_PASSES = 512, 50, 16
+"""A run has settled after so many rounds, multiples of 1 / the spectral gap, and passes over its samples."""
 SLOW_ROUNDS = 1 << 15
-"""If its error falls steadily, however slowly, it gets this many rounds to leave the plateau."""
+"""If the error falls steadily, however slowly, a run with rounds = "auto" gets this many rounds to leave the plateau."""
 DIVERGED = ": the method diverged"
 
 
@@ -108,6 +109,14 @@ class Health:
         self.spans[b] = min(least, error), max(most, error)
         return is_new
 
+    def _has_settled(self, rounds: int) -> bool:
+        """Whether the error should be falling by now. At first, agents drift apart, and tables hold old gradients."""
+        facts = self.setup.facts
+        assert facts is not None
+        samples = rounds * self.setup.oracle.estimator.cost(facts.samples, local_steps_of(self.setup.method))
+        has_mixed = rounds * facts.gap >= MIXING_TIMES or rounds >= SLOW_ROUNDS
+        return rounds >= STALL_WARM_UP and has_mixed and samples >= SETTLING_PASSES * facts.samples
+
     def _stall(self, row: Row) -> Ending | None:
         """End an attempt without a limit on its rounds, if the later half of them has hardly lowered the error."""
         setup = self.setup
@@ -133,7 +142,7 @@ class Health:
                 return None
             cause = "the step sizes are too small for a problem of this condition number"
             return Ending(Reason.OUT_OF_REACH, k, f"{stalled}: {cause}")
-        if age * setup.facts.gap < MIXING_TIMES and age < SLOW_ROUNDS:  # Distant agents may still be drifting apart.
+        if not self._has_settled(age):
             return None
         if setup.may_restart or error > WORSE * first[0]:
             return Ending(Reason.STALLED, k, stalled)
@@ -162,9 +171,11 @@ class Health:
         expected, recent = self.setup.expected, min(spans[b - 1][1], spans[b - 2][1])
         if expected is None:  # Under strong compression, a run may converge in spite of bursts.
             expected, recent = self.setup.resolved.rounds / 4, spans[0][0]
+        falls_steadily = error < spans[b - 1][0] and spans[b - 1][1] < spans[b - 2][0]
+        is_late = k > expected or (setup.may_restart and self._has_settled(k) and not falls_steadily)
         if dense and error > REGROWN * max(recent, rounding):
             reason, what = Reason.ERROR_REGREW, f"has grown again, to {error:.1e}"
-        elif new_span and k > expected and spans[b - 1][0] > max(0.9 * spans[b - 2][0], rounding):
+        elif new_span and is_late and spans[b - 1][0] > max(0.9 * spans[b - 2][0], rounding):
             reason, what = Reason.STALLED, f"has stayed at {error:.1e} for half of the rounds"
         else:
             return None

@@ -8,7 +8,7 @@ from __future__ import annotations
 import numpy as np
 
 from decentral.algorithms.abilities import should_agree
-from decentral.autotune.constants import REFINING_ROUNDS
+from decentral.autotune.plan import REFINING_ROUNDS
 from decentral.loop import Setup
 from decentral.metrics.mean_model import Travel
 from decentral.metrics.rows import Metrics, spread_agents
@@ -21,6 +21,8 @@ from decentral.storage.records import Row
 ROUNDS_TO_LEARN = 20
 CHECKED_AGENTS = 3
 """The agents whose models are evaluated on the training samples of all agents, if no test losses are at hand."""
+CLEAR_GAIN = 0.1
+"""The mean model has learned if its loss has fallen by this share. Averaging alone gains a little on a trained model."""
 LEAST_GAIN = 0.1
 """The agents have not learned unless their loss has fallen by this share of what the mean model has gained."""
 FAR_WORSE = 0.5
@@ -59,7 +61,7 @@ def losses_if_unlearned(setup: Setup, metrics: Metrics, first_row: Row, last_row
     else:  # The run avoids sending whole models.
         return []
     gain = first - of_mean
-    only_mean_has_learned = gain > 1e-3 * abs(first) and first - of_agents < LEAST_GAIN * gain
+    only_mean_has_learned = gain > CLEAR_GAIN * abs(first) and first - of_agents < LEAST_GAIN * gain
     are_far_worse = of_agents - max(first, of_mean) > FAR_WORSE * abs(first)
     if only_mean_has_learned or are_far_worse:
         return [first, min(of_agents, float(np.finfo(float).max))]

@@ -251,6 +251,7 @@ class Output:
                 round=k, kinds=kinds, arrays=arrays, parts=parts, hosts=hosts, evaluations=evaluations,
                 sizes=sizes, degrees=hood.graph.degree, ranks=files, vectors=hood.vectors,
                 parameters=setup.parameters, expected=setup.expected, origin=origin(e), version=version(),
+                plan=setup.plan, is_rough=setup.is_rough,
                 data=data_name(setup), begun_by=self.recorder.record.begun_by, first=setup.first,
                 lost=self.start.lost if self.start else [], attempts=self.attempts[:-1],
                 first_reader=setup.data is not None and setup.data.first_reader,

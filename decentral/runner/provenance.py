@@ -117,7 +117,8 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         notes=list(data.dataset.notes) if data else [], target=e.target or None, rounds=setup.resolved.rounds,
         every=setup.resolved.every, dtype=setup.resolved.dtype, rounds_per_epoch=plan.rounds_per_epoch,
         schedule=plan.schedule, early_stopping=plan.early_stopping, choice=recipe.choice(e, setup),
-        expected_rounds=setup.expected if floor is None else None, search_failed=setup.search_failed,
+        expected_rounds=setup.expected if floor is None and not setup.is_rough else None,
+        plan=setup.plan, search_failed=setup.search_failed,
         transport_bytes=0, down_bytes=0, saturated=0, warnings=setup.warnings,
     )  # fmt: skip
 

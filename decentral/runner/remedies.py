@@ -11,7 +11,7 @@ from dataclasses import dataclass, fields
 from typing import Any
 
 from decentral.algorithms.base import compressor_of
-from decentral.autotune.long_trials import is_strong, mixing_field
+from decentral.autotune.plan import is_strong, mixing_field
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.published import paper_values

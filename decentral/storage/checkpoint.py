@@ -107,6 +107,7 @@ class Checkpoint(Struct, eq=False):
         lost: The lost agents and ranks, as in run.json.
         first: The round from which the remaining agents continued.
         expected: The value of `Outcome.expected`.
+        plan, is_rough: The values of `Setup.plan` and `Setup.is_rough`.
         restart: How often the run has restarted.
         parts: The names of the files that the other ranks have written.
         hosts: If the ranks share no folder, the host of each part. Rank 0 then has a part too, and `path` is only an
@@ -165,6 +166,8 @@ class Checkpoint(Struct, eq=False):
     training: dict[str, Any] = field(default_factory=dict)
     hosts: list[str] = field(default_factory=list)
     earlier_times: list[list[float]] = field(default_factory=list)
+    plan: str = ""
+    is_rough: bool = False
 
     def save(self, path: Path, best: Mapping[str, Array] | None = None) -> None:
         """Write the file of rank 0, with the arrays `best` of best.npz. The `parts` of the other ranks must already exist."""
@@ -276,7 +279,7 @@ class Checkpoint(Struct, eq=False):
 FACTS = (
     "round", "seconds", "wire_bytes", "ideal_bits", "transport_bytes", "saturated", "vectors", "down_bytes", "parameters", "kinds",
     "scale", "rows", "origin", "version", "data", "lost", "first", "expected", "errors", "restart", "parts", "begun_by", "attempts",
-    "first_reader", "reader", "times", "send_times", "overhead_bytes", "training", "hosts", "earlier_times",
+    "first_reader", "reader", "times", "send_times", "overhead_bytes", "training", "hosts", "earlier_times", "plan", "is_rough",
 )  # fmt: skip
 OF_AGENTS = ("evaluations", "sizes", "degrees", "ranks")
 

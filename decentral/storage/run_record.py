@@ -221,6 +221,7 @@ class RunRecord(JsonObject):
     floor_reason: str | None = None  # why it does not
     expected_rounds: float | None = None  # the prediction of the step-size search
     search_failed: bool = False
+    plan: str = optional("")  # how the step sizes were chosen, and why
     choice: str = optional("")  # the work of a round and the rows with rounds = "auto", in words
     cite: Sequence[str] = ()  # BibTeX entries
 

@@ -24,6 +24,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from dataclasses import field as dataclass_field
+from dataclasses import replace as with_fields
 from pathlib import Path
 from typing import Any
 
@@ -32,8 +33,7 @@ from msgspec.structs import replace
 
 from decentral import algorithms, compressors, data, formats
 from decentral.algorithms.base import open_choices
-from decentral.autotune import nonconvex, step_sizes
-from decentral.autotune.constants import LONG_SECONDS, REFINING_ROUNDS, REFINING_TRIALS
+from decentral.autotune.plan import make_plan
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest_key, unknown
 from decentral.experiment import Experiment, parse, shell
 from decentral.experiment.graphs import topologies
@@ -426,14 +426,11 @@ def _estimate(e: Experiment, tried: float) -> Estimate:
         return Estimate(0, 0, str(error) if isinstance(error, DecentralError) else import_failure(error, ""))
     pace = (time.process_time() - start) / max(ran - 1, 1)
     seconds = start - begin + pace * (last - 1)
-    prepared.method = e.method()[0]  # with "auto" still unresolved
-    if e.has_auto_rounds:  # Its set-up has included the choice.
-        prepared.facts = None
-    if prepared.facts and nonconvex.varied_keys(prepared, prepared.facts):
-        seconds += pace * REFINING_TRIALS * REFINING_ROUNDS
-    elif prepared.facts and step_sizes.goal_of(prepared, prepared.facts, e.target):
-        seconds += LONG_SECONDS / 2
-    elif prepared.facts and not step_sizes.why_not(prepared, prepared.facts, e.target):
-        seconds += step_sizes.seconds(prepared.facts.agents) * (1 + 2 * len(open_choices(prepared.method)))
+    if prepared.facts and not e.has_auto_rounds:  # Otherwise the set-up has included the search.
+        method, _ = e.method()
+        choices = open_choices(method)
+        prepared.method = with_fields(method, **choices)
+        plan = make_plan(prepared, prepared.facts, e.target)
+        seconds += (plan.seconds + pace * plan.trials * plan.rounds) * (1 + 2 * len(choices))
     # the first message of some methods is longer than the others
     return Estimate(seconds, sent[-1] + (sent[-1] - sent[-2]) * (last - ran))

@@ -31,7 +31,7 @@ PHASES = {
     "shrink_for_graph": (checks, "flow_time", lambda search: math.inf),
     "balance": (error_floor, "balance", lambda search, surrogate, max_rounds: None),
     "damp_noise": (error_floor, "_damp_noise", lambda search, scale: scale),
-    "search": (step_sizes, "why_not", lambda made, facts, target: "it is switched off"),
+    "search": (step_sizes, "choose", lambda *arguments: None),
 }
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from decentral import algorithms, experiment
 from decentral.algorithms.base import PLAIN
-from decentral.autotune import compression, constants
+from decentral.autotune import compression
 from decentral.compressors import Auto, build
 from decentral.errors import ConfigError
 from decentral.estimators import SAGA, Full, Oracle
@@ -277,7 +277,7 @@ def test_fewer_digits_are_measured_if_time_is_short(monkeypatch: pytest.MonkeyPa
 
 
 def test_convergence_is_not_measured_if_rounds_are_slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(constants, "MIN_MEASURED_ROUNDS", np.inf)
+    monkeypatch.setattr("decentral.autotune.compression.MIN_MEASURED_ROUNDS", np.inf)
     monkeypatch.setattr(compression, "_rounds", None)
     seconds, rounds = compression.measure(*descents(0.1, 0.2), Auto(latency=1.0), 0.0)
     assert len(seconds) == 2 and rounds == []
@@ -295,8 +295,8 @@ def test_the_modelled_network_charges_latency_once_per_exchange() -> None:
 @pytest.mark.parametrize("most", [5, 4])
 def test_too_many_agents_for_the_surrogate(most: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the surrogate the rounds are unknown, so only 8 bits and no compression are compared."""
-    monkeypatch.setattr(constants, "MIN_MEASURED_ROUNDS", np.inf)
-    monkeypatch.setattr(constants, "SYNTHETIC_AGENTS", most)
+    monkeypatch.setattr("decentral.autotune.compression.MIN_MEASURED_ROUNDS", np.inf)
+    monkeypatch.setattr("decentral.autotune.compression.SYNTHETIC_AGENTS", most)
     watch = Collector()
     done = runner.run(configured(tmp_path, {"name": "auto", "bandwidth": 1e3}), watch=watch)
     assert sum(" rounds = " in s for s in watch.messages) == (4 if most == 5 else 0)
@@ -308,7 +308,7 @@ def test_compressors_are_compared_for_a_step_size_above_the_limit_of_l(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A step size of 4.4/L diverges where the curvature is L, but may suit a problem that is flatter at its optimum."""
-    monkeypatch.setattr(constants, "MIN_MEASURED_ROUNDS", np.inf)
+    monkeypatch.setattr("decentral.autotune.compression.MIN_MEASURED_ROUNDS", np.inf)
     algorithm = {"name": "lead", "step_size": 4.4, "mixing_step": 0.2, "compressor": {"name": "auto", "bandwidth": 1e3}}
     table = {
         "problem": {"name": "quadratic", "d": 30, "L": 1.0},
@@ -321,7 +321,7 @@ def test_compressors_are_compared_for_a_step_size_above_the_limit_of_l(
 
 
 @pytest.mark.mpi
-@pytest.mark.parametrize("least", [constants.MIN_MEASURED_ROUNDS, np.inf])  # inf: on the synthetic surrogate
+@pytest.mark.parametrize("least", [compression.MIN_MEASURED_ROUNDS, np.inf])  # inf: on the synthetic surrogate
 def test_all_ranks_predict_the_same(time_enough: None, monkeypatch: pytest.MonkeyPatch, least: float) -> None:
     from mpi4py import MPI
 
@@ -332,7 +332,7 @@ def test_all_ranks_predict_the_same(time_enough: None, monkeypatch: pytest.Monke
     problem = p100(own=hood.agents)
     facts = facts_of(hood_of(nx.cycle_graph(10)), p100(), "saga", 8)
     oracle = Oracle(problem, SAGA(batch=8), hood.agents, 7)
-    monkeypatch.setattr(constants, "MIN_MEASURED_ROUNDS", least)
+    monkeypatch.setattr("decentral.autotune.compression.MIN_MEASURED_ROUNDS", least)
     tables, methods, _ = compression.candidates(algorithms.build({"name": "lead"}), facts)
     found, reason = compression.predict(Setup(methods[0], hood, oracle), tables, methods, Auto(bandwidth=1e4), facts)
     mine = np.array([(p.seconds, p.rounds, p.stopped) for p in found], float)

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import decentral
-from decentral.autotune import constants
+from decentral.autotune import plan
 from decentral.autotune.own_models import FAILED, Score, Scorer, Stage
 from decentral.autotune.resolve import resolve
 from decentral.autotune.restarts import Searches
@@ -67,7 +67,7 @@ def test_trials_begin_at_the_start_of_the_run(monkeypatch):
 
 
 def on_sorted_labels(**algorithm):
-    table = {"rounds": 60, "dtype": "float32", "graph": "path:3", "data": {"name": "iris", "split": "sorted"}}
+    table = {"rounds": 100, "dtype": "float32", "graph": "path:3", "data": {"name": "iris", "split": "sorted"}}
     table["data"]["scale"] = "standard"
     table["problem"] = {"name": "torch", "model": "mlp", "params": {"hidden": [8]}}
     return decentral.parse(table | {"algorithm": algorithm})
@@ -76,7 +76,7 @@ def on_sorted_labels(**algorithm):
 def test_the_score_is_the_loss_of_the_agents_and_not_of_their_mean():
     setup = decentral.setup(on_sorted_labels(name="choco-sgd", step_size=0.1, mixing_step=1.0))
     scorer = Scorer(setup, setup.facts, setup.problem, trains_on_all=True)
-    models = {k: state.x.copy() for k, state in decentral.rounds(setup)}
+    models = {k: state.x.copy() for k, state in decentral.rounds(setup, 60)}
     scored = np.array([models[60][0], models[54][1], models[48][2]])
     score = scorer.score(setup.method, ["mixing_step"], 60, agents=3)
     assert score.value == pytest.approx(setup.problem.loss_sums(scored).mean() / 3, rel=1e-5)
@@ -96,14 +96,14 @@ def test_all_methods_have_one_budget_and_a_large_model_none(name, is_large, monk
 
     monkeypatch.setattr(Scorer, "_by_loss", ever_better)
     if is_large:
-        monkeypatch.setattr(constants, "MAX_MODEL_ENTRIES", 10)
+        monkeypatch.setattr("decentral.autotune.plan.MAX_MODEL_ENTRIES", 10)
     experiment = on_sorted_labels(name=name, step_size=0.1, compressor="top-k:5")
     formulas = decentral.setup(experiment, formulas=True).method
     chosen = decentral.setup(experiment).method
     if is_large:
         assert not tried and chosen == formulas
     else:
-        assert len(tried) <= constants.REFINING_TRIALS
+        assert len(tried) <= plan.REFINING_TRIALS
         assert tried[0] == formulas != tried[-1] == chosen
 
 
@@ -131,7 +131,7 @@ def test_ranks_choose_what_one_process_does_for_consensus():
 @pytest.mark.usefixtures("short_search")
 @pytest.mark.parametrize(("step_size", "attempts"), [(1e-9, 2), (0.1, 1)])
 def test_searched_values_that_leave_a_network_untrained_get_one_restart(step_size, attempts, monkeypatch, tmp_path):
-    monkeypatch.setattr("decentral.autotune.nonconvex.refine", lambda *_: {"step_size": step_size, "mixing_step": 0.3})
+    monkeypatch.setattr("decentral.autotune.climb.refine", lambda *_: {"step_size": step_size, "mixing_step": 0.3})
     monkeypatch.setattr("decentral.runner.learning.REFINING_ROUNDS", 60)
     table = on_sorted_labels(name="choco-sgd", compressor="top-k:20").table() | {"out": str(tmp_path)}
     outcome = decentral.run(decentral.parse(table), watch=decentral.runner.Silent(), try_remedies=False)

@@ -10,7 +10,7 @@ import pytest
 
 import decentral
 from decentral import experiment, runner
-from decentral.autotune import constants, step_sizes, surrogate, trial
+from decentral.autotune import constants, plan, step_sizes, surrogate, trial
 from decentral.autotune.compression import progress
 from decentral.autotune.forecast import crossing, forecast, grows
 from decentral.loop import Setup
@@ -151,13 +151,14 @@ def test_the_surrogate_is_as_flat_as_the_losses_at_their_optimum() -> None:
     ({"name": "fedavg", "compressor": "quantize:4"}, {"grad_norm_sq": 1e-6}),
     ({"name": "diana", "compressor": "quantize:2", "estimator": {"name": "l-svrg", "batch": 8}}, {"grad_norm_sq": 1e-6}),
 ], ids=["exact", "coarse", "bias", "sampled"])  # fmt: skip
-def test_one_budget_pays_for_the_whole_search(monkeypatch: pytest.MonkeyPatch, algorithm: dict, target: dict) -> None:
+def test_a_search_keeps_to_its_budget(monkeypatch: pytest.MonkeyPatch, algorithm: dict, target: dict) -> None:
     """Without the budget, each of these searches would take seconds."""
-    budget = trial.Budget(constants.SEARCH_SECONDS)
-    monkeypatch.setattr(step_sizes, "Budget", lambda seconds: budget)
+    budgets = []
+    monkeypatch.setattr(step_sizes, "Budget", lambda seconds: budgets.append(trial.Budget(seconds)) or budgets[-1])
     table = {"problem": {"name": "softmax", "l2": 1e-3}, "data": {"name": "digits"}, "graph": {"topology": "torus:64"}}
     assert decentral.setup(parsed(algorithm=algorithm, target=target, **table), optimum=False).expected is not None
-    assert 0.3 * constants.SEARCH_SECONDS < budget.spent < 1.1 * constants.SEARCH_SECONDS
+    assert len(budgets) <= 1 + ("estimator" in algorithm)  # After minibatches, the surrogate may get its own.
+    assert 0.3 * plan.SEARCH_SECONDS < max(budget.spent for budget in budgets) < 1.1 * plan.SEARCH_SECONDS
 
 
 @pytest.mark.parametrize("samples", [10, 40], ids=["their span", "principal directions"])
@@ -173,7 +174,7 @@ def test_projecting_wide_data_preserves_the_smoothness(monkeypatch: pytest.Monke
 
 def test_a_search_that_runs_out_of_budget_keeps_its_best_candidate(monkeypatch: pytest.MonkeyPatch) -> None:
     """This happens on large, dense graphs, where rounds are expensive."""
-    monkeypatch.setattr(constants, "SEARCH_SECONDS", 0.05)
+    monkeypatch.setattr("decentral.autotune.plan.SEARCH_SECONDS", 0.05)
     prepared = decentral.setup(parsed(algorithm={"name": "lead", "compressor": "quantize"}, **LOGISTIC), optimum=False)
     assert prepared.expected is not None and rounds_to(prepared) < 3000
 

@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 
 import decentral
-from decentral.autotune import restarts, step_sizes
 from tests.all_cases import long
 from tests.autotune import against_grid
 
@@ -50,7 +49,7 @@ def test_auto_does_not_lose_to_the_grid(seed):
 def unsearched(monkeypatch, tmp_path):
     """A case that diverges with the mixing of the formulas, if they take top-k for exact."""
     monkeypatch.setattr("decentral.autotune.measured_error.on_first_vectors", lambda setup, facts: facts)
-    monkeypatch.setattr(step_sizes, "goal_of", lambda *_: None)
+    monkeypatch.setattr("decentral.autotune.plan.TRIAL_LENGTHS", (10**6,))
     keys = against_grid.case(26)
     keys["algorithm"]["compressor"] = "top-k:1"
     return keys | {"out": str(tmp_path)}
@@ -65,7 +64,7 @@ def test_a_run_without_a_search_restarts_with_less_mixing(unsearched):
 
 
 def test_tune_retreats_along_every_key_and_stays_in_the_ranges_of_the_paper(unsearched, monkeypatch):
-    monkeypatch.setattr(restarts, "STRONG_RESTARTS", 0)
+    monkeypatch.setattr("decentral.autotune.plan.STRONG_RESTARTS", 0)
     (tuning,) = decentral.tune(decentral.configure(**unsearched), trials=20, goal=against_grid.METRIC, workers=1)
     first, *others = tuning.done().values()
     assert first["value"] > 1 > 10 * tuning.best["value"]

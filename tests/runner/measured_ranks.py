@@ -16,7 +16,7 @@ import numpy as np
 import scipy.sparse  # noqa: F401  Under tracemalloc, this import would take seconds.
 
 import decentral
-from decentral.autotune import constants
+from decentral.autotune import plan
 from decentral.data import lazy
 from decentral.metrics import objective, shared_models, snapshots
 from decentral.neighborhood import mpi_neighborhood
@@ -97,7 +97,7 @@ def peak_memory(keys):
 
 
 def memory_of_options():
-    constants.MAX_MODEL_ENTRIES = mpi_neighborhood.DECODED = lazy.SMALL = lazy.BLOCK = 0
+    plan.MAX_MODEL_ENTRIES = mpi_neighborhood.DECODED = lazy.SMALL = lazy.BLOCK = 0
     if ranks.rank == 0:
         np.savez("start.npz", x=np.random.default_rng(0).normal(size=(ranks.size, D)))
     X = np.random.default_rng(ranks.rank).normal(size=(2, 700))

@@ -10,7 +10,6 @@ import pytest
 
 import decentral
 from decentral import experiment, runner
-from decentral.autotune import restarts
 from decentral.autotune import step_sizes as steps
 from decentral.metrics import rows as metrics
 from decentral.preparation import cache
@@ -128,6 +127,7 @@ def swinging(out: object, **tables: object) -> experiment.Experiment:
 @pytest.mark.slow
 def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypatch) -> None:
     """Long before the rounds that were expected, and without ever being far above its start."""
+    monkeypatch.setattr(health, "STALL_WARM_UP", 10**6)  # It would otherwise be found stalled first.
     monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
     outcome, told = heard(swinging(tmp_path))
     said = told.splitlines()
@@ -149,7 +149,7 @@ def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypa
 @pytest.mark.slow
 def test_a_resumed_run_sees_its_error_grow_in_the_same_round(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
-    monkeypatch.setattr(restarts, "STRONG_RESTARTS", 0)
+    monkeypatch.setattr("decentral.autotune.plan.STRONG_RESTARTS", 0)
     whole = decentral.run(swinging(tmp_path / "whole"), watch=runner.Silent())
     decentral.run(swinging(tmp_path / "parts", rounds=whole.rounds - 20), watch=runner.Silent())
     rest = decentral.run(swinging(tmp_path / "parts"), resume=True, watch=runner.Silent())

@@ -12,12 +12,13 @@ def no_search(monkeypatch):
 @pytest.fixture
 def short_search(monkeypatch):
     """Search with an eighth of the budget, and with trials of a few steps on a network."""
-    from decentral.autotune import constants
+    from decentral.autotune import constants, plan
 
-    monkeypatch.setattr(constants, "SEARCH_SECONDS", constants.SEARCH_SECONDS / 8)
-    monkeypatch.setattr(constants, "RATE_GRADIENTS", (3, 6))
+    monkeypatch.setattr("decentral.autotune.plan.SEARCH_SECONDS", plan.SEARCH_SECONDS / 8)
+    monkeypatch.setattr("decentral.autotune.climb.RATE_GRADIENTS", (3, 6))
     monkeypatch.setattr(constants, "RATE_ROUNDS", 2)
-    monkeypatch.setattr(constants, "REFINING_ROUNDS", 6)
+    monkeypatch.setattr(plan, "TRIAL_LENGTHS", (6, *plan.TRIAL_LENGTHS))
+    monkeypatch.setattr("decentral.autotune.plan.REFINING_ROUNDS", 6)
 
 
 @pytest.fixture

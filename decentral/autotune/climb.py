@@ -1,11 +1,9 @@
-"""The search for every problem without a quadratic surrogate: neural networks, other nonconvex losses, and consensus.
+"""The searches for problems without a quadratic surrogate: nonconvex, nonsmooth or large ones, and consensus.
 
-Trials run the method itself on the ranks of the run, so no sample leaves its agent. They start from the method's formulas.
+Trials run the method itself, and start from its formulas.
 
-1. If the smoothness L is unknown, short trials find the scale of the step size.
-2. On a small problem, long trials vary one key at a time. They run under strong compression, and if L is known.
-
-The trials do not depend on the length of the run, so an extended run keeps its values.
+1. If the smoothness L is unknown, short trials find the learning rate.
+2. Long trials vary one key at a time.
 """
 
 from __future__ import annotations
@@ -16,66 +14,51 @@ from typing import Any
 
 import numpy as np
 
-from decentral import logs, problems
-from decentral.algorithms.base import PLAIN, is_auto, local_steps_of
+from decentral import logs
+from decentral.algorithms.base import PLAIN, is_auto
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
-from decentral.autotune.long_trials import is_strong, mixing_field
-from decentral.autotune.own_models import FAILED, Score, Scorer
+from decentral.autotune.own_models import FAILED, Score, Scorer, Stage
+from decentral.autotune.plan import STEP, Plan, is_small, tuned_steps
 from decentral.autotune.search import Factors
 from decentral.autotune.surrogate import Losses
 from decentral.errors import ConfigError
+from decentral.estimators import SGD, Oracle
 from decentral.experiment.published import capped, ceilings
 from decentral.loop import Setup
 from decentral.neighborhood import InProcess
 from decentral.problems import Problem
-from decentral.problems.consensus import Consensus
 
 log = logs.Logger(__name__)
-STEP = "step_size"
-
-
-def applies_to(problem: Problem) -> bool:
-    return not problem.convex or isinstance(problem, Consensus)
-
-
-def needs_scale(method: Any, facts: Facts) -> bool:
-    """Return whether the formula for the step size lacks its L."""
-    return math.isnan(facts.L) and is_auto(method, STEP)
-
-
-def varied_keys(setup: Setup, facts: Facts) -> list[str]:
-    """Return the keys that long trials vary, in their order. The list is empty if the run gets no long trials."""
-    method = setup.method
-    if not applies_to(setup.problem) or not _is_small(setup, facts) or method.usual_step is not None:
-        return []
-    names = []
-    if is_strong(method, facts.d):
-        names = [mixing_field(method), STEP, "reference_step", "penalty"]
-    elif not math.isnan(facts.L):
-        names = [STEP]
-    if isinstance(setup.problem, Consensus):
-        names = [name for name in names if name != STEP]
-    return [name for name in names if is_auto(method, name)]
-
-
-def _is_small(setup: Setup, facts: Facts) -> bool:
-    """Return whether long trials are affordable. The size of a task's model says little about the cost of its gradient."""
-    is_task = problems.kind_of(setup.problem).has_own_test_metrics
-    return not is_task and facts.agents <= c.MAX_AGENTS and facts.agents * facts.d <= c.MAX_MODEL_ENTRIES
+LEARNING_RATES = tuple(2.0**exponent for exponent in range(-12, 9))
+"""The values of 1/L. The best rate is often half of one that diverges, so a coarser grid would miss it."""
+FIRST_RATE = 0.5
+"""The rate at which the climb begins."""
+RATE_GRADIENTS = (40, 160)
+"""Gradients per agent in a short and in a long trial."""
+RATE_MARGIN = 0.75
+"""The share of the best trial's rate that the run takes. That rate is near instability, and the run is longer."""
+RATE_SAMPLES = 64
+"""The fewest samples per agent in a trial. A subset keeps full gradients and evaluations cheap."""
+RATE_BATCHES = 8
+"""The fewest minibatches that the subset holds, so that gradients are about as noisy as in the run."""
+SCORED_AGENTS = (2, 6)
+"""The agents whose models a trial scores, on a large and on a small problem. Each costs a pass over the subset."""
+REFINING_MOVES = ((2.0, 3.0), (2**0.5, 3.0))
+"""The ratios by which the step size and the other keys move, at first and then if some budget is left."""
 
 
 def sample_stride(facts: Facts) -> int:
     """Losses and full gradients in a trial use one in this many samples."""
-    most = max(1, int(facts.samples // max(c.RATE_SAMPLES, c.RATE_BATCHES * facts.batch)))
+    most = max(1, int(facts.samples // max(RATE_SAMPLES, RATE_BATCHES * facts.batch)))
     if math.isnan(facts.L):
         return most
     needed = math.ceil(facts.agents * facts.samples * facts.d / c.MAX_DATA_ENTRIES)
     return int(np.clip(needed, 1, most))
 
 
-def search(setup: Setup, facts: Facts, problem: Problem) -> float:
-    """Return an L with which the method's formulas lower the loss quickly. COLLECTIVE.
+def learning_rate(setup: Setup, facts: Facts, problem: Problem) -> float:
+    """Return a value of 1/L with which the method's formulas lower the loss quickly. COLLECTIVE.
 
     The first trials climb through the values 1/L in `LEARNING_RATES`. They are too short for the agents to agree, so they
     score the mean model. Many networks begin on a plateau, where even a rate that is unstable later lowers the loss.
@@ -86,19 +69,21 @@ def search(setup: Setup, facts: Facts, problem: Problem) -> float:
         facts: The constants of the problem and the graph.
         problem: The losses of this rank's agents, on the CPU.
     """
+    if setup.oracle.estimator.name == "saga":  # Its gradients of single samples would take most of the time.
+        setup = replace(setup, oracle=Oracle(setup.oracle.problem, SGD(facts.batch), setup.oracle.agents))
     scorer = Scorer(setup, facts, problem, trains_on_all=False)
-    local_steps = _local_steps(setup.method, facts)
-    short, long = (max(gradients // local_steps, c.RATE_ROUNDS) for gradients in c.RATE_GRADIENTS)
-    scored_agents = c.SCORED_AGENTS[_is_small(setup, facts)]
+    local_steps = tuned_steps(setup.method, facts)
+    short, long = (max(gradients // local_steps, c.RATE_ROUNDS) for gradients in RATE_GRADIENTS)
+    scored_agents = SCORED_AGENTS[is_small(setup, facts)]
 
     def score(index: int, rounds: int, agents: int = 0) -> Score:
-        if not 0 <= index < len(c.LEARNING_RATES):
+        if not 0 <= index < len(LEARNING_RATES):
             return FAILED
-        method = setup.method.tuned(facts.with_smoothness(1 / c.LEARNING_RATES[index]))
+        method = setup.method.tuned(facts.with_smoothness(1 / LEARNING_RATES[index]))
         return scorer.score(method, [STEP], rounds, agents)
 
     log.info("searching for the step size; a number for algorithm.step_size skips these trials")
-    best = c.LEARNING_RATES.index(c.FIRST_RATE)
+    best = LEARNING_RATES.index(FIRST_RATE)
     while score(best + 1, short) < score(best, short):
         best += 1
     while best > 0 and score(best - 1, short) <= score(best, short):
@@ -107,38 +92,39 @@ def search(setup: Setup, facts: Facts, problem: Problem) -> float:
         scored_agents = 0
     while best > 0 and score(best - 1, long, scored_agents) <= score(best, long, scored_agents):
         best -= 1
-    return 1 / (c.RATE_MARGIN * c.LEARNING_RATES[best])
+    return RATE_MARGIN * LEARNING_RATES[best]
 
 
-def refine(setup: Setup, facts: Facts, scorer: Scorer, names: list[str]) -> dict[str, Any]:
-    """Return values for all keys on "auto", from long trials that vary the keys `names`. COLLECTIVE.
+def refine(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> dict[str, Any]:
+    """Return values for all keys on "auto", from long trials that vary the keys of the plan. COLLECTIVE.
 
-    A key moves for as long as the score improves. Every method gets the rounds of `REFINING_TRIALS` whole trials.
+    A key moves for as long as the score improves.
     """
     method: Any = setup.method
-    gradients_per_round = _local_steps(method, facts) * getattr(setup.oracle.estimator, "steps", 1)
-    rounds = min(c.REFINING_ROUNDS, max(c.REFINING_GRADIENTS // gradients_per_round, c.RATE_ROUNDS))
+    names = list(plan.keys)
+    # A short trial on a convex problem may show that a longer step is faster, but not that a shorter one is.
+    only_grows = setup.problem.convex and names == [STEP]
 
     def score(factors: Factors, rival: Score) -> Score:
-        if scorer.rounds_spent >= c.REFINING_TRIALS * rounds:
+        if scorer.rounds_spent >= plan.trials * plan.rounds or (only_grows and factors[STEP] < 1):
             return FAILED
         try:
             candidate = _candidate(method, facts, factors)
         except ConfigError:  # A key is out of its range.
             return FAILED
-        return scorer.score(candidate, names, rounds, c.SCORED_AGENTS[True], rival)
+        return scorer.score(candidate, names, plan.rounds, SCORED_AGENTS[True], rival)
 
     log.info(f"searching for {', '.join(names)}; numbers for these keys of [algorithm] skip the trials")
     factors = dict.fromkeys(names, 1.0)
     best = score(factors, FAILED)
-    for _ in range(c.REFINING_TRIALS):
+    for _ in range(plan.trials):
         if best < FAILED:
             break
         factors[names[0]] /= c.STRONG_RESTART_DIVISOR
         best = score(factors, FAILED)
     if best == FAILED:
         return {}
-    for step_ratio, other_ratio in c.REFINING_MOVES:
+    for step_ratio, other_ratio in REFINING_MOVES:
         ratios = dict.fromkeys(names, other_ratio) | {STEP: step_ratio}
         moves = [(name, move) for name in names for move in (ratios[name], 1 / ratios[name])]
         before = None
@@ -149,15 +135,10 @@ def refine(setup: Setup, facts: Facts, scorer: Scorer, names: list[str]) -> dict
                 while (found := score(moved, best)).clearly_beats(best):
                     factors, best = moved, found
                     moved = factors | {name: factors[name] * move}
+    if only_grows and best.stage is not Stage.CONVERGED:  # An instability may not have shown yet.
+        factors[STEP] = max(1.0, factors[STEP] / 2**0.5)
     chosen = _candidate(method, facts, factors)
     return {field.name: getattr(chosen, field.name) for field in fields(method) if is_auto(method, field.name)}
-
-
-def _local_steps(method: Any, facts: Facts) -> int:
-    """Return the local steps of a round, which may depend on keys that are "auto"."""
-    if math.isnan(facts.L):
-        facts = facts.with_smoothness(1.0)
-    return local_steps_of(method.tuned(facts))
 
 
 def _candidate(method: Any, facts: Facts, factors: Factors) -> Any:
@@ -176,9 +157,11 @@ def _candidate(method: Any, facts: Facts, factors: Factors) -> Any:
 
 
 def raced(made: Setup, facts: Facts, losses: Losses) -> float:
-    """`search` with all agents in this process, as released versions offer it."""
+    """Return the L of `learning_rate` with all agents in this process, as released versions offer it."""
     facts = facts.with_smoothness(math.nan)
     problem = losses(np.arange(facts.agents), sample_stride(facts))
     rows = made.start if len(made.start) == facts.agents else made.start[0]
     start = np.broadcast_to(rows, (problem.n, problem.d)).astype(np.float64)
-    return search(Setup(made.method, InProcess(made.graph, made.weights), made.oracle, start), facts, problem)
+    return 1 / learning_rate(
+        Setup(made.method, InProcess(made.graph, made.weights), made.oracle, start), facts, problem
+    )
