@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections import Counter
+from collections.abc import Iterator
 
 from decentral.errors import GraphError, listing
 
@@ -13,6 +14,22 @@ from .links import Links
 
 GROUPED = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}")
 """A number whose point or comma may separate thousands."""
+PLAIN_LETTERS = str.maketrans("øłđðħı", "olddhi") | str.maketrans({"æ": "ae", "œ": "oe", "þ": "th"})
+"""Letters that Unicode does not split into a plain letter and an accent."""
+DIGRAPHS = str.maketrans({"ä": "ae", "ö": "oe", "ü": "ue", "ø": "oe", "å": "aa"})
+SEPARATOR = re.compile(r"(?<=[^\W\d_])[ ._'’‐–-]+(?=[^\W_])")
+"""Spacing or punctuation within a name, after a letter. Between digits it has a meaning."""
+MOST_SPELLINGS = 5
+
+
+def _plain_forms(name: str) -> Iterator[str]:
+    """Yield a name without case, accents and separators: "zurich" and "zuerich" for "Zürich"."""
+    text = unicodedata.normalize("NFKC", name).casefold()
+    text = re.sub("[\u00ad\u200b\ufeff]", "", text)  # invisible
+    text = " ".join(text.rstrip(".").split())
+    for form in dict.fromkeys([text, text.translate(DIGRAPHS)]):
+        without_accents = re.sub("[\u0300-\u036f]", "", unicodedata.normalize("NFD", form))
+        yield SEPARATOR.sub("", without_accents.translate(PLAIN_LETTERS))
 
 
 def warn_of_names(links: Links, what: str) -> None:
@@ -20,11 +37,12 @@ def warn_of_names(links: Links, what: str) -> None:
     words = [node for node in links.nodes if not numeric([node])]
     spellings: dict[str, list[str]] = {}
     for node in words:
-        normalized = " ".join(unicodedata.normalize("NFKC", node).casefold().rstrip(".").split())
-        spellings.setdefault(normalized, []).append(node)
-    if alike := next((names for names in spellings.values() if len(names) > 1), None):
+        for form in _plain_forms(node):
+            spellings.setdefault(form, []).append(node)
+    if alike := list(dict.fromkeys(listing(names) for names in spellings.values() if len(names) > 1)):
+        shown = " and ".join(alike[:MOST_SPELLINGS])
         links.warn(
-            f"{what}: {listing(alike)} differ only in case, spacing or punctuation, but are read as different agents"
+            f"{what}: {shown} differ only in case, accents, spacing or punctuation, but are read as different agents"
         )
     elif 0 < len(words) <= 2 < len(links.nodes) - len(words):
         links.warn(f"{what}: the nodes are numbers, except for {listing(words)}; check the lines with these names")

@@ -54,3 +54,23 @@ def test_multiline_lists_are_refused(read, source):
 
 def test_weights_are_not_silently_neighbors(read):
     assert 'format = "edges"' in read("a.adjlist", "0 1 3\n0 2 1\n2 3 1").note
+
+
+@pytest.mark.parametrize(
+    ("name", "other", "warns"),
+    [
+        ("Zürich", "Zurich", True),
+        ("Zürich", "Zuerich", True),
+        ("Łódź", "Lodz", True),
+        ("Tromsø", "Tromso", True),
+        ("St. Gallen", "St-Gallen", True),
+        ("L’Aquila", "L'Aquila", True),
+        ("r1-11", "r11-1", False),
+        ("a", "a'", False),
+        ("かき", "かぎ", False),
+    ],
+)
+def test_two_spellings_of_a_site(read, name, other, warns):
+    note = read("a.csv", f"source,target\n{name},Milan\nMilan,Lyon\nlyon,{other}\nLyon,{other}\n").note
+    assert (f'"{name}", "{other}"' in note) == warns
+    assert '"Lyon", "lyon"' in note
