@@ -279,6 +279,8 @@ takes, and repeats their default or type only where it differs.
 If an override selects another method, compressor, estimator, problem, data set, split or graph family, the new one starts
 from its own defaults, and the command lists the keys that it dropped. A new method keeps the estimator and, if it
 takes one, the compressor. A new data set keeps `split`, `weighting` and `fallback`. A new family keeps `agents`, `seed` and `weights`.
+A new `estimator.name` keeps `batch`, `steps`, `sampling`, `replacement` and `proportional`, and a new `compressor.name`
+keeps `k` and `fraction`, if it has these keys.
 
 ## Code that a configuration can run
 

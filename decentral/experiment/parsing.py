@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from decentral import algorithms, compressors, data, logs, problems
+from decentral import algorithms, compressors, data, estimators, logs, problems
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.data import decoding
 from decentral.errors import MAX_DIGITS, ConfigError, DataError, integer_of, nearest, unknown_key
@@ -350,17 +350,22 @@ CHOICES = {
     "graph.weights.name": ("metropolis", ()),
 }
 """Keys that choose a component: the default, and the sibling keys that are kept if another one is chosen."""
+SAMPLE_KEYS = {"batch", "steps", "sampling", "replacement", "proportional"}
+"""The keys of an estimator that decide which samples a round uses."""
+SPARSITY_KEYS = {"k", "fraction"}
+"""The two ways to say how many entries a compressor sends."""
 
 
 def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator[str]:
     """Apply the overrides in place, and yield a message for each one that drops keys.
 
     A newly chosen component starts from its defaults, so the file's keys for the previous one are dropped.
+    The exceptions are in `CHOICES` and `_shared_keys`.
     """
     given: list[str] = []
     dropped: set[str] = set()
-    for one in overrides:
-        path, value = _split_override(one) if isinstance(one, str) else one
+    pairs = [_split_override(one) if isinstance(one, str) else one for one in overrides]
+    for path, value in pairs:
         keys, table = path.split("."), content
         check_limits([value], f"the override of {path[:40]}", len(keys) - 1)
         for key in keys[:-1]:
@@ -378,7 +383,8 @@ def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator
                 raise ConfigError(f"cannot remove {path}: the configuration has no such key{nearest(key, table)}")
             del table[key]
             continue
-        if path in CHOICES and (stale := _dropped_keys(content, table, path, value, given)):
+        shared = _shared_keys(table, path, value, dict(pairs))
+        if path in CHOICES and (stale := _dropped_keys(content, table, path, value, given + shared)):
             dropped |= stale.keys()
             for name in stale:
                 del (content if name == "data" else table)[name.rpartition(".")[2]]
@@ -414,6 +420,27 @@ def value_of(text: str) -> Any:
         return text.strip()
     except RecursionError:
         raise ConfigError(f'the value "{text[:20]}…" {TOO_DEEP}') from None
+
+
+def _shared_keys(table: Mapping[str, Any], path: str, name: Any, overrides: Mapping[str, Any]) -> list[str]:
+    """Return the keys that a new estimator or compressor keeps, so that a round has the same samples or entries."""
+    parent = path.rpartition(".")[0]
+    keys: set[str] = set()
+    if path == "algorithm.estimator.name" and table.keys() & SAMPLE_KEYS:
+        keys = SAMPLE_KEYS & _keys_of(estimators.load(str(name)))
+        if name not in estimators.NAMES or table.get("name") not in estimators.NAMES:
+            keys &= {"batch"}  # A user's class may mean something else by the others.
+        if isinstance(table.get("batch"), list) and "proportional" not in keys:  # It has one batch for all agents.
+            keys.discard("batch")
+    if path == "algorithm.compressor.name" and name in compressors.NAMES:
+        has_new_size = any(f"{parent}.{key}" in overrides for key in SPARSITY_KEYS)
+        if not has_new_size and _keys_of(compressors.load(name)) >= SPARSITY_KEYS:
+            keys = SPARSITY_KEYS
+    return [f"{parent}.{key}" for key in keys]
+
+
+def _keys_of(component: Any) -> set[str]:
+    return set(inspect.signature(component).parameters)
 
 
 def _dropped_keys(

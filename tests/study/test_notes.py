@@ -56,8 +56,8 @@ def ran(written, command, tmp_path):
         ),
         (
             'algorithm = { name = "lead", estimator = { name = "saga", batch = 7 } }',
-            'vary.algorithm.estimator.name = ["saga", "sgd"]',
-            [f"algorithm.estimator.batch = 7 for sgd: {DEFAULTS}"],
+            'vary.algorithm.estimator.name = ["saga", "sgd", "full"]',
+            [f"algorithm.estimator.batch = 7 for full: {DEFAULTS}"],
         ),
         (
             'algorithm = { name = "lead", step_size = 0.05 }',
