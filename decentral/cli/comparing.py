@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from decentral import logs
 from decentral.cli.arguments import split_list
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, counted
 from decentral.launcher import launched_rank
 
 if TYPE_CHECKING:
@@ -64,13 +64,18 @@ def add_shared_arguments(parser: ArgumentParser) -> None:
 def timed_runs(options: Namespace) -> list[Run]:
     """Read the runs with the requested modelled time, and report incomplete studies and other versions."""
     from decentral.report.comparison import priced
-    from decentral.report.runs import other_versions, progress_of, read_runs
+    from decentral.report.runs import other_versions, progress_of, read_runs, unlisted_runs
 
     with logs.listening(logs.to_stderr, mute=launched_rank() > 0):
         for folder in options.folders:
             started, planned = progress_of(Path(folder))
             if started < planned:
                 log.info(f"{folder} has {started} of the {planned} runs of its study; the others have not started")
+            if others := unlisted_runs(Path(folder)):
+                log.info(
+                    f"{folder} leaves out {counted(len(others), 'run')} that its study had with other settings; "
+                    f"to include all runs, give {Path(folder) / '*'}"
+                )
         runs = read_runs(*options.folders)
         for note in other_versions(runs):
             log.info(note)

@@ -454,11 +454,24 @@ def other_versions(runs: Sequence[Run]) -> list[str]:
     ]
 
 
+def listed_runs(study: Path) -> list[str]:
+    """Return the names of the run folders of a study, or [] if the folder is not a study's."""
+    if not (study / LISTED).is_file():
+        return []
+    return [name for name in (study / LISTED).read_text(encoding="utf-8").split("\n") if name]
+
+
+def unlisted_runs(study: Path) -> set[str]:
+    """Return the names of the runs in a study's folder that are not part of the study."""
+    names = listed_runs(study)
+    if not names:
+        return set()
+    return {path.parent.name for path in study.glob("*/run.json")}.difference(names)
+
+
 def progress_of(study: Path) -> tuple[int, int]:
     """Return the numbers of started and of planned runs of a study. Both are 0 if the folder is not a study's."""
-    if not (study / LISTED).is_file():
-        return 0, 0
-    names = [name for name in (study / LISTED).read_text(encoding="utf-8").split("\n") if name]
+    names = listed_runs(study)
     return sum((study / name / "run.json").is_file() for name in names), len(names)
 
 
@@ -475,7 +488,7 @@ def find_runs(path: Path) -> list[Path]:
         elif len(here.relative_to(path).parts) >= SEARCH_DEPTH:
             below.clear()
         elif LISTED in files:
-            below[:] = [name for name in (here / LISTED).read_text(encoding="utf-8").split("\n") if name in below]
+            below[:] = [name for name in listed_runs(here) if name in below]
             continue
         below[:] = sorted(name for name in below if not name.startswith("."))
     return found

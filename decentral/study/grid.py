@@ -16,12 +16,14 @@ The runs have ordinary run folders below OUT/NAME of the study. Finished runs ar
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import json
 import math
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, fields
 from dataclasses import field as dataclass_field
 from dataclasses import replace as with_fields
@@ -45,11 +47,11 @@ from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.prepare import setup
 from decentral.registry import construct
 from decentral.report.comparison import Comparison, compared
-from decentral.report.runs import LISTED, STUDY, Run, check_study, read_runs
+from decentral.report.runs import LISTED, STUDY, Run, check_study, listed_runs, read_runs, unlisted_runs
 from decentral.report.tidy import by_run, to_csv
 from decentral.report.tuned import StoredTuning
 from decentral.runner.relabel import relabel
-from decentral.storage.folder import write_text
+from decentral.storage.folder import Lock, write_text
 from decentral.storage.records import read_run_record
 from decentral.study.dropped import Dropped, dropped_keys, notes_on
 
@@ -100,6 +102,7 @@ class Study:
         samples_per_round: The value of that key, or 0.
         tuning: What `decentral tune` says about a study that it wrote.
         options: Those with which `compare` shows the runs as they were tuned.
+        adds_seeds: Whether an override chose the seeds. The runs then join those of the same study with other seeds.
     """
 
     folder: Path
@@ -108,6 +111,14 @@ class Study:
     samples_per_round: int = 0
     tuning: StoredTuning = StoredTuning()
     options: Sequence[str] = ()
+    adds_seeds: bool = False
+
+    @property
+    def digest(self) -> str:
+        """A hash of the runs that does not depend on the seeds."""
+        experiments = [run.experiment for run in self.runs]
+        names = {replace(e, seed=0).folder.name for e in experiments if e.seed == experiments[0].seed}
+        return hashlib.sha256(json.dumps(sorted(names)).encode()).hexdigest()[:16]
 
     @property
     def folders(self) -> list[Path]:
@@ -130,7 +141,8 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
 
 def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Path) -> Study:
     """Do what `load` does with the content of a file. `path` gives the default name, and the folder of `study.base`."""
-    of_study = [one for one in overrides if (one if isinstance(one, str) else one[0]).startswith("study.")]
+    overridden = set(map(_key_of, overrides))
+    of_study = [one for one in overrides if _key_of(one).startswith("study.")]
     overrides = [one for one in overrides if one not in of_study]
     list(override(tables, of_study))
     table = tables.pop("study", None)
@@ -179,7 +191,15 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     _check_methods(study, [run.experiment for run in runs.values()])
     ordered = sorted(runs.values(), key=lambda run: run.experiment.setting)
     tuning = StoredTuning(study.tuned_for, study.tuned_keys)
-    return Study(first.folder.parent / first.name, ordered, notes_on(dropped), study.samples_per_round, tuning)
+    adds_seeds = "seed" in overridden or ("study.seeds" in overridden and isinstance(study.seeds, list))
+    folder = first.folder.parent / first.name
+    return Study(folder, ordered, notes_on(dropped), study.samples_per_round, tuning, adds_seeds=adds_seeds)
+
+
+def _key_of(one: Override) -> str:
+    if isinstance(one, str):
+        return one.partition("=")[0].strip()
+    return one[0]
 
 
 def _shared_tables(base: Mapping[str, Any], overrides: Sequence[Override]) -> dict[str, Any]:
@@ -342,19 +362,49 @@ def begin(study: Study) -> int:
         read_run_record(run.experiment.folder)  # refuses a newer format before any worker meets it
         relabel(run.experiment)
     names = [folder.name for folder in study.folders]
-    content = formats.stamp("study") | {"dropped": study.dropped} | to_builtins(study.tuning)
-    write_text(study.folder / STUDY, json.dumps(content) + "\n")
-    write_text(study.folder / LISTED, "\n".join(names) + "\n")
-    return sum(path.parent.name not in names for path in study.folder.glob("*/run.json"))
+    dropped = dict(study.dropped)
+    with _turn(study):
+        if stored := _joined(study):
+            names = list(dict.fromkeys([*listed_runs(study.folder), *names]))
+            for note, concerned in stored.get("dropped", {}).items():
+                dropped[note] = sorted({*concerned, *dropped.get(note, ())})
+        content = formats.stamp("study") | {"dropped": dropped, "digest": study.digest} | to_builtins(study.tuning)
+        write_text(study.folder / LISTED, "\n".join(names) + "\n")
+        write_text(study.folder / STUDY, json.dumps(content) + "\n")
+        return len(unlisted_runs(study.folder))
+
+
+def _joined(study: Study) -> dict[str, Any]:
+    """Return the content of study.json if this study adds seeds to the stored one, and otherwise {}."""
+    with suppress(OSError, ValueError, AttributeError):
+        stored: dict[str, Any] = json.loads((study.folder / STUDY).read_text(encoding="utf-8"))
+        if study.adds_seeds and stored.get("digest") == study.digest:
+            return stored
+    return {}
+
+
+@contextmanager
+def _turn(study: Study) -> Iterator[None]:
+    """Let one job of an array at a time update the files of a study."""
+    lock = Lock(study.folder / ".turn")
+    lock.take(math.inf)
+    try:
+        yield
+    finally:
+        lock.release()
 
 
 def summary(study: Study) -> Comparison | None:
     """Write study.csv, with a row per existing run. Return the comparison of these runs, or None if there are none."""
-    folders = [folder for folder in study.folders if (folder / "run.json").exists()]
-    if not folders:
-        return None
-    comparison = compared(read_runs(*folders))
-    write_text(study.folder / "study.csv", to_csv(by_run(comparison)))
+    with _turn(study):
+        folders = study.folders
+        if _joined(study):
+            folders = [study.folder / name for name in listed_runs(study.folder)]
+        folders = [folder for folder in folders if (folder / "run.json").exists()]
+        if not folders:
+            return None
+        comparison = compared(read_runs(*folders))
+        write_text(study.folder / "study.csv", to_csv(by_run(comparison)))
     return comparison
 
 
