@@ -72,7 +72,15 @@ def without_freedoms(freedoms: Sequence[str], runs: Sequence[Run]) -> Remedies:
             if not found or not _bears_the_loss_of(freedom, run):
                 return ()
             remedies += found
+    if "local steps" in freedoms:
+        remedies += _batches_for_one_step(runs)
     return _distinct(remedies)
+
+
+def _batches_for_one_step(runs: Sequence[Run]) -> Remedies:
+    """Return the batches with which the methods that lose their local steps draw the samples of `equal_samples`."""
+    stepping = {_method(run) for run in runs if "local steps" in (run.freedoms or ())}
+    return tuple(remedy for remedy in equal_samples(runs, in_one_step=True) if remedy.method in stepping)
 
 
 def _without(freedom: str, run: Run, same_method: Sequence[Run]) -> Remedies:
@@ -114,8 +122,11 @@ def _bears_the_loss_of(freedom: str, run: Run) -> bool:
     return step * smoothness <= 1
 
 
-def equal_samples(runs: Sequence[Run]) -> Remedies:
-    """Return the batches with which all runs draw as many samples per round as the one that draws most."""
+def equal_samples(runs: Sequence[Run], in_one_step: bool = False) -> Remedies:
+    """Return the batches with which all runs draw as many samples per round as the one that draws most.
+
+    With `in_one_step`, they are the batches for runs that no longer take local steps.
+    """
     most = max(run.run_record.cost.samples_per_round or 0.0 for run in runs)
     batches: dict[str, int] = {}
     remedies: list[Remedy] = []
@@ -123,7 +134,11 @@ def equal_samples(runs: Sequence[Run]) -> Remedies:
         samples, batch = run.run_record.cost.samples_per_round, run.settings.get("algorithm.estimator.batch")
         if not samples or not isinstance(batch, int):
             return ()
+        if in_one_step:
+            samples = batch
         needed = round(batch * most / samples)
+        if needed != batch and not in_one_step and _has_chosen_steps(run):  # They would adapt to the batch.
+            return ()
         fewest = min((holding.samples for holding in run.run_record.holdings), default=0)
         if not math.isclose(needed * samples, batch * most) or needed > fewest:
             return ()
@@ -132,6 +147,10 @@ def equal_samples(runs: Sequence[Run]) -> Remedies:
         if needed != batch:
             remedies += for_methods([run], "algorithm.estimator.batch", needed)
     return _distinct(remedies)
+
+
+def _has_chosen_steps(run: Run) -> bool:
+    return _parameters(run).get("local_steps", 1) != 1 and run.settings.get("algorithm.local_steps", "auto") == "auto"
 
 
 def stricter_target(metric: str, level: float, runs: Sequence[Run], to: Mapping[str, float]) -> Remedies:

@@ -7,6 +7,7 @@ The configurations decide, so a run counts even if it diverged, crashed or misse
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 
 import numpy as np
 
@@ -67,6 +68,7 @@ def uneven_notes(together: Sequence[Group], to: Mapping[str, float]) -> list[Not
     for methods in places.values():
         found = [
             *_samples(methods, started),
+            *_samples_of_estimators(methods, started),
             *_freedoms(methods, started),
             *_delay_and_parts(methods, started),
             *_estimators(methods),
@@ -74,7 +76,19 @@ def uneven_notes(together: Sequence[Group], to: Mapping[str, float]) -> list[Not
         ]
         for reason, note in (*found, *_compression(methods)):
             notes.setdefault(reason, note)
+    if "samples" in notes:
+        notes["samples"] = _reconciled(notes["samples"], notes.values())
     return [*_settings(together), *notes.values(), *_coarse_records(together, to), *_disagreement(together, to)]
+
+
+def _reconciled(note: Note, others: Iterable[Note]) -> Note:
+    """Return a note whose remedy includes each other remedy that gives one of its keys another value."""
+    own = {(remedy.method, remedy.key): remedy for remedy in note.remedy}
+    for other in others:
+        theirs = {(remedy.method, remedy.key): remedy for remedy in other.remedy}
+        if any(own.get(key, remedy) != remedy for key, remedy in theirs.items()):
+            own |= theirs
+    return replace(note, remedy=tuple(own.values()))
 
 
 def _settings(together: Sequence[Group]) -> Iterator[Note]:
@@ -152,7 +166,20 @@ def _samples(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, No
     shown = parts if len(parts) <= 4 else [*parts[:2], "…", parts[-1]]
     finding = f"samples per round differ ({'; '.join(shown)})"
     in_words = "use a minibatch estimator for all methods, with study.samples_per_round"
+    if any(run.run_record.choice for run in started):
+        in_words = 'leave algorithm.estimator.batch to rounds = "auto" for all methods'
     yield "samples", _uneven(finding, remedies.equal_samples(started), in_words=in_words)
+
+
+def _samples_of_estimators(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, Note]]:
+    """Yield a topic and a note if the minibatch estimators of one method drew different numbers of samples."""
+    for method, runs in methods.items():
+        by_estimator: dict[str, list[Run]] = {}
+        for run in runs:
+            name = run.settings.get("algorithm.estimator.name", "full")
+            if name != "full" and run.run_record.cost.samples_per_round:
+                by_estimator.setdefault(f"{method} with {name}", []).append(run)
+        yield from _samples(by_estimator, started)
 
 
 def _estimators(methods: Methods) -> Iterator[tuple[str, Note]]:

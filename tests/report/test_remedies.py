@@ -237,3 +237,24 @@ def test_an_unknown_method_of_a_study_is_refused(command):
     Path("s.toml").write_text('algorithm = "lead"\n[study]\nmethods.laed.algorithm.momentum = 0')
     done = command("study", "s.toml")
     assert done.status == 2 and "laed" in done.err and "lead" in done.err
+
+
+def lead_with(estimator, batch, **keys):
+    return {"name": "lead", "estimator": {"name": estimator, "batch": batch}} | keys
+
+
+@pytest.mark.parametrize(
+    "methods",
+    [
+        *([lead_with("saga", 2, local_steps=4), lead_with("saga", batch, name="cedas")] for batch in (2, 8, 16)),
+        [lead_with("saga", 8), lead_with("svrg", 1)],
+    ],
+)
+def test_all_remedies_together_give_equal_samples(command, no_search, methods):
+    methods = [method | {"mixing_step": 0.5} for method in methods]
+    comparison = Comparison(SETTING | {"rounds": 2}, methods, True)
+    _, notes = comparison.run(command, "before")
+    remedies = {remedy for note in notes if note.line.startswith("Uneven") for remedy in note.remedy}
+    assert len({remedy.path for remedy in remedies}) == len(remedies)
+    runs, _ = comparison.run(command, "after", [("", remedy.override) for remedy in remedies])
+    assert len({run.run_record.cost.samples_per_round for run in runs}) == 1

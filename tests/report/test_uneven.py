@@ -77,10 +77,8 @@ def test_other_samples(ran):
 )
 def test_a_freedom_that_only_some_had(ran, freedom, keys):
     (note,) = said(ran("lead", **keys), ran("cedas"))
-    advice = re.fullmatch(
-        rf"only LEAD used {freedom}: for lead, set algorithm.(\w+) = ([\d.]+), unless .* by design", note
-    )
-    followed = keys | {advice[1]: json.loads(advice[2]), "batch": 10}
+    assert re.fullmatch(rf"only LEAD used {freedom}: for lead, set .*, unless .* by design", note)
+    followed = keys | {key: json.loads(value) for key, value in re.findall(r"(\w+) = ([\d.]+)", note)}
     assert not said(ran("lead", **followed), ran("cedas"))
 
 
@@ -100,7 +98,7 @@ def test_published_removes_a_searched_over_relaxation(ran):
 def test_a_local_optimizer(ran):
     assert said(ran("lead", estimator={"name": "momentum", "steps": 5, "batch": 2}), ran("cedas")) == [
         "only LEAD used local steps and momentum: for lead, set algorithm.estimator.steps = 1 and "
-        "algorithm.estimator.momentum = 0, unless the methods are to differ by design",
+        "algorithm.estimator.momentum = 0 and algorithm.estimator.batch = 10, unless the methods are to differ by design",
         "algorithm.estimator differs (momentum for LEAD; saga for CEDAS): use the same for all methods",
     ]
 
