@@ -16,7 +16,7 @@ import numpy as np
 from decentral.errors import ConfigError, unknown
 from decentral.report.groups import Group, groups
 from decentral.report.runs import COSTS, Run, Source, as_runs, cost_named, networks_of
-from decentral.report.targets import chosen, finite, median_best, spent
+from decentral.report.targets import chosen, finite, least_spent, median_best, spent
 
 SORTS = (*COSTS, "bytes", "measured", "best", "study")
 MORE = 1e200  # stands for the cost of a run that did not reach the target: more than that of any other
@@ -37,6 +37,7 @@ class Row:
         metrics: The metrics of the target.
         ratios: For each cost, the median divided by the smallest median among the rows with the same `Group.place`.
             A cost is missing if the row has no median of it, or that median is 0, or the times are of several networks.
+        least_costs: For each run, the lowest costs that it may have had, if the target was checked only in some rounds.
     """
 
     group: Group
@@ -45,6 +46,7 @@ class Row:
     ratio: float | None = None
     metrics: tuple[str, ...] = ()
     ratios: dict[str, float] = field(default_factory=dict)
+    least_costs: Mapping[Run, dict[str, Any]] = field(default_factory=dict)
 
     def wins(self, cost: str) -> bool:
         """Return whether this row is the cheapest in its setting, or ties with the cheapest."""
@@ -105,6 +107,14 @@ class Row:
         """Return the median of a cost in `spread`."""
         return self.spread[cost][1]
 
+    def uncertainty(self, cost: str) -> float:
+        """Return the factor by which the `median` may be too high. It is 1 if the target was checked in every round."""
+        _, least, _ = quartiles(self.least_costs.get(run, spent).get(cost, MORE) for run, spent in self.told)
+        median = self.median(cost)
+        if not (least and median):
+            return 1.0
+        return median / least
+
     def final_values(self, metric: str) -> list[float]:
         """Return the last value of a metric in each run that has one. It is infinitely bad after a divergence or a crash.
 
@@ -118,6 +128,17 @@ class Row:
             elif recorded.size and not (run.status == "target" and metric in (run.run_record.target or {})):
                 values.append(float(recorded[-1]))
         return values
+
+
+def is_unresolved(ratio: float, uncertainty: float, other_uncertainty: float) -> bool:
+    """Whether the traces show neither a tie nor an order, for a cost that is `ratio` times another.
+
+    The other arguments are the `Row.uncertainty` of each.
+    """
+    is_coarse = max(uncertainty, other_uncertainty) > 1 + TIE
+    is_higher = ratio / uncertainty >= 1 + TIE
+    is_lower = ratio * other_uncertainty <= 1 / (1 + TIE)
+    return is_coarse and not is_higher and not is_lower
 
 
 def quartiles(values: Iterable[float | None]) -> tuple[float | None, ...]:
@@ -151,7 +172,8 @@ def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None
     rows = []
     for group in groups(runs):
         spendings = tuple(spent(run, target) for run in group.runs)
-        rows.append(Row(group, spendings, median_best(group.runs, metric), metrics=tuple(target)))
+        least = {run: least_spent(run, target) for run in group.runs}
+        rows.append(Row(group, spendings, median_best(group.runs, metric), metrics=tuple(target), least_costs=least))
 
     def order(row: Row) -> tuple[bool, float, float]:
         if sort == "study":

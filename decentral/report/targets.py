@@ -207,6 +207,17 @@ def resolution(run: Run, target: Mapping[str, float]) -> int:
     return int(rounds[row] - rounds[:row][misses].max(initial=0))
 
 
+def least_spent(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
+    """Return `spent` for the earliest round in which the run may have reached the target."""
+    costs = spent(run, target)
+    unchecked = resolution(run, target) - 1
+    if unchecked < 1:
+        return costs
+    earliest = costs["rounds"] - unchecked
+    known = [name for name, cost in costs.items() if cost is not None]
+    return costs | {name: float(np.interp(earliest, run.trace["round"], run.along(name))) for name in known}
+
+
 def resolution_notes(runs: Sequence[Run], target: Mapping[str, float]) -> list[Note]:
     """Say by how much the rows of the traces may overstate the costs."""
     shares = [(gap - 1) / spent(run, target)["rounds"] for run in runs if (gap := resolution(run, target))]

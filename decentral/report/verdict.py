@@ -11,7 +11,7 @@ import numpy as np
 
 from decentral.logs import number
 from decentral.report.groups import listed, method_titles, problem_text, quoted
-from decentral.report.rows import MORE, TIE, Row, with_ratios
+from decentral.report.rows import MORE, TIE, Row, is_unresolved, with_ratios
 from decentral.report.runs import Run, networks_of
 from decentral.report.targets import finite, target_text
 from decentral.report.unlearned import with_warning
@@ -19,6 +19,7 @@ from decentral.storage.records import DONE
 
 NOUNS = {"modelled seconds": "modelled", "bytes": "bytes_per_agent", "rounds": "rounds", "gradients": "gradients"}
 """The costs that the summary compares, by the word that it uses for them."""
+TOO_RARELY = "because the target was checked too rarely"
 NEARLY = 0.9
 """The share of all settings that a label must have to be ranked."""
 
@@ -33,6 +34,7 @@ class Ranking:
         samples: For each label, the costs in which exceptions are counted: `costs`, or with one setting those of its seeds.
         unit: What a sample is: "settings" or "seeds".
         order: The labels.
+        uncertainties: For each label, the median of its `Row.uncertainty` over the settings.
     """
 
     noun: str
@@ -40,6 +42,7 @@ class Ranking:
     samples: dict[str, dict[Any, float]]
     unit: str
     order: list[str]
+    uncertainties: dict[str, float]
 
     def ratio(self, label: str, other: str = "") -> float:
         """How many times more a label spends than another, by default the cheapest: the median over the settings."""
@@ -47,6 +50,17 @@ class Ranking:
 
     def sample_ratios(self, label: str, other: str) -> list[float]:
         return _ratios(self.samples[label], self.samples[other])
+
+    def is_unresolved(self, label: str, other: str) -> bool:
+        return is_unresolved(self.ratio(label, other), self.uncertainties[label], self.uncertainties[other])
+
+    @property
+    def contenders(self) -> list[str]:
+        """The labels that may be the cheapest if the traces leave that open, and otherwise []."""
+        unresolved = [label for label in self.order[1:] if self.is_unresolved(label, self.order[0])]
+        if not unresolved:
+            return []
+        return list(dict.fromkeys([*self.leaders, *unresolved]))
 
     @property
     def leaders(self) -> list[str]:
@@ -87,6 +101,8 @@ def opening(rows: Sequence[Row], to: Mapping[str, float]) -> str:
         return ""
     if len(rows) == 1:
         return f"{task}: {quoted(rows[0].label)} reached the target in {rows[0].median('rounds'):,.0f} rounds."
+    if any(_ranked(noun, rows).contenders for noun in ("rounds", "bytes")):
+        return with_warning(f"{task}.", rows)
     winners = f"{listed(rounds)} needed the fewest rounds and bytes to reach the target"
     if rounds != traffic:
         winners = (
@@ -155,7 +171,10 @@ def _fastest(rows: Sequence[Row]) -> Iterator[str]:
     if {key.partition(".")[0] for group in times for key in group.place} == {"graph"} and _is_ranked("modelled", rows):
         least = min(times.values())
         names = [group.located for group, time in times.items() if time < (1 + TIE) * least]
-        yield f"Fastest of all, after {number(least)} modelled seconds: {listed(names)}"
+        uncertainties = {row.group: row.uncertainty("modelled") for row in rows}
+        fastest, *others = sorted(times, key=times.__getitem__)
+        if not any(is_unresolved(times[one] / least, uncertainties[one], uncertainties[fastest]) for one in others):
+            yield f"Fastest of all, after {number(least)} modelled seconds: {listed(names)}"
 
 
 def _is_ranked(cost: str, rows: Sequence[Row]) -> bool:
@@ -178,7 +197,8 @@ def _claims(rows: Sequence[Row], first: str) -> list[tuple[Ranking, Claim]]:
     for noun in sorted(NOUNS, key=lambda noun: noun != first):
         ranking = _ranked(noun, _at_their_best(rows, NOUNS[noun]))
         winner = claims[0][0].order[0] if claims else ""
-        if _is_ranked(NOUNS[noun], rows) and len(ranking.order) > 1 and winner not in ranking.leaders:
+        may_lead = winner in (ranking.contenders or ranking.leaders)
+        if _is_ranked(NOUNS[noun], rows) and len(ranking.order) > 1 and not may_lead:
             claims.append((ranking, _claim(ranking, _rivals(ranking, methods, winner), opening=not claims)))
     return claims
 
@@ -189,9 +209,11 @@ def _ranked(noun: str, rows: Sequence[Row]) -> Ranking:
     decided = {row.group.where for row in rows if cost in row.ratios}
     costs: dict[str, dict[str, float]] = {}
     seeds: dict[str, dict[Any, float]] = {}
+    factors: dict[str, list[float]] = {}
     for row in rows:
         if row.group.where in decided and row.told and row.median(cost) != 0:
             costs.setdefault(row.group.label, {})[row.group.where] = row.ratios.get(cost, MORE)
+            factors.setdefault(row.group.label, []).append(row.uncertainty(cost))
             seed_of = dict(zip(row.group.runs, row.group.seeds, strict=True))
             seeds[row.group.label] = {seed_of[run]: spent.get(cost) or MORE for run, spent in row.told}
     logarithms = {label: np.log(sorted(own.values())) for label, own in costs.items()}
@@ -201,9 +223,10 @@ def _ranked(noun: str, rows: Sequence[Row]) -> Ranking:
         if len(own) >= NEARLY * len(decided) and 2 * list(own.values()).count(MORE) < len(own)
     ]
     ranked.sort(key=lambda label: (np.median(logarithms[label]), logarithms[label].mean()))
+    uncertainties = {label: float(np.median(own)) for label, own in factors.items()}
     if len(decided) > 1:
-        return Ranking(noun, costs, costs, "settings", ranked)
-    return Ranking(noun, costs, seeds, "seeds", ranked)
+        return Ranking(noun, costs, costs, "settings", ranked, uncertainties)
+    return Ranking(noun, costs, seeds, "seeds", ranked, uncertainties)
 
 
 def _rivals(ranking: Ranking, methods: Mapping[str, str], winner: str) -> list[str]:
@@ -223,6 +246,8 @@ def _ties(ratio: float, other: float) -> bool:
 
 
 def _claim(ranking: Ranking, rivals: Sequence[str], opening: bool) -> Claim:
+    if contenders := ranking.contenders:
+        return Claim(f"{listed(contenders)} cannot be ranked by {ranking.noun}, {TOO_RARELY}", contenders)
     leaders, samples = ranking.leaders, ranking.samples
     if rivals:
         times = ranking.ratio(rivals[0])
@@ -259,6 +284,7 @@ def _own_standing(rows: Sequence[Row], ranking: Ranking, lead: Claim) -> Iterato
         others = [] if label in lead.named else ranking.order[:1]
         if label not in leaders:
             others += baselines[:1]
+        others = [other for other in others if not ranking.is_unresolved(label, other)]
         if others:
             parts = [_against(ranking, label, other) for other in others]
             yield f"{quoted(label)} needs {', and '.join(parts)}"
