@@ -40,7 +40,7 @@ def for_methods(runs: Iterable[Run], key: str, value: object) -> Remedies:
 def unless_tuned(runs: Iterable[Run], key: str, value: object) -> Remedies:
     """Return `for_methods`, or none if a run was tuned with its present value, or has failed and has its own remedy."""
     runs = list(runs)
-    if any(run.is_tuned or run.advice for run in runs):
+    if any(run.is_tuned or run.has_fault for run in runs):
         return ()
     return for_methods(runs, key, value)
 
@@ -107,7 +107,7 @@ def _without(freedom: str, run: Run, same_method: Sequence[Run]) -> Remedies:
 
 def _bears_the_loss_of(freedom: str, run: Run) -> bool:
     """Whether the step sizes of a run stay stable without a freedom. Given ones may rely on momentum or local steps."""
-    if run.is_tuned or (run.advice and run.settings.get(STEP) != "auto"):  # a failed run has a remedy of its own
+    if run.is_tuned or (run.has_fault and run.settings.get(STEP) != "auto"):  # a failed run has a remedy of its own
         return False
     if freedom in (OVER_RELAXATION, DUAL_STEP):
         return True
@@ -174,7 +174,7 @@ def after_failure(run: Run, seeds: Sequence[Run], runs: Sequence[Run]) -> Remedi
         return tuple(Remedy("", key, value_of(text)) for key, text in pairs)
     adapts = all(text == "auto" for _, text in pairs)
     for other in _of_same_method(run, runs):
-        is_sound_seed = other in seeds and not other.advice
+        is_sound_seed = other in seeds and not other.has_fault
         if not adapts and not is_sound_seed and other.run_record.advice.set != overrides:
             return ()
     return tuple(remedy for key, text in pairs for remedy in for_methods([run], key, value_of(text)))

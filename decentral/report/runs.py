@@ -237,6 +237,11 @@ class Run:
         """The cause and a remedy if the run failed, as in "diverged because of ...", and otherwise ""."""
         return self.run_record.advice.text
 
+    @property
+    def has_fault(self) -> bool:
+        """Whether its `advice` names a cause other than too few rounds."""
+        return bool(self.advice) and list(self.run_record.advice.set) != ["rounds=auto"]
+
     @cached_property
     def spoiled(self) -> str:
         """How the initialization of an earlier release has harmed this result, or "" if it has not."""

@@ -425,8 +425,7 @@ def unsettled(runs: Sequence[Run]) -> Counter[str]:
         if asked and used and used != asked:
             notes[f'used the data "{used}" because "{asked}" was unavailable: run the same command to retry'] += 1
         needed = record.expected_rounds or 0
-        has_other_fault = record.advice and list(record.advice.set) != ["rounds=auto"]
-        if run.status == "finished" and record.target and not has_other_fault and needed > run.rounds:
+        if run.status == "finished" and record.target and not run.has_fault and needed > run.rounds:
             expected[run.label] = max(needed, expected.get(run.label, 0))
             short += 1
     if short:

@@ -120,7 +120,7 @@ def topics(note):
 def follow_each_remedy(command, comparison):
     """Give each remedy back, and return the printed notes that had one."""
     before, notes = comparison.run(command, "before")
-    failed = {run.settings["algorithm.name"] for run in before if run.advice}
+    failed = {run.settings["algorithm.name"] for run in before if run.has_fault}
     followed = []
     for index, note in enumerate(notes):
         name = next((run.settings["algorithm.name"] for run in before if note.who.startswith(run.label)), "")
@@ -131,7 +131,7 @@ def follow_each_remedy(command, comparison):
         after, remaining = comparison.run(command, f"after-{index}", overrides)
         still_failing = set(failed)
         if " --set " in note.line:
-            still_failing.remove(name)
+            still_failing.discard(name)
         else:
             left = [other for other in remaining if other.kind is note.kind and topics(other) & topics(note)]
             assert topics(note) and not left, note.line
@@ -139,7 +139,7 @@ def follow_each_remedy(command, comparison):
             is_changed = run.folder.name not in [old.folder.name for old in before]
             if is_changed and run.settings["algorithm.name"] not in still_failing:
                 errors = run.trace[next(iter(comparison.setting["target"]))]
-                assert run.status in ("target", "finished") and not run.advice, (note.line, run.advice)
+                assert run.status in ("target", "finished") and not run.has_fault, (note.line, run.advice)
                 assert errors[-1] < errors[0] / 2, note.line
         followed.append(note.line)
     return followed
