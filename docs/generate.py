@@ -266,11 +266,21 @@ An unknown key is an error, and the message suggests the nearest known key.
 
 - A name can replace a table that has no other keys: `algorithm = "lead"`, `split = "sorted"`.
 - A value `"auto"` is [chosen when the run starts](step-sizes.md). It stands for a number unless another type is given.
-- Paths are relative to the working directory, except `study.base`.
 - [`decentral.configure`](python-api.md#running-experiments) takes the same keys in Python.
 
 This page writes `key=default`, with the type unless the default shows it. Each component names the shared keys that it
 takes, and repeats their default or type only where it differs.
+
+## Paths
+
+Paths are relative to the working directory, except `study.base`. They may begin with `~`, and contain environment variables as
+`$NAME` or `${NAME}`: `out = "$SCRATCH/runs"`. This holds for `out`, `x0`, `study.base`, the files of data, graphs, weights and
+`--network`, and every `"file.py:name"`. Labels and other text, such as a folder in the `params` of your function, are not expanded.
+
+- A variable that is not set is an error. So is an empty one at the start of a path.
+- A path that exists as written is not expanded.
+- The run folder stores the expanded paths.
+- Each rank uses its own environment. With a hostfile, [`-x NAME`](clusters.md#several-hosts) passes a variable to the other hosts.
 
 ## Overrides
 

@@ -21,10 +21,11 @@ from msgspec.structs import replace
 from decentral import algorithms, compressors, data, estimators, logs, problems
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.data import decoding
-from decentral.errors import MAX_DIGITS, ConfigError, DataError, integer_of, nearest, unknown_key
+from decentral.errors import MAX_DIGITS, ConfigError, DataError, integer_of, listed, nearest, unknown_key
 from decentral.estimators.base import has_replacement
 from decentral.experiment import auto_rounds
 from decentral.experiment.graphs import topologies
+from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.published import paper_values
 from decentral.experiment.schema import TABLES, Experiment, Fault, TopKeys, toml_values
 from decentral.first_keys import drop_new_defaults
@@ -66,13 +67,13 @@ def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | N
 
 def read(path: str | Path) -> dict[str, Any]:
     """The nested tables of a TOML file."""
-    path = Path(path)
+    path = Path(expanded(str(path), "configuration file"))
     notes: list[str] = []
     try:
         text = "".join(decoding.lines(path, notes))
     except FileNotFoundError:
         nearby = sorted(str(p) for p in path.parent.glob("*.toml") if p.name != "pyproject.toml")
-        hint = f"{nearest(str(path), nearby)}; available: {', '.join(nearby[:6])}" if nearby else ""
+        hint = f"{nearest(str(path), nearby)}; available: {listed(nearby, 6)}" if nearby else ""
         raise ConfigError(f'configuration file "{path}" not found{hint}') from None
     except DataError as error:
         raise ConfigError(str(error)) from None
@@ -159,6 +160,7 @@ def parse(
         if isinstance(content.get(section), str):
             content[section] = {key: content[section]}
     messages = list(override(content, overrides))
+    content = with_expanded_paths(content)
     _check_top_level(content)
     content["graph"] = _graph(content.get("graph", {}))
     content.get("transport", {}).pop("calls", None)  # old run folders have this key
@@ -243,6 +245,8 @@ def _check_top_level(content: dict[str, Any]) -> None:
 
 def homes(algorithm: object, problem: object) -> dict[str, list[str]]:
     """Map each key to the tables that accept it. The keys of [algorithm] and [problem] depend on their `name`."""
+    algorithm = with_expanded_paths(algorithm, "algorithm")
+    problem = with_expanded_paths(problem, "problem")
     keys: dict[str, Iterable[str]] = {table: kind.__struct_fields__ for table, kind in TABLES.items()}
     keys["graph"] = [key for key in keys["graph"] if key != "label"]  # alone, it could mean the method's or the data's
     keys["data"] = ["split", *data.COMMON]
@@ -383,6 +387,8 @@ def override(content: dict[str, Any], overrides: Iterable[Override]) -> Iterator
                 raise ConfigError(f"cannot remove {path}: the configuration has no such key{nearest(key, table)}")
             del table[key]
             continue
+        if path in CHOICES:  # These are loaded and compared here. Other paths may yet be overridden.
+            value = with_expanded_paths(value, path)
         shared = _shared_keys(table, path, value, dict(pairs))
         if path in CHOICES and (stale := _dropped_keys(content, table, path, value, given + shared)):
             dropped |= stale.keys()
@@ -452,7 +458,10 @@ def _dropped_keys(
     """
     parent, _, key = path.rpartition(".")
     default, kept = CHOICES[path]
-    changed = (table.get(key) or default) != value
+    previous = table.get(key) or default
+    with suppress(ConfigError):  # A path that is replaced may have an unset variable.
+        previous = with_expanded_paths(previous, path)
+    changed = previous != value
     stale = {f"{parent}.{k}": v for k, v in table.items() if changed and k != key and k not in kept}
     if path == "graph.topology" and "agents" in table:
         name, agents, _ = topologies.parse(str(value))

@@ -40,6 +40,7 @@ from decentral.errors import ConfigError, DecentralError, import_failure, neares
 from decentral.experiment import Experiment, parse, shell
 from decentral.experiment.graphs import topologies
 from decentral.experiment.parsing import SHORT, Override, as_plain_data, override, read
+from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.remedy import short_name
 from decentral.experiment.samples import with_samples
 from decentral.loop import rounds
@@ -136,6 +137,7 @@ def load(path: str | Path, overrides: Sequence[Override] = ()) -> Study:
     Raises:
         ConfigError: If the table [study] or the configuration of a run is invalid.
     """
+    path = expanded(str(path), "study file")
     return from_tables(read(path), overrides, Path(path))
 
 
@@ -151,7 +153,7 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
         raise ConfigError(f'{path} has no table [study]; to run a single configuration, use "{single}"')
     study = construct(StudyTable, table, "study")
     _check_size(study)
-    base = read(path.parent / study.base) if study.base else tables
+    base = read(_base_file(path.parent, study.base)) if study.base else tables
     file_overrides = list(_leaves(tables)) if study.base else []
     given = {key: values[0] for key, values in _leaves(study.vary) if isinstance(values, list) and values}
     given |= dict(_leaves(study.cases[0])) if study.cases else {}
@@ -196,6 +198,13 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     return Study(folder, ordered, notes_on(dropped), study.samples_per_round, tuning, adds_seeds=adds_seeds)
 
 
+def _base_file(folder: Path, base: str) -> Path:
+    """Return the file of `study.base`, which is relative to the folder of the study file."""
+    if (folder / base).exists():
+        return folder / base
+    return folder / expanded(base, "study.base")
+
+
 def _key_of(one: Override) -> str:
     if isinstance(one, str):
         return one.partition("=")[0].strip()
@@ -209,7 +218,7 @@ def _shared_tables(base: Mapping[str, Any], overrides: Sequence[Override]) -> di
         if isinstance(tables.get(section), str):
             tables[section] = {key: tables[section]}
     list(override(tables, overrides))
-    return tables
+    return dict(with_expanded_paths(tables))
 
 
 def _check_size(study: StudyTable) -> None:
@@ -305,7 +314,7 @@ def _combinations(study: StudyTable, base: Experiment) -> list[tuple[dict[str, A
         for key in case.keys() & vary.keys():
             raise ConfigError(f"{key} is in both study.vary and study.cases: remove it from one of them")
         for values in _products(vary, base):
-            varied = case | values
+            varied = with_expanded_paths(case | values)
             taken = {key: value for key, value in varied.items() if _applies(key, varied, base)}
             used |= taken.keys()
             combinations.append((varied, taken))

@@ -11,6 +11,7 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ConfigError, nearest
 from decentral.experiment.graphs import topologies
+from decentral.experiment.paths import expanded_graph
 from decentral.graph import Graph
 from decentral.state import Array
 from decentral.timing import network_file
@@ -49,6 +50,7 @@ class Network:
     def parse(cls, text: str) -> Self:
         """Parse a text such as "200mbit,1ms" or "sites.csv,delay:ms,1gbit". Raise ConfigError if it is invalid."""
         parts = [part.strip() for part in text.split(",")]
+        parts[0] = expanded_graph(parts[0], "network")
         is_file = topologies.from_file.is_graph_file(parts[0]) or parts[0].startswith("file:")
         options, parts = Options.take(text, parts, is_file)
         if is_file:

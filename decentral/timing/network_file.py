@@ -11,6 +11,7 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ConfigError, GraphError, nearest
 from decentral.experiment.graphs import topologies
+from decentral.experiment.paths import expanded
 from decentral.graph import Graph, attributes
 from decentral.graph.graph import ListedLinks
 from decentral.state import Array
@@ -222,7 +223,7 @@ def _graph(path: str, description: Description) -> Graph:
 def _links_of_bandwidths(graph: Graph, path: str, description: Description) -> ListedLinks:
     """Return each arc of a graph with its entry in a matrix of bandwidths, as the attribute `path`."""
     entries = topologies.ENTRIES
-    matrix = topologies.from_file.read_network(path, (entries,), MOST_NODES, {})
+    matrix = topologies.from_file.read_network(expanded(path, "bandwidths"), (entries,), MOST_NODES, {})
     if matrix.note:
         log.warning(matrix.note)
     links = attributes.links_of(matrix)
