@@ -15,7 +15,7 @@ from pathlib import Path
 from decentral.cli.launch import families, in_slurm, slurm
 from decentral.cli.launch.mpirun import Mpirun, search_path
 from decentral.cli.launch.placement import check_hosts
-from decentral.cli.launch.program import complete, subcommand
+from decentral.cli.launch.program import complete, may_read_input, subcommand
 from decentral.cli.launch.python_command import wrapped
 from decentral.cli.launch.request import Request, parse
 from decentral.cli.launch.script_restarts import ScriptRestarts, with_all_sites
@@ -57,6 +57,7 @@ def launch(arguments: Sequence[str], venv: Path | None = None, use_slurm: bool =
         name = mpirun.name if venv or shutil.which(mpirun.name) == mpirun.file else mpirun.file
         print(shlex.join([name, *mpirun.flags, *request.words()]))
         return 0
+    mpirun = mpirun._replace(gets_input=may_read_input(request.command))
     shares_folder = False
     if not request.min_hosts:
         mpirun, shares_folder = check_hosts(mpirun, request)

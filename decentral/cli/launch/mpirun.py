@@ -58,6 +58,8 @@ class Mpirun(NamedTuple):
     """Whether it answers SIGTERM and SIGINT by killing the ranks, and lets them inherit no blocked signal."""
     ends_with_launcher: bool = False
     """Whether Linux kills it when this process is killed."""
+    gets_input: bool = True
+    """Whether it inherits the standard input, which it consumes even if no rank reads it."""
 
     @property
     def name(self) -> str:
@@ -69,6 +71,9 @@ class Mpirun(NamedTuple):
         _remove_stale_session()
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and exec would pass that on
             signal.signal(number, signal.SIG_DFL)
+        if not self.gets_input:
+            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+            os.set_inheritable(0, True)  # dup2 does nothing if the input was closed
         try:
             os.execve(self.file, [self.name, *self.flags, *words], self.variables)
         except OSError as error:
@@ -77,6 +82,8 @@ class Mpirun(NamedTuple):
     def start(self, words: Sequence[str], **streams: Any) -> subprocess.Popen[bytes]:
         """Start mpirun as a child process."""
         command = [self.name, *self.flags, *words]
+        if not self.gets_input:
+            streams.setdefault("stdin", subprocess.DEVNULL)
         try:
             return subprocess.Popen(
                 command, executable=self.file, env=self.variables, preexec_fn=self._prepare_child, **streams

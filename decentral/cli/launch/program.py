@@ -18,6 +18,7 @@ from decentral.errors import ConfigError, nearest
 STUDY = re.compile(r"""(?m)^[ \t]*(\[+[ \t]*["']?study["']?[ \t]*[].]|study[ \t]*[.=])""")
 CONTINUES = re.compile(r"""(?m)^[^#\n]*\bon_loss["']?[ \t]*=[ \t]*["']continue["']""")
 DEVICE_BUFFERS = re.compile(r"(?m)^[^#\n]*\bdevice_buffers\b(?!\W+(no|auto)\b)")
+STANDARD_INPUT = re.compile(r"/dev/stdin\b|/fd/0\b")
 DEFAULT_TIMEOUT = 60.0
 """That of `transport.timeout`, whose module the launcher cannot import."""
 SCRIPT_TIMEOUT = 1800.0
@@ -64,6 +65,13 @@ def subcommand(command: Sequence[str]) -> str:
     """The command of decentral that these words run, or the empty string."""
     found = re.search(rf"(?:^|[ /])decentral ({'|'.join(ON_RANKS)}) ", " ".join(command) + " ")
     return found[1] if found else ""
+
+
+def may_read_input(command: Sequence[str]) -> bool:
+    """Whether the ranks may need the standard input: in a user's program, as a named file, or for a debugger at a terminal."""
+    if not subcommand(command) or os.isatty(0):
+        return True
+    return any(map(STANDARD_INPUT.search, command))
 
 
 def continues_after_loss(command: Sequence[str]) -> bool:
