@@ -21,6 +21,11 @@ from decentral.storage import npz
 LOCK = ".lock"
 LOCK_TIMEOUT = 3.0
 """Seconds to wait for a lock. Ranks exit a second after their launcher was killed."""
+LOCK_FAILURES = (errno.EAGAIN, errno.EACCES, errno.EIO)
+"""The errors of `flock` after which another process may hold the lock.
+
+Any other means that the file system has no locks. Its number varies: ENOSYS, ENOLCK, EINVAL, 524 and more.
+"""
 
 
 def now() -> str:
@@ -116,7 +121,8 @@ class Lock:
                     time.sleep(0.05)
                     continue
                 except OSError as error:
-                    if error.errno not in (errno.ENOSYS, errno.ENOLCK, errno.EOPNOTSUPP):
+                    if error.errno in LOCK_FAILURES:
+                        file.close()
                         raise
                     self.trouble = f"{self.folder} is on a file system without locks: do not start this run twice"
                 if self._is_current(file):
@@ -165,6 +171,8 @@ class Lock:
         if self._file is None:
             return
         with suppress(OSError):
+            if self.trouble:  # Without locks, `busy` goes by the holder that the file names.
+                self._file.truncate(0)
             if self._created and not self.lost and os.listdir(self.folder) == [LOCK]:
                 self.path.unlink()
                 for folder in self._created:
@@ -192,7 +200,24 @@ os.register_at_fork(after_in_child=_close_inherited_locks)
 
 def busy(folder: Path) -> bool:
     """Whether a process has the lock of this folder now."""
-    return (folder / LOCK).exists() and not abandoned(folder)
+    try:
+        with (folder / LOCK).open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return error.errno in LOCK_FAILURES or _holder_may_live(folder)
+    return False
+
+
+def _holder_may_live(folder: Path) -> bool:
+    """Whether the lock file names a process that exists, or one on another host."""
+    try:
+        holder = json.loads((folder / LOCK).read_text(encoding="utf-8"))
+        if holder["host"] == os.uname().nodename:
+            with suppress(PermissionError):  # another user's process
+                os.kill(holder["process"], 0)
+    except (OSError, ValueError, KeyError, TypeError):
+        return False
+    return True
 
 
 def abandoned(folder: Path) -> bool:
