@@ -133,6 +133,13 @@ def listing(names: Sequence[str], most: int = 5) -> str:
     return listed([f'"{name}"' for name in names], most)
 
 
+def listed_with_last(items: Sequence[object], most: int) -> str:
+    """Name the first items and the last one, and count those between them."""
+    if len(items) > most:
+        items = [*items[: most - 1], f"… ({len(items) - most:,} more)", items[-1]]
+    return ", ".join(map(str, items))
+
+
 def damaged(what: str) -> TransportError:
     """Create the error that a compressor's `decode` raises for an invalid payload.
 

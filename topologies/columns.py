@@ -9,7 +9,7 @@ from itertools import combinations, compress
 
 import numpy as np
 
-from decentral.errors import GraphError, counted, listing, nearest
+from decentral.errors import GraphError, counted, listed_with_last, nearest
 
 from .cells import MISSING, numeric
 from .links import Links, components, natural, whole_numbers
@@ -46,7 +46,8 @@ def position(key: str, column: str | int, header: list[str] | None, width: int, 
         return names.index(column)
     allowed = f"a number from 1 to {width}"
     if names:
-        allowed += f", or one of {listing(names, 12)}"
+        quoted = [f'"{name}"' for name in names]
+        allowed += f", or one of {listed_with_last(quoted, 12)}"
     raise GraphError(
         f"{what}: {key} = {column!r} does not identify exactly one column; allowed: {allowed}{nearest(str(column), names)}"
     )

@@ -41,6 +41,8 @@ def warn_of_names(links: Links, what: str) -> None:
             spellings.setdefault(form, []).append(node)
     if alike := list(dict.fromkeys(listing(names) for names in spellings.values() if len(names) > 1)):
         shown = " and ".join(alike[:MOST_SPELLINGS])
+        if len(alike) > MOST_SPELLINGS:
+            shown += f" (and {len(alike) - MOST_SPELLINGS:,} more)"
         links.warn(
             f"{what}: {shown} differ only in case, accents, spacing or punctuation, but are read as different agents"
         )

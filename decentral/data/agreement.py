@@ -95,7 +95,7 @@ def inputs(sites: Sequence[Summary], notes: list[str]) -> list[dict[str, Any]]:
         else:  # True and False count as 1 and 0 if another site has numbers.
             agreed.append({"name": column["name"]} | ({"boolean": True} if all("boolean" in f for f in forms) else {}))
     if faults:
-        raise DataError("; ".join(faults[:8]))
+        raise DataError(listed(faults, 8, "; "))
     return agreed
 
 
@@ -124,8 +124,8 @@ def _check_names(sites: Sequence[Summary], names: list[list[str]]) -> None:
             lacking |= dict.fromkeys(absent)
     if faults:
         raise DataError(
-            f"the sites' columns differ: {'; '.join(faults[:8])}. Give all sites the same columns, or leave these out by "
-            f"data.drop = {json.dumps([*lacking][:20], ensure_ascii=False)}"
+            f"the sites' columns differ: {listed(faults, 8, '; ')}. Give all sites the same columns, or leave these out by "
+            f"data.drop = {json.dumps([*lacking], ensure_ascii=False)}"
         )
 
 

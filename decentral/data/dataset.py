@@ -12,7 +12,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from decentral.data import lazy, limits, scratch, sparse
-from decentral.errors import DataError, unknown
+from decentral.errors import DataError, listed_with_last, nearest, unknown
 from decentral.logs import byte_text
 from decentral.random import permutation
 from decentral.state import Array
@@ -327,7 +327,8 @@ def _encode(labels: Array, wanted: Sequence[Any] | None) -> tuple[tuple[Any, ...
         chosen = list(wanted) if isinstance(wanted, (list, tuple)) else [wanted]
         for label in chosen:
             if label not in names:
-                raise DataError(unknown("class", label, map(str, names[:30])))
+                guess = nearest(str(label), map(str, names))
+                raise DataError(f'unknown class "{label}"{guess}; known: {listed_with_last(names, 30)}')
         if len(set(chosen)) < max(2, len(chosen)):
             raise DataError(f"data.classes = {chosen}: give at least two different classes")
         place = np.full(len(names), -1)

@@ -19,7 +19,7 @@ from decentral.data.download import download
 from decentral.data.files import parse_libsvm
 from decentral.data.registry import RECIPES
 from decentral.data.text import CODE
-from decentral.errors import DataError, need
+from decentral.errors import DataError, listed, need
 from decentral.state import Array
 
 
@@ -44,9 +44,9 @@ def check(name: str, X: Any, labels: Array) -> None:
     """
     recipe = RECIPES[name]
     if recipe.nonzeros:
-        counts = "{} rows, {} features, {} entries and the labels {}"
-        found = counts.format(*X.shape, X.nnz, np.unique(labels)[:5].tolist())
-        expected = counts.format(recipe.rows, recipe.features, recipe.nonzeros, [-1, 1])
+        counts = "{} rows, {} features, {} entries and the labels [{}]"
+        found = counts.format(*X.shape, X.nnz, listed(np.unique(labels).tolist(), 5))
+        expected = counts.format(recipe.rows, recipe.features, recipe.nonzeros, "-1, 1")
         if found != expected:
             raise DataError(f"{name} is refused: it has {found}, expected {expected}")
     elif (found := digest(X, labels)) != recipe.digest:

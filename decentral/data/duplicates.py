@@ -24,9 +24,12 @@ def warnings(sites: Iterable[Site], evidence: str) -> list[str]:
     for site in sites:
         if site.digest:
             groups.setdefault(site.digest, []).append(f"{site.agent} on {site.host}")
-    return [
+    found = [
         f"agents {listed(group)} have the same data, judging by {evidence}. "
         "If each should have its own, check their files and the hosts on which they run"
         for group in groups.values()
         if len(group) > 1
-    ][:MOST_GROUPS]
+    ]
+    if len(found) > MOST_GROUPS:
+        found[MOST_GROUPS - 1] += f". There are {len(found):,} such groups in all"
+    return found[:MOST_GROUPS]

@@ -21,7 +21,7 @@ from decentral.data.nodes import Nodes
 from decentral.data.sparse import checked as checked_sparse
 from decentral.data.sparse import is_sparse, stacked
 from decentral.data.table import Table, as_list
-from decentral.errors import DataError, nearest
+from decentral.errors import DataError, listed, nearest
 from decentral.state import Array
 
 LIBSVM = re.compile(r"\s*[-+]?[\d.,]+([eE][-+]?\d+)?(\s+[^\s:,;]+:[^\s:,;]+)+\s*")
@@ -350,7 +350,7 @@ def _kind(path: Path, labeled: bool) -> str:
             ):
                 if member in names:
                     return kind
-            raise DataError(f"{path} is a zip archive of {', '.join(names[:5])}: unpack it, and give one file")
+            raise DataError(f"{path} is a zip archive of {listed(names, 5)}: unpack it, and give one file")
     if start.startswith(b"\x93NUMPY"):
         return ".npy"
     if start.startswith(b"PAR1") and b"\0" in start:

@@ -15,7 +15,7 @@ from typing import Any
 
 from decentral.data import doubts
 from decentral.data.frames import Frame
-from decentral.errors import DataError, nearest, unknown
+from decentral.errors import DataError, listed_with_last, nearest, unknown
 
 DELIMITERS = "\t;|,"
 """In the order of preference: commas also occur within numbers. Spaces are the last resort."""
@@ -301,7 +301,7 @@ class Table:
         has = f"it has {len(self.first)} columns, and its first line does not name them"
         if self.header and not any(map(is_number, self.first)):
             named = [name for name in self.first if name]
-            has = f"its columns are {', '.join(named[:20])}{nearest('label', named)}"
+            has = f"its columns are {listed_with_last(named, 20)}{nearest('label', named)}"
         raise DataError(
             f'{self.path}: no column is called "label"; {has}. Set data.label to a column name or number (-1 is the last)'
         )

@@ -15,7 +15,7 @@ import numpy as np
 
 from decentral import kernels
 from decentral.data.sparse import squared_norms
-from decentral.errors import ProblemError
+from decentral.errors import ProblemError, listed
 from decentral.problems.base import Problem, eigenvalues, largest_eigenvalue, samples_of, sizes_of, softmax
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.state import Agents, Array, Samples
@@ -298,7 +298,7 @@ class Logistic(LinearModel):
     def __post_init__(self) -> None:
         super().__post_init__()
         if not (np.abs(self.y) == 1).all():
-            found = ", ".join(f"{v:g}" for v in np.unique(self.y)[:5])
+            found = listed([f"{v:g}" for v in np.unique(self.y)], 5)
             raise ProblemError(
                 f'{self.name} needs labels -1 and +1, the data has {found}: use problem.name = "softmax" for classes'
             )

@@ -503,7 +503,7 @@ def _no_run_folder(path: Path) -> str:
     """The error message for a path without a run, with the run folders at the nearest existing place."""
     asked = f'"{path}" ' + ("does not exist" if not path.exists() else "is not a run folder (it has no run.json)")
     place = next((p for p in (path, path.parent) if p.is_dir()), Path("."))
-    names = [str(folder.relative_to(place)) for folder in find_runs(place)][:200]
+    names = [str(folder.relative_to(place)) for folder in find_runs(place)]
     if not names:
         return f'{asked}, and there is no run below "{place}"; create one with: decentral run config.toml'
     shown = listed(names)
