@@ -48,6 +48,7 @@ class Change(Named):
     ROWS = "some rows are rescaled"
     PRUNE = "every third entry becomes zero"
     NOISE = "each rank adds its own noise to a bias"
+    ROUND = "all weights are rounded to half precision"
 
 
 @dataclass(frozen=True)
@@ -117,6 +118,7 @@ class RollBack:
     """Steps with a far too large learning rate, which all ranks then undo."""
 
     way: Way
+    loads_optimizers: bool = True
 
 
 @dataclass(frozen=True)
@@ -205,6 +207,16 @@ def draw(seed: int, ranks: int) -> Script:
     return Script(setup, actions)
 
 
+def draw_harmless(seed: int, ranks: int) -> tuple[Script, Script]:
+    """Return a script that rounds its weights at intervals, and the same one without that. They must train alike."""
+    rng = random.Random(seed)
+    setup = draw(seed, ranks).setup
+    period = Train((rng.randint(14, 20),) * ranks)
+    edit = Edit(Change.ROUND, rng.choice([Way.DATA, Way.IN_PLACE]))
+    end = Train((6,) * ranks)
+    return Script(setup, [period, edit, period, edit, end]), Script(setup, [period, period, end])
+
+
 def _draw_setup(rng: random.Random, algorithm: str) -> Setup:
     setup = Setup(
         algorithm=algorithm,
@@ -237,7 +249,7 @@ def _draw_training(rng: random.Random, ranks: int, every: int) -> Train:
 
 def _draw_surprise(rng: random.Random, ranks: int, setup: Setup) -> list[Action]:
     way = rng.choice(list(Way))
-    choices: list[Action] = [*(Edit(change, way) for change in Change), RollBack(way)]
+    choices: list[Action] = [*(Edit(change, way) for change in Change), RollBack(way, rng.random() < 0.5)]
     if setup.clips:
         choices += [BadBatch(rng.randrange(ranks), factor) for factor in ("nan", "1e8")]
     actions = [Meet(), Train((rng.randint(1, 4),) * ranks), rng.choice(choices)]

@@ -185,8 +185,8 @@ class Run:
                     self._export()
             case scripts.Edit(change, way):
                 self._write(self._edited(change), way)
-            case scripts.RollBack(way):
-                self._roll_back(way)
+            case scripts.RollBack(way, loads_optimizers):
+                self._roll_back(way, loads_optimizers)
             case scripts.BadBatch():
                 self._train_with_bad_batch(action)
             case scripts.Meet():
@@ -276,7 +276,7 @@ class Run:
             return self.optimizers[::-1]
         return self.optimizers
 
-    def _roll_back(self, way: Way) -> None:
+    def _roll_back(self, way: Way, loads_optimizers: bool) -> None:
         """Without a learning rate, the weights must then stay at the mean of the loaded ones."""
         weights, states = deepcopy((self.model.state_dict(), [one.state_dict() for one in self.optimizers]))
         self._train(12)  # Direct writes that follow each other more closely count as a habit.
@@ -284,7 +284,8 @@ class Run:
         self._train(2)
         self._write(weights, way)
         for optimizer, state in zip(self.optimizers, states, strict=True):
-            optimizer.load_state_dict(state)
+            if loads_optimizers:
+                optimizer.load_state_dict(state)
         loaded = row(self.model)
         self._set_learning_rate(0.0)
         self._train(3 * self.setup.every)
@@ -319,6 +320,8 @@ class Run:
                 weights["4.weight"][:, ::3] = 0
             case Change.NOISE:
                 weights["2.bias"] += batch(1, (40,))
+            case Change.ROUND:
+                weights = {name: t.half().to(t.dtype) for name, t in weights.items()}
         return weights
 
     def _write(self, weights: dict[str, torch.Tensor], way: Way) -> None:

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from tests.all_cases import repetitions
@@ -41,6 +42,7 @@ from tests.torch.random_scripts import (
     Train,
     Way,
     draw,
+    draw_harmless,
     uninterrupted,
 )
 from tests.torch.script_runner import Record, Run, difference, violations
@@ -112,6 +114,21 @@ def test_a_random_script(seed: int, check: Check) -> None:
     check(draw(seed, RANKS), f"DECENTRAL_SCRIPTS=1:{seed}")
 
 
+@pytest.mark.mpi
+@pytest.mark.parametrize("seed", seeds())
+def test_a_harmless_edit_leaves_the_training_as_it_is(
+    seed: int, shared: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    traces = []
+    for script in draw_harmless(seed, RANKS):
+        run = Run(script, shared)
+        with ending_the_job(run, str(script), capfd):
+            traces.append([value for value in run.execute().trace if isinstance(value, float)])
+    edited, plain = np.array(traces)
+    assert np.linalg.norm(edited - plain) < 0.02 * np.linalg.norm(plain), script.setup
+    assert "loaded" not in capfd.readouterr().err
+
+
 def train(iterations: int, on_rank_0: int | None = None) -> Train:
     first = iterations if on_rank_0 is None else on_rank_0
     return Train((first, *[iterations] * (RANKS - 1)))
@@ -126,7 +143,7 @@ DIRECTED = {
         [train(5), Edit(Change.ONE_ENTRY, Way.DATA), Average(), train(3), Edit(Change.PRUNE, Way.DATA), Average()],
     ),
     "a guard fires, and the script rolls back in two ways": Script(
-        RECOMMENDED, [BadBatch(1, "nan"), RollBack(Way.BOTH), RollBack(Way.DATA)]
+        RECOMMENDED, [BadBatch(1, "nan"), RollBack(Way.BOTH), RollBack(Way.DATA, loads_optimizers=False)]
     ),
     "parts are saved in mid-cycle, after a wait with swapped weights": Script(
         Setup("lt-admm-cc", optimizer="RMSprop", second=Second.DISJOINT, delay=True, parts=2),

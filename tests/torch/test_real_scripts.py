@@ -83,16 +83,39 @@ def test_loads_at_different_steps_between_two_exchanges_do_not_wait_for_each_oth
         assert peers.steps == 5
 
 
-@pytest.mark.parametrize("period", [1, 5])
+@pytest.mark.parametrize("period", [1, 5, 15])
 def test_regular_writes_restart_nothing(period):
-    model = seeded()
+    """They are those of Lookahead."""
+    model, slow = seeded(), seeded()
     optimizer, peers = joined(model, **MEAN)
     with peers:
-        for step in range(0, 20, period):
-            train(model, optimizer, step + period, step)
-            for p in model.parameters():
-                p.data.mul_(0.9)
-        assert peers.state_dict()["engine"]["round"] == 20
+        for step in range(1, 32):
+            train(model, optimizer, step, step - 1)
+            if step % period == 0:
+                for p, kept in zip(model.parameters(), slow.parameters(), strict=True):
+                    p.data.copy_(kept.data.lerp_(p.data, 0.5))
+        assert peers.state_dict()["engine"]["round"] == 31
+
+
+@pytest.mark.parametrize("sign", ["earlier weights", "optimizer", "spike", "spike on one rank"])
+def test_a_direct_copy_restarts_the_method_at_any_sign_of_a_rollback(sign, capfd):
+    model = seeded()
+    optimizer, peers = joined(model, lr=0.001, **MEAN)
+    with peers:
+        train(model, optimizer, 13)
+        good = peers.average()
+        if sign == "earlier weights":
+            good = deepcopy(model)
+        if sign == "spike" or (sign == "spike on one rank" and RANK == 1):
+            optimizer.param_groups[0]["lr"] = 0.03
+        train(model, optimizer, 15, 13)
+        if sign == "optimizer":
+            optimizer.load_state_dict(optimizer.state_dict())
+        for p, value in zip(model.parameters(), good.parameters(), strict=True):
+            p.data.copy_(value.data)
+        train(model, optimizer, 1)
+        assert peers.state_dict()["engine"]["round"] == 1
+    assert said(capfd).count("after step 15: the method restarts") == 1
 
 
 @pytest.mark.parametrize("ranks", [[0], range(RANKS)])

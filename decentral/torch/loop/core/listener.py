@@ -12,6 +12,7 @@ from decentral.torch.loop.model.overlap import unguarded
 from decentral.torch.loop.optimizer import optimizers
 from decentral.torch.loop.optimizer.dual import Rule
 from decentral.torch.loop.optimizer.optimizers import Handle, parameters_of
+from decentral.torch.loop.ranks.membership import Phase
 
 
 class TrainingListener:
@@ -72,6 +73,8 @@ class TrainingListener:
         self._training.overlap.finish()
 
     def before_load(self) -> None:
+        if self._training.phase is not Phase.STARTING:  # Otherwise the load is part of a resume.
+            self._training.reloads.history.has_loaded_optimizer = True
         self._training.membership.before_load()
 
 

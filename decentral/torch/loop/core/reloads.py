@@ -1,21 +1,24 @@
 """Finds out whether all ranks have loaded weights since their last step, as in a rollback.
 
 The method's replicas and dual variables belong to the earlier weights, so it must then restart. A hook reports the calls of
-`load_state_dict`. Other loads write to the parameters directly, which shows in a sample of the weights.
+`load_state_dict`. A direct write shows in a sample of the weights. Most are harmless, and a restart would cost accuracy.
 """
 
 from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
-from dataclasses import dataclass
+from copy import deepcopy
+from dataclasses import dataclass, field
 from enum import IntEnum
+from itertools import pairwise
 from typing import Any
 
 import torch
 
 from decentral import logs
 from decentral.torch import tensors
+from decentral.torch.loop.model.sample import Changes
 from decentral.torch.loop.model.shadow import Shadow
 from decentral.torch.loop.ranks.inquiry import NO, Inquiry, Occasion
 from decentral.torch.loop.ranks.job import Job
@@ -24,10 +27,10 @@ log = logs.Logger(__name__, stderr=True)
 
 RECENT_STEPS = 12
 LOAD_SHARE = 0.25
-"""A direct write is a load if it changes this much more of the sample than any write in the `RECENT_STEPS`.
-
-Many scripts write regularly, to apply a mask or a constraint, or for Lookahead. That must restart nothing.
-"""
+"""A direct write is unusual if it changes this much more of the sample than any write in the `RECENT_STEPS`."""
+SPIKE = 3
+"""A spike is a step that is this many times as long as the longest in the window of steps before it."""
+REMEMBERED_STEPS = 1000
 
 
 class Loaded(IntEnum):
@@ -36,6 +39,28 @@ class Loaded(IntEnum):
     NOTHING = NO
     OWN_WEIGHTS = 1
     OTHER_WEIGHTS = 2
+    EDITED_WEIGHTS = 3  # This is a rollback only if another rank has seen the spike.
+
+
+@dataclass
+class History:
+    """The hashes of the sample and the lengths of the last steps, and whether an optimizer was loaded after them."""
+
+    hashes: list[int] = field(default_factory=list)
+    steps: list[float] = field(default_factory=list)
+    has_loaded_optimizer: bool = False
+
+    def followed_by(self, changes: Changes) -> History:
+        return History(
+            [*self.hashes, changes.hash][-REMEMBERED_STEPS:], [*self.steps, changes.step][-REMEMBERED_STEPS:]
+        )
+
+    def is_undone_by(self, last: Changes, window: int) -> bool:
+        """Return whether the last write restores earlier weights, or is long enough to undo a spike. A spike counts once."""
+        peaks = [max(self.steps[k : k + window]) for k in range(0, len(self.steps), window)]
+        del self.steps[:-window]
+        undoes_spike = any(SPIKE * calm < peak <= 2 * last.write for calm, peak in pairwise(peaks))
+        return undoes_spike or last.hash in self.hashes[:-1]
 
 
 @dataclass
@@ -86,6 +111,7 @@ class Reloads:
         sees_steps: bool,
     ):
         self.before: BeforeLoad | None = None
+        self.history = History()
         self._job = job
         self.rewritten = [1.0]  # The script's habits are not known yet.
         self._inquiry = Inquiry(job, ("loaded", number), "after loading weights, which all ranks must do,")
@@ -108,22 +134,28 @@ class Reloads:
     def resume(self, state: dict[str, Any]) -> None:
         self._resumes += 1
         self.rewritten = list(state.get("rewritten", [1.0]))
+        self.history = History(**deepcopy(state.get("history", {})))
         self.before = None
         if state.get("before_load"):
             self.before = BeforeLoad(**state["before_load"])
 
-    def take(self) -> Loaded:
-        """Return what this rank has loaded since the last call."""
+    def take(self, every: int) -> Loaded:
+        """Return what this rank has loaded since the last call. There are `every` steps between two exchanges."""
         if self._job.ranks.size == 1:
             return Loaded.NOTHING
         before, self.before = self.before, None
-        share = self._shadow().rewritten_share()
+        changes = self._shadow().changes()
+        share = changes.share
+        is_declared = self.history.has_loaded_optimizer and share > self.rewritten[-1] + LOAD_SHARE
+        self.history = self.history.followed_by(changes)
         if before is None:
-            is_load = share > max(self.rewritten) + LOAD_SHARE
+            is_unusual = share > max(self.rewritten) + LOAD_SHARE
             self.rewritten = [*self.rewritten, share][-RECENT_STEPS:]
-            if is_load and self._sees_steps:
+            if not self._sees_steps or not (is_declared or is_unusual):
+                return Loaded.NOTHING
+            if self.history.is_undone_by(changes, max(RECENT_STEPS, every)) or is_declared:
                 return Loaded.OTHER_WEIGHTS
-            return Loaded.NOTHING
+            return Loaded.EDITED_WEIGHTS
         hashed = [p for name, p in self._trained().items() if before.names is None or name in before.names]
         if before.fingerprint != tensors.fingerprint(hashed):
             # The script may have swapped its own weights out by other means.

@@ -50,7 +50,7 @@ class SynchronousMembership(Membership):
     def begin_step(self) -> None:
         training = self.training
         training.overlap.finish()
-        unhandled = training.reloads.take()
+        unhandled = training.reloads.take(max(training.every, training.gap))
         self._is_stepping = True
         is_ready = False
         while not is_ready:  # Ranks may die meanwhile.
@@ -76,6 +76,7 @@ class SynchronousMembership(Membership):
         if loaded is Loaded.OTHER_WEIGHTS:  # An exchange may end while this rank waits for the answers.
             training.correction.leave_optimizers()
         if training.reloads.agree(loaded, training.steps, others, training.monitor.is_awaited):
+            training.info(f"weights were loaded after step {training.steps}: the method restarts from their mean")
             training.correction.leave_optimizers()
             self.settle()
             training.disconnect()

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from operator import attrgetter
 
+import numpy as np
 import torch
 
 from decentral.state import Array
@@ -26,6 +27,24 @@ class Run:
         """Return a copy of this range of the parameter's entries, on the parameter's device."""
         with tensors.piece(self.parameter.tensor, self.begin, self.end, self.parameter.order) as part:
             return part.clone()
+
+
+@dataclass(frozen=True)
+class Changes:
+    """The `distance` of the last step and of the script's write after it, the share of entries written, and the new hash."""
+
+    step: float = 0.0
+    write: float = 0.0
+    share: float = 0.0
+    hash: int = 0
+
+
+def distance(one: Array | None, other: Array) -> float:
+    """Return the median change of the entries that differ, which the exchange of one part hardly affects."""
+    if one is None or not (differs := one != other).any():
+        return 0.0
+    changes = np.sort(np.abs(one[differs] - other[differs]))
+    return float(np.fmin(changes[len(changes) // 2], np.inf))  # NaN becomes infinite.
 
 
 def read(runs: list[Run]) -> list[torch.Tensor]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
+from zlib import crc32
 
 import numpy as np
 import torch
@@ -28,7 +29,7 @@ class Shadow:
     The copy exists only from the first such exchange until the next optimizer step.
 
     Attributes:
-        before_step: The sample of the weights that `rewritten_share` has last read.
+        before_step: The sample of the weights that `changes` has last read.
     """
 
     def __init__(self, parameters: dict[str, Exchanged]):
@@ -55,17 +56,19 @@ class Shadow:
             if run.parameter.tensor is only:
                 self._marks[k] = run.read()
 
-    def rewritten_share(self) -> float:
-        """Return the share of the sample that the script has changed since the last step, by more than rounding."""
+    def changes(self) -> sample.Changes:
+        """Return how the last step has changed the sample, and then the script, by more than rounding."""
         if not self._runs:
-            return 0.0
+            return sample.Changes()
         runs = sample.read(self._runs)
         now, marked = sample.as_vector([*runs, *self._marks]).reshape(2, -1)
+        step = sample.distance(self.before_step, marked)
         self.before_step = now
         if np.array_equal(now, marked):
-            return 0.0
+            return sample.Changes(step, hash=crc32(now.data))
         rounding = 4 * max(torch.finfo(dtype).eps for dtype in {torch.float32, *(run.dtype for run in runs)})
-        return float(1 - np.isclose(now, marked, rtol=rounding, atol=0, equal_nan=True).mean())
+        share = float(1 - np.isclose(now, marked, rtol=rounding, atol=0, equal_nan=True).mean())
+        return sample.Changes(step, sample.distance(marked, now), share, crc32(now.data))
 
     def holds_trained_weights(self) -> bool:
         """Return whether the parameters still have the values of the last training step, judged by a sample of their entries."""
@@ -109,9 +112,14 @@ class Shadow:
                 p.data.copy_(copies[name])
 
     def state_dict(self) -> dict[str, Any]:
-        return {"marks": list(self._marks), "copies": dict(self._copies), "fingerprint": self._fingerprint}
+        state = {"marks": list(self._marks), "copies": dict(self._copies), "fingerprint": self._fingerprint}
+        if self.before_step is not None:
+            state["before_step"] = self.before_step.tolist()
+        return state
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         self._marks = [mark.clone() for mark in state["marks"]]
         self._copies = {name: copy.clone() for name, copy in state["copies"].items()}
         self._fingerprint = state["fingerprint"]
+        if "before_step" in state:
+            self.before_step = np.array(state["before_step"], np.float32)

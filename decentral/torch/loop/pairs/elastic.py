@@ -168,7 +168,7 @@ class ElasticMembership(Membership):
     # --- a step ---
 
     def begin_step(self) -> None:
-        if self.training.reloads.take() is Loaded.OTHER_WEIGHTS and self.training.steps:
+        if self.training.reloads.take(self.training.every) is Loaded.OTHER_WEIGHTS and self.training.steps:
             self._restart_alone()
         self.roster.poll()
         with self.job.guarded():
@@ -179,6 +179,7 @@ class ElasticMembership(Membership):
 
     def _restart_alone(self) -> None:
         """Forget the earlier weights after a load, and make all ranks reset their dual variables."""
+        log.info(f"rank {self.roster.name} has loaded weights after step {self.training.steps}: the method restarts")
         self.training.correction.leave_optimizers()
         self.settle()
         self.training.correction.load_state_dict({}, {})

@@ -18,7 +18,7 @@
     relay, relayed, offered the sketches for clipping, if they are relayed; see `Relay`
     norms                   what clipping returns then; see `CommonNorm`
     spikes                  the recent norms of clipping that does not wait; see `SpikeGuard`
-    before_load, rewritten  see `Reloads`
+    before_load, rewritten, history  see `Reloads`
     shifting                see `OptimizerHooks`
     division                on what this rank's share of the engine's state depends, or None if it has all of it
 
@@ -85,6 +85,7 @@ def state_of(training: Training) -> dict[str, Any]:
         "weight_change": training.start_check.detector.change().value,
         "iteration": training.iteration and training.iteration.resumes_at,
         "rewritten": training.reloads.rewritten,
+        "history": asdict(training.reloads.history),
         "engine": None,
         "in_flight": _keys_of_messages(training),
         "division": _division(training),
