@@ -204,7 +204,7 @@ class DecentralStrategy(DDPStrategy):
             self._replaced_methods.callback(delattr, owner, name)
 
     def _clip_by_norm(self, original: Any, optimizer: Any, clip_val: float) -> None:
-        self.peers.clip_grad_norm_(self.precision_plugin.main_params(optimizer), clip_val)
+        self.peers.clip_grad_norm_(self.precision_plugin.main_params(optimizer), clip_val, wait=False)
 
     def _clip_by_value(self, original: Any, optimizer: Any, clip_val: float) -> None:
         warn_of_own_clipping(self.peers, 'gradient_clip_algorithm="value"')

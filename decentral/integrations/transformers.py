@@ -125,7 +125,7 @@ class PeersMixin(_Base):
         if (peers := self._open_peers) is None:
             return super()._clip_grad_norm(model)
         self.accelerator.unscale_gradients()
-        return peers.clip_grad_norm_(model.parameters(), self.args.max_grad_norm)
+        return peers.clip_grad_norm_(model.parameters(), self.args.max_grad_norm, wait=False)
 
     def _get_grad_norm(self, model: Any, grad_norm: Any = None) -> Any:
         if grad_norm is None:  # there is no clipping

@@ -215,3 +215,49 @@ def test_other_norms_are_refused():
     model = seeded()
     with begin(model)[1] as peers, pytest.raises(ConfigError, match=r"norm_type = inf.*compress"):
         peers.clip_grad_norm_(model.parameters(), 1.0, math.inf)
+
+
+@pytest.mark.parametrize(("limit", "keys"), [(math.inf, {}), (1.0, {"wait": True})])
+def test_a_script_that_waits_for_the_norm_skips_the_spike_itself(limit, keys):
+    model = nn.ParameterList([torch.ones(600)])
+    optimizer, peers = begin(model, **RELAYING[1])
+    with peers:
+        for size in 1.0, 2.0, 3.0, 1e4, 4.0, 5.0, 6.0, 7.0:
+            own = size * RANKS * (RANK == 1)
+            model[0].grad = own * torch.eye(1, 600)[0]
+            norm = peers.clip_grad_norm_(model.parameters(), limit, **keys).item()
+            assert (norm, model[0].grad[0].item()) == pytest.approx((size, own * min(1, limit / size)), rel=1e-5)
+            if norm < 100:
+                optimizer.step()
+
+
+def test_one_rank_may_measure_the_norm_alone():
+    model = nn.ParameterList([torch.ones(600)])
+    optimizer, peers = begin(model, **RELAYING[1], timeout=20)
+    with peers:
+        for step in range(8):
+            model[0].grad = torch.eye(1, 600)[0]
+            if RANK == 0 and step % 3 == 1:
+                assert peers.clip_grad_norm_(model.parameters(), math.inf) == 1
+            optimizer.step()
+
+
+def test_waiting_is_refused_with_patience():
+    model = seeded()
+    with begin(model, patience=1.5)[1] as peers, pytest.raises(ConfigError, match="wait = True"):
+        peers.clip_grad_norm_(model.parameters(), 1.0, wait=True)
+
+
+@pytest.mark.parametrize("fused", [False, True])
+def test_a_scaler_sees_the_overflows_of_gradients_that_are_clipped_before_unscaling(fused):
+    model = nn.ParameterList([torch.ones(600)])
+    optimizer, peers = begin(model, lambda ps, lr: torch.optim.AdamW(ps, lr, fused=fused), **RELAYING[1])
+    scaler = torch.amp.GradScaler("cpu", init_scale=64.0)
+    with peers:
+        for factor in math.inf, 1, math.inf, 1:
+            optimizer.zero_grad()
+            scaler.scale(factor * model[0].sum()).backward()
+            peers.clip_grad_norm_(model.parameters(), 1.0)
+            scaler.step(optimizer)
+            scaler.update()
+    assert scaler.get_scale() == 16 and model[0].isfinite().all()

@@ -219,7 +219,12 @@ class Peers:
         self._training.step()
 
     def clip_grad_norm_(
-        self, parameters: torch.Tensor | Iterable[torch.Tensor], max_norm: float, norm_type: float = 2.0
+        self,
+        parameters: torch.Tensor | Iterable[torch.Tensor],
+        max_norm: float,
+        norm_type: float = 2.0,
+        *,
+        wait: bool | None = None,
     ) -> torch.Tensor:
         """Scale this rank's gradients so that their mean over the ranks has a norm of at most `max_norm`.
 
@@ -231,14 +236,15 @@ class Peers:
             parameters: The parameters whose gradients are clipped together.
             max_norm: The largest norm of the mean gradient.
             norm_type: The order of the norm, which must be 2.
+            wait: Whether to wait for the current norm even with `parts`. By default, only an infinite `max_norm` does.
 
         Returns:
             The norm of the mean gradient before clipping, estimated with a standard error of about 2 %. It is
                 infinite if a rank's gradient is not finite. It is equal on all ranks, except with `patience`. With
-                `parts`, it is the largest of the ranks' estimates from a few steps ago.
+                `parts` and without `wait`, it is the largest of the ranks' estimates from a few steps ago.
 
         Raises:
-            ConfigError: If `max_norm` is not a number, or `norm_type` is not 2.
+            ConfigError: If `max_norm` is not a number, `norm_type` is not 2, or `wait` is combined with `patience`.
             DivergedError: If no rank has had a finite gradient for 32 calls in a row.
         """
         if not isinstance(max_norm, Real | torch.Tensor) or not float(max_norm) >= 0:
@@ -248,6 +254,10 @@ class Peers:
                 f"norm_type = {norm_type!r:.40}: join can estimate only the 2-norm of the mean gradient. For another norm, "
                 "keep DistributedDataParallel and call decentral.torch.compress"
             )
+        if wait and self._training.team.experiment.transport.patience:
+            raise ConfigError("wait = True does not work with patience, which lets ranks skip steps: leave one out")
+        if wait is None:
+            wait = float(max_norm) == torch.inf
         listed = [parameters] if isinstance(parameters, torch.Tensor) else list(parameters)
         if self._training.closed:
             return torch.nn.utils.clip_grad_norm_(listed, max_norm)
@@ -255,7 +265,7 @@ class Peers:
             if self._training.ranks.size == 1:
                 return torch.nn.utils.clip_grad_norm_(listed, max_norm)
             now = Progress(self.steps, self.every, self._training.phase)
-            return self._training.clipping.clip(listed, float(max_norm), now)
+            return self._training.clipping.clip(listed, float(max_norm), now, wait)
 
     def range(self, stop: int, schedule: Any = None, keep: Callable[[int], bool] | None = None) -> Iterator[int]:
         """Iterate over the step numbers up to `stop`, continuing after the previous loop or after `resume`.

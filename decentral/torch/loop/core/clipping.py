@@ -133,7 +133,7 @@ class Clipping:
     # --- a call of the script ---
 
     @torch.no_grad()
-    def clip(self, parameters: list[Tensor], max_norm: float, now: Progress) -> Tensor:
+    def clip(self, parameters: list[Tensor], max_norm: float, now: Progress, wait: bool) -> Tensor:
         """Implement `Peers.clip_grad_norm_`."""
         starts = _starts([*self._parameters.named.values(), *parameters])
         device = torch.device("cpu")
@@ -143,7 +143,7 @@ class Clipping:
         gradients = [tensors.local(gradient) for _, gradient in numbered]
         if self._relays_sketches or self._team.experiment.transport.patience:
             selection = crc32(repr([starts[id(p)] for p in parameters]).encode())
-            estimate = self._estimate_of_agent(numbered, selection, now)
+            estimate = self._estimate_of_agent(numbered, selection, now, wait)
             if not estimate.is_own_finite:
                 self._drop(gradients, now)
         else:
@@ -163,8 +163,10 @@ class Clipping:
         self._team.direct.sent += 2 * (ranks - 1) * own.nbytes // ranks
         return total
 
-    def _estimate_of_agent(self, gradients: list[tuple[int, Tensor]], selection: int, now: Progress) -> Estimate:
-        """Let the first rank of this agent estimate the norm, without waiting. `selection` identifies the clipped parameters."""
+    def _estimate_of_agent(
+        self, gradients: list[tuple[int, Tensor]], selection: int, now: Progress, wait: bool
+    ) -> Estimate:
+        """Let the first rank of this agent estimate the norm. `selection` identifies the clipped parameters."""
         siblings = self._team.siblings
         estimate = Estimate()
         own = empty_message()
@@ -173,15 +175,17 @@ class Clipping:
             estimate = self._estimate_with_earlier(own, selection, now)
             if self._relays_sketches:
                 with self._job.guarded():
-                    self._return_common_norm(estimate, selection, now)
+                    self._return_common_norm(estimate, selection, now, wait)
         estimate = Estimate(*siblings.ranks.all_gather(astuple(estimate))[0])
         if estimate.needs_meeting:
             current = self._estimate_in_meeting(own, selection)
             estimate.returned = current.returned
             estimate.is_any_finite = current.is_any_finite
+            if wait:
+                estimate.norm = current.norm
         return estimate
 
-    def _return_common_norm(self, estimate: Estimate, selection: int, now: Progress) -> None:
+    def _return_common_norm(self, estimate: Estimate, selection: int, now: Progress, wait: bool) -> None:
         """Replace the returned norm by one that is equal on all ranks, or ask for a meeting. See `common_norms`."""
         if (relay := self._relay) is not None:
             relay.settle_norms()
@@ -191,7 +195,7 @@ class Clipping:
             if common.value is not None:
                 estimate.returned = common.value
                 someone_may_return = now.phase is Phase.STARTING and not self._team.is_complete
-                if common.calls <= common.usual_calls and not someone_may_return:
+                if common.calls <= common.usual_calls and not someone_may_return and not wait:
                     return
         estimate.needs_meeting = self._meeting.is_possible()
 
@@ -245,10 +249,10 @@ class Clipping:
 
     def _drop(self, gradients: list[Tensor], now: Progress) -> None:
         """Set gradients that are not finite to zero. The script may learn of them only after its step."""
-        torch._foreach_zero_(gradients)
         overflows = self.overflows
-        if overflows.has_scaler:
+        if overflows.has_scaler:  # It must see the overflow, and skips the step.
             return
+        torch._foreach_zero_(gradients)
         overflows.dropped += 1
         if overflows.dropped.bit_count() == 1 and self._team.siblings.lane == 0:
             log.warning(

@@ -33,7 +33,7 @@ class TrainingListener:
         self._training.outsiders.note_step(optimizer, self._training.steps)
 
     def unscaling(self, optimizer: Any) -> AbstractContextManager[None]:
-        self._training.clipping.overflows.has_scaler = True
+        self._training.clipping.overflows.show_to_scaler(parameters_of(optimizer))
         return self._training.gradients.averaged(parameters_of(optimizer))
 
     def before_shift(self) -> None:

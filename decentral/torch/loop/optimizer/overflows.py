@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+import torch
+
 from decentral.errors import DivergedError
 
 LONGEST = 32
@@ -35,6 +37,14 @@ class Overflows:
             self.of_all = 0
         if self.of_all >= LONGEST:
             raise _error(self.of_all)
+
+    def show_to_scaler(self, parameters: list[torch.Tensor]) -> None:
+        """Restore an overflow that clipping has dropped before it knew of the `GradScaler`."""
+        if self.own and not self.has_scaler:
+            for p in parameters:
+                if p.grad is not None:
+                    p.grad.mul_(torch.nan)
+        self.has_scaler = True
 
     def check_save(self, own_counts: list[int]) -> None:
         """Raise DivergedError if a save would replace a good state with a broken one, given `own` of each rank."""

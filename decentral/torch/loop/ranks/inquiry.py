@@ -43,8 +43,8 @@ class Inquiry:
                     return list(answers.values())
                 if mailbox.dead or is_awaited():
                     break
+                self._job.poll()  # After the rest, it could refuse the next question of a rank that has answered.
                 rest(time.monotonic() - begun)
-                self._job.poll()
                 mailbox.advance()
                 for name in others:
                     if (answer := mailbox.take(name, topic)) is not None:
