@@ -10,8 +10,8 @@ from __future__ import annotations
 import re
 import shutil
 import weakref
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from copy import deepcopy
 from pathlib import Path
 from typing import Any
@@ -35,7 +35,7 @@ import decentral.torch
 from decentral.integrations import _accelerate_checkpoints as checkpoints
 from decentral.integrations import _accelerate_ranks as lockstep
 from decentral.integrations._peers import mean_models, wait_for_all, warn_of_own_clipping, wrap_overrides
-from decentral.torch.loop.averaging import averaged_copies
+from decentral.torch.loop.averaging import average_copy, averaged_copies
 from decentral.torch.loop.optimizer.optimizers import optimized
 from decentral.torch.loop.ranks.job import the_job
 
@@ -161,11 +161,13 @@ class Accelerator(accelerate.Accelerator):
         if self.sync_gradients and self._open_peers:
             lockstep.share_overflow(self._open_peers, self.scaler, self._optimizers)
 
-    def clip_grad_norm_(self, parameters: Any, max_norm: float, norm_type: float = 2) -> Any:
-        """Unscale the gradients, and clip them by the norm of their mean over the ranks."""
+    def clip_grad_norm_(
+        self, parameters: Any, max_norm: float, norm_type: float = 2, *, wait: bool | None = None
+    ) -> Any:
+        """Unscale the gradients, and clip them by the norm of their mean over the ranks, as `Peers.clip_grad_norm_` does."""
         if self._open_peers and norm_type == 2:
             self.unscale_gradients()
-            return self._open_peers[0].clip_grad_norm_(parameters, max_norm)
+            return self._open_peers[0].clip_grad_norm_(parameters, max_norm, wait=wait)
         if self._open_peers:
             warn_of_own_clipping(self._open_peers[0], f"norm_type={norm_type}")
         return super().clip_grad_norm_(parameters, max_norm, norm_type)
@@ -208,10 +210,16 @@ class Accelerator(accelerate.Accelerator):
         return super().free_memory(*objects)
 
     def _close(self, method: str) -> None:
-        for peers in self._open_peers:
+        closing = self._open_peers
+        for peers in closing:
             with the_job().named(f"accelerator.{method}"):
                 peers.close(average=True)
             self._unjoined.append(peers.model)
+        joined = {module for peers in closing for module in peers.model.modules()}
+        for model in self._models:
+            for peers in closing:
+                if model not in joined and peers._training.parameters.copies_in(model.state_dict()):
+                    average_copy(peers._training, model)
 
     # --- the mean model ---
 
@@ -221,14 +229,33 @@ class Accelerator(accelerate.Accelerator):
 
         This call is COLLECTIVE.
         """
+        is_nested = self._is_averaged()
         with ExitStack() as stack:
             with the_job().named("accelerator.averaged"):
                 for peers in self._open_peers:
                     stack.enter_context(peers.averaged())
+            if not is_nested:
+                stack.enter_context(self._mean_copies(self._models))
             yield
 
-    def _mean_model(self, method: str) -> AbstractContextManager[None]:
-        return mean_models(self._open_peers, f"accelerator.{method}")
+    @contextmanager
+    def _mean_model(self, method: str, *exported: Any) -> Iterator[None]:
+        """Average the joined models, and the copies among the `exported` ones, which are by default all prepared ones."""
+        if self._is_averaged():  # This rank may be here alone.
+            yield
+            return
+        with mean_models(self._open_peers, f"accelerator.{method}"), self._mean_copies(exported or self._models):
+            yield
+
+    @contextmanager
+    def _mean_copies(self, holders: Iterable[Any]) -> Iterator[None]:
+        with ExitStack() as stack:
+            for peers in self._open_peers:
+                stack.enter_context(averaged_copies(peers._training, [one.state_dict() for one in holders]))
+            yield
+
+    def _is_averaged(self) -> bool:
+        return all(map(lockstep.is_averaged, self._open_peers))
 
     def _models_differ(self) -> bool:
         own = (peers.steps and not lockstep.is_averaged(peers) for peers in self._open_peers)
@@ -252,15 +279,15 @@ class Accelerator(accelerate.Accelerator):
         return super().unwrap_model(*args, **kwargs)
 
     def get_state_dict(self, *args: Any, **kwargs: Any) -> Any:
-        """Return the state dict of the mean model."""
+        """Return the state dict of the mean over the ranks of a model, or of a copy such as an EMA."""
         if not self._models_differ():
             return super().get_state_dict(*args, **kwargs)
-        with self._mean_model("get_state_dict"):
+        with self._mean_model("get_state_dict", _model_among(*args, **kwargs)):
             return deepcopy(super().get_state_dict(*args, **kwargs))
 
     def save_model(self, *args: Any, **kwargs: Any) -> None:
-        """Save the mean model."""
-        with self._mean_model("save_model"):
+        """Save the mean over the ranks of a model, or of a copy such as an EMA."""
+        with self._mean_model("save_model", _model_among(*args, **kwargs)):
             super().save_model(*args, **kwargs)
 
     # --- checkpoints ---
@@ -294,10 +321,8 @@ class Accelerator(accelerate.Accelerator):
                     peers.save(folder / checkpoints.OWN_STATES / str(number), *self._optimizers_of(peers), frozen=False)
             configuration.automatic_checkpoint_naming = False  # it deletes old checkpoints before it writes
             try:
-                with self._mean_model("save_state"), ExitStack() as copies:
-                    for peers in self._open_peers:
-                        states = [one.state_dict() for one in (*self._models, *self._custom_objects)]
-                        copies.enter_context(averaged_copies(peers._training, states))
+                holders = [*self._models, *self._custom_objects]
+                with mean_models(self._open_peers, "accelerator.save_state"), self._mean_copies(holders):
                     super().save_state(str(folder), *args, **kwargs)
             finally:
                 configuration.automatic_checkpoint_naming = is_numbered
@@ -353,6 +378,10 @@ class Accelerator(accelerate.Accelerator):
         excess = len(others) + 1 - self.project_configuration.total_limit
         for path in others[: max(excess, 0)]:
             shutil.rmtree(path)
+
+
+def _model_among(model: Any, *_: Any, **__: Any) -> Any:
+    return model
 
 
 def _trains(optimizer: Any, model: torch.nn.Module) -> bool:

@@ -155,7 +155,26 @@ def registered_ema():
     record("ema", own=ema[0].weight.data, saved=torch.load("ema/state/custom_checkpoint_0.pkl")["0.weight"])
 
 
+def exported_ema():
+    loop = Loop(Accelerator, "exported")
+    accelerator = loop.accelerator
+    ema = accelerator.prepare(make_model().requires_grad_(False))
+    loop.epoch(0)
+    weight = ema[0].weight.data.fill_(launched_rank())
+    accelerator.save_model(ema, "exported", safe_serialization=False)
+    seen = [accelerator.get_state_dict(model=ema)["0.weight"]]
+    seen.append(torch.load("exported/pytorch_model.bin")["0.weight"])
+    with accelerator.averaged():
+        seen.append(weight.clone())
+        if accelerator.is_main_process:
+            accelerator.save_model(ema, "exported/alone")
+    seen.append(weight.clone())
+    accelerator.free_memory()
+    record("exported_ema", means=[t.mean().item() for t in (*seen, weight)])
+
+
 def first_job():
+    exported_ema()
     registered_ema()
     for name, kind in ("sgd_ddp", accelerate.Accelerator), ("sgd", Accelerator):
         Loop(kind, name, sgd=True).run(range(4)).record(name)

@@ -177,3 +177,7 @@ def test_parts_follow_ddp_and_resume_with_the_same_bits(jobs, exchange):
 
 def test_a_registered_ema_is_saved_as_the_mean_of_the_ranks(jobs):
     assert [(one["own"].mean(), one["saved"].mean()) for one in jobs["ema"]] == [(0, 0.5), (1, 0.5)]
+
+
+def test_a_prepared_ema_is_exported_as_the_mean_of_the_ranks(jobs):
+    assert [one["means"] for one in jobs["exported_ema"]] == [[0.5, 0.5, 0.5, own, 0.5] for own in (0, 1)]

@@ -190,3 +190,15 @@ def test_the_padding_between_small_tensors_stays_zero_in_the_common_model():
         (bucket,) = peers._training.engine._buckets()
         assert bucket.width > len(row(model))
         assert bucket.replicas.count_nonzero() == len(row(model))
+
+
+def test_an_export_stays_within_the_bounds_that_all_ranks_keep():
+    model = seeded(lambda: nn.ParameterList([0.25 + torch.rand(1024) / 32]))
+    optimizer, peers = joined(model, **MEAN | {"parts": 2, "delay": 2})
+    for step in range(6):
+        train(model, optimizer, step + 1, step, loss=lambda step: model[0] @ (batch(step, (1024,)) - RANK))
+        model[0].data.clamp_(8 / 32, 9 / 32)
+    copy = peers.average()
+    peers.close(average=True)
+    for exported in model, copy:
+        assert exported[0].min() >= 8 / 32 and exported[0].max() <= 9 / 32

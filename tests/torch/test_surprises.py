@@ -98,3 +98,44 @@ def test_a_passing_distance_is_no_drift(distances, warns, capfd):
         for step, distance in enumerate([0.05] * 30 + distances):
             peers._training.monitor.compare(step, np.ones(3), {1: np.full(3, 1 - distance)})
     assert ("drifted" in capfd.readouterr().err) == warns
+
+
+class Merging(nn.Module):
+    """Like a layer of LoRA, it adds its adapter to the frozen weight in evaluation mode."""
+
+    def __init__(self):
+        super().__init__()
+        self.base = nn.Parameter(torch.ones(1), requires_grad=False)
+        self.adapter = nn.Parameter(torch.zeros(1))
+
+    def train(self, mode=True):
+        self.base.data += (self.training - mode) * self.adapter.data
+        return super().train(mode)
+
+
+@pytest.mark.mpi
+def test_a_layer_merges_the_mean_adapter_and_keeps_its_base():
+    model = Merging()
+    optimizer, peers = joined(model)
+    with peers:
+        train(model, optimizer, 1, loss=lambda _: model.adapter.sum())
+        model.adapter.data.fill_(2 * RANK)
+        merged = [peers.average().base.item()]
+        with peers.averaged():
+            merged.append(model.eval().base.item())
+        assert not model.training
+        assert (merged, model.train().base.item()) == ([peers.ranks] * 2, 1)
+
+
+def test_a_score_with_the_shape_of_a_parameter_is_no_copy_of_it():
+    model = nn.Linear(4, 3)
+    model.temperature = nn.Parameter(torch.tensor(1.0))
+    copies = {
+        "listed": list(model.parameters()),
+        "nested": [{"slow": p} for p in model.parameters()],
+        "named": {"module.temperature": model.temperature},
+    }
+    scores = {"best": torch.tensor(0.5), "by_label": torch.ones(3), "last": [torch.tensor(0.5)]}
+    with joined(model)[1] as peers:
+        found = peers._training.parameters.copies_in({"copies": copies, "scores": scores})
+    assert len(found) == 7 and not any("scores" in path for path in found)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 from copy import deepcopy
@@ -81,10 +82,11 @@ def mean_model(training: Training, counts: bool, stale: bool = False) -> torch.n
     """Return a copy of the model in evaluation mode, whose values are the mean over all ranks. This call is COLLECTIVE."""
     model, job = training.model, training.job
     shared = _common_frozen(training.parameters, job)
-    copy = copy_of(model, shared, without_ddp=job.is_lane).eval()
+    copy = copy_of(model, shared, without_ddp=job.is_lane)
     copies = dict(zip(map(id, model.parameters()), copy.parameters(), strict=True))
     _use_common_model(training, copies, stale)
     State(copy, skipped={id(copies[key]) for key in shared & copies.keys()}).average(job, counts)
+    copy.eval()  # A layer may merge its adapter here, which must be the mean by then.
     return copy
 
 
@@ -99,7 +101,11 @@ def _use_common_model(training: Training, targets: dict[int, torch.Tensor], stal
     applied = None
     if isinstance(engine, CommonModelEngine) and engine.round and training.team.is_complete:
         applied = engine.applied()
-    if len(set(training.job.world.all_gather((applied, stale)))) > 1 or applied is None:
+    exchanged = training.parameters.exchanged
+    values = {name: tensors.real(targets[id(p)]) for name, p in exchanged.items() if id(p) in targets}
+    own_ranges = {name: torch.stack(t.aminmax()).tolist() for name, t in values.items() if t.numel() and not stale}
+    versions, ranges = zip(*training.job.world.all_gather(((applied, stale), own_ranges)), strict=True)
+    if len(set(versions)) > 1 or applied is None:
         return
     assert isinstance(engine, CommonModelEngine)
 
@@ -111,8 +117,12 @@ def _use_common_model(training: Training, targets: dict[int, torch.Tensor], stal
 
     if stale:
         engine.write_common(target_of)
-    else:
-        engine.write_mean(target_of, training.every * max(training.gap, 1))
+        return
+    engine.write_mean(target_of, training.every * max(training.gap, 1))
+    for name in own_ranges:  # The compression error must not break a bound that all ranks keep.
+        ends = [end for of_rank in ranges for end in of_rank.get(name, ())]
+        if not any(map(math.isnan, ends)):
+            values[name].clamp_(min(ends), max(ends))
 
 
 class MeanInPlace:
@@ -127,6 +137,7 @@ class MeanInPlace:
         self.keeps_parameters = False
         self.reverted: list[str] = []
         self._model = training.model
+        self._modes = {module: module.training for module in self._model.modules()}
         self._skipped = _common_frozen(training.parameters, training.job)
         state = State(self._model, self._skipped)
         self._aside = {name: [part.clone() for part in tensors.chunks(t)] for name, t in state.tensors.items()}
@@ -137,6 +148,8 @@ class MeanInPlace:
     def swap(self) -> None:
         """Exchange the model's values with those that are held aside, without communication."""
         sharding.reshard(self._model)
+        modes = {module: module.training for module in self._model.modules()}
+        _set_modes(self._modes)  # An adapter that `eval()` has merged must be taken out before it changes.
         state = State(self._model, self._skipped)
         for name, t in state.tensors.items():
             if name not in self._aside:
@@ -153,6 +166,13 @@ class MeanInPlace:
                 self._aside[name][number] = current
             self._hashes[name] = _hash(t)
         state.store_extra()
+        _set_modes(modes)
+
+
+def _set_modes(modes: dict[torch.nn.Module, bool]) -> None:
+    for module, mode in modes.items():
+        if module.training != mode:
+            module.train(mode)
 
 
 def average_copy(training: Training, copy: torch.nn.Module) -> None:
@@ -164,7 +184,7 @@ def average_copy(training: Training, copy: torch.nn.Module) -> None:
 def averaged_copies(training: Training, state: Any) -> Iterator[list[torch.Tensor]]:
     """Average the copies of weights in a nested state for the duration of a block, and yield those that this changes.
 
-    Call it on all ranks, inside `Peers.averaged`.
+    Call it on all ranks, inside `Peers.averaged`. A tensor that the block changes keeps its new value.
     """
     world = training.job.world
     of_model = {
@@ -174,11 +194,13 @@ def averaged_copies(training: Training, state: Any) -> Iterator[list[torch.Tenso
     differing = tensors.differing(_common(copies, world), world)
     own = [t.detach().clone() for t in differing]
     tensors.average(differing, world)
+    hashes = [_hash(t) for t in differing]
     try:
         yield differing
     finally:
-        for t, value in zip(differing, own, strict=True):
-            t.data.copy_(value)
+        for t, value, of_mean in zip(differing, own, hashes, strict=True):
+            if _hash(t) == of_mean:
+                t.data.copy_(value)
 
 
 def _hash(t: torch.Tensor) -> tuple[int, int]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -149,19 +149,33 @@ class ModelParameters:
         return id(parameter) in self._names
 
     def copies_in(self, state: Any) -> dict[str, torch.Tensor]:
-        """Return the floating-point tensors of a nested state that have the shape of a parameter, by their paths."""
-        shapes = {tensors.local(t).shape for t in self.named.values()}
+        """Return the copies of parameters in a nested state, by their paths.
+
+        A score may have the shape of a scalar or a bias by chance. So that shape counts only under the parameter's name,
+        or in a group with a weight matrix or the whole model. The paths of a group differ in one key.
+        """
+        names = defaultdict(list)
+        for name, p in self.named.items():
+            names[tensors.local(p).shape].append(name)
         copies = {}
+        groups: dict[Any, dict[str, torch.Tensor]] = defaultdict(dict)
         for path, leaf in tree_leaves_with_path(state):
             is_dense = isinstance(leaf, torch.Tensor) and leaf.layout == torch.strided
-            if is_dense and tensors.real(leaf).is_floating_point() and leaf.shape in shapes:
-                copies[keystr(path)] = leaf
+            if is_dense and tensors.real(leaf).is_floating_point() and leaf.shape in names:
+                dotted = ".".join(str(key).strip(".[']") for key in path)
+                if not path or any(f".{name}." in f".{dotted}." for name in names[leaf.shape]):
+                    copies[keystr(path)] = leaf
+                for k in range(len(path)):
+                    groups[path[:k], path[k + 1 :]][keystr(path)] = leaf
+        for group in groups.values():
+            if any(t.dim() > 1 for t in group.values()) or self.is_whole_copy(group):
+                copies |= group
         return copies
 
-    def has_whole_copy_in(self, state: Any) -> bool:
-        """Return whether a nested state has a tensor for each exchanged parameter, as that of an EMA does."""
-        shapes = Counter(t.shape for t in self.copies_in(state).values())
-        return Counter(tensors.local(p).shape for p in self.exchanged.values()) <= shapes
+    def is_whole_copy(self, copies: dict[str, torch.Tensor]) -> bool:
+        """Return whether there is a tensor for each exchanged parameter, as in an EMA."""
+        shapes = (tensors.local(p).shape for p in self.exchanged.values())
+        return len(copies) >= len(self.exchanged) and Counter(shapes) <= Counter(t.shape for t in copies.values())
 
     def thawed(self) -> list[str]:
         """Return the names of the parameters that are trainable now, but not exchanged yet."""

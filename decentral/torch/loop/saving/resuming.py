@@ -233,7 +233,7 @@ class Resumption:
         for k, other in enumerate(self.others):
             if self.is_resized or hasattr(other, "param_groups"):
                 continue
-            if self.training.parameters.has_whole_copy_in(states[k]):
+            if self.training.parameters.is_whole_copy(self.training.parameters.copies_in(states[k])):
                 continue
             if own:
                 states[k] = own["others"][k]
