@@ -12,6 +12,7 @@ from decentral import algorithms
 from decentral.data.sparse import canonical
 from decentral.errors import ConfigError, install_command
 from decentral.estimators import SAGA, Oracle
+from decentral.experiment.graphs import topologies
 from decentral.graph.weights import mixing
 from decentral.loop import Setup, rounds
 from decentral.neighborhood import InProcess
@@ -19,7 +20,6 @@ from decentral.problems.linear_models import Logistic
 from decentral.problems.softmax import Softmax
 from decentral.problems.sparse_models import SparseLogistic
 from decentral.state import Array
-from topologies import build
 
 STEPS = 2000
 L2 = 1e-4
@@ -84,7 +84,7 @@ def _our_step(X: Any, y: Array, shape: Shape, seconds: float) -> float:
         problem = Logistic(X, 2 * y - 1, ptr, L2)
     steps = {"local_steps": STEPS, "step_size": 1e-5, "dual_step": 1e-4, "reference_step": 1.0, "relaxation": 0.5}
     method = algorithms.build({"name": "lt-admm-cc", "form": "A", **steps})
-    graph = build("complete:2")
+    graph = topologies.build("complete:2")
     times = []
     for k, _ in rounds(Setup(method, InProcess(graph, mixing(graph)), Oracle(problem, SAGA(), np.arange(2)))):
         times.append(time.process_time())
