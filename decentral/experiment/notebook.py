@@ -31,6 +31,7 @@ from decentral.data.sites import is_per_agent
 from decentral.errors import ConfigError, DataError, unknown_key
 from decentral.experiment.graphs import topologies
 from decentral.experiment.parsing import Override, as_plain_data, homes, parse
+from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.schema import Experiment, Top
 from decentral.graph import Graph
 from decentral.graph.attributes import of_agents, of_arcs
@@ -87,7 +88,7 @@ def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
         head, _, inner = key.partition(".")
         if key.count(".") == 1:
             table[head] = _table(head, table.get(head, {})) | {inner: value}
-    out = Path(str(keys.get("out", Top().out)))
+    out = _out(keys)
     for key in ("algorithm", "problem", "data"):
         if isinstance(table.get(key), str):
             table[key] = {"name": table[key]}
@@ -121,7 +122,11 @@ def graph_table(graph: Any, others: dict[str, Any]) -> Any:
     """Return the table [graph] for any value of the argument `graph`. `others` has the other arguments."""
     time: dict[str, Any] = others | _table("time", others.get("time", {}))
     named = {key: time[key] for key in ("bandwidth", "latency", "speed") if isinstance(time.get(key), str)}
-    return _graph(graph, Path(str(others.get("out", Top().out))), _names_nodes(others.get("data")), named)
+    return _graph(graph, _out(others), _names_nodes(others.get("data")), named)
+
+
+def _out(keys: dict[str, Any]) -> Path:
+    return Path(expanded(str(keys.get("out", Top().out)), "out"))
 
 
 def _name_task(table: dict[str, Any]) -> None:
@@ -136,7 +141,8 @@ def _name_task(table: dict[str, Any]) -> None:
 
 def _refuse(key: str, table: dict[str, Any], known: set[str]) -> NoReturn:
     """Raise ConfigError for an unknown key. If the cause is a misspelled method or problem, or an unsupported compressor, say so."""
-    method, problem = table.get("algorithm"), table.get("problem", {})
+    method = with_expanded_paths(table.get("algorithm"), "algorithm")
+    problem = with_expanded_paths(table.get("problem", {}), "problem")
     resolved(problem)
     if isinstance(method, dict) and "name" in method:
         build({"name": method["name"], **({key: table[key]} if key == "compressor" else {})})
@@ -180,7 +186,7 @@ def _names_nodes(data: Any) -> bool:
         return True
     with (
         suppress(Exception),
-        decoding.opened(Path(data["path"])) as file,
+        decoding.opened(Path(expanded(str(data["path"]), "data.path"))) as file,
     ):  # the run reports what is wrong with the file
         start = file.read(1 << 16)
         if start.startswith(b"PK") and "y.npy" in (members := zipfile.ZipFile(file).namelist()):

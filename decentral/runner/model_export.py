@@ -187,7 +187,7 @@ def _layout_and_others(folder: Path, record: RunRecord, trained_only: bool) -> t
 
 def _rebuilt(folder: Path) -> tuple[Experiment, Any]:
     """Return the configuration of a run, and a problem with its initial module. This runs the user's code."""
-    e = load(folder / "config.toml")
+    e = load(folder / "config.toml", [("out", ".")])  # Its own `out` may name a variable that is not set here.
     if not e.kind.has_module:
         raise ConfigError(f'{folder} is a run of "{e.problem["name"]}", not of a network: its models are in final.npz')
     with logs.listening(mute=True):

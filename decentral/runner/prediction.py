@@ -58,7 +58,8 @@ def predict(run: Outcome | str | Path, rows: Any) -> Array:
         raise ConfigError(f"{folder} has no final model: give the folder of a finished run")
     if notice := record.change_notice:
         warnings.warn(f"{notice} of this run", RunWarning, stacklevel=2)
-    e, described = load(folder / "config.toml"), record.data
+    e = load(folder / "config.toml", [("out", ".")])  # Its own `out` may name a variable that is not set here.
+    described = record.data
     e.kind.check_prediction(folder)
     if not e.data or described.text:
         raise ConfigError(f"{folder} was not trained on features and targets, so it cannot predict")

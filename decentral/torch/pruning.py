@@ -475,7 +475,7 @@ def _finished(folder: Path, final: dict[str, Array]) -> Experiment:
         ConfigError: If the run is not finished, or did not train a PyTorch model.
     """
     record = Run.read(folder).run_record
-    e = load(folder / "config.toml")
+    e = load(folder / "config.toml", [("out", ".")])  # Its own `out` may name a variable that is not set here.
     if "x" not in final:
         raise ConfigError(
             f"{folder} has no final.npz, because its status is {record.status}: only a finished run can be pruned"
