@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 import decentral
@@ -75,3 +76,11 @@ def test_a_study(home):
 def test_the_files_of_a_network(home):
     (home / "m.csv").write_text(",a,b,c\na,0,5,6\nb,5,0,7\nc,6,7,0\n")
     assert Network.parse("$SCRATCH/m.csv,1ms,bandwidths=$SCRATCH/m.csv:mbit").map is not None
+
+
+def test_configure_saves_arrays_below_the_expanded_out(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SCRATCH", str(tmp_path / "scratch"))
+    decentral.configure(algorithm="lead", graph="ring:3", data=(np.eye(6), np.arange(6) % 2), out="$SCRATCH/runs")
+    assert len(list((tmp_path / "scratch" / "runs").glob("data-*.npz"))) == 1
+    assert not (tmp_path / "$SCRATCH").exists()
