@@ -118,7 +118,9 @@ def test_target_ends_the_run_at_the_round_that_reached_it(config: Path, command:
     assert found[-1]["grad_norm_sq"] <= 1e-6 < found[-2]["grad_norm_sq"]
     rounds = int(found[-1]["round"])
     assert record(chosen.folder)["rounds_run"] == rounds
-    straight = runner.run(experiment.load(config, ["algorithm.name=nids", f"rounds={rounds}"]))
+    step_size = record(chosen.folder)["parameters"]["step_size"]  # The search depends on the target.
+    same_method = ["algorithm.name=nids", f"algorithm.step_size={step_size!r}"]
+    straight = runner.run(experiment.load(config, [*same_method, f"rounds={rounds}"]))
     np.testing.assert_array_equal(final(chosen.folder), straight.x)
 
 
