@@ -42,6 +42,8 @@ MAX_SAMPLED_ENTRIES = 20_000_000
 """The most entries of the data matrix X for a search with stochastic gradients, which runs on all of the data."""
 MAX_MODEL_ENTRIES = 1 << 20
 """The most entries of all agents' models that rank 0 simulates. Beyond that, trials run on the ranks."""
+MAX_LOCAL_STEPS = 200
+"""The most local steps of a search on a convex problem. Trials make them one by one, without the run's compiled call."""
 SPARSE_ROW = 100
 """The number of entries that a sparse sample counts toward `MAX_SAMPLED_ENTRIES`."""
 STRONG_VARIANCE = 0.25
@@ -262,6 +264,9 @@ def _why_no_trials(setup: Setup, facts: Facts) -> str:
         return "the method uses public samples, which the step-size search does not support"
     if facts.agents > c.MAX_AGENTS:
         return f"the step-size search supports at most {c.MAX_AGENTS} agents"
+    local_steps = getattr(method, "local_steps", 1)
+    if isinstance(local_steps, int) and local_steps > MAX_LOCAL_STEPS:
+        return f"trials with more than {MAX_LOCAL_STEPS} local steps would take too long"
     return ""
 
 

@@ -32,6 +32,7 @@ def plan_of(**keys):
         ({"l1": 0.1}, Strategy.CLIMB, Place.ONE_PROCESS, Goal.FINAL_ERROR),
         ({"problem": "nonconvex-logistic"}, Strategy.CLIMB, Place.RANKS, Goal.FINAL_ERROR),
         ({"schedule": {"warm_up": 3}}, Strategy.FORMULAS, None, None),
+        ({"estimator": SAGA, "local_steps": 2000}, Strategy.FORMULAS, None, None),
     ],
 )
 def test_the_plan_follows_the_problem(keys, strategy, place, goal):
