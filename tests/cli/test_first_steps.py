@@ -114,6 +114,7 @@ def test_show_begins_with_what_the_starter_does_and_costs(capsys: pytest.Capture
         "runs",
         "stops",
         "expects",
+        "step sizes",
         "per round",
         "total",
         "memory",
