@@ -249,7 +249,7 @@ def _without_optimum(setup: Setup, facts: Facts) -> Plan:
 
 
 def _why_no_trials(setup: Setup, facts: Facts) -> str:
-    method = setup.method
+    method: Any = setup.method
     if is_isolated(method):
         return "the agents have no common optimum"
     if parts_of(method) > 1:
@@ -264,8 +264,8 @@ def _why_no_trials(setup: Setup, facts: Facts) -> str:
         return "the method uses public samples, which the step-size search does not support"
     if facts.agents > c.MAX_AGENTS:
         return f"the step-size search supports at most {c.MAX_AGENTS} agents"
-    local_steps = getattr(method, "local_steps", 1)
-    if isinstance(local_steps, int) and local_steps > MAX_LOCAL_STEPS:
+    has_fixed_steps = "local_steps" in method.__dataclass_fields__ and isinstance(method.local_steps, int)
+    if has_fixed_steps and local_steps_of(method) > MAX_LOCAL_STEPS:
         return f"trials with more than {MAX_LOCAL_STEPS} local steps would take too long"
     return ""
 
