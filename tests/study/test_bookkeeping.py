@@ -60,7 +60,13 @@ def test_unsettled_runs_are_counted_by_reason(facts, words, tmp_path):
         record = SimpleNamespace(**settled | {"data": SimpleNamespace(name="mnist")} | facts)
         settings = {"data.name": "mnist"}
         return SimpleNamespace(
-            run_record=record, status="finished", folder=tmp_path, settings=settings, rounds=10, label="EXTRA"
+            run_record=record,
+            status="finished",
+            folder=tmp_path,
+            settings=settings,
+            rounds=10,
+            label="EXTRA",
+            has_fault=False,
         )
 
     ((reason, count),) = grid.unsettled([run(**facts), run(), run(**facts)]).items()
