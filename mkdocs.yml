@@ -82,6 +82,7 @@ nav:
       - pruning.md
   - Running at scale:
       - clusters.md
+      - mpi4py.md
       - checkpoints.md
       - fault-tolerance.md
       - gpu.md

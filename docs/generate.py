@@ -325,9 +325,9 @@ def configuration() -> Iterator[str]:
     ]
     yield meanings.functions("weights", RULES, ["graph"])
 
-    common = [Key(name) for name in ("name", "split", "weighting", "fallback", "adopt", "sparse")] + parameters(
-        prepare, ["raw", "seed"]
-    )
+    common = [
+        Key(name) for name in ("name", "split", "weighting", "fallback", "adopt", "per_rank", "sparse")
+    ] + parameters(prepare, ["raw", "seed"])
     yield from ["## `[data]`", meanings.items("data", common)]
     sources = {
         "synthetic": parameters(synthetic, ["agents", "seed"]),

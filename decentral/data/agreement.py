@@ -115,7 +115,7 @@ def _check_names(sites: Sequence[Summary], names: list[list[str]]) -> None:
     for site, own, known in zip(sites, names, keys, strict=True):
         if not any(every.values()) and len(own) != len(names[0]):
             raise DataError(f"{site['path']} has {len(own)} features, and {sites[0]['path']} has {len(names[0])}")
-        if len({*own}) < len(own):
+        if any(every.values()) and len({*own}) < len(own):
             raise DataError(f"{site['path']} has columns of the same name, and the sites' columns differ: rename them")
         if absent := [name for key, name in every.items() if key not in known]:
             unusual = [name for key, name in known.items() if any(key not in other for other in keys)]

@@ -14,11 +14,12 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 from msgspec.structs import replace
 
-from decentral.data import agreement, doubts, lazy, limits, pixels, scratch, sparse
+from decentral.data import agreement, doubts, lazy, limits, pixels, rank_samples, scratch, sparse
 from decentral.data.agreement import Summary, spelled
 from decentral.data.columns import TRUTH
 from decentral.data.dataset import SCALES, Dataset, Raw, _encode, _held_out, _scaled, divided, stored, with_ones
 from decentral.data.nodes import Nodes, plain
+from decentral.data.rank_samples import is_per_rank
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, spellings
 from decentral.data.site_summaries import Gather, InBatches, Summarize, without_repeats
 from decentral.data.table import as_list, folded
@@ -51,12 +52,30 @@ class Shares(NamedTuple):
 
 
 def is_per_agent(table: Mapping[str, Any]) -> bool:
-    """Whether [data] has a pattern in place of a file."""
-    return any(is_pattern(table.get(key)) for key in ("path", "test"))
+    """Whether [data] has a pattern in place of a file, or each rank brings its arrays."""
+    return is_per_rank(table) or any(is_pattern(table.get(key)) for key in ("path", "test"))
 
 
 def check(table: Mapping[str, Any]) -> None:
     """Raise DataError if the table [data] has a key or value that is invalid when each agent reads a file of its own."""
+    if is_per_rank(table):
+        rank_samples.check(table)
+    else:
+        _check_file_keys(table)
+    for key, value in table.items():
+        if key in ("intercept", "sparse", "regression") and not isinstance(value, bool):
+            raise DataError(f"data.{key} = {value!r}: give true or false")
+    if table.get("scale", "none") not in SCALES:
+        raise DataError(unknown("data.scale", table["scale"], SCALES))
+    test = table.get("test", 0)
+    if not isinstance(test, str) and test != 0 and not (isinstance(test, float) and 0 < test < 1):
+        raise DataError(
+            f"data.test = {test!r}: with one file per agent give a fraction of each site's rows, such as 0.1, or files, such as "
+            f'"clients/{AGENT}-test.csv"'
+        )
+
+
+def _check_file_keys(table: Mapping[str, Any]) -> None:
     if table.get("name") != "file":
         raise DataError(f'data.path with {AGENT} needs data.name = "file"')
     if not is_pattern(table.get("path")):
@@ -73,16 +92,6 @@ def check(table: Mapping[str, Any]) -> None:
             )
         if key not in KEYS and key not in REFUSED:
             raise DataError(unknown_key('parameter of data "file"', key, KEYS))
-        if key in ("intercept", "sparse") and not isinstance(value, bool):
-            raise DataError(f"data.{key} = {value!r}: give true or false")
-    if table.get("scale", "none") not in SCALES:
-        raise DataError(unknown("data.scale", table["scale"], SCALES))
-    test = table.get("test", 0)
-    if not isinstance(test, str) and test != 0 and not (isinstance(test, float) and 0 < test < 1):
-        raise DataError(
-            f"data.test = {test!r}: with one file per agent give a fraction of each site's rows, such as 0.1, or files, such as "
-            f'"clients/{AGENT}-test.csv"'
-        )
 
 
 def load(
@@ -165,7 +174,7 @@ def load(
         X=train.X,
         y=train.y,
         name="file",
-        source=f"files {table['path']}",
+        source=_source(table),
         classes=classes,
         owner=train.owner,
         notes=tuple(notes),
@@ -179,6 +188,12 @@ def load(
         codings=codings,
     )
     return dataset, Shares(agents, test_rows, test.owner)
+
+
+def _source(table: Mapping[str, Any]) -> str:
+    if is_per_rank(table):
+        return "the arrays of each rank"
+    return f"files {table['path']}"
 
 
 @dataclass(frozen=True)
@@ -260,9 +275,27 @@ class Site:
 
     def __init__(self, table: Mapping[str, Any], names: Mapping[int, str], agent: int):
         self.table, self.names, self.agent = table, names, agent
-        self.path = str(file_of(table["path"], names[agent]))
+        if is_per_rank(table):
+            self.path = f"the data of agent {names[agent]}"
+        else:
+            self.path = str(file_of(table["path"], names[agent]))
 
     def read(self) -> Summary:
+        if is_per_rank(self.table):
+            raw = rank_samples.samples_of(self.table).read(self.table.get("regression", False))
+        else:
+            raw = self._read_files()
+        self.raw = raw
+        texts = {c["name"]: len(c["values"]) for c in raw.inputs if "values" in c and not self._forced(c)}
+        return {
+            "rows": len(raw.labels),
+            "texts": texts,
+            "absent": list(raw.absent),
+            "named": bool(raw.columns),
+            "columns": [c["name"] for c in raw.inputs] or [*raw.columns],
+        }
+
+    def _read_files(self) -> Raw:
         from decentral.data.files import read_file
 
         table = self.table
@@ -274,7 +307,7 @@ class Site:
             keys.pop("test_labels", None)
         own = {plain(one) for one in (name, *spellings(table["path"], name))}
         nodes = Nodes((*self.names.values(), *(own - {*map(plain, self.names.values())})))
-        self.raw = raw = read_file(**keys, nodes=nodes, site=True, on_demand=True)
+        raw = read_file(**keys, nodes=nodes, site=True, on_demand=True)
         count = len(raw.labels) - raw.held
         if raw.owner is not None:
             values = np.unique(raw.owner[:count]).tolist()
@@ -288,15 +321,8 @@ class Site:
             values = np.unique(raw.group[:count])
             if others := values[nodes.find(values.tolist()) >= 0].tolist():
                 note = f"{self.path} has rows whose data.group is {listed(others, 3)}; they stay with agent {name}"
-                self.raw = raw = replace(raw, notes=(*raw.notes, note))
-        texts = {c["name"]: len(c["values"]) for c in raw.inputs if "values" in c and not self._forced(c)}
-        return {
-            "rows": len(raw.labels),
-            "texts": texts,
-            "absent": list(raw.absent),
-            "named": bool(raw.columns),
-            "columns": [c["name"] for c in raw.inputs] or [*raw.columns],
-        }
+                raw = replace(raw, notes=(*raw.notes, note))
+        return raw
 
     def _forced(self, column: dict[str, Any]) -> bool:
         """Return whether data.categorical names this column, or gives any column by number."""

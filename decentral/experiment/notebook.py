@@ -21,15 +21,16 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 import numpy as np
+from msgspec.structs import replace
 
 from decentral import logs
 from decentral.algorithms import build
-from decentral.data import decoding, npz, sparse
-from decentral.data.dataset import Raw
-from decentral.data.files import checked
+from decentral.data import decoding, sparse
+from decentral.data.arrays import as_array, by_name, checked_samples, digest
+from decentral.data.rank_samples import RankSamples, TableWithSamples, is_per_rank
 from decentral.data.sites import is_per_agent
-from decentral.errors import ConfigError, DataError, unknown_key
-from decentral.experiment.graphs import topologies
+from decentral.errors import ConfigError, DataError, listed, unknown_key
+from decentral.experiment.graphs import name_by_content, topologies
 from decentral.experiment.parsing import Override, as_plain_data, homes, parse
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.schema import Experiment, Top
@@ -62,7 +63,8 @@ def configure(**keys: Any) -> Experiment:
         data: A name; (X, y) or (X, y, agent), with X (rows, features), dense or SciPy sparse, y (rows,) and the agent of
             each row; or a dictionary with X, y and other keys of [data], e.g. {"X": X, "y": y, "split": "sorted"}.
             A pandas DataFrame with a label column is given as {"X": frame, "label": "income"}, and accepts
-            the keys of a CSV file, such as missing="drop".
+            the keys of a CSV file, such as missing="drop". With {"X": X, "y": y, "per_rank": True}, the arrays are
+            the samples of this rank's agent. They are neither saved nor sent.
 
     Returns:
         The experiment. Arrays and graphs are saved to files in the folder `out`, and the experiment refers to these.
@@ -78,16 +80,28 @@ def configure(**keys: Any) -> Experiment:
     """
     if "study" in keys:
         raise ConfigError("configure builds one experiment: give a table with the key study to decentral.run_study")
-    return parse(*tables_of(keys))
+    experiment = parse(*tables_of(keys))
+    if is_per_rank(experiment.data):
+        data = _merged(keys).get("data", {})
+        if "X" in data and "y" in data:
+            samples = RankSamples(data["X"], data["y"])
+            return replace(experiment, data=TableWithSamples(experiment.data, samples))
+    return experiment
 
 
-def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
-    """Return the arguments of `configure` as the tables of a configuration file, and overrides for the deeper keys."""
+def _merged(keys: dict[str, Any]) -> dict[str, Any]:
+    """Return the arguments of `configure`, with those like "graph.weights" moved into their tables."""
     table = {key: dict(value) if isinstance(value, dict) else value for key, value in keys.items() if "." not in key}
     for key, value in keys.items():
         head, _, inner = key.partition(".")
         if key.count(".") == 1:
             table[head] = _table(head, table.get(head, {})) | {inner: value}
+    return table
+
+
+def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
+    """Return the arguments of `configure` as the tables of a configuration file, and overrides for the deeper keys."""
+    table = _merged(keys)
     out = _out(keys)
     for key in ("algorithm", "problem", "data"):
         if isinstance(table.get(key), str):
@@ -100,9 +114,9 @@ def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
     if "data" in table:
         table["data"] = _data(table["data"], out)
     if getattr(table.get("x0"), "shape", None) == ():
-        table["x0"] = _array(table["x0"]).item()
+        table["x0"] = as_array(table["x0"]).item()
     elif hasattr(table.get("x0"), "shape"):
-        table["x0"] = _save_start(_array(table["x0"]), out)
+        table["x0"] = _save_start(as_array(table["x0"]), out)
     short = homes(table.get("algorithm"), table.get("problem"))
     top_keys = set(Experiment.__struct_fields__)
     if "epochs" in short:  # It stays the key of a user's method or problem that has it.
@@ -168,8 +182,8 @@ def _plain(value: Any) -> Any:
 
 
 def _save_start(x: Array, out: Path) -> str:
-    digest = sha256(f"{x.dtype.str} {x.shape}".encode() + x.tobytes())
-    path = out / f"x0-{digest.hexdigest()[:16]}.npz"
+    hashed = sha256(f"{x.dtype.str} {x.shape}".encode() + x.tobytes())
+    path = out / f"x0-{hashed.hexdigest()[:16]}.npz"
     return _keep(path, lambda: save_arrays(path, {"x": x}))
 
 
@@ -180,7 +194,7 @@ def _names_nodes(data: Any) -> bool:
     if not isinstance(data, dict):
         return False
     if "agent" in data:
-        found = np.unique(_array(data["agent"]))
+        found = np.unique(as_array(data["agent"]))
         return found.dtype.kind not in "iu" or not np.array_equal(found, np.arange(len(found)))
     if "group" in data or "agent" in getattr(data.get("X"), "columns", ()) or is_per_agent(data):
         return True
@@ -218,7 +232,7 @@ def _graph(graph: Any, out: Path, names: bool, attributes: dict[str, str]) -> An
         table.setdefault("label", name)
     if not isinstance(topology, str):
         text = json.dumps(content := _content(topology, names, attributes))
-        path = out / f"graph-{sha256(text.encode()).hexdigest()[:16]}.json"
+        path = out / name_by_content(text.encode())
         table["topology"] = "file:" + _keep(path, lambda: write_text(path, text))
         if isinstance(content, dict) and content["nodes"][0]["id"] != 0:
             table["params"] = _order(path, [node["id"] for node in content["nodes"]]) | table.get("params", {})
@@ -231,7 +245,7 @@ def _order(path: Path, names: list[str]) -> dict[str, str]:
         if topologies.from_file.read(str(path), order=order).names == tuple(names):
             return {"order": order}
     raise ConfigError(
-        f"graph: the data refer to nodes by name, and {', '.join(names[:5])} cannot be ordered: use strings as the names of all nodes"
+        f"graph: the data refer to nodes by name, and {listed(names, 5)} cannot be ordered: use strings as the names of all nodes"
     )
 
 
@@ -329,6 +343,8 @@ def _data(data: Any, out: Path) -> Any:
     if not isinstance(data, dict):
         raise DataError(f"data is of type {type(data).__name__}: give a name, (X, y), (X, y, agent), or a table")
     table = dict(data)
+    if is_per_rank(table):  # `out` may be on a shared disk. `configure` keeps these arrays in memory.
+        return {key: value for key, value in table.items() if key not in ("X", "y")}
     if "path" in table and "X" not in table:  # its `group` names a column
         return table
     if _is_labeled_frame(table):
@@ -362,39 +378,12 @@ def _save_frame(table: dict[str, Any], out: Path) -> dict[str, Any]:
 
 def _save_arrays(table: dict[str, Any], out: Path) -> dict[str, Any]:
     """Write the arrays of a table, if it has any, to an .npz file, and return the table that names this file in their place."""
-    if "X" in table:
-        table["X"] = sparse.of_frame(table["X"])
-    names = [*getattr(table.get("X"), "columns", ())]
-    _check_numeric(table.get("X"), names)
-    given = {key: _array(table.pop(key)) for key in ARRAYS if key in table}
-    for key in given.keys() - {"X"}:
-        if sparse.is_sparse(given[key]):
-            raise DataError(f"data: {key} is a sparse matrix: give an array with one entry for each row")
-    if "y" in given and given["y"].shape[1:] == (1,):
-        given["y"] = given["y"][:, 0]
+    given = {key: table.pop(key) for key in ARRAYS if key in table}
     if not given:
         return table
-    if not {"X", "y"} <= given.keys():
-        raise DataError(f"data has only {' and '.join(given)}: give both X (rows, features) and y (rows,)")
-    raw = checked(Raw(given["X"], given["y"], owner=given.get("agent"), group=given.get("group")), "data")
-    distinct = all(isinstance(name, str) for name in names) and len({*names}) == len(names)
-    columns = np.array(names) if names and distinct else None
-    found = {**npz.arrays_of(raw.X), "y": raw.labels, "agent": raw.owner, "group": raw.group, "columns": columns}
-    arrays = {name: np.asarray(array, order="C") for name, array in found.items() if array is not None}
-    digest = sha256()
-    for name, array in arrays.items():
-        digest.update(f"{name} {array.dtype.str} {array.shape}".encode())
-        digest.update(array.reshape(-1).view(np.uint8).data)
-    path = out / f"data-{digest.hexdigest()[:16]}.npz"
+    arrays = by_name(checked_samples(given))
+    path = out / f"data-{digest(arrays)[:16]}.npz"
     return {"name": "file", "path": _keep(path, lambda: save_arrays(path, arrays)), **table}
-
-
-def _check_numeric(frame: Any, names: list[Any]) -> None:
-    """Raise DataError if one of these columns of a frame does not hold numbers."""
-    kinds = {name: _array(frame[name]).dtype for name in names}
-    if bad := [f'the column "{name}" of X has type {kind}' for name, kind in kinds.items() if kind.kind not in "iufb"]:
-        how = 'to have text encoded, give a frame with its labels, as in data = {"X": frame, "label": "…"}'
-        raise DataError(f"data: {'; '.join(bad)}: all features must be numbers; {how}")
 
 
 def _numbered_categories(frame: Any, table: dict[str, Any]) -> list[str]:
@@ -425,10 +414,10 @@ def _with_text(table: dict[str, Any]) -> dict[str, Any]:
     if all(kind.kind in "iufb" for kind in frame.dtypes):
         return table
     has_categories = any(kind == "category" for kind in frame.dtypes)
-    if not has_categories and all(_array(frame[c]).dtype.kind in "iufb" for c in frame):
+    if not has_categories and all(as_array(frame[c]).dtype.kind in "iufb" for c in frame):
         return table
     names = {key: name for key, name in (("y", "label"), ("agent", "agent"), ("group", "group")) if key in table}
-    columns = {name: _array(table[key]).squeeze() for key, name in names.items()}
+    columns = {name: as_array(table[key]).squeeze() for key, name in names.items()}
     if any(name in frame.columns or column.shape != (len(frame),) for name, column in columns.items()):
         return table  # refused below
     others = {key: value for key, value in table.items() if key not in names}
@@ -438,14 +427,6 @@ def _with_text(table: dict[str, Any]) -> dict[str, Any]:
 def _name(column: Any) -> str:
     """The name of a column of a frame in a CSV file, where a number would be taken for data."""
     return f"column {column}" if str(column).replace(".", "", 1).replace("-", "", 1).isdecimal() else str(column)
-
-
-def _array(values: Any) -> Array:
-    """Convert a list, pandas object or tensor to an array. Entries of dtype object become text or numbers."""
-    if sparse.is_sparse(values):
-        return values  # type: ignore[no-any-return]
-    array = np.asarray(values)
-    return np.array(array.tolist()) if array.dtype == object else array
 
 
 def _keep(path: Path, write: Callable[[], None]) -> str:

@@ -180,6 +180,8 @@ def parse(
     kind = problems.kind_of(problems.load(top["problem"]["name"]))
     if top.get("data", {}).get("weighting") == "equal":  # The default has no part in the digest.
         del top["data"]["weighting"]
+    if top.get("data", {}).get("per_rank") is False:
+        del top["data"]["per_rank"]
     kind.apply_defaults(top)
     outer = construct(TopKeys, top, "")
     defaults: dict[str, Any] = {}

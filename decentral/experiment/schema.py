@@ -17,6 +17,7 @@ from msgspec import Struct, field, to_builtins
 from decentral import algorithms, estimators, problems
 from decentral.algorithms.schedule import Schedule
 from decentral.data import site_paths, sites
+from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, unknown
 from decentral.experiment import starts
 from decentral.experiment.graphs import topologies
@@ -220,6 +221,8 @@ class Experiment(Top, frozen=True, dict=True):
             raise ConfigError('record.early_stopping needs a metric: give record.best too, e.g. "test_loss"')
         if (weighting := self.data.get("weighting", "equal")) not in WEIGHTINGS:
             raise ConfigError(unknown("data.weighting", weighting, WEIGHTINGS))
+        if not isinstance(self.data.get("per_rank", False), bool):
+            raise ConfigError(f"data.per_rank = {self.data['per_rank']!r}: give true or false")
         self.network.check()
         _check_faults(self.faults)
         for key, seed in (("seed", self.seed), ("graph.seed", self.graph.seed)):
@@ -399,6 +402,8 @@ class Experiment(Top, frozen=True, dict=True):
         if isinstance(self.data, SiteTable):
             return self.data.digest
         sites.check(self.data)
+        if is_per_rank(self.data):
+            raise ConfigError("with data.per_rank, the run folder depends on the data of all ranks: use outcome.folder")
         table = self.graph
         seed = self.seed if table.seed is None else table.seed
         graph = topologies.build(table.topology, table.agents or None, seed, **table.params)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from decentral.compressors.identity import Identity
-from decentral.errors import ConfigError, NonFiniteError
+from decentral.errors import ConfigError, NonFiniteError, listed
 from decentral.neighborhood.local import LocalOperations
 from decentral.neighborhood.message import Message
 from decentral.random import Key, Purpose
@@ -114,7 +114,7 @@ class Encoding(LocalOperations):
         """Return an error that names the agents whose rows of v, or of v − u, are not finite."""
         own = self.agents if v is None or len(v) == self.n else self.agents[self.awake]
         agents = own[error.rows] if kind == "agents" else np.unique(self.now.graph.tail[self.arcs[error.rows]])
-        who = ", ".join(str(int(i)) for i in self.graph.ids[agents[:5]])
+        who = listed(self.graph.ids[agents].tolist(), 5)
         count = ""
         if isinstance(v, np.ndarray):
             with np.errstate(invalid="ignore"):

@@ -75,12 +75,12 @@ def _see_same_files(e: Experiment, ranks: Ranks) -> bool:
     stamps = []
     for key in FILE_KEYS:
         with suppress(KeyError, TypeError, ValueError, OSError):  # The key names no file here.
-            stamps.append(_stamp(Path(e.data[key]).expanduser()))
+            stamps.append(stamp(Path(e.data[key]).expanduser()))
     differs = stamps != ranks.share(lambda: stamps)
     return not ranks.sum(np.array([float(differs)]))[0]
 
 
-def _stamp(path: Path) -> list[int]:
+def stamp(path: Path) -> list[int]:
     """Return the size and a checksum of evenly spaced blocks of a file. For a folder of images they cover its listing."""
     checksum = 0
     if path.is_dir():
@@ -90,6 +90,8 @@ def _stamp(path: Path) -> list[int]:
             checksum = crc32(file.read_bytes(), checksum)
         return [len(files), checksum]
     size = path.stat().st_size
+    if not path.is_file():  # Opening a pipe would wait for a writer.
+        return [size, checksum]
     with path.open("rb") as opened:
         for first in (*range(0, size, max(BLOCK, size // BLOCKS)), max(0, size - BLOCK)):
             opened.seek(first)

@@ -12,7 +12,7 @@ from decentral import logs
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import build_graph, build_mixing
-from decentral.experiment.graphs import topologies
+from decentral.experiment.graphs import is_saved_object, topologies
 from decentral.graph import Graph, MixingMatrix
 from decentral.neighborhood import Neighborhood, place
 from decentral.neighborhood.meter import Meter
@@ -74,6 +74,8 @@ def graph_and_weights(
 
 def log_graph_file(e: Experiment, graph: Graph) -> None:
     """Tell the user how a graph file was read, and warn where that may not be what was meant."""
+    if is_saved_object(e.graph.topology):
+        return
     if graph.reading:
         log.info(f"{graph.name} read as: {graph.reading}")
     has_chosen_weights = e.graph.weights != "metropolis"

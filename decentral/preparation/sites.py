@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from decentral import logs, problems
 from decentral.data import duplicates, sites
+from decentral.data.rank_samples import is_per_rank
 from decentral.data.site_paths import names_of, unclaimed
 from decentral.errors import ConfigError, listed
 from decentral.experiment import Experiment, memory, starts
@@ -20,7 +21,7 @@ from decentral.experiment.site_files import SiteTable, combined, site_digests
 from decentral.graph import Graph
 from decentral.neighborhood import place
 from decentral.neighborhood.ranks import Ranks
-from decentral.preparation import same_code
+from decentral.preparation import dropped_inputs, same_code
 from decentral.state import Array
 
 log = logs.Logger(__name__)
@@ -40,8 +41,12 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
 
     `e` gets the same digest, so that its `folder` opens no file.
     """
+    if ranks.size > 1:
+        if len(set(ranks.all_gather(sites.is_per_agent(e.data)))) > 1:
+            raise ConfigError("only some ranks have data.per_rank, or {agent} in data.path: give it to all of them")
+        dropped_inputs.warn(e, ranks)
     if not sites.is_per_agent(e.data):
-        if ("path" in e.data or starts.is_file(e.x0)) and ranks.size > 1:
+        if ranks.size > 1 and ranks.share(lambda: "path" in e.data or starts.is_file(e.x0)):
             with suppress(ConfigError):  # Whatever needs the file reports it.
                 adopt_essence(e, ranks.share(lambda: e.essence))
         return e
@@ -51,6 +56,7 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
         if size := topologies.size(e.graph.topology, e.graph.agents, e.graph.params):
             memory.check_graph(*size)
         graph = build_graph(e)
+        _check_one_agent_per_rank(e, graph.n_agents, ranks)
         placement = place(graph.n_agents, ranks.size, e.transport.placement, e.seed)
         return graph.ids, placement, names_of(graph.names, graph.ids)
 
@@ -59,9 +65,27 @@ def hashed(e: Experiment, ranks: Ranks) -> Experiment:
     digests = ranks.gather(lambda: {i: site_digests(e.data, names[i], names) for i in own})
     table = SiteTable(e.data, combined(one["all"] for one in digests), agents, placement)
     table.by_agent = dict(zip(table.agents.tolist(), digests, strict=True))
+    table.own_agents = agents[own].tolist()
     found = replace(e, data=table)
+    if ranks.share(lambda: starts.is_file(e.x0)):
+        adopt_essence(found, ranks.share(lambda: found.essence))
     ranks.together(lambda: copy_digest(found, e))
     return found
+
+
+def _check_one_agent_per_rank(e: Experiment, agents: int, ranks: Ranks) -> None:
+    """Raise ConfigError if an agent would need the arrays of another rank."""
+    if not is_per_rank(e.data):
+        return
+    if e.faults:
+        raise ConfigError(
+            "faults may move agents to other ranks, and with data.per_rank their samples cannot follow: remove faults"
+        )
+    if agents != ranks.size:
+        raise ConfigError(
+            f"data.per_rank needs one rank for each agent, but the graph has {agents} agents and the number of ranks "
+            f"is {ranks.size}: start {agents} ranks, or change the graph"
+        )
 
 
 def staying(e: Experiment, ranks: Ranks) -> Experiment:
@@ -85,6 +109,7 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, placement: Array) -> Data:
     own = graph.ids[placement == ranks.rank]
     lacking = table.loaded is None or not np.isin(own, table.loaded.owner).all()
     if ranks.sum(np.array([float(lacking)]))[0]:
+        _check_one_agent_per_rank(e, len(table.agents), ranks)
         readers = table.ranks % ranks.size
         readers[np.isin(table.agents, graph.ids)] = placement
         names = dict(zip(table.agents.tolist(), names_of(graph.names, table.agents), strict=True))
@@ -104,7 +129,10 @@ def load(e: Experiment, ranks: Ranks, graph: Graph, placement: Array) -> Data:
         for note in dataset.notes:
             log.warning(note)
         assert dataset.owner is not None
-        table.loaded = Data(dataset, dataset.owner, "one file per agent", shares)
+        split = "one file per agent"
+        if is_per_rank(table):
+            split = "one share per rank"
+        table.loaded = Data(dataset, dataset.owner, split, shares)
     data: Data = table.loaded
     return data
 
@@ -118,6 +146,8 @@ def _check_moved(table: SiteTable, moved: list[int], names: dict[int, str], host
 
 def _notes_on_files(e: Experiment, ranks: Ranks, names: list[str]) -> list[str]:
     """A warning if any host has files that fit data.path and belong to no node. COLLECTIVE."""
+    if is_per_rank(e.data):
+        return []
     hosts = ranks.gather(lambda: {ranks.rank: unclaimed(e.data, names)})
     graph = Path(e.graph.topology.removeprefix("file:")).resolve()
     files = sorted({file for host in hosts for file in host if Path(file).resolve() != graph})

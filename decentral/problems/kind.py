@@ -96,7 +96,7 @@ class ProblemKind:
         if self.problem_class.makes_data:
             if data:
                 raise ConfigError(f'problem "{name}" generates its own data: remove [data]')
-        elif "path" in data:
+        elif "path" in data or "per_rank" in data:
             data.setdefault("name", "file")
         else:
             data.setdefault("name", "synthetic")

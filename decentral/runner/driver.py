@@ -21,8 +21,10 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import host, kernels, logs
+from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, DecentralError, DivergedError, several
 from decentral.experiment import Experiment, load
+from decentral.experiment.site_files import SiteTable
 from decentral.launcher import launched, survivable
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks, fail_together
@@ -37,6 +39,7 @@ from decentral.runner.copies import Copies
 from decentral.runner.newest_copy import follow_newest
 from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.output import Output, data_name, note_failure
+from decentral.runner.own_model import own_model
 from decentral.runner.progress import Silent, Watch
 from decentral.runner.recovery import Left
 from decentral.runner.resume import RERUN, earlier_restarts, move_outdated, stored_result, take
@@ -123,6 +126,8 @@ def run_as_requested(
         seconds = advice.allowed_seconds() if try_remedies else 0.0
         driver = Driver(hashed, ranks, watch or Silent(), request, seconds)
         outcome = driver.run()
+        if isinstance(hashed.data, SiteTable) and is_per_rank(hashed.data):
+            outcome.own_x = own_model(outcome, hashed.data, ranks)
         received = outcome.signal
         if ranks.size == 1:  # Without ranks that must agree, a signal in the last round counts too.
             received = driver.interrupts.signal

@@ -107,6 +107,8 @@ class Outcome:
             magnitude. It is None if there is no such prediction, or if the result was read from the folder.
         lost: Always empty in the result of `run`. Agents that crashed or were removed are listed in `record["lost"]`.
         own_folder: The run folder as this rank names it, if that may differ from `folder`, which is rank 0's.
+        own_x: With data.per_rank, the final model of this rank's agent, on every rank. With record.final = "mean" it is
+            the mean model. It is None for other data, and if the run has no final models.
     """
 
     folder: Path
@@ -121,6 +123,7 @@ class Outcome:
     expected: float | None = None
     lost: list[int] = field(default_factory=list)
     own_folder: Path | None = field(default=None, repr=False)
+    own_x: Array | None = field(default=None, repr=False)
 
     def __fspath__(self) -> str:
         """An outcome can be given wherever a run folder is expected."""

@@ -1,0 +1,68 @@
+"""Check and hash samples that are given as Python objects."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import sha256
+from typing import Any
+
+import numpy as np
+
+from decentral.data import npz, sparse
+from decentral.data.dataset import Raw
+from decentral.errors import DataError
+from decentral.state import Array
+
+
+def checked_samples(objects: Mapping[str, Any]) -> Raw:
+    """Convert the objects "X" and "y", and optionally "agent" and "group". Raises DataError."""
+    from decentral.data.files import checked  # loads all readers
+
+    if not {"X", "y"} <= objects.keys():
+        raise DataError(f"data has only {' and '.join(objects)}: give both X (rows, features) and y (rows,)")
+    X = sparse.of_frame(objects["X"])
+    names = [*getattr(X, "columns", ())]
+    _check_numeric(X, names)
+    given = {key: as_array(values) for key, values in objects.items() if key != "X"}
+    for key, array in given.items():
+        if sparse.is_sparse(array):
+            raise DataError(f"data: {key} is a sparse matrix: give an array with one entry for each row")
+    y = given["y"]
+    if y.shape[1:] == (1,):
+        y = y[:, 0]
+    raw = checked(Raw(as_array(X), y, owner=given.get("agent"), group=given.get("group")), "data")
+    if all(isinstance(name, str) for name in names) and len(set(names)) == len(names):
+        raw.columns = tuple(names)
+    return raw
+
+
+def by_name(raw: Raw) -> dict[str, Array]:
+    """Return the arrays of an .npz file with these samples."""
+    found = {**npz.arrays_of(raw.X), "y": raw.labels, "agent": raw.owner, "group": raw.group}
+    if raw.columns:
+        found["columns"] = np.array(raw.columns)
+    return {name: np.asarray(array, order="C") for name, array in found.items() if array is not None}
+
+
+def digest(arrays: Mapping[str, Array]) -> str:
+    hashed = sha256()
+    for name, array in arrays.items():
+        hashed.update(f"{name} {array.dtype.str} {array.shape}".encode())
+        hashed.update(array.reshape(-1).view(np.uint8).data)
+    return hashed.hexdigest()
+
+
+def as_array(values: Any) -> Array:
+    """Convert a list, pandas object or tensor to an array. Entries of dtype object become text or numbers."""
+    if sparse.is_sparse(values):
+        return values  # type: ignore[no-any-return]
+    array = np.asarray(values)
+    return np.array(array.tolist()) if array.dtype == object else array
+
+
+def _check_numeric(frame: Any, names: list[Any]) -> None:
+    """Raise DataError if one of these columns of a frame does not hold numbers."""
+    kinds = {name: as_array(frame[name]).dtype for name in names}
+    if bad := [f'the column "{name}" of X has type {kind}' for name, kind in kinds.items() if kind.kind not in "iufb"]:
+        how = 'to have text encoded, give a frame with its labels, as in data = {"X": frame, "label": "…"}'
+        raise DataError(f"data: {'; '.join(bad)}: all features must be numbers; {how}")

@@ -1,0 +1,69 @@
+"""Warn if the ranks give different data or starting points to a run that reads only those of rank 0."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from pathlib import Path
+
+from decentral import logs
+from decentral.data import rank_samples
+from decentral.data.site_paths import FILE_KEYS
+from decentral.data.sites import is_per_agent
+from decentral.errors import listed
+from decentral.experiment import Experiment, starts
+from decentral.neighborhood.ranks import Ranks
+from decentral.preparation.common_data import stamp
+from decentral.registry.sources import code_files, is_reference
+
+log = logs.Logger(__name__)
+READS_THE_RANK = re.compile(rb"mpi4py|(\b|_)RANK['\"]|SLURM_PROCID")
+DATA_REMEDY = (
+    f'To train on the samples of every rank, pass {rank_samples.EXAMPLE}, or set data.path = "clients/{{agent}}.csv"'
+)
+
+
+def warn(e: Experiment, ranks: Ranks) -> None:
+    """Compare the files of all ranks, which include the arrays of `configure`. COLLECTIVE."""
+    stamps = ranks.all_gather(_stamps(e))
+    if ranks.rank > 0:
+        return
+    if others := _differing(stamps, FILE_KEYS):
+        log.warning(f"the data differ on rank {listed(others)}, and the run uses only those of rank 0. {DATA_REMEDY}")
+    if others := _differing(stamps, ("x0",)):
+        log.warning(
+            f"x0 differs on rank {listed(others)}, and the run uses only that of rank 0. To start each agent at its "
+            "own point, pass a row for each on all ranks: x0=numpy.array(comm.allgather(x))"
+        )
+    function = str(e.data.get("name"))
+    if is_reference(function) and _may_read_the_rank(function):
+        log.warning(f'data.name = "{function}" seems to depend on the rank, but only rank 0 calls it. {DATA_REMEDY}')
+
+
+def _stamps(e: Experiment) -> dict[str, list[int]]:
+    """Return the stamps of the files that only rank 0 reads, by key. Other hosts need not have these files."""
+    paths = {}
+    if not is_per_agent(e.data):
+        paths = {key: e.data[key] for key in FILE_KEYS if isinstance(e.data.get(key), str)}
+    if starts.is_file(e.x0):
+        paths["x0"] = e.x0
+    stamps = {}
+    for key, path in paths.items():
+        with suppress(OSError, ValueError):
+            stamps[key] = stamp(Path(path))
+    return stamps
+
+
+def _differing(stamps: list[dict[str, list[int]]], keys: tuple[str, ...]) -> list[int]:
+    """Return the ranks that have another file than rank 0 for one of these keys."""
+    first = stamps[0]
+    found = []
+    for rank, own in enumerate(stamps):
+        if any(own[key] != first[key] for key in keys if key in own and key in first):
+            found.append(rank)
+    return found
+
+
+def _may_read_the_rank(function: str) -> bool:
+    """Look at the text of a data function. Calling it on every rank would multiply its time and memory."""
+    return any(READS_THE_RANK.search(path.read_bytes()) for path in code_files(function) if path.is_file())
