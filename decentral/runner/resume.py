@@ -58,7 +58,6 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
             relabel(e)
         if request.force and request.resume:
             log.warning("--force overrides --resume: the run starts at round 0")
-        record = stored
         if outdated or not stored:
             take(lock)
             record = RunRecord() if request.force else done(e)
@@ -67,11 +66,15 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
                     move_outdated(e, lock, outdated)
                     return {}
                 return {"outdated": outdated}
-        _warn_if_outdated(e, record, ranks)
-        _add_missing_events(e, record)
-        return {"record": record.content, "row": read_last(e.folder / "trace.csv")}
+            lock.release()
+            return {"finished_meanwhile": True}
+        _warn_if_outdated(e, stored, ranks)
+        _add_missing_events(e, stored)
+        return {"record": stored.content, "row": read_last(e.folder / "trace.csv")}
 
     plan = ranks.share(decide)
+    if plan.get("finished_meanwhile"):  # The other process may have had other inputs.
+        return stored_result(e, ranks, lock, request)
     record = upgrade(plan.get("record", {}), e.folder)
     if not record:
         return str(plan.get("outdated", ""))
