@@ -28,10 +28,9 @@ from decentral.neighborhood.layout import Peer
 from decentral.neighborhood.neighborhood import Neighborhood
 from decentral.neighborhood.traffic import HEADER
 from decentral.state import Array
-from decentral.transport import fragments
+from decentral.transport import finalization, fragments
 from decentral.transport.endpoint import Endpoint
 from decentral.transport.mpi import MPI, in_flight, lost, raise_if_revoked
-from decentral.transport.watchdog import watch
 
 if TYPE_CHECKING:
     from decentral.compressors.base import Blocks
@@ -78,6 +77,7 @@ class Transfer(Exchange):
 
     def _post(self, long_sends: list[tuple[int, Any]]) -> None:
         """Start the requests, and queue the long messages. `long_sends` is like `long_receives`."""
+        finalization.refuse_if_finalized()
         MPI.Prequest.Startall(self.requests)
         if not self.uses_courier:
             return
@@ -92,7 +92,7 @@ class Transfer(Exchange):
     def _wait(self, k: int) -> None:
         """Wait until the messages of round k are complete. Raise TransportError if a header is unexpected."""
         hood, begun = self.hood, time.monotonic()
-        watch.waiting = begun, k + hood.first, self
+        self.endpoint.comm.watch.waiting = begun, k + hood.first, self
         try:
             if self.uses_courier:
                 self.endpoint.courier.wait(requests=self.requests)
@@ -111,7 +111,7 @@ class Transfer(Exchange):
                 f"rank {hood.rank} received a longer message than it expects, which is {self.what}"
             ) from None
         finally:
-            watch.waiting = None  # The caller may catch an error and continue.
+            self.endpoint.comm.watch.waiting = None  # The caller may catch an error and continue.
             hood.waited += time.monotonic() - begun
 
     def _check_headers(self) -> None:

@@ -17,12 +17,11 @@ from decentral.neighborhood.means import Pending
 from decentral.neighborhood.mpi_exchange import TAG, ByMPI, Swap, contiguous
 from decentral.neighborhood.neighborhood import Neighborhood
 from decentral.state import Array
-from decentral.transport import collectives, overhead
+from decentral.transport import collectives, finalization, overhead
 from decentral.transport.endpoint import Endpoint
 from decentral.transport.gpu_sharing import warn_of_idle_gpus
-from decentral.transport.mpi import MPI, SURVIVES, Watched, in_flight, wants_fragments
+from decentral.transport.mpi import MPI, SURVIVES, Watched, in_flight, wants_fragments, watch_world
 from decentral.transport.thread_gpu import thread_gpu
-from decentral.transport.watchdog import watch
 
 if TYPE_CHECKING:
     from decentral.graph import Graph
@@ -70,8 +69,14 @@ class MPINeighborhood(Neighborhood):
         device_buffers: str = "auto",
         same: dict[str, str] | None = None,
     ):
-        watch.limit = timeout
-        comm = Watched(MPI.COMM_WORLD if comm is None else getattr(comm, "comm", comm), self._where)
+        if comm is None:
+            comm = MPI.COMM_WORLD
+        if not isinstance(comm, Watched):
+            comm = Watched(comm)
+            if comm.size == MPI.COMM_WORLD.size:
+                watch_world()
+        comm = Watched(comm.comm, self._where, comm.watch)
+        comm.watch.limit = timeout
         placement = np.asarray(placement, dtype=np.int64)
         arrays = {"graph": (graph.tail, graph.head), "placement": (placement,), "mixing weights": (mixing.weights,)}
         digests = {name: f"{zlib.crc32(b''.join(a.tobytes() for a in parts)):08x}" for name, parts in arrays.items()}
@@ -257,7 +262,7 @@ class MPINeighborhood(Neighborhood):
         everybody = self.comm.Iallreduce(mine, most, op=MPI.MAX)
         here = False
         while not here or steps < most[0]:
-            with watch(f"to {why}"):  # The timeout restarts with each step, because many steps may be needed.
+            with self.comm.watch(f"to {why}"):  # The timeout restarts with each step, because many steps may be needed.
                 while not (here := here or everybody.Test()) and not self.comm.comm.Iprobe(tag=TAG):
                     time.sleep(1e-4)
             if not here or steps < most[0]:
@@ -282,6 +287,8 @@ class MPINeighborhood(Neighborhood):
         return None if whole is None or every is None else whole[np.argsort(every, kind="stable")]
 
     def close(self) -> None:
+        if finalization.is_finalized():
+            return
         self.settle()
         if any(transfer.under_way for transfer in in_flight if transfer.endpoint is self.endpoint):
             return  # Some MPI libraries would deliver messages in flight to the next communicator.

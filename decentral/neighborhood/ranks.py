@@ -22,10 +22,12 @@ from decentral.errors import ConfigError, DecentralError, DivergedError, counted
 from decentral.launcher import launched_rank, survivable
 from decentral.neighborhood import InProcess, Neighborhood, launched
 from decentral.state import Array
-from decentral.transport import collectives, serialization
+from decentral.transport import collectives, finalization, serialization
 from decentral.transport.watchdog import watch
 
 if TYPE_CHECKING:
+    from mpi4py.MPI import Comm
+
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
 
@@ -64,6 +66,8 @@ class Ranks:
 
         Otherwise some may be a step behind.
         """
+        self.is_part = False
+        """Whether the script has chosen these among more ranks, which need cores and GPUs too."""
         self._hosts: list[str] = []
         self._hosts_comm: Any = None
         """The communicator whose `_hosts` are known."""
@@ -78,6 +82,7 @@ class Ranks:
         launcher.refuse_torchrun()
         if launched() <= 1:
             return cls()
+        finalization.refuse_if_finalized()
         try:
             from decentral.transport import mpi
         except (ImportError, RuntimeError) as error:  # mpi4py raises either if it finds no MPI library.
@@ -94,6 +99,56 @@ class Ranks:
             return cls()
         if ranks.rank == 0 and not mpi.THREADS:
             _warn_once(mpi.without_threads())
+        return ranks
+
+    @classmethod
+    def of(cls, given: Ranks | Comm | None) -> Ranks:
+        """Return the processes that the argument `ranks` of `run` or `setup` stands for. This call is COLLECTIVE.
+
+        Raises:
+            ConfigError: If `given` cannot be used.
+        """
+        if given is None:
+            return cls.start()
+        if isinstance(given, Ranks):
+            return given
+        library = sys.modules.get("mpi4py.MPI")
+        if library is None or not isinstance(given, library.Comm):
+            raise ConfigError(
+                f"ranks = {given!r}: give an mpi4py communicator, such as MPI.COMM_SELF, or None for all ranks. "
+                "The launcher sets the number of ranks, as in mpirun -n 4"
+            )
+        return cls._of_communicator(given)
+
+    @classmethod
+    def _of_communicator(cls, comm: Comm) -> Ranks:
+        finalization.refuse_if_finalized()
+        from decentral.transport import groups, mpi
+
+        world = mpi.MPI.COMM_WORLD
+        if world.size > 1 and not survivable():
+            fail_together()
+        if comm == mpi.MPI.COMM_NULL:
+            raise ConfigError(
+                "ranks = MPI.COMM_NULL: the communicator was freed, or this rank is not in it. Only its members make the call"
+            )
+        if comm.Is_inter():
+            raise ConfigError("ranks is an intercommunicator: give an intracommunicator, such as that of its Merge()")
+        if comm == world and (world.size == 1 or survivable()):
+            return cls.start()
+        if comm.size == 1:
+            ranks = cls()
+        elif survivable():
+            raise ConfigError(
+                "with fault tolerance, ranks must be MPI.COMM_WORLD or a single rank: "
+                "start the script with mpirun, and without --with-ft"
+            )
+        else:
+            ranks = cls(groups.private(comm))
+            ranks.names = list(ranks.comm.watch.names)
+            if ranks.rank == 0 and not mpi.THREADS:
+                _warn_once(mpi.without_threads())
+        ranks.is_part = comm.size < world.size
         return ranks
 
     def share(self, make: Callable[[], T]) -> T:
@@ -165,7 +220,7 @@ class Ranks:
             yield
         except kinds as error:
             if self.size > 1:
-                watch.end(f"decentral: rank {self.rank}: {error}")
+                watch.end(f"decentral: rank {launched_rank()}: {error}")
             raise
 
     def sum(self, values: Array) -> Array:
@@ -290,6 +345,8 @@ class Ranks:
 
     def local_rank(self) -> int:
         """Return the index of this process among the ranks of its host. This call is COLLECTIVE."""
+        if self.is_part:
+            return launcher.local_rank()
         hosts = self.hosts()
         return hosts[: self.rank].count(hosts[self.rank])
 
@@ -370,6 +427,9 @@ def fail_together() -> None:
     before = sys.excepthook
 
     def end(kind: type[BaseException], error: BaseException, trace: Any) -> None:
+        if finalization.is_finalized():  # No rank waits for this one.
+            before(kind, error, trace)
+            return
         if isinstance(sys.stderr, io.StringIO):  # The hook of torch.distributed would print it only after this returns.
             sys.stderr = sys.__stderr__
         if launched_rank():
@@ -430,6 +490,8 @@ def kernel_threads(asked: int, ranks: Ranks) -> int:
     """
     # A launcher may not pass the variable to all ranks.
     number, share = (ranks.together(lambda: _number(asked)), _share(ranks.comm))
+    if ranks.is_part and launcher.launched_here():  # The other ranks of the host cannot be asked for their cores.
+        share = min(share, max(1, (os.cpu_count() or 1) // launcher.launched_here()))
     return number or min(share, AT_MOST)
 
 

@@ -10,7 +10,7 @@ import dataclasses
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -47,6 +47,9 @@ from decentral.problems.reference import is_unique, optimum
 from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
 
+if TYPE_CHECKING:
+    from mpi4py.MPI import Comm
+
 log = logs.Logger(__name__)
 OVERDETERMINED = 50
 """With at least this many samples per parameter, the optimum of a subsample is a good start for finding F*."""
@@ -56,7 +59,7 @@ MAX_CURVATURE = 1e100
 def setup(
     experiment: Experiment,
     *,
-    ranks: Ranks | None = None,
+    ranks: Ranks | Comm | None = None,
     say: logs.Say | None = None,
     checkpoint: Checkpoint | None = None,
     optimum: bool = True,
@@ -66,13 +69,15 @@ def setup(
 ) -> Setup:
     """Build what `rounds` needs: the method, the connections to the neighbors and the gradient oracle of an experiment.
 
-    Under MPI, all ranks must call it.
+    Under MPI, all of `ranks` must call it.
     Consecutive set-ups of one process that differ only in their method share graph, data, spectrum and F*. From this call on, the
     compiled kernels use the number of threads that the configuration gives.
 
     Args:
         experiment: The configuration, from `load`, `parse` or `configure`.
-        ranks: The processes of the run. By default, those that the launcher started.
+        ranks: An mpi4py communicator whose ranks make the run, such as ``MPI.COMM_SELF`` or the result of ``Split``.
+            Only they call this function. The run's messages use a duplicate, so they never meet the script's own.
+            By default, all ranks that the launcher started.
         say: A function that receives the log messages, on rank 0.
         checkpoint: A checkpoint whose step sizes and other hyperparameters are used.
         optimum: Whether to compute the optimal value F* if the configuration records the optimality gap. This may take
@@ -93,7 +98,7 @@ def setup(
         >>> setup.graph.n_agents, setup.method.step_size > 0
         (4, True)
     """
-    ranks = ranks or Ranks.start()
+    ranks = Ranks.of(ranks)
     with logs.listening(logs.to_callback(say), mute=ranks.rank > 0):
         return build(
             experiment, ranks, checkpoint, with_optimum=optimum, formulas=formulas, restart=again, losses=losses

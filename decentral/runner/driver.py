@@ -15,7 +15,7 @@ import sys
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from msgspec.structs import replace
@@ -53,6 +53,9 @@ from decentral.storage.recorder import write_record
 from decentral.storage.run_record import AttemptEntry
 from decentral.transport import watchdog
 
+if TYPE_CHECKING:
+    from mpi4py.MPI import Comm
+
 log = logs.Logger(__name__)
 
 
@@ -62,11 +65,11 @@ def run(
     force: bool = False,
     resume: bool = False,
     watch: Watch | None = None,
-    ranks: Ranks | None = None,
+    ranks: Ranks | Comm | None = None,
     try_remedies: bool = True,
     accept_changes: bool = False,
 ) -> Outcome:
-    """Run an experiment, or return the result that its folder already holds. Under MPI, all ranks must call it.
+    """Run an experiment, or return the result that its folder already holds. Under MPI, all of `ranks` must call it.
 
     If step sizes on "auto" diverge or stall, the run restarts with others; ``outcome.record["attempts"]`` lists each attempt.
 
@@ -75,7 +78,9 @@ def run(
         force: Whether to run again although the folder holds a result.
         resume: Whether to continue from the latest checkpoint.
         watch: An object that receives progress and messages. Without it, warnings are issued as `RunWarning`.
-        ranks: The processes of the run. By default, those that the launcher started.
+        ranks: An mpi4py communicator whose ranks make the run, such as ``MPI.COMM_SELF`` or the result of ``Split``.
+            Only they call this function. The run's messages use a duplicate, so they never meet the script's own.
+            By default, all ranks that the launcher started.
         try_remedies: Whether a run that diverges, stalls or does not learn tests its `Outcome.advice` by further runs.
             It does so only in one process on the CPU, and for at most DECENTRAL_ADVICE_SECONDS (default: 20).
         accept_changes: Whether to continue a stopped or finished run although its schedule, code or data have changed.
@@ -85,7 +90,7 @@ def run(
 
     Raises:
         DecentralError: If the configuration, the data or the run folder cannot be used. All ranks raise the same error.
-            Under MPI, a rank that fails alone ends all ranks with exit status 1.
+            Under MPI, a rank that fails alone ends all ranks with exit status 1, including those of other groups.
         SystemExit: With status 143, if SIGTERM has stopped the previous run of this process, and this is another run.
 
     Examples:
@@ -94,6 +99,8 @@ def run(
         >>> outcome.status, len(outcome.x)  # a model for each agent
         ('target', 4)
     """
+    if ranks is not None:
+        ranks = Ranks.of(ranks)  # From here on, an uncaught error of one group leaves no other waiting.
     if isinstance(experiment, dict):
         from decentral.experiment.notebook import configure  # loads networkx
 
@@ -118,6 +125,8 @@ def run_as_requested(
             ranks = Ranks.start()
             if ranks.size > 1 and not survivable():  # the user's script may fail on one rank between two runs
                 fail_together()
+        elif ranks.comm is not None:
+            ranks.comm.watch.limit = experiment.transport.timeout
         hashed = None
         while hashed is None:  # ranks can die here too
             hashed = ranks.surviving(
@@ -251,7 +260,7 @@ class Driver:
                     raise
                 if not ours:
                     sys.excepthook(type(error), error, error.__traceback__)
-                watchdog.watch.end(f"decentral: rank {ranks.rank}: {why}")
+                watchdog.watch.end(f"decentral: rank {ranks.names[ranks.rank]}: {why}")
                 raise SystemExit(1) from None
             finally:
                 kernels.use_threads(threads)  # the set-up changes them

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+from collections.abc import Sequence
 
 PMIX_STRING = 3
 
@@ -24,14 +25,14 @@ class HostNames:
     """What this process knows about the hosts of a job. Ranks are numbered as in MPI_COMM_WORLD.
 
     Attributes:
-        size: The number of ranks.
+        ranks: The ranks of the job, or of a group within it.
         library: The MPI library, or None before MPI has started.
         own: The name of this host.
         known: The host of each rank that has told it, or that is known to run here.
     """
 
     def __init__(self, size: int = 0, library: ctypes.CDLL | None = None):
-        self.size = size
+        self.ranks: Sequence[int] = range(size)
         self.library = library
         self.own = os.uname().nodename
         self.known: dict[int, str] = {}
@@ -42,7 +43,7 @@ class HostNames:
 
     def are_several(self) -> bool:
         """Return whether any rank may run on another host."""
-        return any(self.is_remote(rank) for rank in range(self.size))
+        return any(self.is_remote(rank) for rank in self.ranks)
 
     def of(self, rank: int) -> str:
         """Return the name of a rank's host, or a description if nobody has told it."""

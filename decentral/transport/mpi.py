@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import ctypes
 import os
 import time
@@ -27,11 +26,11 @@ with warnings.catch_warnings():  # `world` reports a launcher of another MPI lib
 from decentral.errors import TransportError, rebuild_mpi4py
 from decentral.kernels.cuda_aware import supports_cuda
 from decentral.state import Array
-from decentral.transport import collectives, fragments, overhead
+from decentral.transport import collectives, finalization, fragments, overhead
 from decentral.transport.host_names import HostNames
 from decentral.transport.progress import progress
 from decentral.transport.roll_call import call_roll
-from decentral.transport.watchdog import watch
+from decentral.transport.watchdog import Watchdog, watch
 
 SURVIVES = survivable()
 """Whether the job can continue after ranks die."""
@@ -61,14 +60,26 @@ def may_use_tcp() -> bool:
     return has_parameter("pml_ob1_priority") and has_parameter("btl_tcp_eager_limit")
 
 
+@cache
+def watch_world() -> None:
+    """Let the watchdog use MPI_COMM_WORLD, once all ranks are known to take part. The first call is COLLECTIVE."""
+    watch.heartbeats = MPI.Query_thread() == MPI.THREAD_MULTIPLE
+    watch.barrier_at_exit = True
+    call_roll(MPI.COMM_WORLD)
+
+
 def _begin() -> str:
-    """Start the watchdog and, if necessary, MPI. Return the thread level that MPI grants. This call is COLLECTIVE.
+    """Start the watchdog and, if necessary, MPI. Return the thread level that MPI grants.
+
+    This call is COLLECTIVE only if it starts MPI. Some ranks of a script that has done so may never use decentral.
 
     MPI is initialized through ctypes, because mpi4py's own call would block the watchdog while it waits for other
     ranks.
     """
+    finalization.refuse_if_finalized()
     watch.start()
-    if not MPI.Is_initialized():
+    starts_mpi = not MPI.Is_initialized()
+    if starts_mpi:
         launcher.warn_of_foreign_library(library())
         asked = os.environ.get("MPI4PY_RC_THREAD_LEVEL", mpi4py.rc.thread_level)
         level = LEVELS.get(asked.lower(), MPI.THREAD_MULTIPLE)
@@ -77,11 +88,14 @@ def _begin() -> str:
         for comm in (MPI.COMM_WORLD, MPI.COMM_SELF):
             comm.Set_errhandler(MPI.ERRORS_RETURN)  # mpi4py then raises them as exceptions.
     granted = next(name for name, level in LEVELS.items() if level == MPI.Query_thread())
-    watch.heartbeats = granted == "multiple"
+    watch.heartbeats = watch.barrier_at_exit = False  # until `watch_world`
     watch.hosts = HostNames(MPI.COMM_WORLD.size, ctypes.CDLL(MPI.__file__))
     watch.use(MPI.COMM_WORLD)
-    call_roll(MPI.COMM_WORLD)
-    atexit.register(watch.stop)
+    if starts_mpi:
+        watch_world()
+    # MPI_Finalize first deletes the attributes of MPI_COMM_SELF, while all of MPI still works.
+    MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=finalization.on_finalize), True)
+    finalization.Cleanup(watch.stop)
     if granted == "multiple":
         progress.start()
     return granted
@@ -110,8 +124,8 @@ def without_threads() -> str:
 class Watched:
     """A proxy for a communicator that reports each call to the watchdog thread, which aborts the run after a timeout."""
 
-    def __init__(self, comm: Any, where: Callable[[], str] = lambda: "in set-up"):
-        self.comm, self.where = comm, where
+    def __init__(self, comm: Any, where: Callable[[], str] = lambda: "in set-up", watch: Watchdog = watch):
+        self.comm, self.where, self.watch = comm, where, watch
 
     def allgather(self, value: Any) -> list[Any]:
         """Return the values of all ranks, which must be plain data: see `serialization`."""
@@ -126,7 +140,7 @@ class Watched:
         courier.hand_over()  # Otherwise each step of the reduction would wait for some rank's next MPI call.
 
         def wait() -> Array:
-            with watch(self.where()):
+            with self.watch(self.where()):
                 courier.wait(requests)
             return np.asarray(buffers[1])
 
@@ -136,11 +150,12 @@ class Watched:
     def waiting(self) -> Iterator[None]:
         """Watch a block that waits for all ranks, and raise an error if ranks are lost before its end."""
         raise_if_revoked(self.comm)
-        with watch(self.where()):
+        with self.watch(self.where()):
             yield
         raise_if_revoked(self.comm)
 
     def __getattr__(self, name: str) -> Any:
+        finalization.refuse_if_finalized()
         found = getattr(self.comm, name)
         if not callable(found):
             return found
@@ -148,11 +163,11 @@ class Watched:
         def call(*arguments: Any, **named: Any) -> Any:
             if arguments:
                 overhead.count(self.comm, name, arguments[0])
-            with watch(self.where()):
+            with self.watch(self.where()):
                 result = found(*arguments, **named)
             if name not in AFTER:
                 raise_if_revoked(self.comm)
-            return Watched(result, self.where) if isinstance(result, MPI.Comm) else result
+            return Watched(result, self.where, self.watch) if isinstance(result, MPI.Comm) else result
 
         return call
 
@@ -170,6 +185,14 @@ def takes_device_memory(comm: MPI.Comm) -> bool:
     return any(name == "cuda" and (not which or "device" in which) for name, *which in kinds) or supports_cuda(MPI)
 
 
+def check_thread() -> None:
+    """Raise TransportError if this thread may not call MPI."""
+    if THREAD_LEVEL in ("single", "funneled") and not MPI.Is_thread_main():
+        raise TransportError(
+            f"MPI grants the thread level {THREAD_LEVEL.upper()}: call decentral from the thread that started MPI"
+        )
+
+
 def world() -> Watched:
     """Return MPI_COMM_WORLD, after checking that it contains the processes that the launcher started.
 
@@ -178,10 +201,8 @@ def world() -> Watched:
             library than mpi4py's, or with `srun` and the wrong `--mpi` protocol.
         TransportError: If this thread may not call MPI.
     """
-    if THREAD_LEVEL in ("single", "funneled") and not MPI.Is_thread_main():
-        raise TransportError(
-            f"MPI grants the thread level {THREAD_LEVEL.upper()}: call decentral from the thread that started MPI"
-        )
+    check_thread()
+    watch_world()
     comm, started, by = MPI.COMM_WORLD, launcher.launched_at_least(), launcher.find()
     if comm.size == 1 and started > 1 and by is not None:
         says_size = by.size in os.environ

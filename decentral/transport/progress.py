@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import atexit
 import threading
 import time
 from typing import Protocol
 
+from decentral.transport import finalization
 from decentral.transport.thread_gpu import thread_gpu
 
 POLL = 2e-3
@@ -38,7 +38,7 @@ class Progress:
 
     def start(self) -> None:
         self._thread.start()
-        atexit.register(self._stop)  # This runs before MPI is finalized.
+        finalization.Cleanup(self._stop)
 
     @property
     def is_running(self) -> bool:

@@ -208,7 +208,7 @@ class Watchdog(threading.Thread):
             allowed = silence_of_outage(self.limit)
         if spent < allowed + (exchange.slowest if exchange else 0.0):
             return
-        beside = _ranks_on_this_host()
+        beside = {rank: halted for rank, halted in _ranks_on_this_host().items() if rank in self.names}
         stopped = sorted(rank for rank, halted in beside.items() if halted)
         if not stopped and exchange is None:
             return
@@ -358,3 +358,4 @@ def _ranks_on_this_host() -> dict[int, bool]:
 
 
 watch = Watchdog()
+"""The watchdog of the whole job. Each of the script's `groups` has another."""

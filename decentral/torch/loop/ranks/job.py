@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import gc
 import math
 import time
@@ -24,7 +23,7 @@ from decentral.torch.loop.ranks.agents import Layout
 from decentral.torch.loop.ranks.calls import Calls
 from decentral.torch.loop.ranks.membership import Member, Phase
 from decentral.torch.loop.ranks.roster import Clock, Roster, Wait
-from decentral.transport import collectives
+from decentral.transport import collectives, finalization
 from decentral.transport.progress import POLL
 from decentral.transport.rendezvous import Rendezvous
 from decentral.transport.watchdog import watch
@@ -114,7 +113,7 @@ class Job:
                 self.ranks.comm = self.ranks.comm.Dup()
             if layout is None:
                 fail_together()
-            atexit.register(self._end)
+            finalization.Cleanup(self._end)
             watch.hint_if_busy = (
                 " A rank that has skipped optimizer.step() must not wait in torch.distributed: use peers.mean there, "
                 "or keep DDP and use decentral.torch.compress."
@@ -217,6 +216,8 @@ class Job:
         `call` names the operation, such as "save", and `number` identifies the model. All ranks must pass the same two. If
         ranks die meanwhile, the survivors start again, so `work` may run more than once.
         """
+        if self.world.comm is not None:
+            finalization.refuse_if_finalized()
         self.current_call = call
         begun = time.monotonic()
         try:
@@ -557,7 +558,7 @@ class Job:
     # --- the end ---
 
     def _end(self) -> None:
-        """Close all trainings when the interpreter exits.
+        """Close all trainings when the interpreter exits, or the script calls `MPI.Finalize()`.
 
         This waits for ranks that still train, or aborts them if this script failed.
         """
@@ -570,6 +571,8 @@ class Job:
         except DecentralError as error:
             watch.end(f"decentral: {error}")
         if self.calls is not None and (hanging := ending.end(self.calls.roster)):
+            if finalization.is_explicit:
+                watch.end(f"decentral: MPI.Finalize() would wait forever for {several('rank', hanging)}")
             log.warning(
                 f"the script has finished without {several('rank', hanging)}; MPI_Abort will now end the unresponsive processes"
             )

@@ -1,0 +1,48 @@
+"""Work that must precede the end of MPI, whether the script calls `MPI.Finalize()` or exits. This does not start MPI."""
+
+from __future__ import annotations
+
+import atexit
+import sys
+from collections.abc import Callable
+
+from decentral.errors import ConfigError
+
+_pending: list[Cleanup] = []
+is_explicit = False
+"""Whether the script has called `MPI.Finalize()`, which may not have returned yet."""
+
+
+class Cleanup:
+    """Calls a function once: in `run`, at the start of `MPI.Finalize()` or at exit, whichever comes first."""
+
+    def __init__(self, function: Callable[[], None]):
+        self._function = function
+        _pending.append(self)
+        atexit.register(self.run)
+
+    def run(self) -> None:
+        if self in _pending:
+            _pending.remove(self)
+            self._function()
+
+
+def on_finalize(*_attribute: object) -> None:
+    """Run the pending cleanups, the newest first, as `atexit` would."""
+    global is_explicit
+    is_explicit = True
+    while _pending:
+        _pending[-1].run()
+
+
+def is_finalized() -> bool:
+    mpi = sys.modules.get("mpi4py.MPI")
+    return mpi is not None and bool(mpi.Is_finalized())
+
+
+def refuse_if_finalized() -> None:
+    """Raise ConfigError after `MPI.Finalize()`, when any MPI call would abort the process."""
+    if is_finalized():
+        raise ConfigError(
+            "this call needs MPI, which cannot start again after MPI.Finalize(): finalize later, or not at all"
+        )
