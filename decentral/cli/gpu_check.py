@@ -32,7 +32,7 @@ SIZE, SECONDS = 10_000_000, 0.2
 GRAPHS = {"neighbors": "path:3", "mean": "complete:3"}
 """The graph on which the rounds of each exchange are compared."""
 ROUNDS_TOLERANCE = 1e-3
-"""Gradients on a GPU differ by rounding, which may move an entry of a message to the next level."""
+"""Gradients on a GPU differ by rounding, because it adds in another order."""
 
 say = partial(print, flush=True)  # compiling takes long, so each line appears when it is known
 
@@ -144,16 +144,21 @@ def _compare_rounds(device: Device, exchange: str) -> int:
 
 
 def _models_after_rounds(device: str, exchange: str) -> Array:
-    """Return the models after two cycles over three parts, of which the last is no multiple of a block."""
+    """Return the models after two cycles over three parts, of which the last is no multiple of a block.
+
+    Rounding must not move an entry of a message to another level. With a small `epsilon`, all entries of Adam's first
+    step have the same size, so that sums of them lie exactly between two levels. In float64, chance does not do that.
+    """
     method = {"name": "lt-admm-cc-inner", "step_size": 0.01, "parts": 3, "delay": 2, "exchange": exchange}
     method["compressor"] = f"eden:{WIDTHS[0]}"
+    method["epsilon"] = 0.1
     data = {"name": "synthetic", "features": 700, "samples": 8}
     table = {
         "rounds": 6,
         "graph": GRAPHS[exchange],
         "data": data,
         "algorithm": method,
-        "dtype": "float32",
+        "dtype": "float64",
         "device": device,
     }
     setup = prepare.setup(parse(table), ranks=Ranks(), formulas=True, optimum=False)
