@@ -146,6 +146,19 @@ def blend(
         else:
             kernels.c.blend(a, y, b, w, c, x, at, out)
         return out
+    device = kernels.device_of(y)
+    if device is None or not device.can_blend(y, w, c, x, at, out):
+        return plain_blend(a, y, b, w, c, x, at, out)
+    if out is None:
+        out = device.empty(y.shape, y.dtype)
+    device.blend(a, y, b, w, c, x, at, out)
+    return out
+
+
+def plain_blend(
+    a: float, y: Array, b: float, w: Array, c: float | Array, x: Array | None, at: Array | None, out: Array | None
+) -> Array:
+    """Implement `blend` with array operations of NumPy or CuPy."""
     result = a * y
     result += b * w
     if x is not None:

@@ -31,6 +31,7 @@ from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.steps import has_kernel
 from decentral.experiment import auto_rounds
 from decentral.experiment.published import capped, ceilings
+from decentral.problems.device_samples import needs_whole_batches
 
 STRETCH = 1.5
 """The factor on (1). On our data sets, the fewest rounds lie between the factors 1 and 2."""
@@ -229,8 +230,8 @@ def _size_range(searches: Searches) -> tuple[int, int]:
 
 
 def _largest_batch(searches: Searches) -> int:
-    """On a GPU, every agent needs a whole batch. COLLECTIVE."""
+    """Return the largest batch that is both useful and allowed. COLLECTIVE."""
     fewest, most = _size_range(searches)
-    if searches.setup.hood.device is not None:
+    if needs_whole_batches(searches.setup.oracle.problem):
         return fewest
     return most

@@ -7,7 +7,8 @@ from typing import Any, ClassVar, Protocol
 
 import numpy as np
 
-from decentral.estimators.sampling import weighted_estimate
+from decentral import kernels
+from decentral.estimators.sampling import padded_estimate, weighted_estimate
 from decentral.estimators.site_batches import is_built_in_key
 from decentral.estimators.training import Training
 from decentral.problems.base import Problem
@@ -102,6 +103,8 @@ def sampled(
         return problem.estimate(x, sample_batches(key, sizes, batch), table, mean, renew), batch
     if n_small == problem.n:
         return problem.estimate(x, None, table, mean, renew), sizes
+    if kernels.device_of(x) is not None:
+        return padded_estimate(problem, x, key, batch, table, mean, renew, weighted, small), np.minimum(sizes, batch)
     cached = vars(problem).get(
         "_few"
     )  # copying the small agents' samples in each step would take longer than the gradient

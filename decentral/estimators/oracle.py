@@ -15,6 +15,7 @@ from decentral.estimators.site_batches import of_agents, with_largest_batch
 from decentral.estimators.svrg import SVRG
 from decentral.estimators.training import Training, check_estimator, mode_of
 from decentral.problems.base import Problem
+from decentral.problems.device_samples import needs_whole_batches
 from decentral.problems.network import Network, OptimizerRule
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
@@ -71,7 +72,7 @@ class Oracle:
         smallest, batch = int(problem.sizes.min(initial=1 << 62)), getattr(with_largest_batch(estimator), "batch", 0)
         if batch and not smallest:
             raise ConfigError(f'estimator "{estimator.name}" draws samples, and this problem has none: use "full"')
-        if batch > smallest and problem.device is not None and not self.mode:
+        if batch > smallest and needs_whole_batches(problem) and not self.mode:
             agent = int(agents[int(np.argmin(problem.sizes))])
             raise ConfigError(
                 f"estimator.batch = {batch} but agent {agent} has {smallest} samples: on a GPU give at most {smallest}"

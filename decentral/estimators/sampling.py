@@ -17,6 +17,7 @@ import numpy as np
 from decentral.errors import ConfigError, unknown
 from decentral.estimators.site_batches import is_built_in_key
 from decentral.problems.base import Problem
+from decentral.problems.device_samples import device_samples_of
 from decentral.random import Key, sample_batches
 from decentral.state import Agents, Array
 
@@ -97,12 +98,57 @@ def weighted_estimate(
     problem: Problem, x: Agents, key: Key, batch: int, table: Array | None, mean: Agents | None, renew: bool
 ) -> Agents:
     """Return `Problem.estimate` for a batch of tickets."""
-    assert table is not None and mean is not None
+    drawn, weights = _draw_tickets(problem, key, batch)
+    return _estimate_of_draws(problem, x, drawn, weights, table, mean, renew)
+
+
+def padded_estimate(
+    problem: Problem,
+    x: Agents,
+    key: Key,
+    batch: int,
+    table: Array | None,
+    mean: Agents | None,
+    renew: bool,
+    weighted: bool,
+    small: Array,
+) -> Agents:
+    """Return the estimate of `sampled` on a GPU, if the agents in the mask `small` use all their samples.
+
+    Such an agent fills its batch by repeating its last sample with the weight zero.
+    """
+    if weighted:
+        drawn, weights = _draw_tickets(problem, key, batch)
+    else:
+        drawn = np.sort(sample_batches(key, np.maximum(problem.sizes, batch), batch), axis=1)
+        weights = np.ones(drawn.shape)
+    sizes = problem.sizes[small, None]
+    positions = np.arange(batch)
+    drawn[small] = np.minimum(positions, sizes - 1)
+    weights[small] = np.where(positions < sizes, batch / sizes, 0.0)
+    return _estimate_of_draws(problem, x, drawn, weights, table, mean, renew)
+
+
+def _draw_tickets(problem: Problem, key: Key, batch: int) -> tuple[Array, Array]:
+    """Return each agent's sorted batch and the weights of its samples, both of shape (n, B)."""
     tickets = tickets_of(problem)
     drawn = np.sort(tickets.draw(key, batch), axis=1)
-    rows = (np.cumsum(problem.sizes) - problem.sizes)[:, None] + drawn
+    return drawn, tickets.weights[_rows_of(problem, drawn)]
+
+
+def _rows_of(problem: Problem, drawn: Array) -> Array:
+    return (np.cumsum(problem.sizes) - problem.sizes)[:, None] + drawn
+
+
+def _estimate_of_draws(
+    problem: Problem, x: Agents, drawn: Array, weights: Array, table: Array | None, mean: Agents | None, renew: bool
+) -> Agents:
+    """Return `Problem.estimate` for sorted batches that may repeat samples, with a weight for each draw."""
+    if on_device := device_samples_of(problem):
+        return on_device.estimate(problem, x, drawn, table, mean, renew, weights)
+    assert table is not None and mean is not None
     index = problem.give(drawn)
-    at = problem.give(rows)
+    at = problem.give(_rows_of(problem, drawn))
     new = problem.coefficients(x, index)
     change = new - table[at]
 
@@ -110,7 +156,7 @@ def weighted_estimate(
         shape = weights.shape + (1,) * (change.ndim - 2)
         return problem.combine(change * problem.give(weights.astype(x.dtype).reshape(shape)), index)
 
-    g = weighted_sum(tickets.weights[rows] / batch)
+    g = weighted_sum(weights / drawn.shape[1])
     g += mean
     g += problem.regularizer(x)
     if renew:

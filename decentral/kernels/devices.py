@@ -20,7 +20,7 @@ import numpy as np
 
 from decentral import kernels
 from decentral.errors import ConfigError, NonFiniteError, damaged, install_command, integer_of
-from decentral.kernels import gpu
+from decentral.kernels import gpu, gpu_blend
 
 Array = np.ndarray[Any, Any]
 UNWRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.ENOTDIR)
@@ -242,6 +242,8 @@ class Device:
 
     words, halves = _Forwarded(), _Forwarded()
     total, disagreement = _Forwarded(), _Forwarded()
+    blend, minibatch_estimate = _Forwarded(), _Forwarded()
+    can_blend = staticmethod(gpu_blend.can_blend)
     pack_places, scatter, sample_places = _Forwarded(), _Forwarded(), _Forwarded()
     correct, correct_all, gain = _Forwarded(), _Forwarded(), _Forwarded()
     inner_step, inner_gains, inner_pull, blend_runs = _Forwarded(), _Forwarded(), _Forwarded(), _Forwarded()

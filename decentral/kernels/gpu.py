@@ -46,10 +46,18 @@ REALS = {"f": "float", "d": "double"}
 INTEGERS = "lq"  # int64
 NULL = np.uint64(0)
 CACHE_ADVICE = "set CUPY_CACHE_DIR to a folder that you can write"
+ELSEWHERE = {"blend": "gpu_blend", "minibatch_estimate": "gpu_minibatch"}
+"""The functions that this module provides from other modules. Those import this one, so they are loaded at first use."""
 
 Array = Any
 log = logs.Logger(__name__, stderr=True)
 _records: list[list[str]] = []
+
+
+def __getattr__(name: str) -> Any:
+    if name not in ELSEWHERE:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module(f"decentral.kernels.{ELSEWHERE[name]}"), name)
 
 
 @cache

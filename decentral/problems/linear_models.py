@@ -17,6 +17,7 @@ from decentral import kernels
 from decentral.data.sparse import squared_norms
 from decentral.errors import ProblemError, listed
 from decentral.problems.base import Problem, eigenvalues, largest_eigenvalue, samples_of, sizes_of, softmax
+from decentral.problems.device_samples import DeviceSamples, device_samples_of
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.state import Agents, Array, Samples
 
@@ -66,6 +67,7 @@ class LinearModel(Problem):
         self.n, self.d = len(self.ptr) - 1, self.X.shape[1]
         self.sizes = sizes_of(self.ptr, self.l2)
         self._stacked: Array | None = None  # On a GPU, X as (n, samples, d) if all agents have equally many.
+        self._device_samples: DeviceSamples | None = None
         in_kernels = {Logistic.derivative: True, LeastSquares.derivative: False}
         self._logistic = in_kernels.get(type(self).derivative)  # None if the kernels do not implement φ'.
 
@@ -106,7 +108,16 @@ class LinearModel(Problem):
         moved.sample_smoothness = self.sample_smoothness  # type: ignore[method-assign]  # on the CPU
         if (self.sizes == self.sizes[0]).all():  # Otherwise each agent needs its own product.
             moved._stacked = moved.X.reshape(self.n, -1, self.d)
+        if is_built_in(self) and self._logistic is not None:
+            loss = Loss.SQUARES
+            if self._logistic:
+                loss = Loss.LOGISTIC
+            moved._device_samples = DeviceSamples(moved.y, self.ptr, loss, self._is_ridge)
         return moved
+
+    @property
+    def _is_ridge(self) -> bool:
+        return type(self).regularizer is LinearModel.regularizer
 
     def some(self, who: Array) -> LinearModel:
         subset: LinearModel = super().some(who)
@@ -151,11 +162,13 @@ class LinearModel(Problem):
         mean: Agents | None = None,
         renew: bool = False,
     ) -> Agents:
+        if index is not None and (on_device := device_samples_of(self)):
+            return on_device.estimate(self, x, index, table, mean, renew)
         if kernels.c is None or self._logistic is None:
             return super().estimate(x, index, table, mean, renew)
         X, places = self._samples
         g = np.empty((self.n, self.d), self.X.dtype)
-        ridge = type(self).regularizer is LinearModel.regularizer
+        ridge = self._is_ridge
         arguments = (np.ascontiguousarray(x), self.y, self._logistic, self.l2 if ridge else 0.0, table, mean, renew)
         kernels.c.glm_estimate(X, self.ptr, index, *arguments, g, places)
         if not ridge:

@@ -13,6 +13,7 @@ from decentral import kernels
 from decentral.data.sparse import squared_norms
 from decentral.errors import ProblemError
 from decentral.problems.base import Problem, largest_eigenvalue, samples_of, sizes_of, softmax
+from decentral.problems.device_samples import DeviceSamples, device_samples_of
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.state import Agents, Array, Samples
 
@@ -68,6 +69,7 @@ class Softmax(Problem):
         self.sizes = sizes_of(self.ptr, self.l2)
         self._labels = self.y.astype(self.X.dtype)  # as the kernels read them
         self._one_hot: Array | None = None  # Used only on a GPU.
+        self._device_samples: DeviceSamples | None = None
         ends = [0, *(np.flatnonzero(np.diff(self.sizes)) + 1).tolist(), self.n]
         starts = np.append(0, np.cumsum(self.sizes))[ends].tolist()
         # Consecutive agents with equally many samples share one batched product. Each entry is (agents, samples).
@@ -94,6 +96,8 @@ class Softmax(Problem):
         moved: Softmax = super().to_device(device)
         moved.sample_smoothness = self.sample_smoothness  # type: ignore[method-assign]  # on the CPU
         moved._one_hot = device.give(np.eye(self.classes, dtype=self.X.dtype)[self.y])
+        if is_built_in(self):
+            moved._device_samples = DeviceSamples(device.give(self._labels), self.ptr, Loss.SOFTMAX)
         return moved
 
     @property
@@ -144,6 +148,8 @@ class Softmax(Problem):
         mean: Agents | None = None,
         renew: bool = False,
     ) -> Agents:
+        if index is not None and (on_device := device_samples_of(self)):
+            return on_device.estimate(self, x, index, table, mean, renew)
         if not self._compiled:
             return super().estimate(x, index, table, mean, renew)
         g = np.empty((self.n, self.d), self.X.dtype)

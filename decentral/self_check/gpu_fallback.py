@@ -1,6 +1,7 @@
 """The functions of `kernels.gpu` without CUDA kernels: the NumPy code of the compressors, on arrays of CuPy or of NumPy.
 
-On CuPy arrays they replace a kernel that failed its check, with the same bytes. On NumPy arrays they are the reference of that check.
+On CuPy arrays they replace a kernel that failed its check, with the same bytes except for the rounding of gradients.
+On NumPy arrays they are the reference of that check.
 They take the arguments that a `Device` passes, and like the kernels they mark rows in `bad` and do not raise. Unlike the kernels they
 wait for the device, and their temporaries are many times as large as their input.
 """
@@ -24,11 +25,14 @@ from decentral.errors import NonFiniteError, TransportError, damaged
 from decentral.kernels import entry_gains, inner_dual, pairs
 from decentral.kernels.primal_dual import plain_correct, plain_correct_all, plain_gain
 from decentral.random import Key, sample_batches
+from decentral.self_check import gpu_minibatch
+from decentral.state import plain_blend
 
 Array = Any  # of NumPy or CuPy
 
 scatter, correct, correct_all, gain = plain_scatter, plain_correct, plain_correct_all, plain_gain
 inner_step, inner_pull, blend_runs = inner_dual.plain_step, inner_dual.plain_pull, inner_dual.plain_blend
+blend, minibatch_estimate = plain_blend, gpu_minibatch.plain_estimate
 inner_gains = entry_gains.plain_prepare
 pairs_propose, pairs_encode, pairs_verify = pairs.plain_propose, pairs.plain_encode, pairs.plain_verify
 pairs_integers, pairs_widen, pairs_apply = pairs.plain_integers, pairs.plain_widen, pairs.plain_apply

@@ -1,7 +1,7 @@
 """A GPU compares each CUDA kernel with the CPU before it first uses it, and replaces one that fails by plain CuPy operations.
 
 The unit of the check is a case of `gpu_samples`: a function of `kernels.gpu` in one instantiation. The replacement, `gpu_fallback`,
-gives the same bytes, so ranks need not agree on which of the two they use.
+gives the same messages, so ranks need not agree on which of the two they use.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from decentral.self_check import gpu_fallback, gpu_samples
 from decentral.self_check.gpu_samples import Case
 
 log = logs.Logger(__name__, stderr=True)
-TO_ROUNDING = ("correct", "correct_all", "gain")
+TO_ROUNDING = ("correct", "correct_all", "gain", "minibatch_estimate")
 """These functions sum in another order on the CPU, so they agree only up to rounding. All others must agree bitwise."""
 SEND = "`decentral check --gpu` tests all kernels"
 
@@ -134,7 +134,7 @@ def _subject(function: str, launched: list[str]) -> str:
 
 
 def _mismatches(expected: Any, found: Any, to_rounding: bool) -> int:
-    if to_rounding:
+    if to_rounding and expected.dtype.kind == "f":
         return int(np.count_nonzero(~np.isclose(found, expected, rtol=64 * np.finfo(expected.dtype).eps, atol=0)))
     bits = f"u{expected.itemsize}"
     return int(np.count_nonzero(found.view(bits) != expected.view(bits)))
@@ -210,7 +210,7 @@ def warning(failures: list[str]) -> str:
     more = f", and {len(failures) - 1} more failed (see gpu_kernels in run.json)" if failures[1:] else ""
     return (
         f"the CUDA kernel {failures[0]}{more}. The run continues with plain CuPy operations in place of each kernel that fails: "
-        f"the results are the same, but it is slower. {SEND}"
+        f"the results are the same up to rounding, but it is slower. {SEND}"
     )
 
 

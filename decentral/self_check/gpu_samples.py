@@ -22,8 +22,11 @@ from decentral.compressors.sign import NormSign
 from decentral.kernels import pairs
 from decentral.kernels.entry_gains import WHOLE_BLOCK, WITHDRAWN, WORDS
 from decentral.kernels.gpu import SAMPLES, TILE
+from decentral.kernels.gpu_minibatch import CHUNK
 from decentral.kernels.primal_dual import BLOCK, Numbers
+from decentral.problems.linear_samples import Loss
 from decentral.random import Key, Purpose
+from decentral.self_check import gpu_minibatch
 from decentral.state import Array
 
 Case = tuple[Any, ...]
@@ -76,6 +79,8 @@ _PARAMETERS: dict[str, Callable[..., tuple[Any, ...]]] = {
     **dict.fromkeys(("pairs_propose", "pairs_encode", "pairs_integers"), lambda x, *_: (_real(x),)),
     **dict.fromkeys(("pairs_verify", "pairs_widen"), lambda *_: ()),
     "pairs_apply": lambda codes, other, rows, repaired, unit, gain, x, reach, dual, *_: (_real(dual if x is None else x),),
+    "blend": lambda a, y, *_: (_real(y),),
+    "minibatch_estimate": lambda X, targets, counts, loss, l2, samples, *_: (_real(X), loss, samples.shape[1] > CHUNK),
 }  # fmt: skip
 FUNCTIONS = tuple(_PARAMETERS)
 
@@ -93,6 +98,8 @@ def all_cases(widths: tuple[int, ...]) -> Iterator[Case]:
         yield from product(("total", "disagreement", "correct", "correct_all", "gain", "sign_decode"), real)
         yield from product(("inner_step", "inner_gains", "inner_pull", "blend_runs"), real)
         yield from product(("pairs_propose", "pairs_encode", "pairs_integers", "pairs_apply"), real)
+        yield "blend", real
+        yield from product(("minibatch_estimate",), real, Loss, (False, True))
         yield from product(("scatter", "sign_encode"), real, (False, True))
         yield from (("top_k", real, True, False), ("top_k", real, False, True))
         yield from (("absolute_encode", real, 30, 5, True), ("absolute_decode", real, 30, 5))
@@ -252,6 +259,15 @@ class _Samples:
     def disagreement(self, real: str) -> Calls:
         for weights in None, self.rng.random(len(HEAD)).astype(real):
             yield self._rows(real, SHORT), PTR.copy(), HEAD.copy(), weights, _unwritten((ROWS, SHORT), real)
+
+    def blend(self, real: str) -> Calls:
+        factors = self.rng.random((ROWS, 1)).astype(real)
+        y, w, x = self._matrices(real, 3)
+        for last_term in (0.0, None, None), (0.7, x, None), (factors, x, np.array([2, 0, 2])):
+            yield 0.3, y, -1.1, w, *last_term, _unwritten(y.shape, real)
+
+    def minibatch_estimate(self, real: str, loss: Loss, is_chunked: bool) -> Calls:
+        return gpu_minibatch.calls(self.rng, real, loss, is_chunked)
 
     def _piece(self, real: str, count: int) -> list[Array]:
         return [self.rng.standard_normal(SHORT).astype(real) for _ in range(count)]

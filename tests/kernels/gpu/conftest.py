@@ -39,6 +39,7 @@ def kernel_names(widths=WIDTHS, differences=("false", "true")):
     )
     for real in REALS:
         for name in (
+            "blend",
             "total",
             "disagreement",
             "part_norms",
@@ -52,6 +53,7 @@ def kernel_names(widths=WIDTHS, differences=("false", "true")):
         yield from (f"primal_dual_{name}<{real}>" for name in ("correct", "correct_all", "gain"))
         yield from (f"primal_dual_{name}<{real}>" for name in ("inner_step", "inner_gains", "inner_pull", "blend_runs"))
         yield from (f"pairs_{name}<{real}>" for name in ("propose", "encode", "integers", "apply"))
+        yield from (f"minibatch_{step}<{real}>" for step in ("coefficients", "chunks", "finish"))
         yield from (f"scatter<{real}, {add}>" for add in ("false", "true"))
         for width in widths:
             norms = (gpu.LARGEST, gpu.TWO_NORM, gpu.GIVEN)

@@ -76,9 +76,9 @@ class ndarray(NDArrayOperatorsMixin):
     def __init__(self, host):
         self.host = np.asarray(host)
 
-    shape, dtype, ndim, size, nbytes = (
+    shape, dtype, ndim, size, nbytes, strides = (
         property(lambda self, name=name: getattr(self.host, name))
-        for name in ("shape", "dtype", "ndim", "size", "nbytes")
+        for name in ("shape", "dtype", "ndim", "size", "nbytes", "strides")
     )
     flags = property(lambda self: SimpleNamespace(c_contiguous=self.host.flags.c_contiguous))
     data = property(lambda self: SimpleNamespace(ptr=self.host.ctypes.data))

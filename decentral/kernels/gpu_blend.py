@@ -1,0 +1,47 @@
+"""A linear combination of rows in one launch, with the bits of `state.blend`. The conventions are those of `gpu`."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from decentral.kernels import gpu
+from decentral.kernels.gpu import INTEGERS, REALS, THREADS, Array, _ceil, _require
+
+
+def can_blend(y: Array, w: Array, c: Array, x: Array | None, at: Array | None, out: Array | None) -> bool:
+    """Whether the kernel takes these arrays. It takes ranges of columns, but neither broadcasts nor converts."""
+    if y.ndim != 2 or y.dtype.char not in REALS:
+        return False
+    rows, d = y.shape
+    if not np.isscalar(c) and not (c.shape == (rows, 1) and c.dtype == y.dtype and c.flags.c_contiguous):
+        return False
+    x_rows = rows
+    if x is not None and at is not None:
+        if at.shape != (rows,) or at.dtype.char not in INTEGERS or not at.flags.c_contiguous:
+            return False
+        x_rows = len(x)
+    for array, count in (y, rows), (w, rows), (x, x_rows), (out, rows):
+        if array is None:
+            continue
+        if array.shape != (count, d) or array.dtype != y.dtype or array.strides[1] != y.dtype.itemsize:
+            return False
+    return True
+
+
+def blend(a: float, y: Array, b: float, w: Array, c: Array, x: Array | None, at: Array | None, out: Array) -> None:
+    """Set out = (a y + b w) + c x[at]; see `state.blend`."""
+    _require(can_blend(y, w, c, x, at, out), "the arrays must have matching shapes, one type and contiguous rows")
+    real = y.dtype.type
+    factors = None
+    if not np.isscalar(c):
+        factors = c
+        c = 0.0
+    terms = real(a), y, real(b), w, real(c), factors, x, at
+    sizes = map(np.int64, (*y.shape, _stride(y), _stride(w), _stride(x), _stride(out)))
+    gpu._launch(f"blend<{REALS[y.dtype.char]}>", _ceil(y.size, THREADS), *terms, out, *sizes)
+
+
+def _stride(rows: Array | None) -> int:
+    if rows is None:
+        return 0
+    return int(rows.strides[0] // rows.dtype.itemsize)
