@@ -288,6 +288,11 @@ class TopK(Largest):
 
     def _read(self, payload: Array, d: int, dtype: Any) -> tuple[Array, Array]:
         expect(payload, self.nbytes(d, dtype))
+        if device := kernels.device_of(payload):
+            code = self.places(d)
+            entries: tuple[Array, Array] | None = device.top_k_read(contiguous(payload), d, code.k, code.low, dtype)
+            if entries is not None:
+                return entries
         cut = self.kept(d) * np.dtype(dtype).itemsize
         return self.places(d).unpack(payload[:, cut:]), as_values(payload[:, :cut], dtype)
 

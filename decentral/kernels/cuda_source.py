@@ -16,7 +16,7 @@ from pathlib import Path
 FILES = (
     *("tile.cuh", "random.cu", "sums.cu", "scales.cu", "sign.cu", "quantize.cu"),
     *("absolute.cu", "places.cu", "sample.cu", "top_k.cu", "primal_dual.cu", "pairs.cu", "eden.cu"),
-    *("blend.cu", "minibatch.cu"),
+    *("blend.cu", "minibatch.cu", "short_rows.cu"),
 )
 DEFINITION = re.compile(
     r"^(?:template <(?P<parameters>[^>\n]*)>\s+)?(?P<head>KERNEL |__global__ [^\n]*\n +)(?P<name>\w+)(?P<rest>\(.*?^\})",

@@ -21,6 +21,7 @@ import numpy as np
 from decentral import kernels
 from decentral.errors import ConfigError, NonFiniteError, damaged, install_command, integer_of
 from decentral.kernels import gpu, gpu_blend
+from decentral.kernels.gpu_functions import function_of
 
 Array = np.ndarray[Any, Any]
 UNWRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.ENOTDIR)
@@ -141,7 +142,7 @@ class _Forwarded:
         self.name = name
 
     def __get__(self, device: Device | None, owner: type | None = None) -> Any:
-        return getattr(gpu if device is None else device.functions, self.name)
+        return function_of(gpu if device is None else device.functions, self.name)
 
 
 class Device:
@@ -287,6 +288,15 @@ class Device:
         if len(self._searches) > SEARCHES:
             del self._searches[next(iter(self._searches))]
         self._encode(v, self.functions.top_k, v, minus, payload, start, k, low, values, search)
+
+    def top_k_read(self, payload: Array, d: int, k: int, low: int, dtype: Any) -> tuple[Array, Array] | None:
+        """Return the indices and values (rows, k) of a top-k payload, or None if its rows are too long for one launch."""
+        if d > gpu.SAMPLES:
+            return None
+        places = self.empty((len(payload), k), np.int64)
+        values = self.empty((len(payload), k), dtype)
+        self._decode(function_of(self.functions, "top_k_read"), payload, d, low, places, values)
+        return places, values
 
     def quantize_decode(self, payload: Array, *rest: Any) -> bool:
         return self._decode(self.functions.quantize_decode, payload, *rest)

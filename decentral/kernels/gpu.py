@@ -46,18 +46,10 @@ REALS = {"f": "float", "d": "double"}
 INTEGERS = "lq"  # int64
 NULL = np.uint64(0)
 CACHE_ADVICE = "set CUPY_CACHE_DIR to a folder that you can write"
-ELSEWHERE = {"blend": "gpu_blend", "minibatch_estimate": "gpu_minibatch"}
-"""The functions that this module provides from other modules. Those import this one, so they are loaded at first use."""
 
 Array = Any
 log = logs.Logger(__name__, stderr=True)
 _records: list[list[str]] = []
-
-
-def __getattr__(name: str) -> Any:
-    if name not in ELSEWHERE:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"decentral.kernels.{ELSEWHERE[name]}"), name)
 
 
 @cache
@@ -479,11 +471,14 @@ def top_k(
     else:
         _check("values", values, v.dtype.char, rows, k)
         kept = values
-    if search is None or d <= SAMPLES:
-        search = cupy().zeros((rows, SEARCH), np.int64)
-    _check("search", search, INTEGERS, rows, SEARCH)
     places, marks = cupy().empty((rows, k), np.int64), _error_flags(bad, rows)
-    _select(v, minus, kept, places, search, marks)
+    if d <= SAMPLES:
+        _launch(f"top_k_short<{REALS[v.dtype.char]}>", rows, v, minus, kept, places, np.int64(d), np.int64(k), marks)
+    else:
+        if search is None:
+            search = cupy().zeros((rows, SEARCH), np.int64)
+        _check("search", search, INTEGERS, rows, SEARCH)
+        _select(v, minus, kept, places, search, marks)
     if values is None:
         payload[:, :start] = kept.view(np.uint8)
     _pack_places(places, d, low, payload, start)
@@ -491,10 +486,10 @@ def top_k(
 
 
 def _select(v: Array, u: Array | None, values: Array, places: Array, search: Array, bad: Array) -> None:
-    """Write the values and indices (rows, k) of `top_k`, without coding them."""
+    """Write the values and indices (rows, k) of `top_k` for long rows, without coding them."""
     (rows, d), k = v.shape, places.shape[1]
     cp, real = cupy(), REALS[v.dtype.char]
-    tiles, sampled = _ceil(d, TILE), min(d, SAMPLES)
+    tiles = _ceil(d, TILE)
     rank, capacity = _sample_plan(d, k)
     above, ties = cp.empty((2, rows, tiles), np.uint32)
     before = cp.empty((2, rows, tiles), np.int64)
@@ -506,17 +501,16 @@ def _select(v: Array, u: Array | None, values: Array, places: Array, search: Arr
     _launch(f"top_k_filter<{real}>", warps, v, u, search, *slots, above, ties, n, width, room, bad)
     scan = np.int64(tiles), np.int64(k), np.int64(3 * tiles * capacity // 4)
     _launch("top_k_scan", rows, search, above, ties, *before, *scan, np.int32(1), threads=SCANNERS)
-    if sampled < d:  # Otherwise the sample was the whole row, and the threshold is exact.
-        bins, kept = cp.zeros((rows, BINS), np.uint32), cp.empty((2, rows, tiles), np.uint32)
-        blocks, bits = min(_ceil(tiles, WARPS), 512), 31 if real == "float" else 63
-        while bits:
-            shift = max(0, bits - DIGIT)
-            digits = (np.int64(blocks), room, np.int32(bits), np.int32(shift))
-            _launch(f"top_k_digits<{real}>", rows * blocks, v, u, *slots, search, above, ties, bins, width, *digits)
-            _launch("top_k_pick", rows, search, bins, np.int32(shift))
-            bits = shift
-        _launch(f"top_k_count<{real}>", warps, v, u, *slots, search, above, ties, *kept, n, width, room)
-        _launch("top_k_scan", rows, search, *kept, *before, *scan, np.int32(0), threads=SCANNERS)
+    bins, kept = cp.zeros((rows, BINS), np.uint32), cp.empty((2, rows, tiles), np.uint32)
+    blocks, bits = min(_ceil(tiles, WARPS), 512), 31 if real == "float" else 63
+    while bits:
+        shift = max(0, bits - DIGIT)
+        digits = (np.int64(blocks), room, np.int32(bits), np.int32(shift))
+        _launch(f"top_k_digits<{real}>", rows * blocks, v, u, *slots, search, above, ties, bins, width, *digits)
+        _launch("top_k_pick", rows, search, bins, np.int32(shift))
+        bits = shift
+    _launch(f"top_k_count<{real}>", warps, v, u, *slots, search, above, ties, *kept, n, width, room)
+    _launch("top_k_scan", rows, search, *kept, *before, *scan, np.int32(0), threads=SCANNERS)
     sizes = n, width, np.int64(k), room
     _launch(f"top_k_write<{real}>", warps, v, u, *slots, search, above, ties, *before, values, places, *sizes)
 
@@ -526,14 +520,11 @@ def _sample_plan(d: int, k: int) -> tuple[int, int]:
 
     The threshold lies four standard deviations below the k-th largest magnitude. Both numbers affect only the speed.
     """
-    if d <= SAMPLES:
-        rank = k
-    else:
-        expected = k * SAMPLES / d
-        rank = math.ceil(expected + 4 * math.sqrt(expected) + 8)
+    expected = k * SAMPLES / d
+    rank = math.ceil(expected + 4 * math.sqrt(expected) + 8)
     if rank > SAMPLES:
         return 0, TILE
-    passing = TILE * rank / min(d, SAMPLES)
+    passing = TILE * rank / SAMPLES
     return rank, min(TILE, LANES * math.ceil((passing + 6 * math.sqrt(passing) + 16) / LANES))
 
 

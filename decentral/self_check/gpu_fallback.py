@@ -170,6 +170,17 @@ def top_k(
         raise NonFiniteError(rows)
 
 
+@_marking
+def top_k_read(payload: Array, d: int, low: int, places: Array, values: Array) -> None:
+    k = places.shape[1]
+    cut = k * values.dtype.itemsize
+    values[...] = payload[:, :cut].copy().view(values.dtype)
+    places[...] = 0
+    places[...] = places_of(d, k).plain_unpack(payload[:, cut:].copy())
+    if not np.isfinite(values).all():
+        raise damaged("NaN or infinite entries")
+
+
 def pack_places(places: Array, d: int, low: int, out: Array) -> None:
     out[...] = places_of(d, places.shape[1]).plain_pack(places)
 

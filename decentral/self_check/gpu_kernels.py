@@ -19,8 +19,10 @@ from decentral import kernels, logs
 from decentral.algorithms.base import compressor_of
 from decentral.errors import ConfigError
 from decentral.kernels import devices, gpu
+from decentral.kernels.gpu_functions import function_of
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
+from decentral.problems.device_samples import device_samples_of
 from decentral.random import Key, Purpose
 from decentral.self_check import gpu_fallback, gpu_samples
 from decentral.self_check.gpu_samples import Case
@@ -105,7 +107,7 @@ def check(case: Case, functions: Any = gpu) -> Verdict:
         for call in gpu_samples.arguments(case):
             try:
                 on_device = [cupy.asarray(a) if isinstance(a, np.ndarray) else a for a in call]
-                getattr(functions, name)(*on_device)
+                function_of(functions, name)(*on_device)
                 found = {i: cupy.asnumpy(on_device[i]) for i, a in enumerate(call) if isinstance(a, np.ndarray)}
             except (MemoryError, ConfigError):
                 raise
@@ -163,7 +165,7 @@ class Checked:
     def _call(self, name: str, *arguments: Any) -> None:
         case = gpu_samples.case_of(name, arguments)
         if case not in self._selected:
-            self._selected[case] = getattr(self._select(case), name)
+            self._selected[case] = function_of(self._select(case), name)
         self._selected[case](*arguments)
 
     def _select(self, case: Case) -> Any:
@@ -215,7 +217,7 @@ def warning(failures: list[str]) -> str:
 
 
 def check_before_rounds(setup: Setup, ranks: Ranks) -> list[str]:
-    """Check the kernels of the run's compressor and of the sums over neighbors. All ranks must call this.
+    """Check the kernels of the run's compressor, sums and minibatches. All ranks must call this.
 
     Any other kernel is checked at its first call.
 
@@ -252,6 +254,8 @@ def _rehearse(setup: Setup) -> None:
     sums = device.give(np.arange(2)), zero, None  # one agent, which is its own neighbor
     device.total(row[:, :1].copy(), sums[0], device.empty((1, 1), hood.dtype))
     device.disagreement(row[:, :1].copy(), *sums, device.empty((1, 1), hood.dtype))
+    device.blend(1.0, row, 1.0, row, 0.0, None, None, row)
+    _rehearse_minibatch(setup.oracle)
     if not type(compressor).__module__.startswith("decentral."):  # a user's class may have state
         return
     key = Key(0, Purpose.TEST, 0, zero)
@@ -263,3 +267,12 @@ def _rehearse(setup: Setup) -> None:
     payload = compressor.encode_difference(row, row, key)
     compressor.advance(payload, row, 1.0)
     compressor.mix(((0, payload),), d, hood.dtype, row, 1.0, sums)
+
+
+def _rehearse_minibatch(oracle: Any) -> None:
+    """Compute an estimate with the run's batch size, without touching the estimator's memory."""
+    problem = oracle.problem
+    batch = getattr(oracle.estimator, "batch", None)
+    if device_samples_of(problem) and isinstance(batch, int) and 0 < batch <= problem.sizes.max():
+        x = problem.device.namespace.zeros((problem.n, problem.d), problem.X.dtype)
+        problem.estimate(x, np.zeros((problem.n, batch), np.int64))

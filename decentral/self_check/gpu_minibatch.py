@@ -33,7 +33,7 @@ def plain_estimate(
     renew: bool,
     out: Array,
 ) -> None:
-    """Implement `gpu.minibatch_estimate` with array operations of NumPy or CuPy."""
+    """Implement `minibatch_estimate` with array operations of NumPy or CuPy."""
     n, batch = samples.shape
     drawn = X[samples]
     products = np.matmul(drawn, x.reshape(n, -1, X.shape[1]).transpose(0, 2, 1))

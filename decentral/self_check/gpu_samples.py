@@ -69,6 +69,7 @@ _PARAMETERS: dict[str, Callable[..., tuple[Any, ...]]] = {
     "sign_encode": lambda v, minus, payload, mean, bad: (_real(v), mean),
     "sign_decode": lambda payload, out, bad: (_real(out),),
     "top_k": lambda v, minus, payload, start, k, low, *_: (_real(v), low < 0, v.shape[1] > SAMPLES),
+    "top_k_read": lambda payload, d, low, places, values, bad: (_real(values), low < 0),
     "pack_places": lambda places, d, low, out: (low < 0,),
     "unpack_places": lambda stream, d, low, *_: (low < 0,),
     "correct_all": lambda numbers, g, *_: (_real(g),),
@@ -100,7 +101,7 @@ def all_cases(widths: tuple[int, ...]) -> Iterator[Case]:
         yield from product(("pairs_propose", "pairs_encode", "pairs_integers", "pairs_apply"), real)
         yield "blend", real
         yield from product(("minibatch_estimate",), real, Loss, (False, True))
-        yield from product(("scatter", "sign_encode"), real, (False, True))
+        yield from product(("scatter", "sign_encode", "top_k_read"), real, (False, True))
         yield from (("top_k", real, True, False), ("top_k", real, False, True))
         yield from (("absolute_encode", real, 30, 5, True), ("absolute_decode", real, 30, 5))
         yield from product(("eden_encode", "eden_decode"), real, [bits for bits in widths if bits in rotated.LEVELS])
@@ -237,6 +238,12 @@ class _Samples:
             start = code.k * np.dtype(real).itemsize if values is None else 0
             payload = _unwritten((ROWS, start + code.nbytes), np.uint8)
             yield self._rows(real, code.d), minus, payload, start, code.k, code.low, values, None, _marks()
+
+    def top_k_read(self, real: str, bitmap: bool) -> Calls:
+        code = _code(bitmap)
+        values = self._rows(real, code.k)
+        payload = np.concatenate((values.view(np.uint8), code.plain_pack(self._places(code))), axis=1)
+        yield payload, code.d, code.low, _unwritten(values.shape, np.int64), _unwritten(values.shape, real), _marks()
 
     def pack_places(self, bitmap: bool) -> Calls:
         code = _code(bitmap)

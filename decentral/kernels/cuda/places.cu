@@ -79,6 +79,36 @@ INLINE u32 high_bits(const Code &c, const u8 *stream, i64 first) {
     return word;
 }
 
+/* Writes the places of a tile of one stream, which has `before` ones in earlier tiles, and returns their number; one warp. */
+INLINE u32 unpack_tile(const Code &c, const u8 *from, i64 tile, i64 before, i64 *places) {
+    const i64 first = tile * TILE + LANES * lane_of();
+    u32 word = high_bits(c, from, first), earlier = __popc(word);
+    for (int lanes = 1; lanes < LANES; lanes *= 2) {
+        const u32 other = __shfl_sync(ALL, earlier, (lane_of() - lanes) & (LANES - 1));
+        if (lane_of() >= lanes) earlier += other;
+    }
+    i64 i = before + earlier - __popc(word);
+    for (; word && i < c.k; word &= word - 1, i++) {
+        const u64 high = (u64)(first + __ffs((int)word) - 1 - c.start - (c.step ? i : 0));
+        const i64 bit = i * c.low, byte = bit / 8;
+        u64 bits = load_word(from + byte, c.bytes() - byte); /* `low` and 7 bits more may be two words */
+        if (c.low > 25) bits |= (u64)load_word(from + byte + 4, c.bytes() - byte - 4) << 32;
+        places[i] = (i64)(high << c.low | (bits >> bit % 8 & ((1ull << c.low) - 1)));
+    }
+    return __shfl_sync(ALL, earlier, LANES - 1);
+}
+
+/* Checks the number of ones in a stream, and writes the last place if its bit was not sent; one thread. */
+INLINE void end_places(const Code &c, const u8 *from, i64 ones, i64 *places, int *bad) {
+    const i64 k = c.k;
+    const bool unsent = c.step && ones == k - 1;
+    if (ones != k && !unsent) *bad = 1;
+    if (!unsent) return;
+    u64 bits = 0;
+    for (int j = 0; j < c.low; j++) bits |= (u64)(from[((k - 1) * c.low + j) / 8] >> ((k - 1) * c.low + j) % 8 & 1) << j;
+    places[k - 1] = (i64)((u64)(c.highs - (k - 1)) << c.low | bits);
+}
+
 /* counts (rows, tiles): ones in each tile of 1024 bits of a stream. */
 KERNEL count_places(const u8 *stream, u32 *counts, i64 rows, i64 k, i64 highs, i64 row_bytes, i64 offset, int low) {
     const Code c(k, highs, low);
@@ -99,13 +129,7 @@ __global__ void __launch_bounds__(SCANNERS)
     const i64 row = blockIdx.x, tiles = ceil_div(c.words(), LANES);
     const i64 ones = sums_before(counts + row * tiles, before + row * tiles, tiles);
     if (threadIdx.x) return;
-    const bool unsent = c.step && ones == k - 1;
-    if (ones != k && !unsent) bad[row] = 1;
-    if (!unsent) return;
-    const u8 *from = stream + row * row_bytes + offset;
-    u64 bits = 0;
-    for (int j = 0; j < c.low; j++) bits |= (u64)(from[((k - 1) * c.low + j) / 8] >> ((k - 1) * c.low + j) % 8 & 1) << j;
-    places[row * k + k - 1] = (i64)((u64)(highs - (k - 1)) << c.low | bits);
+    end_places(c, stream + row * row_bytes + offset, ones, places + row * k, bad + row);
 }
 
 /* places (rows, k) of the ones that were sent, a lane for each word. */
@@ -115,21 +139,7 @@ KERNEL unpack_places(const u8 *stream, const i64 *before, i64 *places, i64 rows,
     const i64 tiles = ceil_div(c.words(), LANES);
     i64 row, tile;
     if (!own_tile(rows, tiles, &row, &tile)) return;
-    const u8 *from = stream + row * row_bytes + offset;
-    const i64 first = tile * TILE + LANES * lane_of();
-    u32 word = high_bits(c, from, first), earlier = __popc(word);
-    for (int lanes = 1; lanes < LANES; lanes *= 2) {
-        const u32 other = __shfl_sync(ALL, earlier, (lane_of() - lanes) & (LANES - 1));
-        if (lane_of() >= lanes) earlier += other;
-    }
-    i64 i = before[row * tiles + tile] + earlier - __popc(word);
-    for (; word && i < k; word &= word - 1, i++) {
-        const u64 high = (u64)(first + __ffs((int)word) - 1 - c.start - (c.step ? i : 0));
-        const i64 bit = i * c.low, byte = bit / 8;
-        u64 bits = load_word(from + byte, c.bytes() - byte); /* `low` and 7 bits more may be two words */
-        if (c.low > 25) bits |= (u64)load_word(from + byte + 4, c.bytes() - byte - 4) << 32;
-        places[row * k + i] = (i64)(high << c.low | (bits >> bit % 8 & ((1ull << c.low) - 1)));
-    }
+    unpack_tile(c, stream + row * row_bytes + offset, tile, before[row * tiles + tile], places + row * k);
 }
 
 /* Rows whose places do not rise below d are bad. */

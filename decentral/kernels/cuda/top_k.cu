@@ -1,7 +1,7 @@
 /* The k entries of largest magnitude of every row of v, or of v − u where u is not null, ties to the smallest place,
  * in the order of places: exact, whatever sample and guess say, and the same on any grid.
  *
- *   sample    a lower threshold for each row: guessed, or from up to 8192 of its entries (all of a short row: then it is exact)
+ *   sample    a lower threshold for each row: guessed, or from 8192 of its entries
  *   filter    reads v once; the entries of a tile at or above the threshold go to its slots
  *   scan      k entries are above the threshold and some of those at it: settled. Fewer: the slots are of no use
  *   digits, pick   else radix selection among the survivors, 11 bits of the magnitude at a time
@@ -17,7 +17,7 @@
  * by a factor a call are followed. `fit` moves by one where few more than k entries pass, or so many that slots may not hold
  * them: error feedback leaves many entries just below t. A guess fails where fewer than k pass (REREAD), or more than three
  * quarters of the slots hold. Then v is read five times more, or eight with float64; so the row is sampled for PAUSE calls,
- * and one for which no guess holds loses a tenth of a read a call. Short rows are not guessed.
+ * and one for which no guess holds loses a tenth of a read a call. Short rows are left to short_rows.cu.
  *
  * Per row: search (rows,), kept from call to call. Per tile (rows, tiles): above, ties, what is above the key of the search and
  * equal to it, and above_before, ties_before, their sums over earlier tiles. Slots (rows, tiles, capacity): value, place in the
@@ -82,24 +82,20 @@ template <typename Real> INLINE typename Magnitude<Real>::type guess(u64 before,
     return magnitude(convert<Real>((1 - 0.5 / (1 << (fit + 2))) * t * (ratio < 1 ? ratio : 1)));
 }
 
-/* search.key = a guess, or the rank-th largest of `count` entries spread over the row, count = min(d, SAMPLES); 0 for
- * rank = 0. A thread block serves one row. */
-template <typename Real> KERNEL top_k_sample(const Real *v, const Real *u, Search *search, i64 d, i64 rank) {
+struct Threshold {
+    u64 key;
+    i64 rank; /* the ties that are kept */
+};
+
+/* The rank-th largest of min(d, SAMPLES) entries spread over the row of this thread block; 0 for rank = 0. */
+template <typename Real> INLINE Threshold sample_threshold(const Real *v, const Real *u, i64 d, i64 rank) {
     typedef typename Magnitude<Real>::type Bits;
+    if (!rank) return {0, 0};
     __shared__ u32 bins[BINS];
     __shared__ i64 left;
     __shared__ u64 prefix;
     const i64 count = d < SAMPLES ? d : SAMPLES;
     const i64 first = blockIdx.x * d;
-    Search &s = search[blockIdx.x];
-    const u64 last = s.key;
-    const Bits guessed = s.pause ? 0 : guess<Real>(s.last, last, s.fit);
-    __syncthreads(); /* all have read */
-    if (threadIdx.x == 0) s.last = last, s.pause = guessed ? PAUSE : s.pause > 0 ? s.pause - 1 : 0;
-    if (guessed) {
-        if (threadIdx.x == 0) s.key = guessed;
-        return;
-    }
     Bits sample[SAMPLES / THREADS];
 #pragma unroll
     for (int i = 0; i < SAMPLES / THREADS; i++) {
@@ -108,7 +104,7 @@ template <typename Real> KERNEL top_k_sample(const Real *v, const Real *u, Searc
         sample[i] = e < count ? magnitude(u ? sub(v[at], u[at]) : v[at]) : 0;
     }
     if (threadIdx.x == 0) left = rank, prefix = 0;
-    for (int before = Magnitude<Real>::BITS; rank && before;) {
+    for (int before = Magnitude<Real>::BITS; before;) {
         const int shift = before > DIGIT ? before - DIGIT : 0;
         for (int b = threadIdx.x; b < BINS; b += THREADS) bins[b] = 0;
         __syncthreads();
@@ -127,7 +123,23 @@ template <typename Real> KERNEL top_k_sample(const Real *v, const Real *u, Searc
         __syncthreads();
         before = shift;
     }
-    if (threadIdx.x == 0) s.key = rank ? prefix : 0;
+    return {prefix, left};
+}
+
+/* search.key = a guess, or that of `sample_threshold`. A thread block serves one row. */
+template <typename Real> KERNEL top_k_sample(const Real *v, const Real *u, Search *search, i64 d, i64 rank) {
+    typedef typename Magnitude<Real>::type Bits;
+    Search &s = search[blockIdx.x];
+    const u64 last = s.key;
+    const Bits guessed = s.pause ? 0 : guess<Real>(s.last, last, s.fit);
+    __syncthreads(); /* all have read */
+    if (threadIdx.x == 0) s.last = last, s.pause = guessed ? PAUSE : s.pause > 0 ? s.pause - 1 : 0;
+    if (guessed) {
+        if (threadIdx.x == 0) s.key = guessed;
+        return;
+    }
+    const Threshold found = sample_threshold(v, u, d, rank);
+    if (threadIdx.x == 0) s.key = found.key;
 }
 
 /* Slots, and counts against search.key. A row with an entry that is not finite is bad. */
@@ -211,6 +223,38 @@ template <typename Real> struct Offer {
     INLINE int place(int i) const { return places && has(i) ? places[i + lane_of()] : i + lane_of(); }
 };
 
+/* Counts the entries of a tile above the key and at it; one warp. */
+template <typename Real> INLINE void count_offer(const Offer<Real> &offer, u64 key, u32 *above, u32 *ties) {
+    u32 larger = 0, equal = 0;
+    for (int i = 0; i < offer.count; i += LANES) {
+        const u64 m = magnitude(offer.value(i));
+        larger += __popc(__ballot_sync(ALL, offer.has(i) && m > key));
+        equal += __popc(__ballot_sync(ALL, offer.has(i) && m == key));
+    }
+    if (lane_of() == 0) *above = larger, *ties = equal;
+}
+
+/* Writes the kept entries of a tile to the outputs of its row; one warp. larger and equal are the counts of earlier tiles. */
+template <typename Real>
+INLINE void write_offer(const Offer<Real> &offer, Threshold s, i64 tile, i64 larger, i64 equal, Real *out_values, i64 *out_places) {
+    const u32 earlier = (1u << lane_of()) - 1;
+    for (int i = 0; i < offer.count; i += LANES) {
+        const Real x = offer.value(i);
+        const u64 m = magnitude(x);
+        const u32 is_larger = __ballot_sync(ALL, offer.has(i) && m > s.key);
+        const u32 is_equal = __ballot_sync(ALL, offer.has(i) && m == s.key);
+        if (!(is_larger | is_equal)) continue;
+        const i64 ties_here = equal + __popc(is_equal & earlier);
+        const bool kept = is_larger >> lane_of() & 1 || (is_equal >> lane_of() & 1 && ties_here < s.rank);
+        if (kept) {
+            const i64 to = larger + __popc(is_larger & earlier) + (ties_here < s.rank ? ties_here : s.rank);
+            out_values[to] = x;
+            out_places[to] = tile * TILE + offer.place(i);
+        }
+        larger += __popc(is_larger), equal += __popc(is_equal);
+    }
+}
+
 /* bins (rows, BINS) += entries by the bits shift..before − 1, of those whose higher bits are search.key's; `blocks` thread
  * blocks a row. above and ties are the filter's. */
 template <typename Real>
@@ -260,13 +304,7 @@ KERNEL top_k_count(const Real *v, const Real *u, const Real *slots, const u16 *p
     if (s.state == SETTLED) return;
     const i64 t = row * ceil_div(d, TILE) + tile;
     const Offer<Real> offer(v, u, slots, places, above[t] + ties[t], row, tile, d, capacity, s.state == REREAD);
-    u32 larger = 0, equal = 0;
-    for (int i = 0; i < offer.count; i += LANES) {
-        const u64 m = magnitude(offer.value(i));
-        larger += __popc(__ballot_sync(ALL, offer.has(i) && m > s.key));
-        equal += __popc(__ballot_sync(ALL, offer.has(i) && m == s.key));
-    }
-    if (lane_of() == 0) kept_above[t] = larger, kept_ties[t] = equal;
+    count_offer(offer, s.key, kept_above + t, kept_ties + t);
 }
 
 /* out_values, out_places (rows, k) */
@@ -278,22 +316,6 @@ KERNEL top_k_write(const Real *v, const Real *u, const Real *slots, const u16 *p
     if (!own_tile(rows, ceil_div(d, TILE), &row, &tile)) return;
     const Search s = search[row];
     const i64 t = row * ceil_div(d, TILE) + tile;
-    i64 larger = above_before[t], equal = ties_before[t];
     const Offer<Real> offer(v, u, slots, places, above[t] + ties[t], row, tile, d, capacity, s.state == REREAD);
-    const u32 earlier = (1u << lane_of()) - 1;
-    for (int i = 0; i < offer.count; i += LANES) {
-        const Real x = offer.value(i);
-        const u64 m = magnitude(x);
-        const u32 is_larger = __ballot_sync(ALL, offer.has(i) && m > s.key);
-        const u32 is_equal = __ballot_sync(ALL, offer.has(i) && m == s.key);
-        if (!(is_larger | is_equal)) continue;
-        const i64 ties_here = equal + __popc(is_equal & earlier);
-        const bool kept = is_larger >> lane_of() & 1 || (is_equal >> lane_of() & 1 && ties_here < s.rank);
-        if (kept) {
-            const i64 to = row * k + larger + __popc(is_larger & earlier) + (ties_here < s.rank ? ties_here : s.rank);
-            out_values[to] = x;
-            out_places[to] = tile * TILE + offer.place(i);
-        }
-        larger += __popc(is_larger), equal += __popc(is_equal);
-    }
+    write_offer(offer, {s.key, s.rank}, tile, above_before[t], ties_before[t], out_values + row * k, out_places + row * k);
 }

@@ -49,7 +49,9 @@ def kernel_names(widths=WIDTHS, differences=("false", "true")):
             "absolute_decode",
         ):
             yield f"{name}<{real}>"
-        yield from (f"top_k_{step}<{real}>" for step in ("sample", "filter", "digits", "count", "write"))
+        yield from (
+            f"top_k_{step}<{real}>" for step in ("sample", "filter", "digits", "count", "write", "short", "read")
+        )
         yield from (f"primal_dual_{name}<{real}>" for name in ("correct", "correct_all", "gain"))
         yield from (f"primal_dual_{name}<{real}>" for name in ("inner_step", "inner_gains", "inner_pull", "blend_runs"))
         yield from (f"pairs_{name}<{real}>" for name in ("propose", "encode", "integers", "apply"))

@@ -500,7 +500,7 @@ def test_top_k_of_short_rows(device, dtype, states, d):
     check_top_k(device, rows_of(d, dtype), (d + 1) // 2)
     check_top_k_of_a_difference(device, rows_of(d, dtype)[2:4], (d + 1) // 2)
     check_top_k(device, np.sign(rows_of(d, dtype))[[0, 3]], (d + 1) // 2)  # ties and zeros
-    assert set(states) == {SETTLED}
+    assert not states  # They need no search over several launches.
 
 
 LONG = 20000

@@ -49,7 +49,8 @@ def test_a_run_checks_its_kernels_before_the_first_round_and_no_others(cupy, tmp
     outcome, record, warned = run(tmp_path, "cuda", dtype="float32")
     assert outcome.x.tobytes() == run(tmp_path, "cpu", dtype="float32")[0].x.tobytes() and not warned
     passed = [
-        "total<float>", "disagreement<float>", "quantize_encode<float, 7, false, 0>", "quantize_decode<float, 7, false>",
+        "total<float>", "disagreement<float>", "blend<float>",
+        "quantize_encode<float, 7, false, 0>", "quantize_decode<float, 7, false>",
         "quantize_encode<float, 7, true, 0>", "quantize_decode<float, 7, true>", "quantize_mix<float, 7>",
     ]  # fmt: skip
     assert record["gpu_kernels"] == {"passed": passed, "failed": [], "fallback": []}
