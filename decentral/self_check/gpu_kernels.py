@@ -255,7 +255,8 @@ def _rehearse(setup: Setup) -> None:
     device.total(row[:, :1].copy(), sums[0], device.empty((1, 1), hood.dtype))
     device.disagreement(row[:, :1].copy(), *sums, device.empty((1, 1), hood.dtype))
     device.blend(1.0, row, 1.0, row, 0.0, None, None, row)
-    _rehearse_minibatch(setup.oracle)
+    if setup.oracle is not None:  # A training loop of the user has none.
+        _rehearse_minibatch(setup.oracle)
     if not type(compressor).__module__.startswith("decentral."):  # a user's class may have state
         return
     key = Key(0, Purpose.TEST, 0, zero)
