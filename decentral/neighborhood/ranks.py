@@ -26,10 +26,9 @@ from decentral.transport import collectives, finalization, serialization
 from decentral.transport.watchdog import watch
 
 if TYPE_CHECKING:
-    from mpi4py.MPI import Comm
-
     from decentral.graph import Graph
     from decentral.graph.weights import MixingMatrix
+    from decentral.transport.mpi import Comm
 
 log = logs.Logger(__name__, stderr=True)
 

@@ -48,7 +48,7 @@ from decentral.state import Array
 from decentral.storage.checkpoint import Checkpoint
 
 if TYPE_CHECKING:
-    from mpi4py.MPI import Comm
+    from decentral.transport.mpi import Comm
 
 log = logs.Logger(__name__)
 OVERDETERMINED = 50

@@ -54,7 +54,7 @@ from decentral.storage.run_record import AttemptEntry
 from decentral.transport import watchdog
 
 if TYPE_CHECKING:
-    from mpi4py.MPI import Comm
+    from decentral.transport.mpi import Comm
 
 log = logs.Logger(__name__)
 

@@ -32,6 +32,7 @@ from decentral.transport.progress import progress
 from decentral.transport.roll_call import call_roll
 from decentral.transport.watchdog import Watchdog, watch
 
+Comm = MPI.Comm
 SURVIVES = survivable()
 """Whether the job can continue after ranks die."""
 in_flight: set[Any] = set()
