@@ -6,13 +6,14 @@
 #   bash launch/test.sh --quick              # the same without the pass on 3 ranks
 #   bash launch/test.sh --all                # types, the manual, the tests of CI, 8 ranks, Slurm, other MPIs and the oldest versions
 #   bash launch/test.sh --stage types ranks  # only these stages; CONTRIBUTING.md lists them
+#   bash launch/test.sh --stage gpu          # the real CuPy, on a GPU or a simulated one; not a part of --all
 #   bash launch/test.sh --failed             # only what failed when its stage last ran
 #   bash launch/test.sh tests/graph          # types, the manual, and all serial tests of these paths
 #
 # This script must work on macOS, with bash 3.2 and without GNU's programs.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-known="style format core core-ranks types manual ranks layout floors mpis slurm numerics serial"
+known="style format core core-ranks types manual ranks layout floors mpis slurm numerics serial gpu"
 numerics="algorithms autotune compressors graph invariants paper problems reductions report testing timing topologies" # folders of tests/
 records=.pytest_cache/stages # has a file for each stage that has not passed, with its failed tests
 refuse() { echo "test.sh: $1: give one or more of $known" >&2; exit 2; }
@@ -85,6 +86,7 @@ exec_stage() { # a stage, then the arguments of this script; call it in a subshe
     slurm) exec $pytest -p no:cacheprovider tests/slurm -m slurm ;;
     numerics) exec $pytest -m "not mpi" $(printf 'tests/%s ' $numerics) ;;
     serial) exec $in_parallel -m "not mpi and not slurm" $(printf -- '--ignore=tests/%s ' $numerics) ;;
+    gpu) exec bash tests/gpu/stage.sh "$record" --record-times="$scratch/tests" ;;
     paths) exec $pytest -m "not mpi" "$@" ;;
   esac
 }

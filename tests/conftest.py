@@ -22,7 +22,8 @@ from tests.waiting import SLEEPING_RANKS
 pytest_plugins = ["tests.commands", "tests.failures", "tests.hangs", "tests.selection", "tests.thresholds"]
 pytest_plugins += ["tests.all_cases", "tests.warm_starts", "tests.times"]
 pytest_plugins += ["tests.support.hosts", "tests.support.shortcuts", "tests.support.stub_mpirun"]
-pytest.register_assert_rewrite("tests.support")
+collect_ignore = ["gpu"]  # only the stage `gpu` has CuPy, and it names this folder
+pytest.register_assert_rewrite("tests.support", "tests.gpu.jobs")
 offline.install()
 os.environ["DECENTRAL_ADVICE_SECONDS"] = "0"  # many tests diverge on purpose; those of the advice allow its trials
 os.environ.update(SLEEPING_RANKS)

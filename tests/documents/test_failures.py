@@ -69,11 +69,11 @@ def test_the_time_limit(seconds, code, status):
 @pytest.fixture
 def script(tmp_path):
     """Run launch/test.sh with stand-ins, and without GNU's own programs. Return its status and its stages."""
-    for folder in "launch", "tests/mpis", ".venv/bin", ".pytest_cache/stages", "bin":
+    for folder in "launch", "tests/mpis", "tests/gpu", ".venv/bin", ".pytest_cache/stages", "bin":
         (tmp_path / folder).mkdir(parents=True)
     shutil.copy(ROOT / "launch/test.sh", tmp_path / "launch")
     tools = [f".venv/bin/{name}" for name in ("python", "ruff", "mypy", "mkdocs")]
-    for name in "launch/setup.sh", "launch/floors.sh", "tests/mpis/environments.sh", *tools:
+    for name in "launch/setup.sh", "launch/floors.sh", "tests/mpis/environments.sh", "tests/gpu/stage.sh", *tools:
         (tmp_path / name).write_text(STAND_IN)
         (tmp_path / name).chmod(0o755)
     for name in "bash", "dirname", "mktemp", "rm", "cat":
@@ -93,6 +93,12 @@ def test_stages_run_alone(script):
     for stage in script("--all")[1]:
         assert script("--stage", stage) == (0, [stage])
     assert script("--stage", "rank") == script("--stage") == (2, [])
+
+
+def test_the_gpu_stage_runs_only_on_request(script):
+    assert "gpu" not in script("--all")[1]
+    assert script("--stage", "gpu", broken="gpu/stage.sh") == (1, ["gpu"])
+    assert script("--failed") == (0, ["gpu"])
 
 
 @pytest.mark.parametrize("broken, stage", [("mypy", "types"), ("-n 8", "layout"), ("floors.sh", "floors")])

@@ -63,6 +63,14 @@ def test_a_file_is_imported_only_if_it_may_have_selected_tests(tmp_path: Path, e
     assert summary in out, out
 
 
+def test_the_folder_of_the_gpu_stage_is_not_collected(tmp_path: Path) -> None:
+    for folder, text in {"gpu": "import absent_module", "kernels/gpu": "def test_emulated(): pass"}.items():
+        (tmp_path / folder).mkdir(parents=True)
+        (tmp_path / folder / "test_device.py").write_text(text)
+    status, out = run_pytest(tmp_path, "")
+    assert status == 0 and "1 passed in" in out, out
+
+
 def test_a_marker_from_another_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "shared.py").write_text("import pytest\nimportant = pytest.mark.core")
     status, out = run_pytest(tmp_path, "from shared import important\n@important\ndef test_it(): pass", *LENIENT)
