@@ -279,7 +279,7 @@ def tuned_steps(method: Any, facts: Facts) -> int:
 
 def is_small(setup: Setup, facts: Facts) -> bool:
     """Return whether long trials are affordable. The size of a task's model says little about the cost of its gradient."""
-    is_task = problems.kind_of(setup.problem).has_own_test_metrics
+    is_task = problems.kind_of(setup.problem).is_task
     return not is_task and facts.agents <= c.MAX_AGENTS and facts.agents * facts.d <= MAX_MODEL_ENTRIES
 
 

@@ -149,7 +149,7 @@ class RankCosts:
         tests_mean = any(not name.endswith(("_agents", "_worst")) for name in e.test_metrics)
         if tests_mean or set(OF_MEAN) & set(e.metrics):
             d, dtype = self.footprint.d, self.footprint.dtype
-            travel = Travel.of(self.method, e.kind.has_own_test_metrics, d)
+            travel = Travel.of(self.method, e.kind.is_task, d)
             recorded = -(-rounds // spacing) + averages_start
             reduced = (recorded - 1) * travel.bytes_on_the_way(d, dtype) + travel.bytes_at_the_end(d, dtype)
             if "grad_norm_sq" in e.metrics:

@@ -54,7 +54,7 @@ def coverage_warnings(e: Any, setup: Any, sizes: list[int]) -> list[str]:
         f"an epoch covers {passes[least]:.0%} of the {sizes[least]:,} samples of agent {ids[least]}, and passes "
         f"{passes[most]:.2g} times over those of agent {ids[most]}"
     )
-    if e.kind.has_own_test_metrics and not has_site_batches(estimator):
+    if e.kind.is_task and not has_site_batches(estimator):
         text += ". For one pass over every agent's samples, set algorithm.estimator.proportional = true"
     return [text]
 

@@ -38,7 +38,7 @@ def row_spacing(
     A row all-reduces `other_bytes` besides the parameters. A target and the best model need all their rows.
     """
     spacing = resolved.every
-    is_task = e.kind.has_own_test_metrics
+    is_task = e.kind.is_task
     if not _may_space(e) or (d < LARGE_MODEL and not is_task):
         return spacing
     allowed = _allowed_per_round(method, d, resolved.dtype, weights)
@@ -73,7 +73,7 @@ def spacing_by_work(method: Any, estimator: Any, facts: Facts, dtype: str, weigh
 def log_spacing(e: Experiment, resolved: ResolvedRun, method: Any, d: int, weights: MixingMatrix) -> int:
     """Return record.log_every. For a tiny model, its default is doubled until these rows take half of `SHARE`."""
     spacing = e.record.log_every
-    if not _may_space(e) or not e.kind.has_own_test_metrics or spacing != type(e.record)().log_every:
+    if not _may_space(e) or not e.kind.is_task or spacing != type(e.record)().log_every:
         return spacing
     allowed = _allowed_per_round(method, d, resolved.dtype, weights) / 2
     while 0 < allowed * spacing < _training_row(weights):

@@ -85,7 +85,7 @@ class Metrics:
         self.problem = self.objective.problem
         self.hood = self.objective.hood
         self.statistics = self.shared.statistics
-        is_task = problems.kind_of(self.problem).has_own_test_metrics  # Each of its models needs its own pass.
+        is_task = problems.kind_of(self.problem).is_task  # Each of its models needs its own pass.
         self.snapshots = Snapshots(self.hood, self.problem.d, one_at_a_time=is_task or self.keeps_mean)
         # An undefined value leaves its cell empty. In these columns it is a sign of divergence instead.
         self._required: Collection[str] = METRICS

@@ -39,6 +39,7 @@ LEAST_INTERVAL = 16
 class TaskKind(ModuleKind):
     """A user's `Task`, which brings its module, its data and its metrics."""
 
+    is_task = True
     has_own_dtype = True
     has_own_test_metrics = True
     reuse_warning = "only a few samples of the task were compared with this stored run"

@@ -166,7 +166,7 @@ def check_problem(e: Experiment, method: Algorithm, problem: Problem, data: Data
 
 def check_batches(e: Experiment, estimator: Any) -> None:
     """Raise ConfigError if the agents have batch sizes of their own, but no task."""
-    if has_site_batches(estimator) and not e.kind.has_own_test_metrics:
+    if has_site_batches(estimator) and not e.kind.is_task:
         raise ConfigError(
             "only a task takes a batch size for each agent: give estimator.batch one integer, and leave out "
             "estimator.proportional"

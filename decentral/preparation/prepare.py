@@ -184,7 +184,7 @@ def load_problem(
         cache = cache_for(e, ranks)
     kernels.use_threads(kernel_threads(e.transport.threads, ranks))
     workers = 0
-    if e.kind.has_own_test_metrics:
+    if e.kind.is_task:
         workers = e.problem["workers"]
     if warning := binding_warning(kernels.threads, ranks, workers):
         log.warning(warning)

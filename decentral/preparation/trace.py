@@ -38,7 +38,7 @@ def metrics_of(e: Experiment, setup: Setup, ranks: Ranks) -> Metrics:
     last_cycle = None
     if exchanges_mean(setup.method):
         last_cycle = compressor_of(setup.method) if setup.graph.n_arcs else PLAIN
-    travel = Travel.of(setup.method, e.kind.has_own_test_metrics, setup.problem.d)
+    travel = Travel.of(setup.method, e.kind.is_task, setup.problem.d)
     return Metrics(
         Objective(setup.problem, setup.hood, setup.f_star, setup.x_star, mapping_step),
         SharedModels(

@@ -57,6 +57,8 @@ class ProblemKind:
     """Whether consecutive runs of one process may share the losses."""
     has_module = False
     """Whether the model is a PyTorch module, which `layout` describes."""
+    is_task = False
+    """Whether the problem is a user's `Task`, which reads its own batches and evaluates one model at a time."""
     has_own_dtype = False
     """Whether dtype = "model" is allowed."""
     has_own_test_metrics = False

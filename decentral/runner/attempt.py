@@ -145,14 +145,14 @@ class Attempt:
                 self.watch.stop()
 
     def _check_buffers(self, ending: Ending) -> None:
-        if self.experiment.kind.has_own_test_metrics and self.x is not None:
+        if self.experiment.kind.is_task and self.x is not None:
             mean_of = partial(self.metrics.shared.final_mean, self.x, ending.round)
             self._buffer_warnings = task_faults.buffer_warnings(
                 self.setup, self.metrics, self.output.statistics, mean_of
             )
 
     def _with_true_cause(self, ending: Ending) -> Ending:
-        if not self.experiment.kind.has_own_test_metrics:
+        if not self.experiment.kind.is_task:
             return ending
         with self._counting("control"):
             return task_faults.with_true_cause(ending, self.setup)
