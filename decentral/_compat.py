@@ -20,6 +20,7 @@ MOVED = {
     "changing": "graph.time_varying",
     "checkpoint": "storage.checkpoint runner.checkpoint_choice",
     "cli": "cli.parser cli.commands cli.comparing cli.reporting",
+    "cli.network_preview": "cli.neural_preview",
     "cli.status": "transport.status",
     "compression": "autotune.compression",
     "contracts": "testing.components",
@@ -45,9 +46,11 @@ MOVED = {
     "optimizers": "estimators.optimizers",
     "parameters": "registry",
     "patience": "neighborhood.stragglers",
+    "preparation.network": "preparation.communication",
     "preparation.rates": "timing.rates",
     "prepare": "preparation.prepare host logs",
     "printing": "cli.printing cli.tables",
+    "problems.network": "problems.neural",
     "problems.networks": "networks.models",
     "problems.torch_module": (
         "networks.array_problem networks.tensors networks.losses networks.keys networks.checks networks.array_model"
@@ -62,6 +65,7 @@ MOVED = {
     "report.properties": "report.cost_plots",
     "runner": "runner.driver runner.outcome runner.progress runner.signals runner.resume "
     "runner.attempt runner.output runner.health preparation.prepare",
+    "runner.network": "preparation.communication",
     "runner.task_setup": "networks.task_kind",
     "steps": "autotune.step_sizes",
     "steps.bias": "autotune.error_floor",
@@ -103,7 +107,7 @@ REFILED = {
     ("experiment", "storage"): "folder npz recorder records wrong_start",
     ("neighborhood", "transport"): "channel collectives fragments gpu_sharing host_names liveness mailbox overhead "
     "progress rendezvous roll_call serialization tags thread_gpu watchdog",
-    ("runner", "preparation"): "cache checks common_data inputs network prepare sites starting_points stored_graph",
+    ("runner", "preparation"): "cache checks common_data inputs prepare sites starting_points stored_graph",
     ("runner", "self_check"): "gpu_fallback gpu_kernels gpu_samples",
     ("runner", "storage"): "final verification",
     ("steps", "autotune"): "forecast search",
@@ -138,6 +142,8 @@ RENAMED: dict[str, str] = {
     "printing:tell": "cli.printing:print_outcome",
     "printing:tell_pruned": "cli.tables:print_pruned",
     "printing:tell_study": "cli.tables:print_study",
+    "problems.network:Network": "problems.neural:NeuralProblem",
+    "problems.network:NetworkKind": "problems.neural:NeuralKind",
     "torch:PATIENCE": "torch.loop.choice.options:DEFAULT_TIMEOUT",
     "torch:THEIR_KEYS": "torch.loop.choice.traits:INSIDE_KEYS",
     "torch:Unseen": "torch.loop.engines.flat:ParameterShapes",

@@ -33,7 +33,7 @@ from decentral.errors import ConfigError
 from decentral.estimators.oracle import adapt
 from decentral.estimators.scaled import for_method
 from decentral.neighborhood import Neighborhood
-from decentral.problems.network import Network
+from decentral.problems.neural import NeuralProblem
 from decentral.state import Agents, Array, aligned_copy, drop_later_fields, rows, rows_of
 from decentral.storage.run_record import UNLIMITED
 
@@ -122,7 +122,7 @@ class Setup:
     def close(self) -> None:
         """Release the communication resources, and a task's workers. Collective: all ranks must call it."""
         self.hood.close()
-        if isinstance(self.problem, Network):
+        if isinstance(self.problem, NeuralProblem):
             self.problem.close()
 
     @property

@@ -17,7 +17,7 @@ from decentral.launcher import launched
 
 # The module in `decentral`, the name, and its low value. A module that imports a name has a row of its own.
 THRESHOLDS = [
-    ("cli.network_preview", "SMALL", 0),
+    ("cli.neural_preview", "SMALL", 0),
     ("cli.rank_costs", "SMALL_MEAN", 0),
     ("compressors.base", "PIECE", 16),
     ("compressors.eden", "PIECE", 256),  # a multiple of the compressor's block
@@ -69,7 +69,7 @@ STARTS_MPI = ("neighborhood.mpi_exchange", "neighborhood.mpi_neighborhood")
 
 
 def needs_torch(module):
-    return module.startswith(("networks.", "cli.network_preview"))
+    return module.startswith(("networks.", "cli.neural_preview"))
 
 
 def can_import(module):

@@ -41,7 +41,7 @@ from decentral.estimators import Memory, Oracle
 from decentral.estimators.optimizers import segments_of
 from decentral.estimators.training import apply_groups
 from decentral.neighborhood import Neighborhood
-from decentral.problems.network import OptimizerRule
+from decentral.problems.neural import OptimizerRule
 from decentral.state import Agents
 
 

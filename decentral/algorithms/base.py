@@ -21,7 +21,7 @@ from decentral.algorithms.compression_error import contraction as contraction
 from decentral.algorithms.compression_error import kept_share
 from decentral.compressors import Identity
 from decentral.neighborhood import Neighborhood
-from decentral.problems.network import OptimizerRule
+from decentral.problems.neural import OptimizerRule
 from decentral.random import some_of
 from decentral.state import Agents, Array, Known
 

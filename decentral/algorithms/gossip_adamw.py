@@ -46,7 +46,7 @@ from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
 from decentral.estimators.optimizers import ADAMW_FLOOR, adamw, check_adamw, check_gradients, scheduled, segments_of
 from decentral.neighborhood import Neighborhood
-from decentral.problems.network import OptimizerRule
+from decentral.problems.neural import OptimizerRule
 from decentral.roles import Role
 from decentral.state import Agents, Known
 

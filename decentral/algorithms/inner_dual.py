@@ -23,7 +23,7 @@ from decentral.kernels import inner_dual as passes
 from decentral.kernels.columns import blocks_of
 from decentral.kernels.primal_dual import BLOCK
 from decentral.neighborhood import Neighborhood
-from decentral.problems.network import Segment, whole_rows
+from decentral.problems.neural import Segment, whole_rows
 from decentral.roles import Role
 from decentral.state import Agents, Array
 

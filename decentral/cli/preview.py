@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from decentral import data, logs
 from decentral.algorithms.cohorts import vector_price
-from decentral.cli import network_preview
+from decentral.cli import neural_preview
 from decentral.cli.preview_time import Timing
 from decentral.cli.printing import parameters, title
 from decentral.cli.rank_costs import Footprint, RankCosts, state_bytes
@@ -223,15 +223,15 @@ def _network_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) ->
     if method.public:
         raise ConfigError(f"{method.label} sends predictions, which a task does not have: choose another method")
     checks.check_batches(e, estimator)
-    sizes = network_preview.agent_sizes(e, problem, estimator, graph)
+    sizes = neural_preview.agent_sizes(e, problem, estimator, graph)
     everybody = graph.n_agents + len(e.gone)
     estimator = site_batches.for_agents(estimator, graph.ids, everybody, sizes, least_batch(problem))
     largest = site_batches.with_largest_batch(estimator)
-    plain = network_preview.plain_memory(problem, largest)
-    short = network_preview.on_short_rows(method, largest, problem)
+    plain = neural_preview.plain_memory(problem, largest)
+    short = neural_preview.on_short_rows(method, largest, problem)
     resolved = resolve_run(e, str(short.hood.dtype), short.method, estimator, sizes)
     trial = try_rounds(short)
-    plan = network_preview.at_full_size(e, trial.plan, short, method, problem, weights, estimator, sizes)
+    plan = neural_preview.at_full_size(e, trial.plan, short, method, problem, weights, estimator, sizes)
     tuned = plan.turns.method
     state = state_bytes(trial.state, problem.d / short.problem.d)
     footprint = Footprint(problem.start.nbytes, state, _message(plan), dtype=problem.start.dtype)
@@ -281,7 +281,7 @@ def preview(experiment: Experiment, ranks: int = 1, network: str | None = None, 
     """
     timing = Timing.of(experiment, network, t_g)
     with logs.listening(mute=True):
-        problem = network_preview.first_agent(experiment)
+        problem = neural_preview.first_agent(experiment)
     if problem is not None:
         return _network_preview(experiment, problem, ranks, timing)
     here = Ranks()

@@ -13,7 +13,7 @@ from decentral.estimators.optimizers import adamw, check_adamw, check_momentum, 
 from decentral.estimators.site_batches import Batch, check_batch, samples_of
 from decentral.estimators.training import Training
 from decentral.problems.base import Problem
-from decentral.problems.network import OptimizerRule, Segment
+from decentral.problems.neural import OptimizerRule, Segment
 from decentral.random import Key
 from decentral.roles import Role
 from decentral.state import Agents

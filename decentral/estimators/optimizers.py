@@ -18,7 +18,7 @@ from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
 from decentral.kernels.columns import column_ranges
 from decentral.kernels.inner_dual import blend
-from decentral.problems.network import Network, Segment, whole_rows
+from decentral.problems.neural import NeuralProblem, Segment, whole_rows
 from decentral.state import Agents, Array
 
 LAST = 0.1
@@ -75,8 +75,8 @@ def scheduled(o: Any, k: int) -> float:
 
 
 def segments_of(problem: Any, x: Agents, o: Any, merge: Callable[[Array], Array] | None = None) -> list[Segment]:
-    """Return `Network.segments` for a step of the optimizer `o` on x, after the gradient. Any problem is accepted."""
-    if isinstance(problem, Network):
+    """Return `NeuralProblem.segments` for a step of the optimizer `o` on x, after the gradient. Any problem is accepted."""
+    if isinstance(problem, NeuralProblem):
         return problem.segments(o.weight_decay, merge)
     return whole_rows(x.shape[1], o.weight_decay)
 

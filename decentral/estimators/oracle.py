@@ -16,7 +16,7 @@ from decentral.estimators.svrg import SVRG
 from decentral.estimators.training import Training, check_estimator, mode_of
 from decentral.problems.base import Problem
 from decentral.problems.device_samples import needs_whole_batches
-from decentral.problems.network import Network, OptimizerRule
+from decentral.problems.neural import NeuralProblem, OptimizerRule
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -183,7 +183,7 @@ def adapt(oracle: Oracle, method: Any) -> None:
     if not isinstance(oracle, Oracle):  # such as that of a user-defined training loop
         return
     oracle.steps_per_round = getattr(method, "local_steps", 1)
-    if isinstance(oracle.problem, Network):
+    if isinstance(oracle.problem, NeuralProblem):
         of_method = getattr(method, "optimizer_rule", OptimizerRule())
         oracle.problem.optimizer_rule = getattr(oracle.estimator, "optimizer_rule", of_method)
 
@@ -192,7 +192,7 @@ def _has_parts(oracle: Oracle) -> bool:
     if type(oracle) is not Oracle or type(oracle.estimator) is not SGD or oracle.who is not None:
         return False
     largest = with_largest_batch(oracle.estimator).batch
-    return isinstance(oracle.problem, Network) and oracle.problem.trains_in_parts(largest)
+    return isinstance(oracle.problem, NeuralProblem) and oracle.problem.trains_in_parts(largest)
 
 
 def in_parts(oracle: Oracle, memory: Memory | None, x: Agents, k: int, t: int) -> Iterable[tuple[Any, Array]]:

@@ -50,7 +50,7 @@ class ScaledOracle:
         return g
 
     def scaled_parts(self, parts: Iterable[tuple[Any, Array]]) -> Iterator[tuple[Any, Array]]:
-        """Scale the result of `Network.train_in_parts`, whose parts have one row each, and belong to autograd."""
+        """Scale the result of `NeuralProblem.train_in_parts`, whose parts have one row each, and belong to autograd."""
         for (rows, columns), g in parts:
             yield (rows, columns), self.factors[rows.start] * g
 

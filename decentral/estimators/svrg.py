@@ -13,7 +13,7 @@ from decentral.estimators.sampling import Sampling, by_smoothness, check_samplin
 from decentral.estimators.site_batches import Batch, check_batch, of_agents, samples_of
 from decentral.estimators.training import Training, mode_of
 from decentral.problems.base import Problem
-from decentral.problems.network import Network
+from decentral.problems.neural import NeuralProblem
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 
@@ -81,7 +81,7 @@ class SVRG:
         assert memory.point is not None and memory.mean is not None
         key = Key(key.seed, Purpose.SNAPSHOT, key.round, key.ids)
         if mode_of(problem):
-            network = cast(Network, problem)
+            network = cast(NeuralProblem, problem)
             mean, samples = Training(network, memory.statistics).mean_gradient(x, key, self.batch, samples)
         else:
             mean, _ = sampled(problem, x, key, self.snapshot_samples)

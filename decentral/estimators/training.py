@@ -17,7 +17,7 @@ import numpy as np
 from decentral.errors import ConfigError
 from decentral.estimators.site_batches import Batch, of_agents
 from decentral.kernels.inner_dual import blend
-from decentral.problems.network import Mode, Network
+from decentral.problems.neural import Mode, NeuralProblem
 from decentral.random import Key, minibatches, shuffled_sample
 from decentral.state import Agents, Array
 
@@ -50,7 +50,7 @@ def least_batch(problem: Any) -> int:
 class Training:
     """A network with the statistics (n, s) that its steps update. Estimators get it in place of the problem."""
 
-    problem: Network
+    problem: NeuralProblem
     statistics: Agents | None
 
     @property

@@ -14,7 +14,7 @@ from decentral.networks.keys import UNREADABLE
 from decentral.networks.targets import for_loss
 from decentral.networks.tensors import tensor_of, warn_of_missing_device
 from decentral.problems.kind import Configuration
-from decentral.problems.network import Network, NetworkKind
+from decentral.problems.neural import NeuralKind, NeuralProblem
 from decentral.registry.sources import is_reference
 from decentral.state import Array
 from decentral.storage.layout import Layout
@@ -25,22 +25,22 @@ if TYPE_CHECKING:
     from decentral.neighborhood.ranks import Ranks
 
 
-class ModuleKind(NetworkKind):
+class ModuleKind(NeuralKind):
     """A network that is a PyTorch module."""
 
     has_module = True
 
-    def problem_entries(self, problem: Network) -> dict[str, Any]:
+    def problem_entries(self, problem: NeuralProblem) -> dict[str, Any]:
         return ProblemFacts(fixed_parts=task_digest.of_fixed_parts(problem.module)).content
 
     def stored_buffers(self, problem: Any) -> list[Any]:
         """Return the buffers that each agent has of its own, in the order of its statistics."""
         raise NotImplementedError
 
-    def layout(self, problem: Network) -> Layout:
+    def layout(self, problem: NeuralProblem) -> Layout:
         return weights.layout_of(problem, self.stored_buffers(problem))
 
-    def read_weights(self, problem: Network, path: Path) -> Array:
+    def read_weights(self, problem: NeuralProblem, path: Path) -> Array:
         return weights.read_row(path, self.layout(problem), problem.module)
 
 

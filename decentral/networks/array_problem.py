@@ -46,7 +46,7 @@ from decentral.networks.keys import MODELS, TorchLoss, function_of
 from decentral.networks.losses import cross_entropy, mse, soft_cross_entropy
 from decentral.networks.tensors import import_torch, is_on_gpu, layers_of, parts_of_row, tensor_of, torch_device
 from decentral.problems.base import OwnData, samples_of, sizes_of
-from decentral.problems.network import Network
+from decentral.problems.neural import NeuralProblem
 from decentral.random import Key, minibatches, sample_batches
 from decentral.registry.seeding import call_seeded, torch_seeded
 from decentral.registry.sources import is_reference
@@ -75,7 +75,7 @@ TABLE = 2 << 30
 
 
 @dataclass(eq=False)
-class TorchModule(Network):
+class TorchModule(NeuralProblem):
     """A user-defined PyTorch module and loss.
 
     The n local agents have S samples of p features in total, and the module has d trainable parameters. `coefficients`,

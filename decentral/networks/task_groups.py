@@ -13,7 +13,7 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ProblemError, unknown
 from decentral.networks.tensors import import_torch
-from decentral.problems.network import Segment, whole_rows
+from decentral.problems.neural import Segment, whole_rows
 from decentral.state import Array
 
 log = logs.Logger(__name__)
@@ -78,7 +78,7 @@ class Groups:
             self._edges.append(self._edges[-1] + parameter.numel())
 
     def segments(self, weight_decay: float, has_gradient: Array) -> list[Segment]:
-        """Return `Network.segments`. `has_gradient` has an entry for each local agent and parameter."""
+        """Return `NeuralProblem.segments`. `has_gradient` has an entry for each local agent and parameter."""
         if not self.are_given and (not weight_decay or has_gradient.all()):
             return whole_rows(self._edges[-1], weight_decay)
         segments = []

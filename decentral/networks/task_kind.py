@@ -22,7 +22,7 @@ from decentral.networks.task_problem import INITIAL_MODEL, TaskProblem
 from decentral.networks.task_shares import Share, labels_of, site_share, test_source
 from decentral.networks.tensors import import_torch, is_on_gpu, warn_of_missing_device
 from decentral.problems.kind import SITE, Configuration, Evaluator
-from decentral.problems.network import sparse_interval
+from decentral.problems.neural import sparse_interval
 from decentral.registry import named
 from decentral.storage.run_record import DataFacts, Holding
 

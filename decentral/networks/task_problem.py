@@ -23,7 +23,7 @@ from decentral.networks.task_shares import TEST, Request, Share, shares_of, site
 from decentral.networks.task_steps import Steps
 from decentral.networks.tensors import layers_of, parts_of_row, tensor_of, torch_device
 from decentral.problems.base import OwnData
-from decentral.problems.network import Network, Segment, Step
+from decentral.problems.neural import NeuralProblem, Segment, Step
 from decentral.random import Key, Purpose, minibatches
 from decentral.registry import named
 from decentral.roles import Hashed, Role
@@ -67,7 +67,7 @@ class TaskKeys:
 
 
 @dataclass(eq=False)
-class TaskProblem(Network):
+class TaskProblem(NeuralProblem):
     """Your own PyTorch module, Dataset and loss, given as a `decentral.torch.Task`.
 
     Attributes:

@@ -12,7 +12,7 @@ import numpy as np
 from decentral import logs
 from decentral.errors import ConfigError, nearest, need
 from decentral.networks.tensors import import_torch, tensor_of
-from decentral.problems.network import Network
+from decentral.problems.neural import NeuralProblem
 from decentral.state import Array
 from decentral.storage.folder import replaced, sync
 from decentral.storage.layout import Layout, Slot
@@ -25,7 +25,7 @@ def state_of(module: Any) -> dict[str, Any]:
     return {name.replace("_orig_mod.", ""): value for name, value in module.state_dict(keep_vars=True).items()}
 
 
-def layout_of(problem: Network, buffers: list[Any]) -> Layout:
+def layout_of(problem: NeuralProblem, buffers: list[Any]) -> Layout:
     """Return the layout of the trainable parameters and these buffers."""
     module = problem.module
     state = state_of(module)

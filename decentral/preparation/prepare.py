@@ -35,7 +35,7 @@ from decentral.loop import Setup
 from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, binding_warning, kernel_threads
-from decentral.preparation import checks, network, same_code, sites
+from decentral.preparation import checks, communication, same_code, sites
 from decentral.preparation.cache import MAX_DATA, Cache, cache_for
 from decentral.preparation.losses import Losses, of_rank
 from decentral.preparation.reading import Reading
@@ -191,23 +191,23 @@ def load_problem(
 
     with host.single_threaded():
         # The graph, and the method on it.
-        graph, weights = cache.once("network", lambda: _network(e, ranks, cache, stored))
-        network.log_graph_file(e, graph)
+        graph, weights = cache.once("network", lambda: _graph_and_weights(e, ranks, cache, stored))
+        communication.log_graph_file(e, graph)
         method, estimator = _checked_method(e, graph)
         checks.check_weights(e, method, weights)
 
         # The connections to the neighbors, and the local losses. The user's code must find the rank's GPU selected.
-        device = network.choose_device(e, ranks, for_problem=losses is None)
+        device = communication.choose_device(e, ranks, for_problem=losses is None)
         if losses is None:
             source = e.kind.load(e, ranks)
             same_code.require(e, ranks)  # Loading may have extended the import path.
-            hood = network.neighborhood(e, ranks, graph, weights, device, e.kind.dtype(e, source))
+            hood = communication.neighborhood(e, ranks, graph, weights, device, e.kind.dtype(e, source))
             if trouble := ranks.trouble():
                 log.warning(trouble)
             local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, reading.first_reader))
         else:
             same_code.require(e, ranks)
-            hood = network.neighborhood(e, ranks, graph, weights, device, e.dtype)
+            hood = communication.neighborhood(e, ranks, graph, weights, device, e.dtype)
             local = Losses(None, losses)
         problem = local.problem
         unify_start(e, problem, ranks)
@@ -353,7 +353,9 @@ def _check_device_and_warn(resolved: Setup, ranks: Ranks) -> None:
         log.warning(warning)
 
 
-def _network(e: Experiment, ranks: Ranks, cache: Cache, stored: StoredGraph | None) -> tuple[Graph, MixingMatrix]:
+def _graph_and_weights(
+    e: Experiment, ranks: Ranks, cache: Cache, stored: StoredGraph | None
+) -> tuple[Graph, MixingMatrix]:
     """Return the graph and its weights, once rank 0 has checked that its machine has the memory for the run. COLLECTIVE.
 
     If the previous setting had the same graph, that object is returned, because its spectrum is known.
@@ -363,7 +365,7 @@ def _network(e: Experiment, ranks: Ranks, cache: Cache, stored: StoredGraph | No
     def check_memory(agents: int, arcs: float) -> None:
         memory.check(e, agents, arcs, ranks.size, hosts.count(hosts[0]))
 
-    graph, weights = network.graph_and_weights(e, ranks, check_memory, stored.build if stored else build_graph)
+    graph, weights = communication.graph_and_weights(e, ranks, check_memory, stored.build if stored else build_graph)
     old, old_weights = cache.reuse_network(graph, weights)
     same = (old.names, old.reading, old.note) == (graph.names, graph.reading, graph.note)
     same &= repr((old.edge_attributes, old.node_attributes)) == repr((graph.edge_attributes, graph.node_attributes))
@@ -425,4 +427,4 @@ def _facts(setup: Setup) -> dict[str, Any]:
     """Return the fields of `Facts` that describe the model's size, the graph and the estimator."""
     estimator = setup.oracle.estimator
     batch = int(getattr(site_batches.with_largest_batch(estimator), "batch", 1))
-    return {"d": setup.problem.d, "estimator": estimator.name, "batch": batch} | network.graph_facts(setup.hood)
+    return {"d": setup.problem.d, "estimator": estimator.name, "batch": batch} | communication.graph_facts(setup.hood)

@@ -13,7 +13,7 @@ from decentral.first_keys import drop_new_defaults
 from decentral.problems import nonsmooth
 from decentral.problems.base import FILLED, OwnData, Problem, gradient
 from decentral.problems.kind import ProblemKind
-from decentral.problems.network import Network, NetworkKind
+from decentral.problems.neural import NeuralKind, NeuralProblem
 from decentral.registry import Registry, construct, named
 
 _REGISTRY = Registry("problem", "problem.name", {
@@ -42,10 +42,10 @@ def kind_of(problem: Any) -> ProblemKind:
     problem_class = problem
     if not isinstance(problem, type):
         problem_class = type(problem)
-    if issubclass(problem_class, Network) and problem_class.name in _KINDS:
+    if issubclass(problem_class, NeuralProblem) and problem_class.name in _KINDS:
         return resolve_name(_KINDS[problem_class.name])(problem_class)  # type: ignore[no-any-return]
     if getattr(problem, "x0", None) == "model":
-        return NetworkKind(problem_class)
+        return NeuralKind(problem_class)
     return ProblemKind(problem_class)
 
 

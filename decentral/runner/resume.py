@@ -12,7 +12,7 @@ from decentral.errors import ConfigError, several
 from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
-from decentral.preparation import inputs, network
+from decentral.preparation import communication, inputs
 from decentral.runner.checkpoint_choice import Request, next_restart
 from decentral.runner.outcome import Outcome
 from decentral.runner.relabel import relabel
@@ -130,7 +130,7 @@ def _changed_since(e: Experiment, record: RunRecord, ranks: Ranks) -> str:
         return f"{unverifiable} may have"
     if e.kind.has_module:
         with suppress(ConfigError):  # A stored result opens without a GPU.
-            network.choose_device(e, ranks, for_problem=True)
+            communication.choose_device(e, ranks, for_problem=True)
     return inputs.changed(e, record, ranks)
 
 

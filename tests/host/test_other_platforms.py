@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from decentral.cli import network_preview
+from decentral.cli import neural_preview
 from decentral.data import limits
 from decentral.errors import ConfigError
 from decentral.kernels import devices, gpu
@@ -57,7 +57,7 @@ def test_a_study_ends_if_no_worker_can_start(config, command, monkeypatch):
 def test_the_peak_is_in_bytes(monkeypatch, platform, reported):
     monkeypatch.setattr(sys, "platform", platform)
     monkeypatch.setattr(resource, "getrusage", lambda _: SimpleNamespace(ru_maxrss=reported))
-    assert network_preview._peak() == 2048
+    assert neural_preview._peak() == 2048
 
 
 def test_memory_has_a_limit_without_proc(monkeypatch, tmp_path):

@@ -18,7 +18,7 @@ torch = pytest.importorskip("torch", reason="PyTorch is not installed")
 
 import decentral  # noqa: E402
 from decentral.networks import task_kind  # noqa: E402
-from decentral.problems.network import sparse_interval  # noqa: E402
+from decentral.problems.neural import sparse_interval  # noqa: E402
 from decentral.runner import attempt  # noqa: E402
 from tests.runner import plain_loop  # noqa: E402
 from tests.runner.histories import Mishap, edited  # noqa: E402

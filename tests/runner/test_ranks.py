@@ -161,9 +161,9 @@ STOPS = """if True:
     if sys.argv[1] == "start":
         stop()
     from decentral import cli
-    from decentral.preparation import network
+    from decentral.preparation import communication
     if sys.argv[1] == "set-up":
-        network.checks.check_faults = stop
+        communication.checks.check_faults = stop
     status = cli.main(["run", "small.toml", "--set", "transport.timeout=2"])
     if sys.argv[1] == "end":
         stop()

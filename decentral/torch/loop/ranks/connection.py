@@ -18,7 +18,7 @@ from decentral.experiment import Experiment, memory
 from decentral.graph import Graph
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, binding_warning, kernel_threads
-from decentral.preparation import checks, network
+from decentral.preparation import checks, communication
 
 log = logs.Logger(__name__)
 
@@ -50,14 +50,14 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
     if warning := binding_warning(kernels.threads, ranks):
         log.warning(warning)
     with host.single_threaded():
-        graph, weights = network.graph_and_weights(experiment, ranks, memory.check_graph)
-        network.log_graph_file(experiment, graph)
+        graph, weights = communication.graph_and_weights(experiment, ranks, memory.check_graph)
+        communication.log_graph_file(experiment, graph)
         method = _checked_method(experiment, graph, d)
         if weights.masses is not None:
             raise ConfigError(f'join does not support graph.weights = "{weights.name}": leave it out, or use a task')
-        device = network.choose_device(experiment, ranks, for_problem=False)
-        hood = network.neighborhood(experiment, ranks, graph, weights, device, experiment.dtype)
-        graph_facts = ranks.share(lambda: network.graph_facts(hood))
+        device = communication.choose_device(experiment, ranks, for_problem=False)
+        hood = communication.neighborhood(experiment, ranks, graph, weights, device, experiment.dtype)
+        graph_facts = ranks.share(lambda: communication.graph_facts(hood))
         # Nothing is known of the script's loss, and the script draws the samples.
         facts = Facts(
             L=math.nan, mu=math.nan, L_max=math.nan, d=d, samples=1.0, published=experiment.published, **graph_facts

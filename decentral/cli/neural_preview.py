@@ -1,4 +1,4 @@
-"""`decentral show` for a network whose agents need not fit into one process.
+"""`decentral show` for a neural network whose agents need not fit into one process.
 
 One agent computes one gradient, which shows what PyTorch needs. Two agents run the method on short rows of noise,
 which shows its state and its messages.
@@ -33,7 +33,7 @@ from decentral.loop import Setup
 from decentral.neighborhood import InProcess
 from decentral.neighborhood.ranks import Ranks
 from decentral.networks.task_shares import shares_of
-from decentral.preparation import losses, network
+from decentral.preparation import communication, losses
 from decentral.problems import Problem
 from decentral.registry import named
 from decentral.state import Agents, Array
@@ -166,7 +166,7 @@ def on_short_rows(method: Any, estimator: Any, problem: Any) -> Setup:
     pair = Graph(2, np.array([0, 1]), np.array([1, 0]), "path:2")
     hood = InProcess(pair, mixing(pair, "lazy"), dtype=dtype)
     constants = {"L": 1.0, "mu": 0.01, "L_max": 1.0, "samples": float(problem.sizes[0])}
-    facts = Facts(d=d, estimator=estimator.name, **constants | network.graph_facts(hood))
+    facts = Facts(d=d, estimator=estimator.name, **constants | communication.graph_facts(hood))
     return Setup(method, hood, Oracle(noise, estimator, hood.agents), facts=facts)
 
 

@@ -78,7 +78,7 @@ class Mode(Protocol):
     running_columns: list[tuple[slice, slice]]
 
 
-class Network(Problem):
+class NeuralProblem(Problem):
     """The losses of a module whose parameters are the rows of x. The agents of a rank share the module.
 
     Attributes:
@@ -138,7 +138,7 @@ class Network(Problem):
         return unknown, unknown, unknown
 
 
-class NetworkKind(ProblemKind):
+class NeuralKind(ProblemKind):
     """A problem whose agents start at the initialization of a model, and whose evaluation costs as much as many rounds."""
 
     seeks_exact_optimum = False
