@@ -27,7 +27,7 @@ _MODULES = {
     "cli.studies": ("run_study",),
     "errors": ("DecentralError",),
     "experiment": ("Experiment", "load", "parse"),
-    "experiment.notebook": ("configure",),
+    "experiment.from_python": ("configure",),
     "graph": ("Graph",),
     "loop": ("Setup", "rounds"),
     "report.tidy": ("results",),
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from decentral.cli.studies import run_study
     from decentral.errors import DecentralError
     from decentral.experiment import Experiment, load, parse
-    from decentral.experiment.notebook import configure
+    from decentral.experiment.from_python import configure
     from decentral.graph import Graph, mixing
     from decentral.loop import Setup, rounds
     from decentral.preparation.prepare import setup

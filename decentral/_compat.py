@@ -30,6 +30,7 @@ MOVED = {
     "experiment": "experiment.schema experiment.parsing",
     "experiment.checkpoint": "storage.checkpoint runner.checkpoint_choice",
     "experiment.metrics": "metrics.rows metrics.snapshots metrics.names metrics.held_out storage.records",
+    "experiment.notebook": "experiment.from_python",
     "experiment.relabel": "runner.relabel",
     "experiment.site_metrics": "metrics.held_out",
     "experiment.task_metrics": "networks.task_evaluator",
@@ -43,6 +44,7 @@ MOVED = {
     "neighborhood.handles": "neighborhood.exchange neighborhood.means",
     "neighborhood.mpi": "transport.mpi neighborhood.mpi_neighborhood neighborhood.mpi_exchange",
     "neighborhood.watch": "transport.watchdog",
+    "notebook": "experiment.from_python",
     "optimizers": "estimators.optimizers",
     "parameters": "registry",
     "patience": "neighborhood.stragglers",
@@ -97,7 +99,7 @@ MOVED = {
 """For each former module of `decentral`, the modules that define its names, in the order in which they are searched."""
 REFILED = {
     ("", "cli"): "arguments bench installation preview",
-    ("", "experiment"): "memory notebook",
+    ("", "experiment"): "memory",
     ("", "graph"): "effective spectrum",
     ("", "neighborhood"): "message ranks",
     ("", "runner"): "prediction provenance",

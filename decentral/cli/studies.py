@@ -12,7 +12,7 @@ from decentral import host
 from decentral.cli import tables
 from decentral.cli.printing import Printer
 from decentral.errors import ConfigError, need
-from decentral.experiment.notebook import graph_table, tables_of
+from decentral.experiment.from_python import graph_table, tables_of
 from decentral.experiment.parsing import as_plain_data
 from decentral.experiment.schema import Top
 from decentral.launcher import launched, launched_rank

@@ -102,7 +102,7 @@ def run(
     if ranks is not None:
         ranks = Ranks.of(ranks)  # From here on, an uncaught error of one group leaves no other waiting.
     if isinstance(experiment, dict):
-        from decentral.experiment.notebook import configure  # loads networkx
+        from decentral.experiment.from_python import configure  # loads networkx
 
         experiment = configure(**experiment)
     elif not isinstance(experiment, Experiment):

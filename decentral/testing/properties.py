@@ -14,7 +14,7 @@ from decentral.autotune.restarts import Searches
 from decentral.compressors import Quantize
 from decentral.errors import ConfigError, unknown
 from decentral.estimators import Full, Memory, Oracle
-from decentral.experiment.notebook import configure
+from decentral.experiment.from_python import configure
 from decentral.loop import Setup, rounds
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.prepare import build

@@ -5,7 +5,7 @@ import pytest
 
 import decentral
 from decentral import algorithms
-from decentral.experiment.notebook import configure
+from decentral.experiment.from_python import configure
 from decentral.neighborhood.traffic import HEADER
 from decentral.testing import Case, on_blocks
 

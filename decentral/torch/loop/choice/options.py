@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from decentral import logs
 from decentral.errors import ConfigError, nearest
 from decentral.experiment import Experiment, load
-from decentral.experiment.notebook import configure
+from decentral.experiment.from_python import configure
 from decentral.experiment.parsing import read
 from decentral.torch.loop.choice.traits import PARTS_KEYS
 
