@@ -211,7 +211,7 @@ def _rank_lines(prepared: Setup, placement: Array, ranks: int) -> list[str]:
     return lines
 
 
-def _network_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) -> str:
+def _neural_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) -> str:
     """Describe the run of a network, from the loss of its first agent."""
     graph = build_graph(e)
     weights = build_mixing(e, graph)
@@ -283,7 +283,7 @@ def preview(experiment: Experiment, ranks: int = 1, network: str | None = None, 
     with logs.listening(mute=True):
         problem = neural_preview.first_agent(experiment)
     if problem is not None:
-        return _network_preview(experiment, problem, ranks, timing)
+        return _neural_preview(experiment, problem, ranks, timing)
     here = Ranks()
     alone = replace(experiment, transport=TransportTable(), device="cpu")  # the placement may be for `ranks` ranks
     with logs.listening(mute=True):

@@ -35,9 +35,9 @@ class Cache(dict[str, Any]):
         part: T = self[name]
         return part
 
-    def reuse_network(self, graph: Graph, weights: MixingMatrix) -> tuple[Graph, MixingMatrix]:
+    def reuse_graph(self, graph: Graph, weights: MixingMatrix) -> tuple[Graph, MixingMatrix]:
         """The graph and weights of the previous setting if they are equal to these, because their spectra are known."""
-        old, old_weights = (self.previous or Cache()).get("network", (None, None))
+        old, old_weights = (self.previous or Cache()).get("graph", (None, None))
         if old is None or (graph.name, weights.name, graph.changes) != (old.name, old_weights.name, None):
             return graph, weights
         new_arrays = graph.tail, graph.head, graph.ids, weights.weights
@@ -54,7 +54,7 @@ class Cache(dict[str, Any]):
             return
         if all(map(sparse.equal, *((data.owner, data.dataset.y, data.dataset.X) for data in (new, old)))):
             names = ["constants", "f_star"]
-            if self["network"][0] is previous["network"][0]:  # the same graph
+            if self["graph"][0] is previous["graph"][0]:  # the same graph
                 names.append("searches")
             self.update({name: previous[name] for name in names if name in previous})
 

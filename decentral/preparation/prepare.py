@@ -191,7 +191,7 @@ def load_problem(
 
     with host.single_threaded():
         # The graph, and the method on it.
-        graph, weights = cache.once("network", lambda: _graph_and_weights(e, ranks, cache, stored))
+        graph, weights = cache.once("graph", lambda: _graph_and_weights(e, ranks, cache, stored))
         communication.log_graph_file(e, graph)
         method, estimator = _checked_method(e, graph)
         checks.check_weights(e, method, weights)
@@ -366,7 +366,7 @@ def _graph_and_weights(
         memory.check(e, agents, arcs, ranks.size, hosts.count(hosts[0]))
 
     graph, weights = communication.graph_and_weights(e, ranks, check_memory, stored.build if stored else build_graph)
-    old, old_weights = cache.reuse_network(graph, weights)
+    old, old_weights = cache.reuse_graph(graph, weights)
     same = (old.names, old.reading, old.note) == (graph.names, graph.reading, graph.note)
     same &= repr((old.edge_attributes, old.node_attributes)) == repr((graph.edge_attributes, graph.node_attributes))
     return (old, old_weights) if same else (graph, weights)
