@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 import sys
 import time
@@ -11,7 +12,9 @@ from typing import Any
 from decentral import logs
 from decentral.errors import counted
 from decentral.experiment import Experiment, marks, shell
+from decentral.experiment.network_tables import NetworkTable, TimeTable
 from decentral.launcher import launched
+from decentral.metrics.names import WORST
 from decentral.runner import Outcome, recipe
 from decentral.runner.outcome import Reason
 from decentral.runner.provenance import constants
@@ -20,6 +23,10 @@ from decentral.storage.upgrade import upgrade
 from decentral.transport.status import Event, Status, report
 
 LINE_SECONDS = 5
+MAIN_KEYS = ("step_size", "bits", "k")
+"""The parameters that the header shows even at their defaults."""
+USUAL_METRICS = ("grad_norm_sq_worst", "grad_norm_sq", "loss", "test_loss", "test_loss_agents", "consensus")
+"""Unless a metric of the target is at hand, the progress shows the first of these that is."""
 
 
 class Printer:
@@ -42,9 +49,7 @@ class Printer:
         self.record = upgrade(record)
         self.training_row = {}
         if not self.quiet:
-            print("\n".join(header(self.record)))
-            if self.experiment:
-                print(f"folder    {self.experiment.folder}; if interrupted, add --resume to continue")
+            print("\n".join(header(self.record, self.experiment)))
             lost = self.record.lost
             if first and not (lost and lost[-1].round == first):
                 print(f"resumed   at round {first}")
@@ -81,19 +86,37 @@ class Printer:
         rate = self._rate(k)
         parts.append(f"{1 / rate:,.1f} s per round" if 0 < rate < 1 else f"{rate:,.0f} rounds/s")
         if self.record and (step := recipe.step_size(self.record, max(k - 1, 0))):
-            parts.append(f"step size {step:.3g}")
+            is_constant = not self.record.schedule and step == recipe.step_size(self.record, 0)
+            if not is_constant:
+                parts.append(f"step size {step:.3g}")
         for name in ("train_loss", "train_grad_norm"):
             if name in self.training_row:
                 parts.append(f"{name} {self.training_row[name]:.4g} (worst {self.training_row[name + '_worst']:.4g})")
-        usual = ("grad_norm_sq_worst", "grad_norm_sq", "loss", "test_loss", "test_loss_agents", "consensus")
-        shown = [name for name in usual if name in row][:1]
+        self.at(k, ", ".join([*parts, *self._metrics(k, row)]))
+
+    def _metrics(self, k: int, row: dict[str, float]) -> list[str]:
+        """Describe the last row of the trace and the target. Most rows lack the worst agent, and show the mean model."""
+        target = self.record.target or {}
+        lacking = {name: level for name, level in target.items() if name not in row}
+        shown = [name for name in target if name in row]
+        shown += [mean for mean, worst in WORST.items() if worst in lacking and mean in row]
+        if not shown:
+            shown = [name for name in USUAL_METRICS if name in row][:1]
         if self.experiment and self.experiment.record.best in row:
             shown.append(self.experiment.record.best)
-        evaluated = [metric_text(name, row[name], digits=2) for name in dict.fromkeys(shown)]
-        if evaluated and self.training_row and row["round"] != k:  # The training loss is more recent.
-            evaluated[-1] += f" at round {row['round']:.0f}"
-        parts += evaluated
-        self.at(k, ", ".join(parts))
+        parts = []
+        for name in dict.fromkeys(shown):
+            text = metric_text(name, row[name], digits=2)
+            if name in target:
+                text += f" (target {target[name]:g})"
+            elif WORST.get(name) in lacking:
+                text += f" (worst agent's target {lacking.pop(WORST[name]):g})"
+            parts.append(text)
+        if parts and self.training_row and row["round"] != k:  # The training loss is more recent.
+            parts[-1] += f" at round {row['round']:.0f}"
+        if lacking:
+            parts.append(f"target {_target_text(lacking)}")
+        return parts
 
     def _is_due(self) -> bool:
         return self.live is not None or (not self.quiet and time.monotonic() - self.printed > LINE_SECONDS)
@@ -142,27 +165,52 @@ def duration(seconds: float) -> str:
     return f"{seconds / 60:.0f} min" if seconds < 99.5 * 60 else f"{seconds / 3600:.1f} h"
 
 
-def header(record: RunRecord) -> list[str]:
-    """The lines that describe a run, from its run.json."""
+def _target_text(target: dict[str, float]) -> str:
+    return " and ".join(f"{name} {level:g}" for name, level in target.items())
+
+
+def header(record: RunRecord, experiment: Experiment | None = None) -> list[str]:
+    """The lines that describe a run, from its run.json. Given the experiment, they omit the method's defaults."""
     graph, data, problem = record.graph, record.data, record.problem
     samples = [holding.samples for holding in record.holdings]
     each = f"{min(samples)}" if min(samples) == max(samples) else f"{min(samples)} to {max(samples)}"
-    where = "in one process"
-    if record.executor == "mpi":
-        where = f"{record.ranks} MPI ranks, {record.mpi_library}; {record.transport}"
     edges = f"{graph.messages:.4g} messages per round" if graph.messages is not None else f"{graph.edges} edges"
     lines = [f"problem   {constants(problem)}"]
     if data.rows > 0:
         lines.append(f"data      {data.name}, {data.rows} rows, split {data.split}, {each} per agent")
     if record.holdings[0].batch is not None:
         lines.append(f"batches   {', '.join(str(holding.batch) for holding in record.holdings)}")
-    return [
-        *lines,
+    table = record.parameters
+    if experiment:
+        method, estimator = experiment.method()
+        table = _without_defaults(table, method)
+        table["estimator"] = _without_defaults(record.parameters["estimator"], estimator)
+    lines += [
         f"graph     {graph.name}: {graph.agents} agents, {edges}, spectral gap {graph.gap:.3g}",
-        f"executor  {where}; {_backend(record)}",
-        f"method    {title(record)}: {', '.join(parameters(record.parameters))}",
+        f"executor  {_executor(record)}",
+        f"method    {title(record)}: {', '.join(parameters(table))}",
         *(f"{name:<10}{text}" for name, text in recipe.described(record).items()),
     ]
+    if record.target:
+        lines.append(f"target    {_target_text(record.target)}")
+    return lines
+
+
+def _without_defaults(table: dict[str, Any], configured: Any) -> dict[str, Any]:
+    """Return the values that a component runs with, without the keys that its configuration leaves at their defaults."""
+    kept = dict(table)
+    if not dataclasses.is_dataclass(configured):
+        return kept
+    for field in dataclasses.fields(configured):
+        key = field.name
+        if key not in table or key == "name" or key in MAIN_KEYS:
+            continue
+        given = getattr(configured, key)
+        if isinstance(table[key], dict):
+            kept[key] = _without_defaults(table[key], given)
+        elif given == field.default:
+            del kept[key]
+    return kept
 
 
 def title(record: RunRecord) -> str:
@@ -170,11 +218,18 @@ def title(record: RunRecord) -> str:
     return marks.title(record.parameters.get("label") or record.label, marks.mark([marks.of_record(record)]))
 
 
-def _backend(record: RunRecord) -> str:
-    """The device, or the kernels and threads."""
+def _executor(record: RunRecord) -> str:
+    """Say where a run computes. The CPU, compiled kernels and a single thread go without saying."""
+    parts = ["in one process"]
+    if record.executor == "mpi":
+        parts = [f"{record.ranks} MPI ranks, {record.mpi_library}"]
     if record.device != "cpu":
-        return record.device
-    return f"{record.kernels.split()[0]} kernels, {counted(record.threads, 'thread')}"
+        parts.append(record.device)
+    elif record.kernels != "compiled":
+        parts.append("numpy kernels")
+    elif record.threads > 1:
+        parts.append(f"{record.threads} threads")
+    return ", ".join(parts)
 
 
 def parameters(table: dict[str, Any]) -> list[str]:
@@ -242,8 +297,11 @@ def print_outcome(outcome: Outcome, chosen: Experiment, wall_seconds: float | No
         if lost and not chosen.data.get("adopt"):
             metrics += f", on the data of the {graph.agents} remaining agents"
         print(f"          {metrics}")
-        unit = "s" if outcome.run_record.cost.network else "in arbitrary units"
-        spent = f"modelled time {row['modelled_seconds']:,.6g} {unit}, measured {row['seconds']:.3g} s"
+        spent = f"measured {row['seconds']:.3g} s"
+        if outcome.run_record.cost.network:
+            spent = f"modelled time {row['modelled_seconds']:,.6g} s, {spent}"
+        elif chosen.time != TimeTable() or chosen.network != NetworkTable():
+            spent = f"modelled time {row['modelled_seconds']:,.6g} in arbitrary units, {spent}"
         print(f"          {row['gradients']:,.0f} gradients per agent, {per_arc}{spent}")
     _print_traffic(outcome.run_record)
     if wall_seconds is not None:
