@@ -70,7 +70,7 @@ exec_stage() { # a stage, then the arguments of this script; call it in a subshe
   local record=$record_option=$records/$stage
   local pytest="python -m pytest -q --strict-skips $record --record-times=$scratch/tests"
   local in_parallel="$pytest -n $workers --dist worksteal"
-  local mpirun="python launch/time_limit.py 3600 bash launch/mpirun.sh"
+  local mpirun="python launch/support/time_limit.py 3600 bash launch/mpirun.sh"
   local on_ranks="$pytest --color=no --with-mpi"
   case $stage in
     style) exec ruff check --quiet --output-format concise . ;;

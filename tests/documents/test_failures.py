@@ -62,7 +62,7 @@ def test_hypothesis_shrinks_on_request(tmp_path, shrink):
 
 @pytest.mark.parametrize("seconds, code, status", [("100", "exit(3)", 3), ("0.1", "import time; time.sleep(99)", 124)])
 def test_the_time_limit(seconds, code, status):
-    command = [sys.executable, ROOT / "launch/time_limit.py", seconds, sys.executable, "-c", code]
+    command = [sys.executable, ROOT / "launch/support/time_limit.py", seconds, sys.executable, "-c", code]
     assert subprocess.run(command, timeout=120).returncode == status
 
 
@@ -113,9 +113,9 @@ def test_only_the_failed_stage_is_repeated(script, broken, stage):
 @pytest.mark.parametrize("broken", ["-m venv", "-m pip", "import torch", "-m pytest"])
 def test_the_floors_fail_unless_their_tests_have_run_with_pytorch(tmp_path, broken):
     """Stand-ins take the place of a micromamba that fails, and of every Python."""
-    (tmp_path / "launch").mkdir()
-    for name in "floors.sh", "requirements-test.txt":
-        shutil.copy(ROOT / "launch" / name, tmp_path / "launch")
+    (tmp_path / "launch/support").mkdir(parents=True)
+    for name in "launch/floors.sh", "launch/support/requirements-test.txt":
+        shutil.copy(ROOT / name, tmp_path / name)
     programs = tmp_path / ".venv" / "bin"
     programs.mkdir(parents=True)
     python = (

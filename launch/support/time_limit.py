@@ -1,6 +1,6 @@
 """Run a command for at most some seconds, like GNU's `timeout`, which macOS lacks.
 
-python launch/time_limit.py SECONDS COMMAND...
+python launch/support/time_limit.py SECONDS COMMAND...
 """
 
 from __future__ import annotations
