@@ -12,6 +12,7 @@ ROOT = Path(__file__).resolve().parent
 VERSION = re.search(
     r'^__version__ = "(.+)"', (ROOT / "decentral" / "_version.py").read_text(encoding="utf-8"), re.MULTILINE
 )[1]
+HEADERS = sorted(path.relative_to(ROOT).as_posix() for path in ROOT.glob("decentral/kernels/*.h"))
 
 
 def record_commit(folder):
@@ -119,10 +120,7 @@ setup(
         Extension(
             f"decentral.kernels._{name}",
             [f"decentral/kernels/{name}.c"],
-            depends=[
-                f"decentral/kernels/{header}.h"
-                for header in ("buffers", "common_model", "exponential", "philox", "precisions", "threads")
-            ],
+            depends=HEADERS,
             extra_compile_args=["-O3", "-g0", "-std=gnu11", "-ffp-contract=off", "-fno-math-errno", "-pthread"],
             extra_link_args=["-pthread"],
             optional=True,  # without a compiler the NumPy code of the same functions runs

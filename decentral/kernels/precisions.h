@@ -14,3 +14,8 @@
 #define SUFFIX f64
 #define BY_PRECISION(for_float, for_double) for_double
 #include SOURCE
+#undef REAL
+#undef BITS
+#undef SUFFIX
+#undef BY_PRECISION
+#undef SOURCE
