@@ -36,8 +36,9 @@ case $mpi in
   *) die "DECENTRAL_MPI=$mpi is not known: give wheel (the default) or system" ;;
 esac
 
-# One line that changes whenever the environment must: pins, metadata, kernels, MPI.
-stamp="$({ cat launch/support/requirements*.txt setup.py decentral/kernels/*.[ch] 2>/dev/null || true; } | cksum) $library $PWD"
+# The first line changes whenever decentral must be built again, the second whenever anything must be installed.
+build_stamp="$(cat setup.py decentral/kernels/*.[ch] | cksum) $PWD"
+stamp="$(cat launch/support/requirements*.txt | cksum) $library $build_stamp"
 installed=$(cat "$venv/installed" 2>/dev/null || true)
 for choice in "${sufficient[@]}"; do
   [[ $installed == "$stamp $choice" ]] && exit 0
@@ -106,7 +107,11 @@ if [[ $(cat "$venv/mpi" 2>/dev/null) != "$library" ]]; then
   fi
   echo "$library" >"$venv/mpi"
 fi
-say "installing decentral itself"
-pip install --no-deps --editable .
+if [[ $(cat "$venv/built" 2>/dev/null) != "$build_stamp" ]]; then
+  say "installing decentral itself"
+  rm -f "$venv/built"
+  pip install --no-deps --editable .
+  echo "$build_stamp" >"$venv/built"
+fi
 echo "$stamp $extra" >"$venv/installed"
 say "done. Next: . $venv/bin/activate"
