@@ -62,8 +62,8 @@ pip() { "$venv/bin/python" -m pip --quiet "$@"; }
 pin() { grep -h "^$1==" launch/support/requirements*.txt; }
 rm -f "$venv/installed"
 bytecode=--compile
-if [[ $extra == core || $extra == test && -n ${CI:-} ]]; then
-  bytecode=--no-compile # the tests import a small part of these packages
+if [[ -z $extra || $extra == core || $extra == test && -n ${CI:-} ]]; then
+  bytecode=--no-compile # runs and tests import a small part of these packages
 fi
 
 if [[ -n $extra && $(uname -s) == Linux ]] && ! "$venv/bin/python" -c 'import torch' 2>/dev/null; then
@@ -113,5 +113,7 @@ if [[ $(cat "$venv/built" 2>/dev/null) != "$build_stamp" ]]; then
   pip install --no-deps --editable .
   echo "$build_stamp" >"$venv/built"
 fi
+# Compile the usual modules once. Otherwise all ranks of the first run would do so at the same time.
+PYTHONDONTWRITEBYTECODE= "$venv/bin/python" -c 'import networkx, rich.progress, scipy.optimize, scipy.sparse.csgraph, matplotlib.figure'
 echo "$stamp $extra" >"$venv/installed"
 say "done. Next: . $venv/bin/activate"
