@@ -1,7 +1,7 @@
 """List the public interface of a checkout, or check that the items of such a list still work.
 
-    python tests/compat/interface.py CHECKOUT --without interface-EARLIER.txt ... > interface-COMMIT.txt
-    python tests/compat/interface.py CHECKOUT --check interface-COMMIT.txt
+    python tests/compat/interface.py CHECKOUT --without interfaces/EARLIER.txt ... > interfaces/VERSION.txt
+    python tests/compat/interface.py CHECKOUT --check interfaces/VERSION.txt
 
 Each line is one item. Its first word says how it is checked:
 
@@ -371,7 +371,7 @@ def importable():
 
 def public(modules):
     """Return the modules that a release up to 0.6.0 had, or that the documents name."""
-    released = set(read(Path(__file__).parent.glob("interface-*.txt")).splitlines())
+    released = set(read(Path(__file__).parent.glob("interfaces/*.txt")).splitlines())
     text = documents()
     return [name for name in modules if f"module {name}" in released or re.search(rf"{re.escape(name)}\b", text)]
 

@@ -1,7 +1,7 @@
-"""Trainings with the integrations of 054a11c (0.3.0), for two ranks. They have a folder each in the current directory.
+"""Trainings with the integrations of 0.3.0, for two ranks. They have a folder each in the current directory.
 
 "check" resumes each checkpoint, and compares the end with that of the run that was not stopped.
-"write" made the checkpoints and the ends, with the code of that commit. Never write them with later code.
+"write" made the checkpoints and the ends, with the code of that release. Never write them with later code.
 """
 
 import shutil

@@ -35,7 +35,7 @@ class Case:
 
     ranks : the numbers of ranks that have a state
     keys : the arguments of `join`
-    scheduled : whether the learning rate falls. 793cd3e cannot resume a schedule on another number of ranks
+    scheduled : whether the learning rate falls. 0.2.0 cannot resume a schedule on another number of ranks
     saved_after : the steps before the state is saved
     width : the hidden units. From 86 on, a tensor has more than one block
     max_norm : the limit for `peers.clip_grad_norm_`, which every step must exceed. None does not clip
@@ -54,7 +54,7 @@ class Case:
     stale: bool = True
 
 
-CASES_793CD3E = {
+CASES_0_2 = {
     "adamw": Case((1, 2, 3), scheduled=False),
     "sgd": Case((1, 2), "sgd", scheduled=False),
     "path": Case((3,), keys={"graph": "path"}),  # this graph gets mixing momentum
@@ -69,7 +69,7 @@ CASES_793CD3E = {
     "thawed": Case((1, 2)),
     "state-dict": Case((2,)),
 }
-CASES_054A11C = {
+CASES_0_3 = {
     "adamw": Case((1, 2, 3)),  # "pairs"; one of three ranks has no partner
     "sgd": Case((2,), "sgd"),
     "every": Case((2,), keys={"every": 3}),
@@ -91,17 +91,17 @@ CASES_054A11C = {
     "without-frozen": Case((2,)),  # the others have a file with the frozen weights
     "state-dict": Case((2,)),
 }
-CASES_8C025A1 = {
+CASES_0_4 = {
     "adamw": Case((2,)),
     "admm": Case((1, 2), keys={"algorithm": "lt-admm-cc"}),
     "admm-eden": Case((3,), keys={"algorithm": "lt-admm-cc", "compressor": "eden:2", "graph": "path"}),
     "admm-published": Case((2,), keys={"algorithm": "lt-admm-cc", "published": True}),
 }
-CASES_0359691 = {
+CASES_0_5 = {
     "admm": Case((1, 2), keys={"algorithm": "lt-admm-cc"}),  # "lt-admm-cc-inner", which mixes the models
     "admm-inner-eden": Case((3,), keys={"algorithm": "lt-admm-cc-inner", "compressor": "eden:2", "graph": "path"}),
 }
-CASES_F23449F2 = {
+CASES_0_6 = {
     "adamw": Case((2,)),
     "admm": Case((1, 2), keys={"algorithm": "lt-admm-cc"}),
     "gradients-admm": Case((3,), "none", {"algorithm": "lt-admm-cc", "graph": "path", "compressor": "quantize:2"}),
@@ -109,7 +109,7 @@ CASES_F23449F2 = {
 }
 ADMM = {"algorithm": "lt-admm-cc", "compressor": "quantize:4", "local_steps": 3}
 """Its third round begins after 6 steps. From that round on, `join` copies only the arrays that a round changes early."""
-CASES_C1652CCE = {
+CASES_0_7 = {
     "adamw": Case((2,)),
     "admm": Case((1, 2), keys={"algorithm": "lt-admm-cc"}),  # "lt-admm-cc-inner"
     "admm-delay": Case((2,), keys={"algorithm": "lt-admm-cc-inner", "delay": True}),
@@ -127,7 +127,7 @@ CASES_C1652CCE = {
     "diging": Case((2,), "none", {"algorithm": "diging"}),
 }
 RECIPE = {"algorithm": "lt-admm-cc-inner", "delay": True, "compressor": "eden:2"}
-CASES_1A41A84A = {
+CASES_0_8 = {
     "adamw": Case((2,)),
     "delay": Case((2,), keys={"delay": True}),
     "admm": Case((1, 2), keys={"algorithm": "lt-admm-cc"}),  # "lt-admm-cc-inner"
@@ -138,7 +138,7 @@ CASES_1A41A84A = {
     "d-psgd": Case((2,), "none", {"algorithm": "d-psgd"}),
 }
 INNER = {"algorithm": "lt-admm-cc-inner"}
-CASES_6D70DDB2 = {
+CASES_0_9 = {
     "adamw": Case((2,)),
     "admm": Case(
         (1, 2), keys={"algorithm": "lt-admm-cc"}
@@ -157,7 +157,7 @@ CASES_6D70DDB2 = {
 }
 TWO_PARTS = {"parts": 2}
 """The state after 7 steps is in the middle of a cycle. Two parts need a width of 33, and three of 65."""
-CASES_78B93930 = {
+CASES_0_10 = {
     "pairs": Case((2,), keys={"algorithm": "pairs"}),
     "admm": Case((2,), keys={"algorithm": "lt-admm-cc"}),  # "lt-admm-cc-inner" with gains by entry
     "parts": Case((1, 2, 3), keys={"parts": 3}, width=65),
@@ -174,7 +174,7 @@ CASES_78B93930 = {
 LATE_PARTS = {"algorithm": "lt-admm-cc", "compressor": "eden:2", "parts": 3, "delay": 2}
 """A state holds two messages that are received but not applied."""
 MEAN = LATE_PARTS | {"exchange": "mean"}
-CASES_CEDCBCEC = {
+CASES_0_11 = {
     "mean": Case((1, 2, 3), keys=MEAN, width=65),
     "mean-clipped": Case((3,), keys=MEAN | {"outer_momentum": 0.5}, max_norm=0.1, width=65),
     "mean-sgd": Case((2,), "sgd", MEAN, width=65),
@@ -186,35 +186,46 @@ CASES_CEDCBCEC = {
     "hosts": Case((4,), keys=MEAN | {"agent": "host"}, max_norm=0.1, width=130),  # Each rank has a share of a part.
     "hosts-pairs": Case((4,), keys={"algorithm": "pairs", "agent": "host"}, width=65),
 }
-CASES_F4DAFCE0 = {
+CASES_0_12 = {
     "masked": Case((2,), keys=LATE_PARTS, width=65, masked=True),
     "masked-mean": Case((1, 2), keys=MEAN, width=65, masked=True, stale=False),
     # Its end includes the norms that clipping returns.
     "norms": Case((2,), keys=LATE_PARTS | {"compressor": "quantize:8"}, max_norm=0.1, width=65),
     "measured-error": Case((2,), "sgd", {"algorithm": "choco-sgd", "compressor": "quantize:8"}, width=33),
 }
+DEFAULT_CASES = {
+    "adamw": Case((1, 2)),
+    "late-parts": Case((3,), keys=LATE_PARTS | {"graph": "path"}, width=65),
+    "mean": Case((2,), keys=MEAN, width=65),
+    "gradients": Case((2,), "none", ADMM),
+}
+"""For a release without an entry in `CASES`. Like the other tables, it cannot change once an archive has its states."""
 CASES = {
-    "793cd3e": CASES_793CD3E,
-    "054a11c": CASES_054A11C,
-    "8c025a1": CASES_8C025A1,
-    "0359691": CASES_0359691,
-    "f23449f2": CASES_F23449F2,
-    "c1652cce": CASES_C1652CCE,
-    "1a41a84a": CASES_1A41A84A,
-    "6d70ddb2": CASES_6D70DDB2,
-    "78b93930": CASES_78B93930,
-    "cedcbcec": CASES_CEDCBCEC,
-    "f4dafce0": CASES_F4DAFCE0,
+    "0.2.0": CASES_0_2,
+    "0.3.0": CASES_0_3,
+    "0.4.0": CASES_0_4,
+    "0.5.0": CASES_0_5,
+    "0.6.0": CASES_0_6,
+    "0.7.0": CASES_0_7,
+    "0.8.0": CASES_0_8,
+    "0.9.0": CASES_0_9,
+    "0.10.0": CASES_0_10,
+    "0.11.0": CASES_0_11,
+    "0.12.0": CASES_0_12,
 }
 RESIZED = {
-    "793cd3e": {1: [("adamw", 2)], 2: [("adamw", 3), ("sgd", 1)], 3: [("adamw", 2), ("lead", 2)]},
-    "054a11c": {1: [("adamw", 2)], 2: [("elastic", 3), ("path", 3)], 3: [("sgd", 2), ("admm-published", 2)]},
-    "6d70ddb2": {3: [("recipe-every", 2)]},
-    "78b93930": {1: [("parts", 2)], 2: [("parts-clipped", 3)], 3: [("parts", 2), ("parts-rmsprop", 2)]},
-    "cedcbcec": {1: [("mean", 2)], 2: [("mean-clipped", 3)], 3: [("absent-site", 2)]},
-    "f4dafce0": {1: [("masked-mean", 2)]},
+    "0.2.0": {1: [("adamw", 2)], 2: [("adamw", 3), ("sgd", 1)], 3: [("adamw", 2), ("lead", 2)]},
+    "0.3.0": {1: [("adamw", 2)], 2: [("elastic", 3), ("path", 3)], 3: [("sgd", 2), ("admm-published", 2)]},
+    "0.9.0": {3: [("recipe-every", 2)]},
+    "0.10.0": {1: [("parts", 2)], 2: [("parts-clipped", 3)], 3: [("parts", 2), ("parts-rmsprop", 2)]},
+    "0.11.0": {1: [("mean", 2)], 2: [("mean-clipped", 3)], 3: [("absent-site", 2)]},
+    "0.12.0": {1: [("masked-mean", 2)]},
 }
 """For each release and number of ranks, the states of another number that it continues."""
+
+
+def cases_of(release: str) -> dict[str, Case]:
+    return CASES.get(release, DEFAULT_CASES)
 
 
 def make_model(name: str, seed: int, width: int = 4) -> torch.nn.Sequential:
@@ -256,7 +267,7 @@ class Script:
     """One training, from `join` on."""
 
     def __init__(self, release: str, name: str, seed: int):
-        case = CASES[release][name]
+        case = cases_of(release)[name]
         self.name = name
         self.saved_after = case.saved_after
         self.max_norm = case.max_norm
@@ -377,7 +388,7 @@ def check(release: str, states: list[tuple[str, int]], ranks: int) -> list[str]:
 
 
 def main(action: str, release: str, ranks: int) -> None:
-    own = [(name, ranks) for name, case in CASES[release].items() if ranks in case.ranks]
+    own = [(name, ranks) for name, case in cases_of(release).items() if ranks in case.ranks]
     resized = RESIZED.get(release, {}).get(ranks, [])
     if ranks == 4:
         Ranks.hosts = lambda group: group.all_gather(f"host{decentral.launcher.launched_rank() // 2}")

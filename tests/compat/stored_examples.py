@@ -1,4 +1,4 @@
-"""What the scripts that write examples of stored work share. It runs with the code of every release."""
+"""Stop a run after a checkpoint, and prepare its folder for an archive."""
 
 import json
 from contextlib import suppress
@@ -25,10 +25,7 @@ class StopAfter(runner.Silent):
 
 def stop_after_checkpoint(experiment, last: int = 21) -> list:
     """Leave a run that was stopped after round `last`. Returns the models that it would have ended with."""
-    if decentral.__version__ == "0.1.0":
-        runner.BEAT = 0
-    else:
-        runner.attempt.HEARTBEAT = 0
+    runner.attempt.HEARTBEAT = 0
     straight = runner.run(decentral.parse(experiment.table() | {"out": "straight"}))
     with suppress(Stopped):
         runner.run(experiment, force=True, watch=StopAfter(last))

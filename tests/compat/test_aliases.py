@@ -1,4 +1,4 @@
-"""Import paths of ff8da3e lead to the moved code, and warn at the line that uses them."""
+"""Import paths of 0.1.0 lead to the moved code, and warn at the line that uses them."""
 
 import sys
 import warnings

@@ -1,4 +1,4 @@
-"""Programs written against a released commit keep working.
+"""Programs written against a release keep working.
 
 If an item of a list fails, restore it, with an alias if the code has moved. Do not edit the list.
 `interface.py` describes its format.
@@ -23,29 +23,14 @@ import decentral
 import topologies
 from decentral.errors import GraphError
 from tests.compat import interface
+from tests.compat.archives import VERSIONS, interface_path
 
 pytestmark = pytest.mark.core
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-# Each list has what its commit adds to the earlier ones.
-LISTS = {
-    commit: (HERE / f"interface-{commit}.txt").read_text(encoding="utf-8").splitlines()
-    for commit in (
-        "ff8da3e",
-        "793cd3e",
-        "054a11c",
-        "8c025a1",
-        "0359691",
-        "f23449f2",
-        "c1652cce",
-        "1a41a84a",
-        "6d70ddb2",
-        "78b93930",
-        "cedcbcec",
-        "f4dafce0",
-    )
-}
+# Each list has what its release adds to the earlier ones.
+LISTS = {version: interface_path(version).read_text(encoding="utf-8").splitlines() for version in VERSIONS}
 FRAMEWORKS = {"accelerate": "accelerate", "lightning": "pytorch_lightning", "transformers": "transformers"}
 UNAVAILABLE = tuple(f"decentral.integrations.{name}" for name, package in FRAMEWORKS.items() if not find_spec(package))
 RELEASED = [item for items in LISTS.values() for item in items if not item.split()[1].startswith(UNAVAILABLE)]
@@ -197,7 +182,7 @@ def test_a_new_abstract_method_fails(monkeypatch):
     assert "added" in interface.failure(item)
 
 
-# --- decentral.mixing is a function at 708c1b7 and a module at ff8da3e ------------------------------------------------
+# --- decentral.mixing is a function in the prerelease and a module in 0.1.0 -------------------------------------------
 
 
 @pytest.mark.slow
@@ -220,7 +205,7 @@ assert mixing.facts(graph)["agents"] == 4
     assert done.returncode == 0, done.stderr
 
 
-def test_mixing_takes_the_arguments_of_708c1b7():
+def test_mixing_takes_the_arguments_of_the_prerelease():
     from decentral import mixing
 
     graph = topologies.build("star:5")
@@ -243,6 +228,6 @@ def test_mixing_and_its_contents_can_be_pickled():
     np.testing.assert_array_equal(pickle.loads(pickle.dumps(weights)).dense(), weights.dense())
 
 
-def test_the_names_of_708c1b7_can_be_imported():
+def test_the_names_of_the_prerelease_can_be_imported():
     names = ["__version__", "Experiment", "load", "parse", "run", "Outcome", "Graph", "mixing", "check_algorithm"]
     assert not interface.failures([f"name decentral:{name}" for name in names])

@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat.archives import unpacked, versions_since
 from tests.support.mpirun import MPIRUN, mpirun
 
 pytest.importorskip("torch", reason="PyTorch is not installed")
 HERE = Path(__file__).parent
-RELEASES = "793cd3e 054a11c 8c025a1 0359691 f23449f2 c1652cce 1a41a84a 6d70ddb2 78b93930 cedcbcec f4dafce0".split()
+RELEASES = versions_since("0.2.0")
 CHECK_ALL = """
 import contextlib, sys
 from tests.compat.released_training import main
@@ -27,7 +28,7 @@ for release in sys.argv[2:]:
 def test_states_resume_on_one_rank(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from tests.compat.released_training import main
 
-    shutil.copytree(HERE / release / "states", tmp_path / "states")
+    shutil.copytree(unpacked(release) / "states", tmp_path / "states")
     monkeypatch.chdir(tmp_path)
     main("check", release, 1)
 
@@ -38,7 +39,7 @@ def test_states_resume_on_one_rank(release: str, tmp_path: Path, monkeypatch: py
 def test_states_resume_on_several_ranks(ranks: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One job checks all releases, because its start takes longer than the check of one."""
     for release in RELEASES:
-        shutil.copytree(HERE / release / "states", tmp_path / release / "states")
+        shutil.copytree(unpacked(release) / "states", tmp_path / release / "states")
     monkeypatch.chdir(tmp_path)
     status, _, err = mpirun(ranks, "-c", CHECK_ALL, str(ranks), *RELEASES, seconds=400)
     assert status == 0, err
@@ -53,7 +54,7 @@ def test_states_resume_on_several_ranks(ranks: int, tmp_path: Path, monkeypatch:
 )
 @pytest.mark.warm
 def test_checkpoints_of_the_integrations_resume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(shutil.copytree(HERE / "054a11c" / "frameworks", tmp_path / "work"))
+    monkeypatch.chdir(shutil.copytree(unpacked("0.3.0") / "frameworks", tmp_path / "work"))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo0" if sys.platform == "darwin" else "lo")
     status, _, err = mpirun(2, str(HERE / "released_frameworks.py"), "check", seconds=300)

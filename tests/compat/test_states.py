@@ -8,6 +8,7 @@ import pytest
 
 import decentral
 from decentral.errors import ConfigError, FormatError, RunWarning
+from tests.compat.archives import unpacked
 from tests.support.mpirun import MPIRUN, mpirun
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed")
@@ -16,7 +17,7 @@ HERE = Path(__file__).parent
 
 @pytest.fixture(autouse=True)
 def examples(tmp_path, monkeypatch):
-    shutil.copytree(HERE / "format-1" / "states", tmp_path / "states")
+    shutil.copytree(unpacked("0.1.0") / "states", tmp_path / "states")
     monkeypatch.chdir(tmp_path)
 
 

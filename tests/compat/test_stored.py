@@ -1,4 +1,4 @@
-"""What earlier releases stored opens, resumes and is never lost. `make_format_1.py` wrote the examples."""
+"""What earlier releases stored opens, resumes and is never lost."""
 
 import dataclasses
 import json
@@ -18,17 +18,18 @@ from decentral.cli import main
 from decentral.errors import ConfigError, FormatError, RunWarning
 from decentral.storage import checkpoint
 from decentral.study import grid as study
+from tests.compat.archives import unpacked
 from tests.support.folders import contents
 from tests.support.watching import Watch
 
 HERE = Path(__file__).parent
-EXPECTED = json.loads((HERE / "format-1" / "expected.json").read_text())
+EXPECTED = json.loads((unpacked("0.1.0") / "runs" / "expected.json").read_text())
 OLD = f"decentral 0.1.0 (this is {decentral.__version__})"
 
 
 @pytest.fixture(autouse=True)
 def examples(tmp_path, monkeypatch):
-    shutil.copytree(HERE / "format-1", tmp_path / "work", ignore=shutil.ignore_patterns("states"))
+    shutil.copytree(unpacked("0.1.0") / "runs", tmp_path / "work")
     monkeypatch.chdir(tmp_path / "work")
 
 
@@ -105,8 +106,8 @@ def test_a_tuning_continues():
 
 
 @pytest.mark.core
-def test_a_checkpoint_of_708c1b7_resumes_or_is_kept(tmp_path, monkeypatch):
-    monkeypatch.chdir(shutil.copytree(HERE / "708c1b7", tmp_path / "older"))
+def test_a_checkpoint_of_the_prerelease_resumes_or_is_kept(tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(unpacked("0.1.0") / "prerelease", tmp_path / "older"))
     outcome = decentral.run("form-A.toml", resume=True, watch=(watch := Watch()))
     assert watch.first == 20
     np.testing.assert_allclose(outcome.x, json.loads(Path("expected.json").read_text())["A"], rtol=1e-9, atol=1e-12)

@@ -1,4 +1,4 @@
-"""A training script as users of commit ff8da3e wrote it. "write" saves states half way; "check" resumes them and compares the ends."""
+"""A training script as users of 0.1.0 wrote it. "write" saves states half way; "check" resumes them and compares the ends."""
 
 import sys
 from pathlib import Path

@@ -18,6 +18,7 @@ from decentral.storage.records import read_run_record
 from decentral.storage.run_record import Inputs, Loss, RunRecord
 from decentral.storage.typed_json import JsonObject
 from decentral.storage.upgrade import upgrade
+from tests.compat.archives import run_records
 
 ROOT = Path(__file__).parents[2]
 SMALL = {"algorithm": {"name": "nids", "step_size": 0.1}, "graph": "complete:4", "problem": "quadratic", "rounds": 6}
@@ -44,7 +45,7 @@ def undeclared(part: JsonObject) -> list[str]:
 
 
 def test_every_key_of_every_release_has_a_field_of_its_type():
-    paths = list((ROOT / "tests").rglob("run.json"))
+    paths = [*run_records(), *(ROOT / "tests").rglob("run.json")]
     assert len(paths) > 150
     for path in paths:
         record = read_run_record(path.parent)

@@ -4,7 +4,6 @@ import random
 import re
 from collections import Counter
 from itertools import pairwise
-from pathlib import Path
 
 import networkx as nx
 import numpy as np
@@ -20,6 +19,7 @@ from decentral.report.modelled_time import Network, timed
 from decentral.report.runs import Run
 from decentral.timing import mean
 from decentral.timing.timeline import Pace
+from tests.compat.archives import run_records
 from tests.support.timed_runs import SAMPLES, T_G, configured, stored
 
 
@@ -213,7 +213,7 @@ def test_an_agent_without_a_site_is_named(tmp_path):
 
 
 def test_the_runs_of_all_releases_are_priced():
-    records = list((Path(__file__).parents[1] / "compat").rglob("run.json"))
+    records = run_records()
     assert len(records) > 100
     for record in records:
         times = seconds(Run.read(record.parent), "1mbit,5ms")

@@ -1,3 +1,0 @@
-"""A file that own.py imports from beside it."""
-
-UNIT = 100
