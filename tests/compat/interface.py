@@ -553,6 +553,7 @@ COMPANIONS = (
     {"problem.name": "consensus"},
     {"problem.name": "torch", "problem.model": "mlp"},
     {"problem.task": "own.py:task"},
+    {"target.grad_norm_sq": 0.5},
 )
 DATA = {
     "classes": [-1, 1], "rows": 50, "scale": "none", "intercept": True, "test": 0.25, "public": 10, "fallback": "iris",
