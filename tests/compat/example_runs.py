@@ -1,0 +1,95 @@
+"""The runs of a new release, for `test_runs_since_0_6.py`. `write_release.py` stores them.
+
+Add a configuration to `NETWORKS` or `METHODS` for each feature that stores something new.
+"""
+
+import json
+import shutil
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import decentral
+from decentral.study import grid
+from tests.compat.archives import unpacked
+from tests.compat.stored_examples import StopAfter, Stopped, remove_machine_names, stop_after_checkpoint
+
+COMMON = 'graph.topology = "path:3"\nrecord.every = 2\nrecord.checkpoint = 4\nalgorithm.step_size = 0.02\n'
+SHORT = COMMON + "rounds = 8\n"
+BATCHES = 'algorithm.estimator = { name = "sgd", batch = 4 }\n'
+TASK = BATCHES + 'problem.task = "own.py:task"\n'
+WORDS = BATCHES + 'problem.task = "words.py:task"\n'
+IRIS = 'data = { name = "iris", split = "sorted" }\nproblem = "softmax"\n'
+ADMM = 'algorithm.name = "lt-admm-cc"\n'
+INNER = 'algorithm.name = "lt-admm-cc-inner"\n'
+LEAD = 'algorithm.name = "lead"\n'
+EIGHT_BITS = 'algorithm.compressor = "quantize:8"\n'
+
+NETWORKS = {
+    "late-parts": SHORT + WORDS + INNER + EIGHT_BITS + "algorithm.parts = 3\nalgorithm.delay = 2\n",
+    "best": SHORT + TASK + LEAD + 'record.best = "test_confidence"\n',
+}
+METHODS = {
+    "admm-saga": SHORT + IRIS + ADMM + EIGHT_BITS + 'algorithm.estimator = { name = "saga", batch = 2 }\n',
+    "lead-svrg": SHORT + IRIS + LEAD + 'algorithm.estimator = { name = "svrg", batch = 2, every = 3 }\n',
+}
+OTHERS = {
+    "patience": COMMON + TASK + LEAD + 'rounds = 40\nrecord.best = "test_size"\nrecord.early_stopping = 2\n',
+    "repaired": SHORT + TASK + LEAD,
+    "study": SHORT + IRIS + LEAD + '[study]\nvary.algorithm.name = ["lead", "nids"]\n',
+    "tuned": SHORT + IRIS + LEAD + BATCHES,
+}
+LAST_ROUND = 5
+"""The stopped runs end after this round, and leave the checkpoint of round 4."""
+
+
+def write_inputs() -> None:
+    """Write the configurations, and copy the code of their tasks from an earlier release."""
+    for name, text in (NETWORKS | METHODS | OTHERS).items():
+        Path(f"{name}.toml").write_text(text)
+    earlier = unpacked("0.11.0") / "runs"
+    for name in ("own.py", "units.py", "words.py"):
+        shutil.copy2(earlier / name, name)
+    shutil.copytree(earlier / "vendored", "vendored")
+    sys.path.insert(0, str(Path("vendored").absolute()))
+
+
+def write_repaired_run() -> None:
+    """Stop a run, edit a file that its task imports, and finish it."""
+    units = Path("units.py")
+    text = units.read_text()
+    units.write_text(text + "# before the repair\n")
+    with suppress(Stopped):
+        decentral.run("repaired.toml", watch=StopAfter(LAST_ROUND))
+    units.write_text(text)
+    decentral.run("repaired.toml", accept_changes=True)
+
+
+def write_study() -> list:
+    """Leave a study whose first run was stopped. Return the models that this run would have ended with."""
+    decentral.run_study("study.toml", workers=1, quiet=True)
+    stopped = grid.load("study.toml").runs[0].experiment
+    models = stop_after_checkpoint(stopped, LAST_ROUND)
+    shutil.rmtree(Path("straight") / stopped.folder.name)
+    return models
+
+
+def write_tuning() -> list[float]:
+    """Leave a tuning with two trials, and return their costs."""
+    (tuning,) = decentral.tune(decentral.load("tuned.toml"), trials=2, goal="grad_norm_sq", workers=1)
+    return [trial["cost"] for trial in tuning.done().values()]
+
+
+def write_runs() -> None:
+    """Write all examples into the current folder."""
+    write_inputs()
+    for name in NETWORKS | METHODS:
+        stop_after_checkpoint(decentral.load(f"{name}.toml"), LAST_ROUND)
+    for name in NETWORKS:
+        finished = decentral.load(f"{name}.toml", ["out=straight"]).folder
+        decentral.export(finished, best=name == "best")
+    decentral.run("patience.toml")
+    write_repaired_run()
+    expected = {"study": write_study(), "trials": write_tuning()}
+    Path("expected.json").write_text(json.dumps(expected) + "\n")
+    remove_machine_names()

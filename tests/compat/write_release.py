@@ -1,0 +1,72 @@
+"""Write the archive and the interface list of the checked-out version, and add it to the table of commits."""
+
+import argparse
+import subprocess
+import sys
+import tempfile
+from contextlib import chdir
+from pathlib import Path
+
+import decentral
+from tests.compat import archives
+from tests.compat.example_runs import write_runs
+from tests.compat.released_training import RESIZED, cases_of
+from tests.support.mpirun import mpirun
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[1]
+
+
+def output_of(*command: str | Path) -> str:
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    if done.returncode != 0:
+        sys.exit(f"{done.stderr}Nothing was written.")
+    return done.stdout
+
+
+def new_interface_items() -> str:
+    earlier = [archives.interface_path(version) for version in archives.VERSIONS]
+    return output_of(sys.executable, HERE / "interface.py", ROOT, "--without", *earlier)
+
+
+def train(action: str, version: str, ranks: int) -> None:
+    status, _, errors = mpirun(ranks, str(HERE / "released_training.py"), action, version, str(ranks), seconds=600)
+    if status != 0:
+        sys.exit(f"{errors}Nothing was written.")
+
+
+def write_states(version: str) -> None:
+    rank_counts: set[int] = set()
+    for case in cases_of(version).values():
+        rank_counts.update(case.ranks)
+    for ranks in sorted(rank_counts, reverse=True):  # A case may continue a state of more ranks.
+        train("write", version, ranks)
+    for ranks in RESIZED.get(version, {}):
+        train("write-resized", version, ranks)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.compat.write_release", description=__doc__)
+    parser.parse_args()
+    version = decentral.__version__
+    if version in archives.VERSIONS or archives.archive_path(version).exists():
+        parser.error(f"{version} is already archived: raise decentral.__version__ for a new release")
+    if output_of("git", "status", "--porcelain", "decentral", "topologies"):
+        parser.error("decentral/ or topologies/ has uncommitted changes: commit them first")
+    commit = output_of("git", "rev-parse", "HEAD").strip()
+
+    items = new_interface_items()
+    with tempfile.TemporaryDirectory() as folder, chdir(folder):
+        write_states(version)
+        Path("runs").mkdir()
+        with chdir("runs"):
+            write_runs()
+        archives.pack(Path(folder), version)
+    archives.interface_path(version).write_text(items.lstrip(), encoding="utf-8")
+    with archives.COMMITS.open("a") as table:
+        table.write(f"{version},{commit}\n")
+    print(f"wrote {archives.archive_path(version)}")
+
+
+if __name__ == "__main__":
+    main()
