@@ -8,7 +8,6 @@
 #   DECENTRAL_MPI=system bash launch/setup.sh      # with the mpirun on the PATH
 #
 # Without DECENTRAL_MPI the environment keeps its MPI; a new environment gets Open MPI from a wheel.
-# With the wheel, the kernels are optimized for this machine's vector instructions, and may be slower on other machines.
 # PYTHON chooses the interpreter (3.11 or newer). DECENTRAL_VENV chooses the folder (default .venv).
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -38,7 +37,7 @@ case $mpi in
 esac
 
 # The first line changes whenever decentral must be built again, the second whenever anything must be installed.
-build_stamp="$(cat setup.py decentral/kernels/*.[ch] | cksum) $mpi $PWD"
+build_stamp="$(cat setup.py decentral/kernels/*.[ch] | cksum) $PWD"
 stamp="$(cat launch/support/requirements*.txt | cksum) $library $build_stamp"
 installed=$(cat "$venv/installed" 2>/dev/null || true)
 for choice in "${sufficient[@]}"; do
@@ -111,14 +110,7 @@ fi
 if [[ $(cat "$venv/built" 2>/dev/null) != "$build_stamp" ]]; then
   say "installing decentral itself"
   rm -f "$venv/built"
-  if [[ $mpi == system ]]; then
-    clones= # the nodes of a cluster may have other processors than this machine
-  elif grep -qsw avx512f /proc/cpuinfo; then
-    clones=-DDECENTRAL_NO_AVX2_CLONES
-  else
-    clones=-DDECENTRAL_NO_AVX512_CLONES
-  fi
-  CPPFLAGS="${CPPFLAGS:-} $clones" pip install --no-deps --editable .
+  pip install --no-deps --editable .
   echo "$build_stamp" >"$venv/built"
 fi
 # Compile the usual modules once. Otherwise all ranks of the first run would do so at the same time.

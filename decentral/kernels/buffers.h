@@ -14,13 +14,7 @@
 
 #define INLINE static inline __attribute__((always_inline))
 #if defined(__GNUC__) && !defined(__clang__) && defined(__x86_64__) && defined(__GLIBC__) && !defined(DECENTRAL_NO_CLONES)
-#if defined(DECENTRAL_NO_AVX2_CLONES) /* launch/setup.sh omits the clones that its machine would never run */
-#define CLONES __attribute__((target_clones("default", "avx512f")))
-#elif defined(DECENTRAL_NO_AVX512_CLONES)
-#define CLONES __attribute__((target_clones("default", "avx2")))
-#else
 #define CLONES __attribute__((target_clones("default", "avx2", "avx512f")))
-#endif
 #define HAVE_AVX2 1
 #define AVX2 __attribute__((target("avx2")))
 #include <immintrin.h>

@@ -52,8 +52,3 @@ def test_a_changed_source_is_built(set_up, tmp_path, name):
 def test_a_failed_installation_is_repeated(set_up):
     set_up(status=1)
     assert set_up()
-
-
-def test_a_cluster_gets_the_kernels_for_all_processors(set_up):
-    assert "_CLONES" in set_up()[0]
-    assert "_CLONES" not in set_up(DECENTRAL_MPI="system")[0]
