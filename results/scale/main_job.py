@@ -30,19 +30,16 @@ from decentral.runner.attempt import Attempt
 
 HERE = Path(__file__).resolve().parent
 LAUNCH = HERE.parents[1] / "launch"
-ROUNDS = 300
-METHOD = {
-    "name": "lt-admm-cc",
-    "form": "A",
-    "local_steps": 5,
-    "compressor": "quantize:8",
-    "estimator": {"name": "saga", "batch": 8},
-}
-SLEEPING = {
-    "OMPI_MCA_threads_pthreads_yield_strategy": "nanosleep",
-    "OMPI_MCA_threads_pthreads_nanosleep_time": "200000",
-}
-"""A rank that waits for a message then leaves the cores to the others."""
+JOB = LAUNCH / "demo" / "ring-a9a.toml"
+LATENCY_ROUNDS = 300
+LATENCY_JOB = [
+    f"rounds={LATENCY_ROUNDS}",
+    "target={}",
+    "problem.l2=0.01",
+    "data.split=iid",
+    "algorithm.estimator.batch=8",
+]
+"""Overrides for a job with a fixed number of rounds, which records the default metrics."""
 BYTES_ACKED = 120
 """The offset of this counter in Linux's `struct tcp_info`."""
 
@@ -62,7 +59,7 @@ def counters() -> dict[str, float]:
     return {"cpu": time.process_time(), "wall": time.perf_counter(), "bytes": bytes_sent(), "peak": peak}
 
 
-def measured_run(ranks: Ranks, every: int, out: str) -> dict[str, float]:
+def measured_run(ranks: Ranks, out: str, overrides: list[str]) -> dict[str, float]:
     """Return this rank's costs since the start of its process, and those of a round."""
     marks = []
     run_rounds = Attempt.run
@@ -73,34 +70,42 @@ def measured_run(ranks: Ranks, every: int, out: str) -> dict[str, float]:
         marks.append(counters())
         return ending
 
-    job = {"published": True, "graph": f"ring:{ranks.size}", "data": "a9a", "algorithm": METHOD, "rounds": ROUNDS}
-    job |= {"problem": {"name": "logistic", "l2": 0.01}, "record": {"every": every}, "transport": {"timeout": 600}}
+    job = decentral.load(JOB, [f"graph=ring:{ranks.size}", f"out={out}", "transport.timeout=600", *overrides])
     with patch.object(Attempt, "run", run_between_marks):
-        outcome = decentral.run(decentral.parse(job | {"out": out}), watch=Silent(), force=True)
-    assert outcome.status == "finished"
+        outcome = decentral.run(job, watch=Silent(), force=True)
+    assert outcome.status == "target" or outcome.rounds == job.rounds
     before, after = marks
     costs = {f"setup_{name}": before[name] for name in ("cpu", "bytes", "peak")}
-    costs |= {f"round_{name}": (after[name] - before[name]) / ROUNDS for name in ("cpu", "wall", "bytes")}
-    return costs | {"peak": after["peak"]}
+    costs |= {f"round_{name}": (after[name] - before[name]) / outcome.rounds for name in ("cpu", "wall", "bytes")}
+    steps = ranks.share(lambda: outcome.record["parameters"]["local_steps"])
+    return costs | {"peak": after["peak"], "rounds": outcome.rounds, "local_steps": steps}
 
 
-def on_rank(every: str, out: str) -> None:
+def on_rank(out: str, *overrides: str) -> None:
     ranks = Ranks.start()
-    first, *others = ranks.all_gather(measured_run(ranks, int(every), out))
+    first, *others = ranks.all_gather(measured_run(ranks, out, list(overrides)))
     if ranks.rank == 0:
         typical = {name: float(np.median([other[name] for other in others])) for name in first}
         Path(out, "costs.json").write_text(json.dumps({"typical": typical, "0": first}))
 
 
-def measure(launcher: list[Any], ranks: int, every: int, variables: dict[str, str]) -> list[dict[str, Any]]:
+def sleeping(ranks: int) -> dict[str, str]:
+    """Return variables with which a rank that waits for a message leaves the cores to the others."""
+    return {
+        "OMPI_MCA_threads_pthreads_yield_strategy": "nanosleep",
+        "OMPI_MCA_threads_pthreads_nanosleep_time": str(max(200_000, 500 * ranks**2)),
+    }
+
+
+def measure(launcher: list[Any], ranks: int, overrides: list[str], variables: dict[str, str]) -> list[dict[str, Any]]:
     with tempfile.TemporaryDirectory() as out:
-        command = ["bash", *launcher, "-n", str(ranks), sys.executable, __file__, str(every), out]
-        subprocess.run(command, check=True, env=os.environ | SLEEPING | variables)
+        command = ["bash", *launcher, "-n", str(ranks), sys.executable, __file__, out, *overrides]
+        subprocess.run(command, check=True, env=os.environ | sleeping(ranks) | variables)
         by_rank = json.loads(Path(out, "costs.json").read_text())
     rows = []
     for rank, costs in by_rank.items():
-        rounded = {name: f"{value:.4g}" for name, value in costs.items()}
-        rows.append({"ranks": ranks, "every": every, "rank": rank, **rounded})
+        rounded = {name: f"{value:.6g}" for name, value in costs.items()}
+        rows.append({"ranks": ranks, "rank": rank, **rounded})
         print(rows[-1], flush=True)
     return rows
 
@@ -116,8 +121,7 @@ def by_ranks() -> None:
     by_tcp = {"OMPI_MCA_pml": "ob1", "OMPI_MCA_btl": "tcp,self", "OMPI_MCA_btl_tcp_if_include": "lo"}
     rows = []
     for ranks in (8, 32, 128):
-        for every in (1, ROUNDS):
-            rows += measure([LAUNCH / "mpirun.sh", "--oversubscribe"], ranks, every, by_tcp)
+        rows += measure([LAUNCH / "mpirun.sh", "--oversubscribe"], ranks, [], by_tcp)
     write("ranks.csv", rows)
 
 
@@ -125,7 +129,11 @@ def with_latency() -> None:
     lab = LAUNCH / "lab.sh"
     subprocess.run(["bash", lab, "up", "8", "--latency", "10ms"], check=True)
     try:
-        write("latency.csv", [measure([lab, "run"], 8, every, {})[0] for every in (1, 10, 50, ROUNDS)])
+        rows = []
+        for every in (1, 10, 50, LATENCY_ROUNDS):
+            typical, _ = measure([lab, "run"], 8, [*LATENCY_JOB, f"record.every={every}"], {})
+            rows.append({"every": every, **typical})
+        write("latency.csv", rows)
     finally:
         subprocess.run(["bash", lab, "down"], check=True)
 

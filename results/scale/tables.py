@@ -38,20 +38,14 @@ def data() -> str:
 
 
 def main_job() -> str:
-    measured = read("ranks.csv")
-    without_metrics = {(row["ranks"], row["rank"]): row for row in measured if row["every"] != "1"}
     rows = []
-    for row in measured:
-        if row["every"] != "1":
-            continue
-        plain = without_metrics[row["ranks"], row["rank"]]
-        set_up = f"{float(row['setup_cpu']):.1f}", f"{float(row['setup_bytes']) / 1e6:.1f}"
-        memory = f"{float(row['setup_peak']) / 1e6:.0f} / {float(row['peak']) / 1e6:.0f}"
-        milliseconds = " / ".join(f"{1e3 * float(one['round_cpu']):.1f}" for one in (row, plain))
-        kilobytes = " / ".join(f"{float(one['round_bytes']) / 1e3:.1f}" for one in (row, plain))
-        rows.append([row["ranks"], row["rank"], *set_up, memory, milliseconds, kilobytes])
-    header = ["set-up: CPU s", "set-up: MB sent", "peak MB, set-up / run", "round: CPU ms", "round: kB sent"]
-    return markdown(["ranks", "rank", *header], rows, text_columns=2)
+    for row in read("ranks.csv"):
+        work = row["local_steps"], f"{int(row['rounds']):,}"
+        set_up = f"{float(row['setup_cpu']):.1f}", f"{float(row['setup_bytes']) / 1e6:.2f}"
+        per_round = f"{1e3 * float(row['round_cpu']):.1f}", f"{float(row['round_bytes']) / 1e3:.2f}"
+        rows.append([row["ranks"], row["rank"], *work, *set_up, *per_round, f"{float(row['peak']) / 1e6:.0f}"])
+    costs = ["set-up: CPU s", "set-up: MB sent", "round: CPU ms", "round: kB sent", "peak MB"]
+    return markdown(["ranks", "rank", "local steps", "rounds", *costs], rows, text_columns=2)
 
 
 def latency() -> str:
