@@ -1,6 +1,6 @@
 """`decentral demo`: eight agents on a ring train a classifier with LT-ADMM-CC and its rivals, until every agent reaches the target.
 
-All methods draw the same number of samples per round for SAGA, and send 8 bits per entry with error feedback. Each run is an ordinary
+All methods use SAGA and rounds = "auto", and send 8 bits per entry with error feedback. Each run is an ordinary
 `decentral run`, whose command and output are in NAME.log of the output folder.
 """
 
@@ -29,30 +29,34 @@ AGENTS = 8
 
 class Method(NamedTuple):
     label: str
-    symbol: str
-    """The mark that tables and figures put after the label."""
-    local_steps: int
     overrides: tuple[str, ...] = ()
 
 
 class Data(NamedTuple):
-    samples: int
-    """Per agent and round."""
+    samples: int = 0
+    """Unused, because each run chooses its batch. The field is part of the released interface."""
     overrides: tuple[str, ...] = ()
 
 
-LOCAL_LEAD = ("algorithm.name=lead", "algorithm.local_steps=5")
-PUBLISHED = "published=true"
+VARIANT = "published=false"
+LOCAL_LEAD = (VARIANT, "algorithm.name=lead", "algorithm.local_steps=auto")
 METHODS = {
-    "lt-admm-cc-a": Method("LT-ADMM-CC form A", "†", 5, (PUBLISHED, "algorithm.form=A")),
-    "lead": Method("LEAD", "", 1, (PUBLISHED, "algorithm.name=lead")),
-    "cedas": Method("CEDAS", "", 1, (PUBLISHED, "algorithm.name=cedas")),
-    "cold": Method("COLD", "†", 1, (PUBLISHED, "algorithm.name=cold")),
-    "lt-admm-cc": Method("LT-ADMM-CC form E", "*", 5),
-    "lead-local": Method("LEAD-local", "*", 5, LOCAL_LEAD),
-    "lead-dual": Method("LEAD-dual", "*", 5, (*LOCAL_LEAD, "algorithm.dual_step=4")),
+    "lt-admm-cc-a": Method("LT-ADMM-CC form A"),
+    "cedas": Method("CEDAS", ("algorithm.name=cedas",)),
+    "cold": Method("COLD", ("algorithm.name=cold",)),
+    "lead": Method("LEAD", ("algorithm.name=lead",)),
+    "lt-admm-cc": Method("LT-ADMM-CC form E", (VARIANT, "algorithm.form=E")),
+    "lead-local": Method("LEAD-local", LOCAL_LEAD),
+    "lead-dual": Method("LEAD-dual", (*LOCAL_LEAD, "algorithm.dual_step=4")),
 }
-DATA = {"a9a": Data(1000), "breast-cancer": Data(40), "synthetic": Data(40, ("data.fallback=", "data.shift=0.3"))}
+DEFAULT_METHODS = [name for name in METHODS if name != "lead-dual"]
+"""On this job, a longer dual step gains nothing."""
+COLUMNS = ("rounds", "gradients", "bytes")
+DATA = {
+    "a9a": Data(),
+    "breast-cancer": Data(),
+    "synthetic": Data(overrides=("data.fallback=", "data.split=", "data.shift=0.3")),
+}
 """In order of preference. The first is downloaded, the second comes with scikit-learn, and the third needs nothing."""
 
 
@@ -67,7 +71,7 @@ def demo(options: Namespace) -> int:
     ranks = options.ranks if options.ranks == 1 or _has_mpi(notes) else 1
     data = _fetch(options.data, notes)
     out = _writable_folder(options.out, data, first_log=f"{names[0]}.log")
-    notes += _setting(data, ranks)
+    notes.append(_setting(data, ranks))
     folders: list[str] = []
     if status := _run_methods(names, data, out, ranks, options, folders, notes):
         return status
@@ -90,10 +94,10 @@ def _print_result(folders: list[Path], plot: str) -> None:
     from decentral.report.comparison import compared
     from decentral.report.verdict import opening, scope
 
-    comparison = compared(folders, sort="bytes")
+    comparison = compared(folders)
     print(opening(comparison.rows, comparison.to) or comparison.verdict() or "No method reached a target.")
     print(f"\n{plot}\n")
-    print_comparison(comparison, remarks=False)
+    print_comparison(comparison, columns=COLUMNS, remarks=False)
     print("* variant of a published method; † reconstructed without its paper's full text")
     if line := scope(comparison.runs):
         print(line)
@@ -109,8 +113,8 @@ def _show_progress(text: str) -> None:
 
 
 def _method_names(given: str | None) -> list[str]:
-    """The methods that --methods names, each once; by default all."""
-    names = list(dict.fromkeys(name.strip() for name in given.split(","))) if given else [*METHODS]
+    """The methods that --methods names, each once, or the default ones."""
+    names = list(dict.fromkeys(name.strip() for name in given.split(","))) if given else DEFAULT_METHODS
     for name in names:
         if name not in METHODS:
             raise ConfigError(unknown("method of the demo", name, METHODS))
@@ -129,17 +133,17 @@ def _writable_folder(given: Path | None, data: str, first_log: str) -> Path:
     return out
 
 
-def _setting(data: str, ranks: int) -> tuple[str, str]:
+def _setting(data: str, ranks: int) -> str:
     where = f"{ranks} MPI ranks" if ranks == AGENTS else f"{AGENTS} agents on {ranks} MPI ranks"
     where = where if ranks > 1 else f"{AGENTS} agents in one process"
-    samples = f"SAGA with {DATA[data].samples} samples per agent and round (local steps x batch):"
-    return f"{data} on a ring of {where}, with messages of 8 bits per entry", samples
+    return f"{data} on a ring of {where}, with SAGA and messages of 8 bits per entry"
 
 
 def _run_methods(
     names: list[str], data: str, out: Path, ranks: int, options: Namespace, folders: list[str], notes: list[str]
 ) -> int:
-    """Run these methods, and append the name of its folder and a note for each. Returns the exit status."""
+    """Run these methods, and append the names of their folders. Returns the exit status."""
+    kept = 0
     for count, name in enumerate(names, start=1):
         method, log = METHODS[name], out / f"{name}.log"
         _show_progress(f"Running method {count} of {len(names)} on {data}: {method.label}")
@@ -153,11 +157,10 @@ def _run_methods(
             print(*notes, f"{method.label} failed:", sep="\n", flush=True)
             print(log.read_text(encoding="utf-8", errors="replace"), end="", file=sys.stderr)
             return status or 1
-        batch = DATA[data].samples // method.local_steps
-        notes.append(f"  {method.label + method.symbol:<21}{method.local_steps} x {batch:<6}{ended.summary}")
-        if ended.kept:
-            notes[-1] += " (kept)"
+        kept += ended.kept
         folders.append(Path(ended.folder).name)
+    if kept:
+        notes.append(f"{kept} of {len(names)} results were stored earlier. --force runs them again.")
     return 0
 
 
@@ -195,7 +198,7 @@ def _run_arguments(name: str, data: str, out: Path, options: Namespace) -> list[
     folder = str(out).replace("\\", "\\\\").replace('"', '\\"')  # quoted, or a folder named 1 would be a number
     overrides = [
         f"name={name}", f'out="{folder}"', f"data.name={data}", *DATA[data].overrides, *method.overrides,
-        f"algorithm.label={method.label}", f"algorithm.estimator.batch={DATA[data].samples // method.local_steps}", *options.set,
+        f"algorithm.label={method.label}", *options.set,
     ]  # fmt: skip
     sets = [word for override in overrides for word in ("--set", override)]
     quiet = ["--quiet"] if options.quiet else []

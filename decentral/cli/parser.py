@@ -131,7 +131,9 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add("-n", dest="ranks", type=int, default=8, help="number of MPI ranks; 1 needs no MPI (default: 8)")
             text = "data set (default: the first of these that is available)"
             add("--data", choices=["a9a", "breast-cancer", "synthetic"], help=text)
-            add("--methods", metavar="A,B,...", help="run only these, e.g. lt-admm-cc,lead (default: all seven)")
+            add(
+                "--methods", metavar="A,B,...", help="run only these, e.g. lt-admm-cc,lead (default: all but lead-dual)"
+            )
             add("--out", type=Path, help="output folder (default: results/demo for a9a, otherwise results/demo-DATA)")
             add("--force", action="store_true", help="repeat runs that have already finished")
             add("--resume", action="store_true", help=argparse.SUPPRESS)  # launch/demo.sh accepts these two of `run`

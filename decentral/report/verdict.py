@@ -125,9 +125,13 @@ def _task(run: Run) -> str:
 
 def scope(runs: Sequence[Run]) -> str:
     """Return a line that keeps a convex comparison from being read as one of training time, or else ""."""
-    if any(networks_of(runs)) or any(run.run_record.problem.f_star is None for run in runs):  # F* implies convexity
+    if any(networks_of(runs)) or not all(map(_is_known_convex, runs)):
         return ""
     return "This counts rounds and bytes on a convex problem, not the seconds of training."
+
+
+def _is_known_convex(run: Run) -> bool:
+    return run.run_record.problem.f_star is not None or run.settings.get("rounds") == "auto"
 
 
 def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: str = "") -> str:

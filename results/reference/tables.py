@@ -11,7 +11,7 @@ from decentral.report.notes import footnotes
 from decentral.report.runs import progress_of
 from results.build import RESULTS, markdown, save
 
-METRIC = "grad_norm_sq_worst"
+METRIC = "grad_norm_sq"
 
 
 def demo() -> list[Run]:
@@ -23,7 +23,7 @@ def demo() -> list[Run]:
 
 def costs() -> str:
     runs, lines = demo(), []
-    for row in table(runs, sort="bytes"):
+    for row in table(runs, sort="study"):
         (run,) = row.group.runs
         samples = f"{run.fact('parameters', 'local_steps', default=1)} × {run.fact('parameters', 'estimator', 'batch')}"
         spent = number(row.median("rounds")), number(row.median("gradients")), byte_text(row.median("bytes_per_agent"))

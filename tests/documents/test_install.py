@@ -70,19 +70,20 @@ def test_a_wheel_is_enough(tmp_path: Path) -> None:
         return output(prefix / "bin" / "decentral", *arguments, cwd=work, PATH=path, PYTHONDONTWRITEBYTECODE="")
 
     decentral("init")
-    assert "outcome   finished" in decentral(
+    assert "outcome   reached its target" in decentral(
         *(["launch", "--restarts", "1", "-n", "2"] if has_mpi else ["run"]), "config.toml"
     )
     shown = decentral("demo", "-n", "2", "--data", "synthetic", "--methods", "lt-admm-cc,lead", "--out", "demo")
-    assert shown.count("reached its target") == 2 and "The report is demo/report.html" in shown
+    assert "The report is demo/report.html" in shown
     above_heading, below_heading = re.split("─+", shown)  # one table
     assert shown.startswith("8 agents on the graph ring:8") and "The plot is demo/overview.png" in above_heading
     assert (work / "demo" / "overview.png").is_file() and "LT-ADMM-CC form E*" in below_heading
     page = (work / "demo" / "report.html").read_text(encoding="utf-8")
-    assert "uPlot" in page and "used local steps" in page and "Uneven: only" in below_heading
+    assert "uPlot" in page and "searched local steps" in page and "Uneven: only" in below_heading
     assert f"{prefix}/lib/" in (work / "demo" / "lead.log").read_text()  # the packaged configuration
     for name in (work / "demo" / "runs.txt").read_text().split():
-        assert json.loads((work / "demo" / name / "run.json").read_text())["ranks"] == (2 if has_mpi else 1)
+        record = json.loads((work / "demo" / name / "run.json").read_text())
+        assert record["status"] == "target" and record["ranks"] == (2 if has_mpi else 1)
     (work / "where.py").write_text("import decentral; print(decentral.__file__)")
     where = (
         decentral("launch", "-n", "1", "where.py")
