@@ -16,7 +16,8 @@ from decentral.errors import DataError
 
 pytestmark = pytest.mark.core
 
-LINES = starter.TEMPLATE.read_text(encoding="utf-8").splitlines()
+# These tests download nothing.
+LINES = starter.TEMPLATE.read_text(encoding="utf-8").replace("a9a", "breast-cancer").splitlines()
 ALTERNATIVES = [line for line in LINES if re.match(r"# \w+ += ", line)]
 
 
@@ -111,7 +112,7 @@ def test_output_in_an_ascii_locale(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_show_begins_with_what_the_starter_does_and_costs(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["init"]) == 0 and decentral.load("config.toml").published
     capsys.readouterr()
-    assert main(["show", "config.toml"]) == 0
+    assert main(["show", "config.toml", "--set", "data.name=breast-cancer"]) == 0
     summary = capsys.readouterr().out.partition("\n\n")[0].splitlines()
     assert [line[:11].strip() for line in summary] == [
         "runs",

@@ -250,7 +250,7 @@ class Page:
                 study.load(path, options.set)
                 run = run and given.exists()  # the studies of the repository take minutes
             elif downloads(experiment := decentral.load(path, options.set)) and run:
-                arguments = [*arguments, "--set", f"data.name={experiment.data['fallback']}"]
+                arguments = [*arguments, "--set", f"data.name={experiment.data.get('fallback', 'breast-cancer')}"]
             arguments = [name, str(path), *arguments[2:]]
             self.skipped |= not run
         elif name == "demo":  # test_install.py runs it

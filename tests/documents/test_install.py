@@ -71,7 +71,10 @@ def test_a_wheel_is_enough(tmp_path: Path) -> None:
 
     decentral("init")
     assert "outcome   reached its target" in decentral(
-        *(["launch", "--restarts", "1", "-n", "2"] if has_mpi else ["run"]), "config.toml"
+        *(["launch", "--restarts", "1", "-n", "2"] if has_mpi else ["run"]),
+        "config.toml",
+        "--set",
+        "data.name=breast-cancer",
     )
     shown = decentral("demo", "-n", "2", "--data", "synthetic", "--methods", "lt-admm-cc,lead", "--out", "demo")
     assert "The report is demo/report.html" in shown
