@@ -82,7 +82,7 @@ def test_a_wheel_is_enough(tmp_path: Path) -> None:
     assert shown.startswith("8 agents on the graph ring:8") and "The plot is demo/overview.png" in above_heading
     assert (work / "demo" / "overview.png").is_file() and "LT-ADMM-CC form E*" in below_heading
     page = (work / "demo" / "report.html").read_text(encoding="utf-8")
-    assert "uPlot" in page and "searched local steps" in page and "Uneven: only" in below_heading
+    assert "uPlot" in page and "used local steps" in page and "Uneven: only" in below_heading
     assert f"{prefix}/lib/" in (work / "demo" / "lead.log").read_text()  # the packaged configuration
     for name in (work / "demo" / "runs.txt").read_text().split():
         record = json.loads((work / "demo" / name / "run.json").read_text())
