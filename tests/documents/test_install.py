@@ -74,7 +74,7 @@ def test_a_wheel_is_enough(tmp_path: Path) -> None:
         *(["launch", "--restarts", "1", "-n", "2"] if has_mpi else ["run"]),
         "config.toml",
         "--set",
-        "data.name=breast-cancer",
+        "data.name=synthetic",
     )
     shown = decentral("demo", "-n", "2", "--data", "synthetic", "--methods", "lt-admm-cc,lead", "--out", "demo")
     assert "The report is demo/report.html" in shown
