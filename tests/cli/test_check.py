@@ -38,8 +38,8 @@ def test_reports_of_two_ranks(config: Path) -> None:
         Path(name).mkdir()
     cases = "", "small.toml --set algorithm.name=lead", "small.toml --set data.name=nowhere.csv --graph complete"
     _, out, err = mpirun(2, "-c", QUICK, *cases, seconds=120)
-    plain, configured, broken, end = out.split("result  ")
-    assert end.count("[0, 0, 1]") == 2, out + err
+    plain, configured, broken, _ = out.split("result  ")
+    assert out.count("[0, 0, 1]") == 2, out + err
     for text in "1 with 2 ranks each", "thread level MULTIPLE", "results: the same on all ranks", "slowest: ":
         assert plain.count(text) == 1
     assert "data: NOT the same on" in plain and "set DECENTRAL_DATA to a shared folder" in plain
