@@ -38,3 +38,13 @@ OF_MEAN = ("grad_norm_sq", "consensus", "gap", "loss", "error_rate")
 """The metrics that need x̄, besides those on the test set."""
 TOLD = ("total_error", "energy")
 """Metrics that the state of a method holds, summed over the rounds."""
+
+
+def tests_agents(name: str) -> bool:
+    """Whether a built-in metric, or one of a task, evaluates the agents' own models on the test set."""
+    return name.startswith("test_") and name.endswith(("_agents", "_worst"))
+
+
+def tests_mean(name: str) -> bool:
+    """Whether a built-in metric, or one of a task, evaluates x̄ on the test set."""
+    return name.startswith("test_") and not tests_agents(name)

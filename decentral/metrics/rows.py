@@ -1,6 +1,7 @@
 """Compute the rows of the trace. The communication for it is not counted as traffic of the method.
 
-`snapshots` keeps the iterates, `shared_models` averages them, and `objective` evaluates F. When to stop is the runner's decision.
+`snapshots` keeps the iterates, and `shared_models` averages them. `of_mean` and `of_agents` have a class for each metric.
+When to stop is the runner's decision.
 """
 
 from __future__ import annotations
@@ -8,14 +9,13 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Sequence
 from dataclasses import KW_ONLY, dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from decentral import problems
-from decentral.metrics import own_metrics
-from decentral.metrics.mean_model import squared_distances
-from decentral.metrics.names import METRICS, OF_MEAN, TOLD, WORST
+from decentral.metrics import of_agents, of_mean, own_metrics
+from decentral.metrics.names import METRICS, TOLD, WORST
 from decentral.metrics.objective import Objective
 from decentral.metrics.shared_models import SharedModels
 from decentral.metrics.snapshots import Snapshot, Snapshots
@@ -23,9 +23,6 @@ from decentral.metrics.sums import Sums
 from decentral.problems.kind import Evaluator
 from decentral.state import Agents, Array
 from decentral.storage.records import Row
-
-if TYPE_CHECKING:
-    pass
 
 
 @dataclass(frozen=True)
@@ -92,15 +89,21 @@ class Metrics:
         if is_task:
             self._required = ("consensus",)
         self._sums: Sums = getattr(self.evaluator, "sums", None) or Sums(self.hood.sum)
+        built_in = [name for name in self.names if name not in self.own]
+        self._mean_metrics = of_mean.select(built_in, self.objective, self.evaluator)
+        self._agent_metrics = of_agents.select(
+            built_in, self.objective, self.evaluator, self.maximized, self.is_isolated
+        )
+        self._needs_mean = self.keeps_mean or bool(self._mean_metrics)
         self.beyond: Array = np.zeros(0)
         self.final_losses: dict[str, float] = {}
 
     @property
     def sends_models(self) -> bool:
         """Whether the ranks exchange more than scalars for a row."""
-        visits_sites = self.evaluator is not None and self.evaluator.moves_models and self._tests(of_agents=True)
+        visits_sites = any(metric.sends_models for metric in self._agent_metrics)
         needs_all = bool(self.own) or any(name in self.names for name in WORST.values())
-        return self.keeps_mean or self._needs_mean() or visits_sites or needs_all
+        return self._needs_mean or visits_sites or needs_all
 
     def other_bytes(self) -> float:
         """Return the size of an all-reduce that sends as much as a row's statistics and predictions. COLLECTIVE."""
@@ -134,11 +137,13 @@ class Metrics:
         self.statistics.flush()
         self.shared.forget_mean()
 
-        columns = self._of_agents(x)
-        if self.keeps_mean or self._needs_mean():
+        columns: dict[str, Array] = {}
+        for metric in self._agent_metrics:
+            columns |= metric.columns(x, self.statistics)
+        if self._needs_mean:
             found = self.shared.means_of(x, snapshots)
             mean = found.models
-            columns |= self._of_mean(mean, x, found.consensus)
+            columns |= self._of_mean(of_mean.Models(mean, x, found.consensus))
             if self.is_isolated:
                 columns.pop("error_rate", None)
                 columns |= self._in_place_of_mean(x, columns)
@@ -184,70 +189,22 @@ class Metrics:
             "seconds": snapshot.seconds,
         }
 
-    def _tests(self, of_agents: bool) -> bool:
-        """Whether the agents' models, or else their mean, must be evaluated on the test set."""
-        names = [name for name in self.names if name.startswith("test_") and name not in self.own]
-        return self.evaluator is not None and any(name.endswith(("_agents", "_worst")) == of_agents for name in names)
-
-    def _needs_mean(self) -> bool:
-        return any(name in self.names for name in OF_MEAN) or self._tests(of_agents=False)
-
     def of_model(self, model: Array) -> Row:
         """Return the metrics that need only the mean model (1, d + s), which all ranks have. COLLECTIVE."""
         if not self.shared.saves_memory:
             model = model.astype(np.float64)
-        columns = self._of_mean(model, model[:, None, : self.problem.d])
+        columns = self._of_mean(of_mean.Models(model, model[:, None, : self.problem.d]))
         columns.pop("consensus", None)
         return {name: float(values[0]) for name, values in columns.items() if np.isfinite(values[0])}
 
-    def _of_mean(self, mean: Array, x: Array, consensus: float | None = None) -> dict[str, Array]:
-        """Return the columns (K,) that need the mean models. `consensus` is that of `Mean`. COLLECTIVE."""
-        parameters = mean[:, : x.shape[2]]
-        columns = {}
-        own = {}  # sums over this rank's agents
-        if "grad_norm_sq" in self.names:
-            columns["loss"], columns["grad_norm_sq"] = self.objective.at(mean)
-        elif "loss" in self.names or "gap" in self.names:
-            own["loss"] = self.objective.losses.loss_sums(mean) + self.hood.n * self.objective.nonsmooth(parameters)
-        if consensus is not None:
-            columns["consensus"] = np.array([consensus])
-        elif "consensus" in self.names:
-            own["consensus"] = np.array(list(map(squared_distances, x, parameters)))
-        if "error_rate" in self.names:
-            own["error_rate"] = self.objective.losses.error_rate(mean)
-        totals = {name: self._sums.later(values) for name, values in own.items()}
-        tested = {}
-        if self.evaluator and self._tests(of_agents=False):
-            for name, values in zip(self.evaluator.names, self.evaluator.of_common(mean).T, strict=True):
-                tested[f"test_{name}"] = values
-            tested.setdefault("test_perplexity", np.exp(tested["test_loss"]))
+    def _of_mean(self, models: of_mean.Models) -> dict[str, Array]:
+        """Return the columns (K,) that need the mean models. COLLECTIVE."""
+        columns: dict[str, Array] = {}
+        for metric in self._mean_metrics:
+            columns |= metric.columns(models, self._sums)
         self._sums.finish()
-        columns |= {name: total / self.hood.graph.n_agents for name, total in totals.items()}
         if self.objective.f_star is not None and "loss" in columns:
             columns["gap"] = columns["loss"] - self.objective.f_star
-        return columns | tested
-
-    def _of_agents(self, x: Array) -> dict[str, Array]:
-        """Return the columns (K,) of the agents' own models, for which the ranks exchange only scalars. COLLECTIVE."""
-        hood = self.hood
-        columns = {}
-        own = {}  # (K, n) values
-        if self.objective.x_star is not None:
-            distances = np.array([squared_distances(models, self.objective.x_star) for models in x])
-            columns["distance_sq"] = hood.sum(distances) / hood.graph.n_agents
-        if "loss_agents" in self.names or "loss_worst" in self.names:
-            own["loss"] = self.objective.own_losses(self.statistics.appended(x))
-        if self.evaluator and (self._tests(of_agents=True) or (self.is_isolated and self._tests(of_agents=False))):
-            tested = self.evaluator.of_each(self.statistics.appended(x))
-            own |= {f"test_{name}": tested[:, :, i] for i, name in enumerate(self.evaluator.names)}
-        for name, values in own.items():
-            columns[f"{name}_agents"] = hood.sum(values.sum(axis=1)) / hood.graph.n_agents
-            sign = 1
-            if name in self.maximized:
-                sign = -1
-            worst = sign * hood.max((sign * values).max(axis=1))
-            worst[np.isnan(columns[f"{name}_agents"])] = np.nan  # A maximum over ranks may drop NaN.
-            columns[f"{name}_worst"] = worst
         return columns
 
     def _in_place_of_mean(self, x: Array, columns: dict[str, Array]) -> dict[str, Array]:

@@ -14,12 +14,13 @@ class Sums:
 
     def __init__(self, total: Callable[[Array], Array]):
         self._total = total
-        self._waiting: list[Array] = []
+        self._waiting: list[tuple[Array, int]] = []  # each with its divisor
 
-    def later(self, values: Array) -> Array:
-        """Return an array that holds the sum after the next `now` or `finish`."""
-        self._waiting.append(np.array(values, np.float64))
-        return self._waiting[-1]
+    def later(self, values: Array, divisor: int = 1) -> Array:
+        """Return an array that holds the sum, divided by `divisor`, after the next `now` or `finish`."""
+        result = np.array(values, np.float64)
+        self._waiting.append((result, divisor))
+        return result
 
     def now(self, values: Array) -> Array:
         """Return the sum. COLLECTIVE."""
@@ -31,8 +32,8 @@ class Sums:
         """Sum the waiting arrays. COLLECTIVE."""
         if not self._waiting:
             return
-        totals = self._total(np.concatenate([array.ravel() for array in self._waiting]))
-        for array in self._waiting:
-            array[...] = totals[: array.size].reshape(array.shape)
+        totals = self._total(np.concatenate([array.ravel() for array, _ in self._waiting]))
+        for array, divisor in self._waiting:
+            array[...] = totals[: array.size].reshape(array.shape) / divisor
             totals = totals[array.size :]
         self._waiting = []

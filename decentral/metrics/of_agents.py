@@ -1,0 +1,98 @@
+"""The metrics of the agents' own models, for which the mean model is not needed."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol
+
+import numpy as np
+
+from decentral.metrics.mean_model import squared_distances
+from decentral.metrics.names import tests_agents, tests_mean
+from decentral.metrics.objective import Objective
+from decentral.metrics.running_statistics import RunningStatistics
+from decentral.problems.kind import Evaluator
+from decentral.state import Array
+
+if TYPE_CHECKING:
+    from decentral.neighborhood import Neighborhood
+
+
+class AgentMetric(Protocol):
+    @property
+    def sends_models(self) -> bool:
+        """Whether the ranks exchange more than scalars for it."""
+
+    def columns(self, x: Array, statistics: RunningStatistics) -> dict[str, Array]:
+        """Return the columns (K,) for the models (K, n, d) of this rank's agents. COLLECTIVE."""
+
+
+@dataclass(frozen=True)
+class DistanceToOptimum:
+    hood: Neighborhood
+    x_star: Array
+    sends_models = False
+
+    def columns(self, x: Array, statistics: RunningStatistics) -> dict[str, Array]:
+        distances = np.array([squared_distances(models, self.x_star) for models in x])
+        return {"distance_sq": self.hood.sum(distances) / self.hood.graph.n_agents}
+
+
+@dataclass(frozen=True)
+class LossOnOwnSamples:
+    objective: Objective
+    sends_models = False
+
+    def columns(self, x: Array, statistics: RunningStatistics) -> dict[str, Array]:
+        losses = self.objective.own_losses(statistics.appended(x))
+        return _mean_and_worst("loss", losses, self.objective.hood, is_maximized=False)
+
+
+@dataclass(frozen=True)
+class ScoresOnTestSet:
+    hood: Neighborhood
+    evaluator: Evaluator
+    maximized: Collection[str]
+
+    @property
+    def sends_models(self) -> bool:
+        return self.evaluator.moves_models
+
+    def columns(self, x: Array, statistics: RunningStatistics) -> dict[str, Array]:
+        scores = self.evaluator.of_each(statistics.appended(x))
+        columns: dict[str, Array] = {}
+        for index, score in enumerate(self.evaluator.names):
+            name = f"test_{score}"
+            columns |= _mean_and_worst(name, scores[:, :, index], self.hood, is_maximized=name in self.maximized)
+        return columns
+
+
+def _mean_and_worst(name: str, values: Array, hood: Neighborhood, is_maximized: bool) -> dict[str, Array]:
+    """Return the two columns (K,) over all agents, from the values (K, n) of this rank's agents. COLLECTIVE."""
+    mean = hood.sum(values.sum(axis=1)) / hood.graph.n_agents
+    sign = 1
+    if is_maximized:
+        sign = -1
+    worst = sign * hood.max((sign * values).max(axis=1))
+    worst[np.isnan(mean)] = np.nan  # A maximum over ranks may drop NaN.
+    return {f"{name}_agents": mean, f"{name}_worst": worst}
+
+
+def select(
+    names: Collection[str],
+    objective: Objective,
+    evaluator: Evaluator | None,
+    maximized: Collection[str],
+    is_isolated: bool,
+) -> list[AgentMetric]:
+    """Return the metrics that compute these columns. The scores of isolated agents also stand for those of their mean."""
+    metrics: list[AgentMetric] = []
+    if objective.x_star is not None:
+        metrics.append(DistanceToOptimum(objective.hood, objective.x_star))
+    if "loss_agents" in names or "loss_worst" in names:
+        metrics.append(LossOnOwnSamples(objective))
+    replaces_mean = is_isolated and any(map(tests_mean, names))
+    if evaluator is not None and (replaces_mean or any(map(tests_agents, names))):
+        metrics.append(ScoresOnTestSet(objective.hood, evaluator, maximized))
+    return metrics
