@@ -36,6 +36,7 @@ class Printer:
         self.quiet, self.experiment = quiet, experiment
         self.live: Any = None
         self.record = RunRecord()
+        self.header_lines: list[str] = []
         self.first = self.total = 0
         self.unit = "round"
         self.training_row: dict[str, float] = {}
@@ -49,11 +50,19 @@ class Printer:
         self.record = upgrade(record)
         self.training_row = {}
         if not self.quiet:
-            print("\n".join(header(self.record, self.experiment)))
+            self._print_header()
             lost = self.record.lost
             if first and not (lost and lost[-1].round == first):
                 print(f"resumed   at round {first}")
         self.count(first, rounds)
+
+    def _print_header(self) -> None:
+        """Print the header. After a restart or a loss of agents, print only the lines that have changed."""
+        lines = header(self.record, self.experiment)
+        for line in lines:
+            if line not in self.header_lines:
+                print(line)
+        self.header_lines = lines
 
     def count(self, first: int, total: int, unit: str = "round") -> None:
         """Start the progress display, with `first` of `total` already done."""

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from decentral.autotune import step_sizes
 from decentral.cli.printing import Printer
 from decentral.storage.run_record import RunRecord
 
@@ -35,6 +36,14 @@ def test_the_header_has_the_settings_and_no_defaults(printed):
     out = printed("--set", "algorithm.compressor.norm='2'")
     assert ": step_size 0.01, dual_step 0.02, compressor quantize(bits=8, norm=2), estimator full\n" in out
     assert "\ntarget    grad_norm_sq 1e-08\n" in out
+
+
+def test_a_restart_prints_only_the_lines_that_change(printed, monkeypatch):
+    monkeypatch.setattr(step_sizes, "choose", lambda *_: step_sizes.Candidate({"step_size": 500.0}))
+    out = printed("--set", "algorithm.step_size=auto", "--set", "rounds=100")
+    labels = [line.split()[0] for line in out.splitlines()]
+    assert labels.count("method") > 1
+    assert labels.count("problem") == labels.count("graph") == labels.count("target") == 1
 
 
 def test_the_folder_is_printed_once(printed):
