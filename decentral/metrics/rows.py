@@ -1,6 +1,6 @@
 """Compute the rows of the trace. The communication for it is not counted as traffic of the method.
 
-`snapshots` keeps the iterates, and `shared_models` averages them. `of_mean` and `of_agents` have a class for each metric.
+`snapshots` keeps the iterates, and `shared_models` averages them. `of_mean` and `of_agents` have the classes of most metrics.
 When to stop is the runner's decision.
 """
 
