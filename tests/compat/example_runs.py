@@ -24,6 +24,15 @@ ADMM = 'algorithm.name = "lt-admm-cc"\n'
 INNER = 'algorithm.name = "lt-admm-cc-inner"\n'
 LEAD = 'algorithm.name = "lead"\n'
 EIGHT_BITS = 'algorithm.compressor = "quantize:8"\n'
+FOUR_BITS = 'algorithm.compressor = "quantize:4"\n'
+TABLE = 'data = { path = "wards.csv", label = "ill", scale = "standard", intercept = true }\n'
+AUTO_ROUNDS = """rounds = "auto"
+graph.topology = "path:3"
+problem.l2 = 1e-3
+target.grad_norm_sq_worst = 1e-10
+record.checkpoint = 4
+algorithm.estimator = "saga"
+"""
 
 NETWORKS = {
     "late-parts": SHORT + WORDS + INNER + EIGHT_BITS + "algorithm.parts = 3\nalgorithm.delay = 2\n",
@@ -31,9 +40,12 @@ NETWORKS = {
 }
 METHODS = {
     "admm-saga": SHORT + IRIS + ADMM + EIGHT_BITS + 'algorithm.estimator = { name = "saga", batch = 2 }\n',
+    "admm-form-a": SHORT + TABLE + ADMM + FOUR_BITS + 'algorithm.form = "A"\n',
+    "admm-relaxed": SHORT + IRIS + ADMM + FOUR_BITS + "algorithm.relaxation = 0.8\n",
     "lead-svrg": SHORT + IRIS + LEAD + 'algorithm.estimator = { name = "svrg", batch = 2, every = 3 }\n',
 }
 OTHERS = {
+    "auto-rounds": AUTO_ROUNDS + TABLE + ADMM + FOUR_BITS + "published = true\n",
     "patience": COMMON + TASK + LEAD + 'rounds = 40\nrecord.best = "test_size"\nrecord.early_stopping = 2\n',
     "repaired": SHORT + TASK + LEAD,
     "study": SHORT + IRIS + LEAD + '[study]\nvary.algorithm.name = ["lead", "nids"]\n',
@@ -43,10 +55,22 @@ LAST_ROUND = 5
 """The stopped runs end after this round, and leave the checkpoint of round 4."""
 
 
+def write_table() -> None:
+    """Write a table with a text column, whose one-hot features are collinear with the intercept."""
+    lines = ["age,ward,ill"]
+    for row in range(60):
+        age = 20 + row * 7 % 53
+        ward = ("east", "north", "west")[row % 3]
+        ill = ("no", "yes")[age + row * 11 % 31 > 60]
+        lines.append(f"{age},{ward},{ill}")
+    Path("wards.csv").write_text("\n".join(lines) + "\n")
+
+
 def write_inputs() -> None:
     """Write the configurations, and copy the code of their tasks from an earlier release."""
     for name, text in (NETWORKS | METHODS | OTHERS).items():
         Path(f"{name}.toml").write_text(text)
+    write_table()
     earlier = unpacked("0.11.0") / "runs"
     for name in ("own.py", "units.py", "words.py"):
         shutil.copy2(earlier / name, name)
@@ -63,6 +87,13 @@ def write_repaired_run() -> None:
         decentral.run("repaired.toml", watch=StopAfter(LAST_ROUND))
     units.write_text(text)
     decentral.run("repaired.toml", accept_changes=True)
+
+
+def write_auto_rounds() -> None:
+    """Leave a run with rounds = "auto" twice: stopped in "results", and at its target in "reached"."""
+    decentral.run(decentral.load("auto-rounds.toml", ["out=reached"]))
+    with suppress(Stopped):
+        decentral.run("auto-rounds.toml", watch=StopAfter(LAST_ROUND))
 
 
 def write_study() -> list:
@@ -90,6 +121,7 @@ def write_runs() -> None:
         decentral.export(finished, best=name == "best")
     decentral.run("patience.toml")
     write_repaired_run()
+    write_auto_rounds()
     expected = {"study": write_study(), "trials": write_tuning()}
     Path("expected.json").write_text(json.dumps(expected) + "\n")
     remove_machine_names()

@@ -200,6 +200,7 @@ DEFAULT_CASES = {
     "gradients": Case((2,), "none", ADMM),
 }
 """For a release without an entry in `CASES`. Like the other tables, it cannot change once an archive has its states."""
+CASES_0_13 = DEFAULT_CASES | {"gradients-form-A": Case((2,), "none", ADMM | {"form": "A"})}
 CASES = {
     "0.2.0": CASES_0_2,
     "0.3.0": CASES_0_3,
@@ -212,6 +213,7 @@ CASES = {
     "0.10.0": CASES_0_10,
     "0.11.0": CASES_0_11,
     "0.12.0": CASES_0_12,
+    "0.13.0": CASES_0_13,
 }
 RESIZED = {
     "0.2.0": {1: [("adamw", 2)], 2: [("adamw", 3), ("sgd", 1)], 3: [("adamw", 2), ("lead", 2)]},

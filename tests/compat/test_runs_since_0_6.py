@@ -151,14 +151,14 @@ def test_a_run_with_another_ending_is_returned_whole(name, entry):
     assert_whole(outcome.record, stored)
 
 
-@OF_0_12
-def test_a_stopped_run_reaches_its_target_in_the_round_of_the_release():
-    reached = stored_folder("reached", "target")
+@pytest.mark.parametrize(("release", "name"), [("0.12.0", "target"), ("0.13.0", "auto-rounds")])
+def test_a_stopped_run_reaches_its_target_in_the_round_of_the_release(name):
+    reached = stored_folder("reached", name)
     watch = FirstRound()
-    outcome = decentral.run("target.toml", resume=True, watch=watch)
+    outcome = decentral.run(f"{name}.toml", resume=True, watch=watch)
     assert watch.first == 4 and outcome.status == stored_record(reached)["status"]
-    assert_close("target", read_trace(outcome.folder), read_trace(reached))
-    assert_close("target", read_final(outcome.folder), read_final(reached))
+    assert_close(name, read_trace(outcome.folder), read_trace(reached))
+    assert_close(name, read_final(outcome.folder), read_final(reached))
 
 
 @OF_0_12
