@@ -121,11 +121,18 @@ def _local_round(searches: Searches, has_open_batch: bool) -> Round:
     balanced = math.sqrt(gap / (curvature.L * curvature.mu))
     length = STRETCH * balanced
     rate = min(balanced * curvature.mu, gap / 4)  # A faster renewal would cost more time than it saves rounds.
+    step_size = 1 / math.sqrt(facts.L * curvature.L)  # The curvature falls from the first to the second.
     noise = LOCAL_MARGIN * facts.L_max * facts.stochastic
+    batch = facts.batch
+    _, most_samples = _size_range(searches)
+    allows_all_samples = _largest_batch(searches) == most_samples
+    if has_open_batch and allows_all_samples and step_size * noise >= most_samples:
+        batch = most_samples  # Smaller batches would need so many more steps that they save nothing.
+        has_open_batch = False
+    if batch >= most_samples:  # The gradients are exact.
+        noise = 0.0
     samples = max(length * noise, _renewal(searches, rate))
 
-    step_size = 1 / math.sqrt(facts.L * curvature.L)  # The curvature falls from the first to the second.
-    batch = facts.batch
     if noise and not has_open_batch:
         step_size = min(step_size, batch / noise)
     is_free = is_auto(method, "step_size")
