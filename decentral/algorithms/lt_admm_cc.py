@@ -5,11 +5,14 @@
     q^z_ij = C(z_ij − s_ij) -> j ;   q^x_i = C(x_i − u_i) -> N_i                          (3)
     ẑ = s + q^z ;  x̂ = u + q^x                    own, and from what was received         (4)
     s ← s + η_s q^z ;  u ← u + η_x q^x            own, and replicas of the neighbors'     (5)
-    z_ij = (ẑ_ij − ẑ_ji)/2 + ρ x̂_j                                                       (6)
+    z_ij = (ẑ_ij − ẑ_ji)/2 + ρ x̂_j + ρ (x_i − x̂_i)                                      (6)
+
+The last term of (6) makes the corrections c_i sum to zero, so that only gradients move the mean model. Forms A and E
+have it if the compressor is unbiased. Without it, x_i is pulled toward x̂_i, which a biased compressor needs to be stable.
 
 Forms, which differ in what is sent and how z is updated. All are exact; they differ under strong compression.
     A   as above with η_s = 1, the paper as we read it
-    B   as A, with η_s = η_x, and x̂_i in place of x_i in (1): the mean is free of compression noise
+    B   as A without that term, with η_s = η_x, and x̂_i in place of x_i in (1): the mean is free of any compression error
     C   own z exact, relaxed: z_ij ← (1 − α) z_ij − α ẑ_ji + 2αρ x̂_j      any ω with α² < 1/(ω(1 + ω))
     D   one payload per arc, C(z_ij − 2ρ x_i − s_ij) : z_ij ← (1 − α) z_ij − α m̂_ji ; half the bytes.
         Where a message is lost, z, s and its replica stay: the form for unreliable networks and time-varying graphs.
@@ -18,6 +21,8 @@ Forms, which differ in what is sent and how z is updated. All are exact; they di
             λ_i = Σ_j (z_ji − z_ij)/2 ← λ_i + αρ Σ_j (x̂_i − x̂_j)                        (7)
             p_i = Σ_j (z_ij + z_ji)/2 ← (1 − 2α) p_i + αρ Σ_j (x̂_i + x̂_j)               (8)
             c_i = ρ d_i x_i − p_i + λ_i                                                   (9)
+        With the last term of (6), p_i gains 2αρ d_i (x_i − x̂_i). If α ≤ 1/2, d_i x_i is then left out of (8) and (9).
+        A larger α keeps it, as a momentum of the mean model that is free of compression error.
 
 With a nonsmooth term h, each step (2) ends with the proximal operator of γ h. This is our variant, without a proof. At its
 fixed points 0 ∈ ∇f_i + ∂h + β c_i/γ and Σ c_i = 0, so they are optimal.
@@ -26,6 +31,7 @@ Symbols    x (n, d) iterate;  z (m, d) z_ij;  u (n + g, d) references of x, own 
            r (m, d) replica of the neighbor's s_ji;  xh (n, d) x̂_i, form B only;  dual, p (n, d) λ and p, form E only
 Parameters local_steps ≥ 1: τ.  step_size > 0: γ.  dual_step > 0: β.  penalty > 0: ρ.  reference_step in (0, 1]: η_x,
            1/(1 + ω) on "auto".  edge_reference: "full" has η_s = 1 in form A, and "damped" η_s = η_x, as forms B to D always have.
+           edge_update: "zero-sum" has the last term of (6), and "plain" leaves it out.
            form: A to E.  relaxation in (0, 1]: α of forms C, D, E.  compressor: C, unbiased.
 Start      z_ij = ρ x_i as in `lt_admm`, and each reference equals what it tracks. `published` keeps this start,
            because the paper's is not known to us.
@@ -34,8 +40,8 @@ Per round  τ gradient estimates; two compressed vectors on each arc (D, E: one)
 Converges  linearly to the optimum for strongly convex f_i with full or variance-reduced gradients; to a neighborhood with SGD.
 Reduces    identity compressor: LT-ADMM, any η, all forms at α = 1/2 (tests/reductions).
 Differs    of the paper we saw only the abstract. A machine-written review of it, a second-hand source, confirms (3), (4) and (5)
-           of form A, with η_s = 1 and the neighbors' replicas. We infer (1), (2) and (6) from LT-ADMM, and the start and the
-           ranges of the parameters are ours. B to E are named variants of ours.
+           of form A, with η_s = 1 and the neighbors' replicas. We infer (1), (2) and (6) from LT-ADMM, whose corrections sum
+           to zero. The start and the ranges of the parameters are ours. B to E are named variants of ours.
 
 References
     Ren, Bastianello, Johansson, Parisini. Jointly computation- and communication-efficient distributed learning.
@@ -65,7 +71,7 @@ from decentral.algorithms.lt_admm import (
     rescale_edges,
     tune,
 )
-from decentral.algorithms.stability import largest_coupling
+from decentral.algorithms.stability import largest_coupling_a, largest_coupling_e, largest_plain_coupling
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
 from decentral.kernels.columns import column_ranges
@@ -106,6 +112,7 @@ class LTADMMCC(Algorithm):
     relaxation: Number = AUTO
     compressor: Codec = PLAIN
     edge_reference: Literal["full", "damped"] = "full"
+    edge_update: Literal["zero-sum", "plain"] = "zero-sum"
     name: ClassVar[str] = "lt-admm-cc"
     label: ClassVar[str] = "LT-ADMM-CC"
     origin: ClassVar[str] = "reading"
@@ -147,6 +154,11 @@ class LTADMMCC(Algorithm):
         relaxation = departures(self, "relaxation") if self.relaxed else ""
         return ", ".join(filter(None, (form, relaxation)))
 
+    def _has_last_term(self, d: int) -> bool:
+        """Return whether (6) has its last term, for a model of d parameters. Without compression, that term is zero."""
+        is_lossy_and_unbiased = bool(self.compressor.omega(d))
+        return self.edge_update == "zero-sum" and self.form in ("A", "E") and is_lossy_and_unbiased
+
     def tuned(self, facts: Facts) -> LTADMMCC:
         omega = variance(self.compressor, facts)
         alpha = 0.5
@@ -158,24 +170,29 @@ class LTADMMCC(Algorithm):
         delay = lag(self.compressor, facts)  # See `lead.formulas`.
         eta /= 1 + delay
         method = replace(self, reference_step=auto(self.reference_step, eta), relaxation=auto(self.relaxation, alpha))
-        c = method._coupling(omega) / (1 + delay / 4)
+        c = method._coupling(omega, facts) / (1 + delay / 4)
         if self.local_steps == 1:  # The step size must then stay below (4 − 3c)/(2L), and the noise lowers that limit.
             c = min(c, max(USUAL_C / (1 + 8 * omega), 0.6 / (1 + omega)))
             facts = replace(facts, L=facts.L * (1 + omega))
         return replace(method, **tune(method, facts, c))
 
-    def _coupling(self, omega: float) -> float:
+    def _coupling(self, omega: float, facts: Facts) -> float:
         """Return the default of c = τ β ρ l_u/2, for a compressor with the relative variance ω."""
         cautious = USUAL_C / (1 + 8 * omega)
         if self.form == "B" or (self.relaxed and self.relaxation > 0.5):
             return cautious
+        if self._has_last_term(facts.d):
+            degree_share = (facts.degree_per_mass or facts.degree_max) / facts.l_u
+            if self.form == "A":
+                return largest_coupling_a(omega, self.reference_step, degree_share, USUAL_C)
+            return largest_coupling_e(omega, self.reference_step, self.relaxation, degree_share, USUAL_C)
         if self.form in ("A", "C"):
             # They compress two vectors. This line was fitted below their limits on a flat loss.
             return min(USUAL_C, max(1.1 - 1.3 * omega, cautious))
-        return largest_coupling(omega, self.reference_step, self.relaxation, USUAL_C)
+        return largest_plain_coupling(omega, self.reference_step, self.relaxation, USUAL_C)
 
     def check(self, facts: Facts) -> list[str]:
-        warnings = check_c(self, facts) + warn_unbiased(self, facts.d)
+        warnings = check_c(self, facts) + self._warn_biased(facts.d)
         omega = variance(self.compressor, facts)
         if self.form in "AB" and omega >= 1:
             warnings.append(
@@ -190,6 +207,16 @@ class LTADMMCC(Algorithm):
                 "reduce relaxation, or compress less"
             )
         return warnings
+
+    def _warn_biased(self, d: int) -> list[str]:
+        compressor = self.compressor
+        if self.form == "B" or not compressor.relative or compressor.omega(d) is not None:
+            return warn_unbiased(self, d)
+        return [
+            f"{compressor.name} is biased, so {self.label} has no convergence proof, and the compression error moves its mean "
+            "model. With one-hot or repeated columns, or more features than samples, the coefficients can be far from the "
+            'optimum even at the target. If they matter, use an unbiased compressor, such as "quantize:4"'
+        ]
 
     def dual_step_excess(self, facts: Facts) -> float:
         """Return the ratio of `dual_step` to the largest one that the step-size search should try with this relaxation."""
@@ -207,7 +234,7 @@ class LTADMMCC(Algorithm):
             dual = np.empty_like(x)
             for columns in column_ranges(u):
                 dual[:, columns] = hood.laplacian(-rho / 2 * u[:, columns])
-            p = rho * hood.degree * x
+            p = self._own_weight(x, hood) * x
             p += dual
             return Sums(x, u, dual, p, memory)
         z = hood.spread(rho * x)
@@ -244,7 +271,13 @@ class LTADMMCC(Algorithm):
         spare = None
         if self.relaxation == 0.5 and not hood.in_user_loop:
             spare = s.p
-        return blend(-1.0, s.p, 1.0, s.dual, self.penalty * hood.degree, s.x, out=spare)  # (9)
+        return blend(-1.0, s.p, 1.0, s.dual, self._own_weight(s.x, hood), s.x, out=spare)  # (9)
+
+    def _own_weight(self, x: Agents, hood: Neighborhood) -> Agents | float:
+        """Return the factor ρ d_i of an agent's own model in (8) and (9), or 0 where that model is left out."""
+        if self._has_last_term(x.shape[1]) and self.relaxation <= 0.5:
+            return 0.0
+        return self.penalty * hood.degree
 
     def _exchange_abc(self, s: State, k: int, hood: Neighborhood) -> None:
         C, eta, rho, alpha = self.compressor, self.reference_step, self.penalty, self.relaxation
@@ -269,6 +302,9 @@ class LTADMMCC(Algorithm):
                 blend(1 - alpha, s.z, -alpha, zh_in, 2 * alpha * rho, xh, hood.head, out=s.z)
             else:
                 blend(0.5, zh, -0.5, zh_in, rho, xh, hood.head, out=s.z)  # (6)
+            if self._has_last_term(s.x.shape[1]):
+                error = blend(1.0, s.x, -1.0, hood.own(xh))
+                blend(1.0, s.z, 0.0, s.z, rho, error, hood.tail, out=s.z)
             if s.xh is not None:
                 s.xh[...] = hood.own(xh)
 
@@ -301,7 +337,10 @@ class LTADMMCC(Algorithm):
                 p = s.p[:, columns]
                 laplacian = hood.laplacian(xh)
                 blend(1.0, dual, alpha * rho, laplacian, out=dual)  # (7)
+                own = hood.own(xh)
+                if self._has_last_term(s.x.shape[1]):
+                    own = s.x[:, columns]
                 # (8): Σ_j (x̂_i + x̂_j) = 2 d_i x̂_i − Σ_j (x̂_i − x̂_j)
-                blend(1 - 2 * alpha, p, -alpha * rho, laplacian, 2 * alpha * rho * hood.degree, hood.own(xh), out=p)
+                blend(1 - 2 * alpha, p, -alpha * rho, laplacian, 2 * alpha * self._own_weight(s.x, hood), own, out=p)
 
         hood.later(receive)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from functools import lru_cache, partial
 from typing import Any
 
@@ -23,9 +24,21 @@ DOUBLINGS = 40
 """`gain` follows an error for 2 to the power of this many rounds."""
 SMALLEST = 1e-6
 """The least fraction of a step size that `largest_stable` returns."""
+SLOW = 0.005
+"""The eigenvalue of a slow mode, as a share of the largest one."""
 
 Round = Callable[..., tuple[Sequence[Any], Any]]
-"""One round of a mode. It takes the message's error and the variables, and returns the new variables and what it compresses."""
+"""One round of a mode. It takes the message's error and the variables, and returns the new variables and what it compresses.
+
+What it compresses is one value, or a tuple of values whose squares add up.
+"""
+
+
+class Message(Enum):
+    """The two messages of form A of LT-ADMM-CC."""
+
+    MODEL = auto()
+    EDGE = auto()
 
 
 def typical_variance(compressor: Any, d: int) -> float:
@@ -38,11 +51,12 @@ def gain(one_round: Round, variables: int) -> float:
     new, compressed = one_round(*np.eye(1 + variables))
     effect = np.array(new)[:, 0]
     transition = np.array(new)[:, 1:]
+    observed = np.atleast_2d(compressed)[:, 1:]
     squares = np.outer(effect, effect)
     for _ in range(DOUBLINGS):
         size = abs(transition).max()
         if size < 1e-6:
-            return float(compressed[1:] @ squares @ compressed[1:])
+            return float(np.trace(observed @ squares @ observed.T))
         if size > 1e12:
             break
         squares = squares + transition @ squares @ transition.T
@@ -88,8 +102,78 @@ def largest_mixing(omega: float, reference_step: float, dual_step: float, moment
 
 
 @lru_cache(maxsize=256)
-def largest_coupling(omega: float, reference_step: float, relaxation: float, most: float) -> float:
+def largest_coupling_e(
+    omega: float, reference_step: float, relaxation: float, degree_share: float, most: float
+) -> float:
     """Return the largest c = τ β ρ l_u/2, up to `most`, for form E of LT-ADMM-CC with a relaxation α ≤ 1/2.
+
+    `degree_share` is the largest degree divided by l_u.
+    """
+
+    def one_round(eigenvalue: float, error: Any, x: Any, u: Any, dual: Any, p: Any) -> tuple[Sequence[Any], Any]:
+        x = x - (dual - p)
+        estimate = x + error
+        new_u = u + reference_step * (estimate - u)
+        new_dual = dual + relaxation * eigenvalue * estimate
+        new_p = (1 - 2 * relaxation) * p - relaxation * eigenvalue * estimate
+        return (x, new_u, new_dual, new_p), x - u
+
+    def gain_at(c: float) -> float:
+        return _graph_gain(lambda share: gain(partial(one_round, 2 * c * share), 4), degree_share)
+
+    return largest_stable(gain_at, omega, most)
+
+
+@lru_cache(maxsize=256)
+def largest_coupling_a(omega: float, reference_step: float, degree_share: float, most: float) -> float:
+    """Return the largest c = τ β ρ l_u/2, up to `most`, for form A of LT-ADMM-CC.
+
+    An error in either message enlarges both, so the gain is the largest eigenvalue of a 2 × 2 matrix. The graph has the
+    degree 2 here, because an error on an edge does the most harm if no short cycle passes through that edge.
+    """
+
+    def one_round(source: Message, effect: Message, c: float, share: float, error: Any, *variables: Any) -> Any:
+        x, u, z, across, step = variables  # z_ij has the part ρ z (x_i − x_j) of a mode x.
+        per_degree = share / degree_share  # the eigenvalue divided by the degree
+        new_x = x - 2 * c * share * (x / 2 - z)
+        estimate = new_x
+        if source is Message.MODEL:
+            estimate = new_x + error
+        else:
+            z = z + error / math.sqrt(4 * per_degree)
+        new_u = u + reference_step * (estimate - u)
+        new_across = new_x / 2 - estimate
+        new_variables = (new_x, new_u, z + new_across, new_across, new_x - x)
+        if effect is Message.MODEL:
+            return new_variables, new_x - u
+        # z_ij − s_ij has one part that changes its sign with the arc's direction, and one that does not.
+        return new_variables, (math.sqrt(2 * per_degree) * across, math.sqrt(max(1 - per_degree / 2, 0)) * step)
+
+    def gain_between(source: Message, effect: Message, c: float) -> float:
+        return _graph_gain(lambda share: gain(partial(one_round, source, effect, c, share), 5), degree_share)
+
+    def gain_at(c: float) -> float:
+        gains = np.array([[gain_between(source, effect, c) for source in Message] for effect in Message])
+        if not np.isfinite(gains).all():
+            return math.inf
+        gains[1, 1] += 1 / 2  # (6) drops the mean of the errors of an edge's two arcs, so it is sent again.
+        return float(abs(np.linalg.eigvals(gains)).max())
+
+    return largest_stable(gain_at, omega, most)
+
+
+def _graph_gain(gain_of_mode: Callable[[float], float], degree_share: float) -> float:
+    """Return a bound on an agent's gain, from the gain of a mode as a function of its eigenvalue divided by l_u.
+
+    An agent's gain is a weighted mean over the modes, and its degree is the same mean of their eigenvalues. The gain is
+    convex in the eigenvalue, so the worst case has all weight on the slowest and the fastest mode.
+    """
+    return (1 - degree_share) * gain_of_mode(SLOW) + degree_share * gain_of_mode(1.0)
+
+
+@lru_cache(maxsize=256)
+def largest_plain_coupling(omega: float, reference_step: float, relaxation: float, most: float) -> float:
+    """Like `largest_coupling_e`, for form E without the last term of its equation (6).
 
     A mode has a degree and an eigenvalue of the Laplacian, here both times τ β ρ, and a graph has the mean gain of its modes.
     The extremes are a bipartite graph, whose degree is l_u/2, and a clique, whose degree is l_u.

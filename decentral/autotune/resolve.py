@@ -167,6 +167,7 @@ def kept_parameters(e: Experiment, method: Any, checkpoint: Checkpoint | None) -
         kept.setdefault("gains", "block")  # the recursion of releases up to 0.8.0
     if isinstance(method, algorithms.load("lt-admm-cc")):
         kept.setdefault("edge_reference", "damped")  # the recursion of releases up to 0.9.0
+        kept.setdefault("edge_update", "plain")  # the recursion of releases up to 0.13.0
     if isinstance(method, algorithms.load("diloco")):
         kept.setdefault("evaluate", "mean")  # the model of releases up to 0.9.0
     return kept

@@ -63,6 +63,7 @@ METHODS = [
     ("lt-admm-cc", {}),
     *(("lt-admm-cc", {"form": form}) for form in "ABCD"),
     ("lt-admm-cc", {"relaxation": 0.75}),
+    *(("lt-admm-cc", {"form": form, "edge_update": "plain"}) for form in "AE"),
     ("lead", {}),
     ("lead", {"local_steps": 5, "dual_step": 4.0}),
     ("cedas", {"momentum": 0.6}),
@@ -115,6 +116,13 @@ def test_defaults_are_within_a_factor_of_the_limit(name, key, compressor):
     hood = hood_of(nx.complete_graph(12))
     method = tuned(hood, name, compressor)
     assert shrinkage(hood, replace(method, **{key: 2.5 * getattr(method, key)})) > 1
+
+
+@pytest.mark.parametrize("form", "AE")
+def test_the_dual_step_is_within_a_factor_of_the_limit_on_a_ring(form):
+    hood = hood_of(nx.cycle_graph(8))
+    method = tuned(hood, "lt-admm-cc", "eden:1", form=form)
+    assert shrinkage(hood, replace(method, dual_step=2.5 * method.dual_step), 500) > 1
 
 
 def test_a_given_relaxation_lowers_the_dual_step_at_a_hub():

@@ -75,7 +75,7 @@ def test_trackers_average_to_the_mean_gradient(name: str) -> None:
 
 @pytest.mark.parametrize("form", "AB")
 def test_edge_variables_sum_to_what_was_sent(form: str) -> None:
-    """z_ij + z_ji = ρ (x̂_i + x̂_j); with η = 1, u holds x̂ after the round."""
+    """Without the last term of (6), z_ij + z_ji = ρ (x̂_i + x̂_j); with η = 1, u holds x̂ after the round."""
     hood = hood_of(GRAPHS["random"])
 
     def each(s: object, k: int) -> None:
@@ -83,17 +83,37 @@ def test_edge_variables_sum_to_what_was_sent(form: str) -> None:
         expected = hood.spread(hood.own(xh)) + hood.heads(xh)
         np.testing.assert_allclose(s.z + s.z[hood.graph.reverse], expected, atol=3e-15)
 
-    run(make("lt-admm-cc", form=form, reference_step=1.0), 60, hood=hood, each=each)
+    run(make("lt-admm-cc", form=form, reference_step=1.0, edge_update="plain"), 60, hood=hood, each=each)
+
+
+@pytest.mark.parametrize("codec", [Q4, RandK(k=2)], ids=["quantize", "rand-k"])
+@pytest.mark.parametrize(("form", "relaxation"), [("A", 0.5), ("E", 0.5), ("E", 0.2), ("E", 0.8)])
+def test_the_corrections_of_lt_admm_cc_sum_to_zero(form: str, relaxation: float, codec: object) -> None:
+    """Over-relaxed, their sum is the momentum Σ c ← (1 − 2α)(Σ c + ρ Σ d_i Δx_i), which it also is without compression."""
+    problem, hood = p100(), hood_of(GRAPHS["random"])
+    gamma, beta, rho = 0.1, 0.004, 1.5
+    keys = {"form": form, "relaxation": relaxation, "compressor": codec, "reference_step": 0.4, "penalty": rho}
+    m = algorithms.load("lt-admm-cc")(step_size=gamma, dual_step=beta, local_steps=1, **keys)
+    oracle = Oracle(problem, Full(), hood.agents)
+    s = m.init(np.random.default_rng(0).normal(size=(10, 5)), hood, oracle)
+    expected = np.zeros(5)
+    for k in range(40):
+        before = s.x.copy()
+        s = m.round(s, k, hood, oracle)
+        corrections = (before - gamma * gradient(problem, before) - s.x) / beta
+        np.testing.assert_allclose(corrections.sum(axis=0), expected, atol=1e-11)
+        assert k == 0 or np.abs(corrections).max() > 0.1
+        if relaxation > 0.5:
+            expected = (1 - 2 * relaxation) * (expected + rho * (hood.degree * (s.x - before)).sum(axis=0))
 
 
 @pytest.mark.parametrize("form", "ABE")
-def test_mean_recursion_of_lt_admm_cc(form: str) -> None:
+def test_mean_recursion_of_the_plain_edge_update(form: str) -> None:
     """Σ x⁺ = Σ x − γ Σ_t Σ g + τβρ Σ d_i (x̂_i − x_i), form B without the last term (one local step here)."""
     problem, hood = p100(), hood_of(GRAPHS["random"])
     gamma, beta = 0.1, 0.01
-    m = make(
-        "lt-admm-cc", form=form, reference_step=1.0, step_size=gamma, dual_step=beta, local_steps=1, relaxation=0.5
-    )
+    steps = {"reference_step": 1.0, "step_size": gamma, "dual_step": beta, "local_steps": 1, "relaxation": 0.5}
+    m = make("lt-admm-cc", form=form, edge_update="plain", **steps)
     oracle = Oracle(problem, Full(), hood.agents)
     s = m.init(np.zeros((10, 5)), hood, oracle)
     noise = 0.0
@@ -122,7 +142,7 @@ def test_sums_stand_for_the_edge_variables_of_form_e() -> None:
     """(7), (8): the sums of z_ij, as both ends of an edge run them, to rounding; for unequal degrees, α < 1/2 and η < 1."""
     hood, alpha, rho = hood_of(GRAPHS["random"]), 0.3, 1.5
     z, reference = np.zeros((hood.m, 5)), np.zeros((10, 5))
-    m = make("lt-admm-cc", form="E", relaxation=alpha, penalty=rho, reference_step=0.6)
+    m = make("lt-admm-cc", form="E", relaxation=alpha, penalty=rho, reference_step=0.6, edge_update="plain")
 
     def each(s: object, k: int) -> None:
         nonlocal z, reference
@@ -146,7 +166,8 @@ def test_fixed_point_of_lt_admm_cc(form: str) -> None:
     X = np.repeat(star[None], 10, axis=0)
     np.testing.assert_allclose(s.x, X, atol=1e-13)
     if form == "E":
-        total, both = s.p - s.dual, 2 * s.p
+        p = s.p + hood.degree * X  # The state leaves this term out.
+        total, both = p - s.dual, 2 * p
     else:
         total, both = hood.total(s.z), hood.total(s.z + s.z[hood.graph.reverse])
         np.testing.assert_allclose(s.z + s.z[hood.graph.reverse], 2 * hood.spread(X), atol=1e-12)

@@ -139,6 +139,7 @@ EDITS = {
         {"algorithm.parts": 1},
         {"algorithm.gains": "block"},
         {"algorithm.delay": 2},
+        {"algorithm.edge_update": "plain"},
         {"algorithm.estimator": {"name": "saga", "sampling": "smoothness"}},
         {"algorithm.exchange": "mean", "algorithm.outer_momentum": 0.5, "graph.topology": "complete"},
     ],

@@ -11,7 +11,7 @@ from scipy.special import expit
 
 import decentral
 from decentral import kernels
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, RunWarning
 from decentral.metrics.objective import Objective
 from decentral.neighborhood.ranks import Ranks
 from decentral.report.comparison import compared
@@ -73,6 +73,30 @@ def test_given_keys_and_a_published_single_step_are_kept(tmp_path, method, kept)
 
 
 @pytest.mark.skipif(kernels.c is None, reason=kernels.why)
+@pytest.mark.parametrize("method", [{}, {"estimator": {"name": "saga", "batch": 6}}], ids=["open", "given"])
+def test_a_batch_of_all_samples_takes_no_steps_for_its_noise(tmp_path, method):
+    wide = np.random.default_rng(0).normal(size=(30, 600))
+    labels = np.arange(30) % 2
+    parameters = decentral.setup(job(tmp_path, method, data=(wide, labels, np.arange(30) // 6))).parameters
+    assert parameters["estimator"]["batch"] == 6
+    assert parameters["local_steps"] < 1000
+
+
+@pytest.mark.parametrize("form", "AE")
+def test_compression_leaves_no_error_in_flat_directions(tmp_path, form):
+    repeated = np.hstack([X, X[:, :2]])
+    method = {"form": form, "compressor": "quantize:4"}
+    outcome = decentral.run(job(tmp_path, method, data=(repeated, Y, OWNERS), weighting="equal"))
+    mean = outcome.x.mean(axis=0)
+    assert outcome.status == "target" and len(outcome.record["attempts"]) == 1
+    np.testing.assert_allclose(mean[-2:], mean[:2], rtol=1e-9)
+
+
+def test_a_biased_compressor_is_warned_of_with_its_effect_and_remedy(tmp_path):
+    with pytest.warns(RunWarning, match="top-k is biased.*coefficients can be far from the optimum.*quantize:4"):
+        decentral.run(job(tmp_path, {"compressor": "top-k:6"}, target={WORST: 1e-3}))
+
+
 def test_without_the_kernel_steps_are_fewer_and_batches_larger(tmp_path, monkeypatch):
     compiled = decentral.setup(job(tmp_path))
     monkeypatch.setattr(kernels, "c", None)

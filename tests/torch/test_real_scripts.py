@@ -222,6 +222,7 @@ def test_calls_and_states_of_release_0_9():
     with joined(seeded(), algorithm="lt-admm-cc", form="A", compressor="eden:2")[1] as peers:
         state = peers.state_dict()
         assert peers._training.engine.method.edge_reference == "full"
+        assert peers._training.engine.method.edge_update == "plain"
         del state["entry_gains"]  # Release 0.10.0 has added it.
         peers.load_state_dict(state)
         assert peers._training.engine.method.edge_reference == "damped"
