@@ -276,6 +276,8 @@ def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
         return losses(agents, math.ceil(samples * facts.d / MAX_DATA_ENTRIES))
     wide: Any = losses(agents, math.ceil(2 * samples * columns / MAX_DATA_ENTRIES))
     X = wide.X
+    if wide.has_free_intercept:  # Its column must stay apart from the penalized ones.
+        X = X[:, :-1]
     if len(X) <= MAX_COLUMNS:  # the span of the samples
         values, vectors = np.linalg.eigh(X @ X.T)
         X = vectors * np.sqrt(np.maximum(values, 0.0))
@@ -284,6 +286,8 @@ def reduced_problem(losses: Losses, kind: Any, facts: Facts) -> Problem:
         Q = X.T @ np.linalg.qr(X @ (X.T @ (X @ Q)))[0]
         values, vectors = np.linalg.eigh(Q.T @ Q)
         X = X @ Q @ (vectors / np.sqrt(np.maximum(values, 1e-12 * values[-1])))
+    if wide.has_free_intercept:
+        X = np.column_stack((X, wide.X[:, -1]))
     # Fewer columns make a loss flatter, and fewer samples make it steeper. Rescale it to the smoothness of all data.
     L = objective(_replaced(wide, X=X)).constants()[0].max()
     narrow: Problem = _replaced(wide, X=X * math.sqrt((facts.L - wide.l2) / max(L - wide.l2, 1e-300)))
@@ -321,7 +325,11 @@ def _sketched(losses: Losses, kind: Any, facts: Facts) -> Problem:
         wide = subsample(wide, math.ceil(2 * wide.X.nnz * (facts.d // columns) / MAX_DATA_ENTRIES))
     if columns > width:
         draws = (2 * width * Key(0, Purpose.TEST, 4, np.arange(1)).uniform(columns)[0]).astype(np.int32)
-        hashing = (1.0 - 2 * (draws % 2), draws // 2 % width, np.arange(columns + 1, dtype=np.int32))
+        places = draws // 2 % width
+        if wide.has_free_intercept:  # It keeps the last column to itself.
+            places %= width - 1
+            places[-1] = width - 1
+        hashing = (1.0 - 2 * (draws % 2), places, np.arange(columns + 1, dtype=np.int32))
         sketch = csr_array(hashing, shape=(columns, width))
         wide = _replaced(wide, X=sparse.applied(wide.X, lambda rows: rows @ sketch))
         L = objective(wide).constants()[0].max()

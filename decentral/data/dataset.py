@@ -19,6 +19,8 @@ from decentral.state import Array
 
 USE_TASK = "use decentral.torch.Task (problem.task)"
 """The remedy for data and models that do not fit into arrays."""
+FREE = "free"
+"""The value of data.intercept that exempts the intercept from the penalty."""
 SCALES = ("none", "standard", "unit", "maxabs")
 """In this order: no scaling, columns with mean 0 and variance 1, rows with norm 1, columns with largest magnitude 1."""
 
@@ -180,7 +182,7 @@ def prepare(
     classes: Sequence[Any] | None = None,
     rows: int | None = None,
     scale: str = "none",
-    intercept: bool = False,
+    intercept: bool | str = False,
     test: float | None = None,
     public: float | None = None,
     seed: int = 0,
@@ -195,7 +197,7 @@ def prepare(
         public: The fraction or number of the remaining rows that all agents share.
         rows: How many of the remaining rows to keep for training.
         scale: One of `SCALES`. Its statistics come from the training rows.
-        intercept: Whether to append a column of ones.
+        intercept: Whether to append a column of ones. "free" does so too.
         seed: The seed with which rows are drawn.
     """
     _check_options(raw, classes, scale, intercept)
@@ -223,7 +225,7 @@ def prepare(
     owner, group = (a if a is None else a[keep[:count]] for a in (raw.owner, raw.group))
     if len(names) == 2 and not raw.alphabet:
         y = 2.0 * y - 1.0
-    features = _features(raw, scale, intercept, count)
+    features = _features(raw, scale, bool(intercept), count)
     X = features.X
     if is_array and isinstance(X, lazy.Rows):
         limits.require(X.dtype.itemsize * X.size, "a scaled copy of the samples", "Keep a part of them with data.rows")
@@ -247,11 +249,16 @@ def prepare(
     return found
 
 
-def _check_options(raw: Raw, classes: Sequence[Any] | None, scale: str, intercept: bool) -> None:
+def check_intercept(intercept: object) -> None:
+    """Raise DataError unless this is a value of data.intercept."""
+    if not isinstance(intercept, bool) and intercept != FREE:
+        raise DataError(f'data.intercept = {intercept!r}: give true or false, or "{FREE}" for one without a penalty')
+
+
+def _check_options(raw: Raw, classes: Sequence[Any] | None, scale: str, intercept: bool | str) -> None:
     if scale not in SCALES:
         raise DataError(unknown("data.scale", scale, SCALES))
-    if not isinstance(intercept, bool):
-        raise DataError(f"data.intercept = {intercept!r}: give true or false")
+    check_intercept(intercept)
     if raw.regression and classes is not None:
         raise DataError("data.classes chooses among classes, but this data has regression targets")
 

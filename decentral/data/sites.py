@@ -17,7 +17,18 @@ from msgspec.structs import replace
 from decentral.data import agreement, doubts, lazy, limits, pixels, rank_samples, scratch, sparse
 from decentral.data.agreement import Summary, spelled
 from decentral.data.columns import TRUTH
-from decentral.data.dataset import SCALES, Dataset, Raw, _encode, _held_out, _scaled, divided, stored, with_ones
+from decentral.data.dataset import (
+    SCALES,
+    Dataset,
+    Raw,
+    _encode,
+    _held_out,
+    _scaled,
+    check_intercept,
+    divided,
+    stored,
+    with_ones,
+)
 from decentral.data.nodes import Nodes, plain
 from decentral.data.rank_samples import is_per_rank
 from decentral.data.site_paths import AGENT, FILE_KEYS, file_of, is_pattern, spellings
@@ -63,8 +74,9 @@ def check(table: Mapping[str, Any]) -> None:
     else:
         _check_file_keys(table)
     for key, value in table.items():
-        if key in ("intercept", "sparse", "regression") and not isinstance(value, bool):
+        if key in ("sparse", "regression") and not isinstance(value, bool):
             raise DataError(f"data.{key} = {value!r}: give true or false")
+    check_intercept(table.get("intercept", False))
     if table.get("scale", "none") not in SCALES:
         raise DataError(unknown("data.scale", table["scale"], SCALES))
     test = table.get("test", 0)

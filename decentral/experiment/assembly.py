@@ -11,6 +11,7 @@ from msgspec.structs import asdict, replace
 
 from decentral import data, logs, problems
 from decentral.data import lazy, scratch, sparse
+from decentral.data.dataset import FREE
 from decentral.data.nodes import BY_NAME, Nodes
 from decentral.data.sites import Shares
 from decentral.errors import ConfigError, DataError, listed
@@ -199,7 +200,10 @@ class Data(Struct, eq=False):
         samples = data.partition(dataset, self.owner, own, every, experiment.dtype, in_file)
         for array in sparse.arrays(dataset.X):
             scratch.release_pages(array)
-        found = problems.OwnData(own, experiment.seed, experiment.dtype, *samples, len(dataset.classes))
+        is_free = has_free_intercept(experiment)
+        found = problems.OwnData(
+            own, experiment.seed, experiment.dtype, *samples, len(dataset.classes), has_free_intercept=is_free
+        )
         problem = problems.build(experiment.problem, found)
         problem.public = self.public(experiment)
         return problem
@@ -239,14 +243,21 @@ class Data(Struct, eq=False):
         dataset = self.dataset
         test = len(dataset.test[1]) if dataset.test else 0
         holdings = self.shares.agents if self.shares else data.summary(dataset, self.owner)
+        intercept = dataset.parameters.get("intercept")
+        if intercept == FREE:
+            intercept = True
         return DataFacts(
             name=dataset.name, rows=self.rows, test=self.shares.test_rows if self.shares else test,
             public=len(dataset.public[1]) if dataset.public else 0, features=dataset.X.shape[1],
             columns=[*dataset.columns], text=dataset.text, inputs=[*dataset.inputs], first_reader=self.first_reader,
-            scale=dataset.parameters.get("scale"), intercept=dataset.parameters.get("intercept"),
+            scale=dataset.parameters.get("scale"), intercept=intercept,
             source=dataset.source, split=self.split, classes=[*dataset.classes],
             agents=[Holding.of(holding) for holding in holdings],
         ).content  # fmt: skip
+
+
+def has_free_intercept(experiment: Experiment) -> bool:
+    return bool(experiment.data.get("intercept") == FREE)
 
 
 def needs_dense(experiment: Experiment) -> str:

@@ -13,7 +13,7 @@ typedef struct {
     const int64_t *ptr, *batch;
     const uint32_t *places;
     int64_t S, n, d, B, width, classes, loss; /* loss: SQUARES, LOGISTIC, or of the softmax of so many classes */
-    int renew;
+    int renew, free_intercept; /* free_intercept: l2 leaves out the last column */
     double l2;
     void *table, *mean, *coef, *out;
     int64_t agent; /* that all threads share */
@@ -124,7 +124,7 @@ FUNCTION(glm_combine) { /* out[i] = Σ_h coef[h] a_h, in the order of the sample
 FUNCTION(glm_estimate) { /* `Problem.estimate`, agent by agent, so that its samples are read from memory once */
     Model m = NEW_MODEL;
     int64_t columns = ANY, kept = ANY;
-    TAKE(MODEL, IN(m.x, &m.n, &columns), IN(m.y, &m.S), IN(m.loss), IN(m.l2), MAYBE_OUT(m.table, &kept),
+    TAKE(MODEL, IN(m.x, &m.n, &columns), IN(m.y, &m.S), IN(m.loss), IN(m.l2), IN(m.free_intercept), MAYBE_OUT(m.table, &kept),
          MAYBE_OUT(m.mean, &m.n, &columns), IN(m.renew), OUT(m.out, &m.n, &columns), PLACES);
     NEED(is_model(call, &m, columns, ANY) && (!m.table || kept == m.S * m.classes), "a table of another size");
     NEED(!m.renew || (m.table && m.mean), "nothing to renew");
@@ -383,6 +383,7 @@ CLONES static void NAME(finish)(const Model *m, int64_t r, int64_t begin, int64_
         for (int64_t k = begin; k < end; k++) g[k] = g[k] / counted + mean[k];
     else
         for (int64_t k = begin; k < end; k++) g[k] /= counted;
+    if (m->free_intercept && end == m->d) end--;
     if (l2)
         for (int64_t k = begin; k < end; k++) g[k] += l2 * x[k];
 }

@@ -28,6 +28,7 @@ def minibatch_estimate(
     mean: Array | None,
     renew: bool,
     out: Array,
+    free_intercept: bool = False,
 ) -> None:
     """Write `Problem.estimate` to `out`. It agrees with the CPU up to rounding.
 
@@ -40,6 +41,7 @@ def minibatch_estimate(
         weights: The factor on each drawn gradient, shape (n, B), or None for ones.
         x: The models, shape (n, outputs · features).
         table: The stored coefficients, shape (S, outputs), or None.
+        free_intercept: Whether `l2` leaves out the weights of the last feature.
     """
     n, d = _rows_of(x, mean, out)
     char = x.dtype.char
@@ -78,5 +80,6 @@ def minibatch_estimate(
         gpu._launch(f"minibatch_chunks<{real}>", _ceil(n * chunks * d, THREADS), *draws, np.int64(chunk))
 
     blocks = _ceil(max(out.size, fresh.size), THREADS)
+    penalty = x.dtype.type(l2), np.int32(free_intercept)
     memory = table, mean, np.int32(renew)
-    gpu._launch(f"minibatch_finish<{real}>", blocks, *draws, fresh, counts, x, x.dtype.type(l2), *memory, out)
+    gpu._launch(f"minibatch_finish<{real}>", blocks, *draws, fresh, counts, x, *penalty, *memory, out)

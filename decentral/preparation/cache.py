@@ -10,6 +10,7 @@ import numpy as np
 from decentral import problems
 from decentral.data import sparse
 from decentral.experiment import Experiment
+from decentral.experiment.assembly import has_free_intercept
 from decentral.experiment.graphs import topologies
 from decentral.graph import Graph, MixingMatrix
 from decentral.neighborhood.ranks import Ranks
@@ -78,5 +79,5 @@ def cache_for(e: Experiment, ranks: Ranks) -> Cache:
         return Cache()
     if _last.setting != e.setting:
         _last.previous = None
-        _last = Cache(e.setting, (e.problem, e.dtype, e.gone, e.weights_by_samples), _last)
+        _last = Cache(e.setting, (e.problem, e.dtype, e.gone, e.weights_by_samples, has_free_intercept(e)), _last)
     return _last

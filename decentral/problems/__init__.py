@@ -12,6 +12,7 @@ from decentral.errors import ConfigError, unknown_key
 from decentral.first_keys import drop_new_defaults
 from decentral.problems import nonsmooth
 from decentral.problems.base import FILLED, OwnData, Problem, gradient
+from decentral.problems.intercept import NonsmoothOfWeights
 from decentral.problems.kind import ProblemKind
 from decentral.problems.neural import NeuralKind, NeuralProblem
 from decentral.registry import Registry, construct, named
@@ -27,6 +28,7 @@ _REGISTRY = Registry("problem", "problem.name", {
     "task": "decentral.networks.task_problem:TaskProblem",
 }, Problem)  # fmt: skip
 NAMES = tuple(_REGISTRY.known)
+_LINEAR = ("logistic", "nonconvex-logistic", "least-squares", "softmax")
 _KINDS = {"torch": "decentral.networks.array_kind:ArrayKind", "task": "decentral.networks.task_kind:TaskKind"}
 __all__ = ["NAMES", "OwnData", "Problem", "build", "gradient", "keys_of", "load", "resolved", "takes_sparse"]
 __getattr__ = _REGISTRY.attribute  # from decentral.problems import Logistic
@@ -84,12 +86,25 @@ def build(table: dict[str, Any], own: OwnData) -> Problem:
     kind = load(values.pop("name"))
     term = pop_nonsmooth(kind, values)
     keys = keys_of(kind, values)
+    if own.has_free_intercept:
+        if not can_free_intercept(kind):
+            raise ConfigError(
+                f'data.intercept = "free" works with the problems {", ".join(_LINEAR)}, '
+                f'but the problem is "{table["name"]}": give true or false'
+            )
+        if term is not None:
+            term = NonsmoothOfWeights(**term.given(), features=own.X.shape[1])
     if is_sparse(own.X):
         kind = _sparse_kinds().get(kind, kind)
     problem: Problem = kind.build(own, keys)
     if term is not None:
         problem.nonsmooth_term = term
     return problem
+
+
+def can_free_intercept(kind: Any) -> bool:
+    """Whether this class is a built-in linear model. A subclass may apply its penalty in any of its methods."""
+    return any(kind in pair for pair in _sparse_kinds().items())
 
 
 def takes_sparse(kind: Any) -> bool:

@@ -36,6 +36,7 @@ class OwnData(Struct, frozen=True, eq=False):
         everybody: The number of agents on all ranks.
         split: The value of `data.split`, for a problem that brings its own samples.
         source: What such a problem has loaded; see `ProblemKind.load`.
+        has_free_intercept: Whether the last feature is a column of ones whose weights no penalty applies to.
     """
 
     agents: Array
@@ -48,9 +49,10 @@ class OwnData(Struct, frozen=True, eq=False):
     everybody: int = 0
     split: str | dict[str, Any] | None = None
     source: Any = None
+    has_free_intercept: bool = False
 
 
-FILLED = ("X", "y", "ptr", "classes")
+FILLED = ("X", "y", "ptr", "classes", "has_free_intercept")
 """The fields of a problem that are filled from its data. All others are keys of [problem]."""
 
 

@@ -54,7 +54,7 @@ class DeviceSamples:
             l2 = problem.l2
         g: Agents = device.empty(x.shape, dtype)
         model = problem.X, self.targets, problem.counts(x), self.loss, l2
-        device.minibatch_estimate(*model, samples, weights, x, table, mean, renew, g)
+        device.minibatch_estimate(*model, samples, weights, x, table, mean, renew, g, problem.has_free_intercept)
         if not self.is_ridge:
             g += problem.regularizer(x)
         return g

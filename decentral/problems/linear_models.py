@@ -18,6 +18,7 @@ from decentral.data.sparse import squared_norms
 from decentral.errors import ProblemError, listed
 from decentral.problems.base import Problem, eigenvalues, largest_eigenvalue, samples_of, sizes_of, softmax
 from decentral.problems.device_samples import DeviceSamples, device_samples_of
+from decentral.problems.intercept import convexity_of_ridge, penalized
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.state import Agents, Array, Samples
 
@@ -45,6 +46,7 @@ class LinearModel(Problem):
         y: The targets, shape (S,).
         ptr: Offsets, shape (n + 1,). The samples of local agent i are `ptr[i]:ptr[i + 1]`.
         l2: The weight λ of the regularizer r(x) = (λ/2)‖x‖².
+        has_free_intercept: Whether the regularizer leaves out the weight of the last feature.
 
     Raises:
         ProblemError: If an agent has no samples.
@@ -55,6 +57,7 @@ class LinearModel(Problem):
     y: Samples
     ptr: Array
     l2: float = 0.1
+    has_free_intercept: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = ""
     convex: ClassVar[bool] = True
     arrays: ClassVar[tuple[str, ...]] = ("X", "y")
@@ -169,7 +172,8 @@ class LinearModel(Problem):
         X, places = self._samples
         g = np.empty((self.n, self.d), self.X.dtype)
         ridge = self._is_ridge
-        arguments = (np.ascontiguousarray(x), self.y, self._logistic, self.l2 if ridge else 0.0, table, mean, renew)
+        penalty = (self.l2 if ridge else 0.0, self.has_free_intercept)
+        arguments = (np.ascontiguousarray(x), self.y, self._logistic, *penalty, table, mean, renew)
         kernels.c.glm_estimate(X, self.ptr, index, *arguments, g, places)
         if not ridge:
             g += self.regularizer(x)
@@ -201,9 +205,10 @@ class LinearModel(Problem):
         return out
 
     def regularizer(self, x: Agents) -> Agents | float:
-        return self.l2 * x if self.l2 else 0.0
+        return self.l2 * penalized(self, x) if self.l2 else 0.0
 
     def penalty(self, points: Array) -> Array:
+        points = penalized(self, points)
         return 0.5 * self.l2 * np.einsum("kd,kd->k", points, points)
 
     def _sample_weights(self) -> Samples:
@@ -258,7 +263,7 @@ class LinearModel(Problem):
         return sum(kernels.each(of_part, self._parts()), self.n * self.penalty_hessian(point))
 
     def penalty_hessian(self, point: Array) -> Array:
-        return self.l2 * np.eye(self.d, dtype=self.X.dtype)
+        return self.l2 * penalized(self, np.eye(self.d, dtype=self.X.dtype))
 
     def outputs(self, x: Agents, X: Array) -> Array:
         return np.matmul(X, x[:, :, None])
@@ -267,7 +272,7 @@ class LinearModel(Problem):
         grams = [self._gram(s) for s in self.slices()]
         smooth = np.array([self.largest_curvature * largest_eigenvalue(g) for g in grams]) + self.l2
         single = np.maximum.reduceat(self.sample_smoothness(), self.ptr[:-1]) + self.l2
-        return smooth, np.full(self.n, self.l2), single
+        return smooth, np.full(self.n, convexity_of_ridge(self)), single
 
     def _gram(self, samples: slice) -> Array:
         """Return Σ_h a_h a_hᵀ / m over these m samples, or a smaller matrix with the same nonzero eigenvalues."""
@@ -357,13 +362,15 @@ class NonconvexLogistic(Logistic):
     convex: ClassVar[bool] = False
 
     def regularizer(self, x: Agents) -> Agents | float:
+        x = penalized(self, x)
         return self.l2 * 2 * x / (1 + x * x) ** 2
 
     def penalty(self, points: Array) -> Array:
+        points = penalized(self, points)
         return self.l2 * (points**2 / (1 + points**2)).sum(axis=1)
 
     def penalty_hessian(self, point: Array) -> Array:
-        return self.l2 * np.diag((2 - 6 * point**2) / (1 + point**2) ** 3)
+        return self.l2 * np.diag(penalized(self, (2 - 6 * point**2) / (1 + point**2) ** 3))
 
     def constants(self) -> tuple[Array, Array, Array]:
         smooth, _, single = super().constants()  # |r''| ≤ 2λ; the base class added λ
@@ -387,6 +394,13 @@ class LeastSquares(LinearModel):
         return np.ones_like(t)
 
     def constants(self) -> tuple[Array, Array, Array]:
-        smooth, _, single = super().constants()
-        low = [eigenvalues(self._gram(s))[0] if s.stop - s.start >= self.d else 0.0 for s in self.slices()]
-        return smooth, np.maximum(np.array(low), 0.0) + self.l2, single
+        smooth, convex, single = super().constants()
+        low = [self._least_curvature(self._gram(s)) if s.stop - s.start >= self.d else 0.0 for s in self.slices()]
+        return smooth, np.maximum(np.array(low), 0.0) + convex, single
+
+    def _least_curvature(self, gram: Array, samples: int = 1) -> np.floating:
+        """Return what the matrix gram/samples (d, d) adds to the strong convexity that `l2` guarantees."""
+        if self.has_free_intercept:
+            gram = gram + samples * self.penalty_hessian(np.zeros(self.d))
+        least: np.floating = eigenvalues(gram)[0] / samples
+        return least

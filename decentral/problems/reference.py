@@ -115,6 +115,8 @@ def is_unique(problem: Problem, hood: Neighborhood, x: Array, mu: float, L: floa
     flat = 1e-10 * L
     if mu > flat:
         return True
+    if getattr(problem, "has_free_intercept", False) and problem.l2 > flat:  # type: ignore[attr-defined]
+        return problem.targets != "classes"  # Softmax does not change if all its intercepts shift together.
     if problem.d > NEWTON_LIMIT or hasattr(problem, "hessian_operator"):
         return False
     free = np.ones(problem.d, bool)

@@ -14,6 +14,7 @@ from decentral.data.sparse import squared_norms
 from decentral.errors import ProblemError
 from decentral.problems.base import Problem, largest_eigenvalue, samples_of, sizes_of, softmax
 from decentral.problems.device_samples import DeviceSamples, device_samples_of
+from decentral.problems.intercept import convexity_of_ridge, penalized
 from decentral.problems.linear_samples import LinearSamples, Loss, is_built_in
 from decentral.state import Agents, Array, Samples
 
@@ -43,6 +44,7 @@ class Softmax(Problem):
         ptr: Offsets, shape (n + 1,). The samples of local agent i are `ptr[i]:ptr[i + 1]`.
         classes: The number of classes.
         l2: The coefficient of the L2 regularizer.
+        has_free_intercept: Whether the regularizer leaves out the weights of the last feature.
     """
 
     X: Array
@@ -50,6 +52,7 @@ class Softmax(Problem):
     ptr: Array
     classes: int = 0
     l2: float = 0.1
+    has_free_intercept: bool = field(default=False, kw_only=True)
     name: ClassVar[str] = "softmax"
     label: ClassVar[str] = "softmax regression"
     targets: ClassVar[str] = "classes"
@@ -154,7 +157,8 @@ class Softmax(Problem):
             return super().estimate(x, index, table, mean, renew)
         g = np.empty((self.n, self.d), self.X.dtype)
         flat_table = None if table is None else table.reshape(-1)
-        arguments = (np.ascontiguousarray(x), self._labels, self.classes, self.l2, flat_table, mean, renew)
+        penalty = (self.l2, self.has_free_intercept)
+        arguments = (np.ascontiguousarray(x), self._labels, self.classes, *penalty, flat_table, mean, renew)
         kernels.c.glm_estimate(self.X, self.ptr, index, *arguments, g)
         return g
 
@@ -176,7 +180,7 @@ class Softmax(Problem):
         return out
 
     def regularizer(self, x: Agents) -> Agents | float:
-        return self.l2 * x if self.l2 else 0.0
+        return self.l2 * penalized(self, x) if self.l2 else 0.0
 
     def _parts(self) -> list[slice]:
         rows = max(1, PART // self.X.shape[1])
@@ -200,6 +204,7 @@ class Softmax(Problem):
 
         losses, gradients = zip(*kernels.each(of_point, list(self._matrix(points))), strict=True)
         ridge = self.n * self.l2
+        points = penalized(self, points)
         return 0.5 * ridge * np.einsum("kd,kd->k", points, points) + losses, ridge * points + gradients
 
     def error_rate(self, points: Array) -> Array:
@@ -236,7 +241,7 @@ class Softmax(Problem):
             H[b, :, a, :] = H[a, :, b, :]
 
         list(kernels.each(fill_block, [(a, b) for a in range(self.classes) for b in range(a + 1)]))
-        return H.reshape(self.d, self.d) + self.n * self.l2 * np.eye(self.d)
+        return H.reshape(self.d, self.d) + self.n * self.l2 * penalized(self, np.eye(self.d))
 
     def constants(self) -> tuple[Array, Array, Array]:
         # the Hessian of log-sum-exp is at most 1/2 in norm
@@ -244,4 +249,5 @@ class Softmax(Problem):
         grams = ((X @ X.T if X.shape[1] > max(len(X), WIDE) else X.T @ X) / len(X) for X in parts)
         smooth = np.array([0.5 * largest_eigenvalue(g) for g in grams]) + self.l2
         per_sample = self.sample_smoothness()
-        return smooth, np.full(self.n, self.l2), np.maximum.reduceat(per_sample, self.ptr[:-1]) + self.l2
+        convex = np.full(self.n, convexity_of_ridge(self))
+        return smooth, convex, np.maximum.reduceat(per_sample, self.ptr[:-1]) + self.l2

@@ -9,7 +9,8 @@ import numpy as np
 
 from decentral.data.sparse import canonical, is_sparse
 from decentral.errors import ConfigError
-from decentral.problems.base import eigenvalues, samples_of, sizes_of
+from decentral.problems.base import samples_of, sizes_of
+from decentral.problems.intercept import convexity_of_ridge, penalized
 from decentral.problems.linear_models import LeastSquares, LinearModel, Logistic, NonconvexLogistic
 from decentral.problems.softmax import Softmax
 from decentral.problems.sparse_rows import SparseRows
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from decentral.kernels.devices import Device
 
 NARROW = 2000
-"""Up to this many features, the smallest eigenvalue of a least-squares loss is computed. Otherwise μ is `l2`."""
+"""Up to this many features, the smallest eigenvalue of a least-squares loss is computed. Otherwise μ is that of `l2`."""
 
 
 class SparseGradients:
@@ -121,7 +122,7 @@ class SparseLinearModel(SparseGradients, LinearModel):  # type: ignore[misc]
     def hessian_operator(self, point: Array) -> Callable[[Array], Array]:
         """Return the function v ↦ Σ_i ∇²f_i(point) v, with the l2 regularizer."""
         weights = self._weights() * self.curvature(self.X @ point, self.y)
-        return lambda v: self.X.T @ (weights * (self.X @ v)) + self.n * self.l2 * v
+        return lambda v: self.X.T @ (weights * (self.X @ v)) + self.n * self.l2 * penalized(self, v)
 
     def hessian(self, point: Array) -> Array:
         weights = self._weights() * self.curvature(self.X @ point, self.y)
@@ -134,7 +135,7 @@ class SparseLinearModel(SparseGradients, LinearModel):  # type: ignore[misc]
     def constants(self) -> tuple[Array, Array, Array]:
         smooth, single = self.rows.largest_eigenvalues(), self.rows.largest_squares()
         curvature = self.largest_curvature
-        return curvature * smooth + self.l2, np.full(self.n, self.l2), curvature * single + self.l2
+        return curvature * smooth + self.l2, np.full(self.n, convexity_of_ridge(self)), curvature * single + self.l2
 
 
 class SparseLogistic(Logistic, SparseLinearModel):
@@ -154,7 +155,7 @@ class SparseLeastSquares(LeastSquares, SparseLinearModel):
         smooth, convex, single = SparseLinearModel.constants(self)
         for i, (_, block, transpose) in enumerate(self.rows.blocks):
             if self.d <= min(block.shape[0], NARROW):
-                convex[i] += max(eigenvalues((transpose @ block).toarray())[0] / block.shape[0], 0.0)
+                convex[i] += max(self._least_curvature((transpose @ block).toarray(), block.shape[0]), 0.0)
         return smooth, convex, single
 
 
@@ -184,7 +185,7 @@ class SparseSoftmax(SparseGradients, Softmax):  # type: ignore[misc]
         def times(v: Array) -> Array:
             t = self.X @ self._matrix(v).T
             t -= (probabilities * t).sum(axis=1, keepdims=True)
-            return np.asarray(self.X.T @ (weighted * t)).T.ravel() + self.n * self.l2 * v
+            return np.asarray(self.X.T @ (weighted * t)).T.ravel() + self.n * self.l2 * penalized(self, v)
 
         return times
 
@@ -193,7 +194,7 @@ class SparseSoftmax(SparseGradients, Softmax):  # type: ignore[misc]
 
     def constants(self) -> tuple[Array, Array, Array]:
         smooth, single = self.rows.largest_eigenvalues(), self.rows.largest_squares()
-        return 0.5 * smooth + self.l2, np.full(self.n, self.l2), 0.5 * single + self.l2
+        return 0.5 * smooth + self.l2, np.full(self.n, convexity_of_ridge(self)), 0.5 * single + self.l2
 
 
 KINDS = {

@@ -19,7 +19,7 @@ from decentral.loop import Setup
 from decentral.metrics.rows import Metrics
 from decentral.metrics.running_statistics import own_samples, pooled, stored_statistics
 from decentral.neighborhood.ranks import version
-from decentral.runner import metrics_traffic, site_tables
+from decentral.runner import intercept_bias, metrics_traffic, site_tables
 from decentral.runner.changed_inputs import origin
 from decentral.runner.checkpoint_choice import set_aside
 from decentral.runner.copies import Copies
@@ -356,6 +356,8 @@ class Output:
                 model_norm = final.norm_of_mean(x, hood)
         if x is not None and status in DONE:
             more = [*more, *self._warn_of_other_mean(x)]
+            with self.overhead.counting("storage"):
+                more += intercept_bias.warnings(self.experiment, self.setup, x)
         traffic = self.traffic()
         totals = RunRecord()
         trouble = ""

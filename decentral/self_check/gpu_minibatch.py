@@ -32,6 +32,7 @@ def plain_estimate(
     mean: Array | None,
     renew: bool,
     out: Array,
+    free_intercept: bool = False,
 ) -> None:
     """Implement `minibatch_estimate` with array operations of NumPy or CuPy."""
     n, batch = samples.shape
@@ -51,7 +52,10 @@ def plain_estimate(
     out[...] = combine(weighted) / batch
     if mean is not None:
         out += mean
-    out += l2 * x
+    ridge = l2 * x
+    if free_intercept:
+        ridge[:, X.shape[1] - 1 :: X.shape[1]] = 0
+    out += ridge
     if renew:
         assert table is not None and mean is not None
         is_distinct = samples[:, 1:] > samples[:, :-1]
@@ -92,7 +96,8 @@ def calls(rng: np.random.Generator, real: str, loss: Loss, is_chunked: bool) -> 
     samples = np.sort(rng.integers(ends - SIZES[:, None], ends, (n, batch)), axis=1)
     model = X, targets.astype(real), SIZES[:, None].astype(real), loss
     yield *model, 16384.0, samples, None, x, None, None, False, np.zeros_like(x)
-    for weights, renew in (None, False), (rng.uniform(0.5, 2, samples.shape).astype(real), True):
+    factors = rng.uniform(0.5, 2, samples.shape).astype(real)
+    for weights, renew, free_intercept in (None, False, False), (factors, True, False), (None, True, True):
         table = rng.uniform(-3, -2, (total, outputs)).astype(real)
         mean = rng.uniform(1, 2, x.shape).astype(real)
-        yield *model, 100.0, samples, weights, x, table, mean, renew, np.zeros_like(x)
+        yield *model, 100.0, samples, weights, x, table, mean, renew, np.zeros_like(x), free_intercept

@@ -157,7 +157,9 @@ def test_an_estimate_is_its_parts_to_the_bit(d, dtype, loss):
                 None if T is None else T.copy(),
                 None if T is None else mean.copy(),
             )
-            kernels.c.glm_estimate(X, ptr, index, x, y, number, l2, None if t is None else t.reshape(-1), m, renew, out)
+            kernels.c.glm_estimate(
+                X, ptr, index, x, y, number, l2, False, None if t is None else t.reshape(-1), m, renew, out
+            )
             assert same_bits(out, g)
             if T is not None:
                 expected = T.copy()
@@ -292,6 +294,7 @@ def wrong_calls():
             c,
             0,
             0.1,
+            False,
             None,
             None,
             0,
@@ -367,8 +370,8 @@ def wrong_calls():
         "reference": ("quantize_advance", np.zeros((4, 7), np.uint8), out, x, 254, 8, 3, 1.0, 1.0),
         "blend": ("blend", 1.0, z, 1.0, out, 0.0, None, None, z),
         "blend beyond": ("blend", 1.0, z, 1.0, z, 1.0, x, HEAD + 1, z.copy()),
-        "estimate": ("glm_estimate", z, PTR, None, out, c[:8].copy(), True, 0.0, None, None, False, out.copy()),
-        "estimate beyond": ("glm_estimate", z, PTR, index + 3, out, c, True, 0.0, None, None, False, out.copy()),
+        "estimate": ("glm_estimate", z, PTR, None, out, c[:8].copy(), True, 0.0, False, None, None, False, out.copy()),
+        "estimate beyond": ("glm_estimate", z, PTR, index + 3, out, c, True, 0.0, False, None, None, False, out.copy()),
         "a class beyond": (
             "glm_estimate",
             z,
@@ -378,13 +381,28 @@ def wrong_calls():
             c + 2,
             2,
             0.0,
+            False,
             None,
             None,
             False,
             wide[:, :6].copy(),
         ),
         "a class beyond in a batch": ("glm_coefficients", z, even, index, wide[:, :6].copy(), c + 2, 2, np.zeros(16)),
-        "columns of other classes": ("glm_estimate", z, PTR, None, out, c * 0, 2, 0.0, None, None, False, out.copy()),
+        "columns of other classes": (
+            "glm_estimate",
+            z,
+            PTR,
+            None,
+            out,
+            c * 0,
+            2,
+            0.0,
+            False,
+            None,
+            None,
+            False,
+            out.copy(),
+        ),
         "classes beyond": (
             "glm_coefficients",
             z[:, :1].copy(),
@@ -404,12 +422,13 @@ def wrong_calls():
             c * 0,
             2,
             0.0,
+            False,
             c,
             None,
             False,
             wide[:, :6].copy(),
         ),
-        "nothing to renew": ("glm_estimate", z, PTR, None, out, c, True, 0.0, None, None, True, out.copy()),
+        "nothing to renew": ("glm_estimate", z, PTR, None, out, c, True, 0.0, False, None, None, True, out.copy()),
     }
 
 

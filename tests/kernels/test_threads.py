@@ -133,7 +133,7 @@ def test_gradients_of_linear_models(sizes, dtype, batched, classes):
 
     def body():
         out, t, m = np.full_like(x, np.nan), table.copy(), mean.copy()
-        kernels.c.glm_estimate(X, ptr, index, x, y, classes, 0.1, t.reshape(-1), m, True, out)
+        kernels.c.glm_estimate(X, ptr, index, x, y, classes, 0.1, False, t.reshape(-1), m, True, out)
         coefficients, sums = np.empty((len(at), classes), dtype), np.full_like(x, np.nan)
         kernels.c.glm_coefficients(X, ptr, index, x, y, classes, coefficients.reshape(-1))
         kernels.c.glm_combine(X, ptr, index, coefficients.reshape(-1), sums)

@@ -117,11 +117,12 @@ KERNEL minibatch_chunks(const Real *X, const i64 *samples, const Real *weights, 
 }
 
 /* Writes out (n, d). With `renew`, it also updates table and mean. A thread owns one entry of out and one of fresh.
- * partial is null for a batch of one chunk, and mean may be null. counts (n,) has the number of each agent's samples. */
+ * partial is null for a batch of one chunk, and mean may be null. counts (n,) has the number of each agent's samples.
+ * With `free_intercept`, l2 leaves out the last feature. */
 template <typename Real>
 KERNEL minibatch_finish(const Real *X, const i64 *samples, const Real *weights, const Real *change, const Changes<Real> *partial,
                         i64 n, i64 batch, i64 features, i64 outputs, i64 chunks, const Real *fresh, const Real *counts,
-                        const Real *x, Real l2, Real *table, Real *mean, int renew, Real *out) {
+                        const Real *x, Real l2, int free_intercept, Real *table, Real *mean, int renew, Real *out) {
     const Minibatch<Real> draws = {X, samples, weights, change, batch, features, outputs};
     const i64 t = (i64)blockIdx.x * THREADS + threadIdx.x, d = outputs * features, draw = t / outputs;
     if (renew && draw < n * batch && !draws.is_repetition(draw / batch, draw))
@@ -140,6 +141,7 @@ KERNEL minibatch_finish(const Real *X, const i64 *samples, const Real *weights, 
     }
     Real estimate = divide(sums.weighted, (Real)batch);
     if (mean) estimate = add(estimate, mean[t]);
+    if (free_intercept && entry % features == features - 1) l2 = 0;
     out[t] = add(estimate, mul(l2, x[t]));
     if (renew) mean[t] = add(mean[t], divide(sums.distinct, counts[agent]));
 }
