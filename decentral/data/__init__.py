@@ -95,8 +95,8 @@ def load(
         **parameters: The keys of the table [data]. All sets take `test` (the fraction or number of rows to hold out; by
             default the set's own test rows), `public` (the fraction or number of rows that all agents share) and `rows`
             (how many of the remaining rows to keep). All but text also take `classes` (the labels to keep), `scale`,
-            `intercept` (append a column of ones) and `sparse` (return a `scipy.sparse.csr_array`). The configuration
-            reference lists the keys of each source, such as `path` and `label` for "file".
+            `intercept` (True or "free" appends a column of ones) and `sparse` (return a `scipy.sparse.csr_array`). The
+            configuration reference lists the keys of each source, such as `path` and `label` for "file".
 
     Returns:
         The data set, whose arrays are read-only.

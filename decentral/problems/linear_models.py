@@ -394,9 +394,9 @@ class LeastSquares(LinearModel):
         return np.ones_like(t)
 
     def constants(self) -> tuple[Array, Array, Array]:
-        smooth, convex, single = super().constants()
+        smooth, _, single = super().constants()
         low = [self._least_curvature(self._gram(s)) if s.stop - s.start >= self.d else 0.0 for s in self.slices()]
-        return smooth, np.maximum(np.array(low), 0.0) + convex, single
+        return smooth, np.maximum(np.array(low), 0.0) + convexity_of_ridge(self), single
 
     def _least_curvature(self, gram: Array, samples: int = 1) -> np.floating:
         """Return what the matrix gram/samples (d, d) adds to the strong convexity that `l2` guarantees."""

@@ -2,6 +2,7 @@
 
 import pytest
 
+import decentral
 from tests.documents import examples
 from tests.gpu.jobs import check_against_cpu, job
 
@@ -23,6 +24,20 @@ def test_on_ranks(method, compressor, tmp_path):
     from mpi4py import MPI
 
     check_against_cpu(job(method, compressor), MPI.COMM_WORLD.bcast(tmp_path))
+
+
+@pytest.mark.parametrize("problem", [{"name": "softmax"}, {"name": "nonconvex-logistic"}, {"l1": 0.05}], ids=str)
+def test_a_free_intercept(problem, tmp_path):
+    table = job("lt-admm-cc", "identity") | {"problem": problem}
+    table["data"]["intercept"] = "free"
+    check_against_cpu(table, tmp_path)
+
+
+def test_the_warning_about_a_penalized_intercept(tmp_path):
+    data = {"name": "diabetes", "scale": "standard", "intercept": True}
+    table = job("lt-admm-cc", "identity", step_size=0.05) | {"problem": "least-squares", "data": data}
+    outcome = decentral.run(decentral.parse(table | {"device": "cuda", "out": str(tmp_path)}))
+    assert any("shrinks the intercept" in warning for warning in outcome.record["warnings"])
 
 
 def test_the_example_compressor_of_the_manual(tmp_path):

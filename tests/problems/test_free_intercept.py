@@ -3,6 +3,7 @@
 import json
 import warnings
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -14,6 +15,7 @@ from sklearn.metrics import log_loss
 
 import decentral
 from decentral import kernels, problems
+from decentral.autotune.surrogate import reduced_problem
 from decentral.errors import ConfigError, DataError, RunWarning
 from decentral.problems.linear_models import LeastSquares
 
@@ -61,7 +63,8 @@ def as_row(model):
 @pytest.mark.parametrize("form", [np.asarray, sparse.csr_array])
 @pytest.mark.parametrize("estimator", ["full", {"name": "saga", "batch": 1}, {"name": "svrg", "batch": 5}], ids=str)
 def test_the_model_and_the_optimal_value_are_those_of_scikit_learn(tmp_path, name, form, estimator):
-    algorithm = {"name": "lt-admm-cc", "estimator": estimator, "local_steps": 5, "step_size": 0.08}
+    algorithm = {"name": "lt-admm-cc", "estimator": estimator, "local_steps": 10, "step_size": 0.05}
+    algorithm |= {"penalty": 0.2, "dual_step": 0.25, "reference_step": 1.0, "relaxation": 0.5}
     record = {"every": 50, "metrics": ["gap", "loss"]}
     outcome = fit(tmp_path, name, features=form(X), algorithm=algorithm, record=record)
     theirs = peer(name)
@@ -128,6 +131,17 @@ def test_the_hessian_and_the_strong_convexity_follow_the_gradient(name, form):
             assert problem.constants()[1][agent] <= np.linalg.eigvalsh(differences)[0] + 1e-7
         if name == "least-squares":
             assert problem.constants()[1][agent] == pytest.approx(np.linalg.eigvalsh(differences)[0])
+
+
+@pytest.mark.parametrize("form", [np.asarray, sparse.csr_array])
+def test_the_search_keeps_the_intercept_apart_when_it_reduces_the_features(form):
+    wide = np.column_stack((np.random.default_rng(0).normal(size=(ROWS, 9000)), np.ones(ROWS)))
+    problem = losses("least-squares", form(wide), has_free_intercept=True)
+    facts = SimpleNamespace(agents=2, samples=600, d=problem.d, L=problem.constants()[0].max(), stochastic=True)
+    reduced = reduced_problem(lambda agents, every: problem, problem, facts)
+    assert reduced.has_free_intercept and reduced.d < problem.d
+    last = sparse.csr_array(reduced.X)[:, [-1]].toarray()
+    assert last[0] != 0 and (last == last[0]).all()
 
 
 def test_consecutive_runs_do_not_share_the_optimal_value(tmp_path):

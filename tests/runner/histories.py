@@ -144,7 +144,7 @@ EDITS = {
         {"algorithm.exchange": "mean", "algorithm.outer_momentum": 0.5, "graph.topology": "complete"},
     ],
     "problem": [{"problem.l1": 0.01}],
-    "data": [{"data.weighting": "samples"}],
+    "data": [{"data.weighting": "samples"}, {"data.intercept": "free"}],
 }
 """For each key with a role, edits that set it. The first differs from every job. None removes a key."""
 NOT_EDITED = {

@@ -259,7 +259,12 @@ class Maker:
             found["classes"] = [0, 1]
         for key in (*COMMON, *OWN.get(name, ())):
             if key != "path" and self.rng.random() < 0.06:
-                plausible = {"scale": SCALES, "intercept": (True, False), "classes": ([0, 1], [1, 2]), "rows": (20, 60)}
+                plausible = {
+                    "scale": SCALES,
+                    "intercept": (True, False, "free"),
+                    "classes": ([0, 1], [1, 2]),
+                    "rows": (20, 60),
+                }
                 found[key] = (
                     self.pick(*ODD) if self.rng.random() < self.odd else self.pick(*plausible.get(key, (1, 2, 5, 20)))
                 )

@@ -39,7 +39,8 @@ def coefficient(loss, products, target):
         (Loss.SOFTMAX, 2, 3, 4, 1e6),
     ],
 )
-def test_a_weighted_saga_step_with_repeated_samples(device, dtype, loss, outputs, features, batch, scale):
+@pytest.mark.parametrize("is_free", [False, True])
+def test_a_weighted_saga_step_with_repeated_samples(device, dtype, loss, outputs, features, batch, scale, is_free):
     rng = np.random.default_rng(0)
     X = (rng.standard_normal((PTR[-1], features)) / features**0.5).astype(dtype)
     targets = rng.choice(range(outputs) if loss == Loss.SOFTMAX else [-1, 1], len(X)).astype(dtype)
@@ -53,11 +54,14 @@ def test_a_weighted_saga_step_with_repeated_samples(device, dtype, loss, outputs
     model = map(device.give, (X, targets, SIZES.astype(dtype)))
     found = [device.give(a) for a in (table, mean, np.full_like(x, np.nan))]
     gpu_minibatch.minibatch_estimate(
-        *model, loss, l2, *map(device.give, (samples, weights, x)), *found[:2], True, found[2]
+        *model, loss, l2, *map(device.give, (samples, weights, x)), *found[:2], True, found[2], is_free
     )
 
     X, x, table, mean = (a.astype(np.float64) for a in (X, x, table, mean))
-    g, old = mean + l2 * x, table.copy()
+    penalties = np.full((outputs, features), l2)
+    if is_free:
+        penalties[:, -1] = 0
+    g, old = mean + penalties.ravel() * x, table.copy()
     for (agent, draw), h in np.ndenumerate(samples):
         new = coefficient(loss, x[agent].reshape(outputs, -1) @ X[h], targets[h])
         g[agent] += weights[agent, draw] * np.outer(new - old[h], X[h]).ravel() / batch
