@@ -19,9 +19,9 @@ from decentral import _compat, launcher  # noqa: F401  scripts use decentral.lau
 from decentral._version import __version__
 
 __all__ = [
-    "DecentralError", "Experiment", "Graph", "Outcome", "Setup", "__version__", "check_algorithm", "check_compressor",
-    "check_problem", "check_properties", "configure", "export", "load", "mixing", "parse", "predict", "results", "rounds",
-    "run", "run_study", "setup", "tune",
+    "Coefficients", "DecentralError", "Experiment", "Graph", "Outcome", "Setup", "__version__", "check_algorithm",
+    "check_compressor", "check_problem", "check_properties", "coefficients", "configure", "export", "load", "mixing",
+    "parse", "predict", "results", "rounds", "run", "run_study", "setup", "tune",
 ]  # fmt: skip
 _MODULES = {
     "cli.studies": ("run_study",),
@@ -32,6 +32,7 @@ _MODULES = {
     "loop": ("Setup", "rounds"),
     "report.tidy": ("results",),
     "runner": ("Outcome", "run"),
+    "runner.linear_model": ("Coefficients", "coefficients"),
     "runner.model_export": ("export",),
     "runner.prediction": ("predict",),
     "preparation.prepare": ("setup",),
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from decentral.preparation.prepare import setup
     from decentral.report.tidy import results
     from decentral.runner import Outcome, run
+    from decentral.runner.linear_model import Coefficients, coefficients
     from decentral.runner.model_export import export
     from decentral.runner.prediction import predict
     from decentral.study.tuning import tune

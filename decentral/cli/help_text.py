@@ -21,7 +21,7 @@ EXAMPLES = {
     "tune": ["tune config.toml --methods lead,nids --trials 10 --for bytes"],
     "compare": ["compare results --sort bytes", "compare results --network 1gbit,0.1ms --t-g 1e-6"],
     "report": ["report results", "report results --width column --out figures"],
-    "export": ["export results/job-1a2b3c4d --out model.safetensors"],
+    "export": ["export results/fit-1a2b3c4d --out model.csv", "export results/job-1a2b3c4d --out model.safetensors"],
     "prune": ["prune results/job-1a2b3c4d --method magnitude,wanda --sparsity 0.5,0.7"],
     "cite": ["cite lead", "cite config.toml"],
     "show": ["show config.toml", "show torus:6x6 --method lead"],

@@ -106,7 +106,7 @@ COMMANDS: dict[str, tuple[Callable[[argparse.Namespace], int | None], str]] = {
     "launch": (commands.launch, "start a configuration, a script or a command on MPI ranks"),
     "study": (commands.study, "run the unfinished runs of a grid of configurations, and tabulate the results"),
     "tune": (commands.tune, "tune step sizes, with the same number of trials for each method"),
-    "export": (commands.export, "write the weights of a trained network as safetensors, or as a Hugging Face folder"),
+    "export": (commands.export, "write the coefficients of a linear model as CSV, or the weights of a network"),
     "prune": (commands.prune, "prune a trained network and evaluate each pruning method"),
     "show": (commands.show, "describe a configuration or a graph without running it"),
     "list": (commands.list_names, "list the components that a configuration can name"),
@@ -188,7 +188,7 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             text = "set the batch of each trial so that local steps x batch is this number"
             add("--samples-per-round", type=int, default=0, metavar="S", help=text)
         case "export" | "prune":
-            _add_network_arguments(command, parser)
+            _add_model_arguments(command, parser)
         case "show":
             add("what", help='configuration file, or a graph such as "ring:16"')
             add("--ranks", type=int, default=1, help="with a configuration: show the placement on this many ranks")
@@ -218,16 +218,17 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add("topic", nargs="?", choices=list(COMMANDS), metavar="COMMAND", help="a command (default: list them)")
 
 
-def _add_network_arguments(command: str, parser: argparse.ArgumentParser) -> None:
+def _add_model_arguments(command: str, parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
-    add("folder", type=Path, nargs="+", help="folder of one finished run of a PyTorch module")
     if command == "export":
-        add("--out", type=Path, help="the file to write (default: model.safetensors in that folder)")
+        add("folder", type=Path, nargs="+", help="folder of one run of a linear model or a PyTorch module")
+        add("--out", type=Path, help="the file to write (default: model.csv or model.safetensors in that folder)")
         add("--agent", help="the number or name of an agent, for its own model (default: the mean model)")
         add("--best", action="store_true", help="the mean model that record.best has kept")
         add("--trained-only", action="store_true", help="leave out frozen weights, which need your code")
         add("--pretrained", type=Path, metavar="FOLDER", help="write a Hugging Face folder, for from_pretrained")
         return
+    add("folder", type=Path, nargs="+", help="folder of one finished run of a PyTorch module")
     text = 'pruning methods; a suffix as in "ria+dsnot" refines the mask (default: %(default)s)'
     add("--method", default="magnitude,wanda,ria,symwanda", metavar="A,B,...", help=text)
     text = "fraction of weights to remove, or a pattern such as 2:4 (default: %(default)s)"

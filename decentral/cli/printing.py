@@ -16,6 +16,7 @@ from decentral.experiment.network_tables import NetworkTable, TimeTable
 from decentral.launcher import launched
 from decentral.metrics.names import WORST
 from decentral.runner import Outcome, recipe
+from decentral.runner.linear_model import LINEAR
 from decentral.runner.outcome import Reason
 from decentral.runner.provenance import constants
 from decentral.storage.run_record import UNLIMITED, RunRecord
@@ -326,7 +327,8 @@ def print_outcome(outcome: Outcome, chosen: Experiment, wall_seconds: float | No
         print(f"next      {shell.command(*again, '--resume')}")
     else:
         print(f"next      {shell.command('report', outcome.folder)}")
-        if chosen.kind.has_module and outcome.run_record.best:
+        can_export = chosen.kind.has_module or chosen.problem["name"] in LINEAR
+        if can_export and outcome.run_record.best:
             print(f"          {shell.command('export', outcome.folder, '--best')}")
-        elif chosen.kind.has_module and outcome.status != "diverged":
+        elif can_export and outcome.status != "diverged":
             print(f"          {shell.command('export', outcome.folder)}")

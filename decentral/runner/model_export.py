@@ -1,4 +1,4 @@
-"""The weights of a trained network, as a file that the plain module loads."""
+"""Write a trained model to a file: the weights of a network, or the coefficients of a linear model."""
 
 from __future__ import annotations
 
@@ -10,17 +10,18 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.errors import ConfigError, DecentralError, nearest
+from decentral.errors import ConfigError, DecentralError
 from decentral.experiment import Experiment, load
 from decentral.metrics.running_statistics import stored_statistics
 from decentral.networks import task_digest, weights
 from decentral.networks.pretrained import save as save_pretrained
 from decentral.networks.tensors import import_torch
 from decentral.preparation import inputs, losses
+from decentral.runner import coefficient_table, linear_model
+from decentral.runner.model_choice import chosen_models, folder_of, record_of
 from decentral.state import Array
 from decentral.storage.layout import Layout
-from decentral.storage.models import Models, best_model, latest_models
-from decentral.storage.records import read_run_record, read_settings
+from decentral.storage.models import Models
 from decentral.storage.run_record import RunRecord
 
 log = logs.Logger(__name__)
@@ -37,15 +38,18 @@ def export(
     trained_only: bool = False,
     pretrained: str | Path | None = None,
 ) -> Path:
-    """Write the weights of a network as a safetensors file. Under MPI, one rank is enough.
+    """Write the coefficients of a linear model as a CSV table, or the weights of a network as a safetensors file.
 
-    These are the final weights, or for a run that is stopped, failed or still running those of its last checkpoint.
+    Under MPI, one rank is enough. The table has the values of `coefficients`.
+
+    A network gives its final weights, or for a run that is stopped, failed or still running those of its last checkpoint.
     The run folder suffices for trained parameters and buffers. Frozen ones come from building the module again, and are
     left out with a warning if that fails.
 
     Args:
         run: The `Outcome` of a run, or its folder.
-        path: The file. By default it is model.safetensors, best.safetensors or agent-N.safetensors in the run folder.
+        path: The file. By default it is model.csv or model.safetensors in the run folder, with best or agent-N in
+            place of model if you ask for those.
         agent: The number or the node name of an agent, for its own model in place of the mean model.
         best: Whether to take the mean model that `record.best` has kept.
         trained_only: Whether to leave out frozen weights, so that no code of the user runs.
@@ -65,17 +69,21 @@ def export(
     """
     if pretrained is not None and (path is not None or trained_only):
         raise ConfigError("--pretrained names a folder, and the model chooses its files: omit --out and --trained-only")
-    if require_own_copy := getattr(run, "_require_own_copy", None):  # that of an `Outcome`
-        require_own_copy()
-    folder = Path(run)
-    record = _record_of(folder)
-    models, row = _chosen(folder, record, best, agent)
+    folder = folder_of(run)
+    record = record_of(folder)
+    models, row = chosen_models(folder, record, best, agent)
     name = "model"
     if best:
         name = "best"
     elif row is not None:
         name = f"agent-{models.agents[row]}"
 
+    if linear_model.is_linear(folder):
+        if pretrained is not None:
+            raise ConfigError(f"{folder} has a linear model, which is exported as a CSV table: leave out --pretrained")
+        path = Path(path or folder / f"{name}.csv")
+        coefficient_table.write(linear_model.in_original_units(folder, record, models, row, best), path)
+        return path
     if pretrained is not None:
         _export_pretrained(folder, record, models, row, Path(pretrained))
         return Path(pretrained)
@@ -92,8 +100,8 @@ def load_into(module: Any, folder: Path, best: bool, agent: int | str | None) ->
     """Do what `Outcome.load_into` does."""
     if not isinstance(module, import_torch().nn.Module):
         raise ConfigError(f"load_into got a {type(module).__name__}: give a torch.nn.Module, such as task.model")
-    record = _record_of(folder)
-    models, row = _chosen(folder, record, best, agent)
+    record = record_of(folder)
+    models, row = chosen_models(folder, record, best, agent)
     layout, _ = _layout_and_others(folder, record, trained_only=True)
     tensors = weights.tensors_of(_model(folder, models, layout, row), layout)
     state = weights.state_of(module)
@@ -107,30 +115,6 @@ def load_into(module: Any, folder: Path, best: bool, agent: int | str | None) ->
         state[name].detach().copy_(tensor)
 
 
-def _record_of(folder: Path) -> RunRecord:
-    record = read_run_record(folder)
-    if not record:
-        raise ConfigError(f"{folder} has no final model and no run.json: give the folder of a run")
-    if notice := record.change_notice:
-        log.warning(f"{notice} of this run")
-    return record
-
-
-def _chosen(folder: Path, record: RunRecord, best: bool, agent: int | str | None) -> tuple[Models, int | None]:
-    """Return the stored models, and the row of the agent, or None for their mean."""
-    if best:
-        models = best_model(folder)
-    else:
-        models = latest_models(folder, record)
-    if agent is None:
-        return models, None
-    if models.agents:
-        return models, models.agents.index(_agent_id(models.agents, record, agent))
-    if not best and read_settings(folder).get("record.final") != "mean" and record.hosts:
-        raise ConfigError(f"this copy has only the mean model: leave out --agent, or export on {record.hosts[0]}")
-    raise ConfigError('record.best and record.final = "mean" keep only the mean model: leave out --agent')
-
-
 def _export_pretrained(folder: Path, record: RunRecord, models: Models, row: int | None, target: Path) -> None:
     if os.path.exists(target) and (not target.is_dir() or any(target.glob("*"))):
         raise ConfigError(f'"{target}" exists: give --pretrained a new or empty folder')
@@ -142,19 +126,6 @@ def _export_pretrained(folder: Path, record: RunRecord, models: Models, row: int
     if changes := inputs.changed_code(e, record):
         log.warning(f"{changes[0]} changed since the run: the folder gets the present settings, such as lora_alpha")
     save_pretrained(problem.module, weights.tensors_of(_model(folder, models, layout, row), layout), target)
-
-
-def _agent_id(ids: list[int], record: RunRecord, agent: int | str) -> int:
-    """Return the number of an agent. In a string, the name of a node takes precedence over a number."""
-    known = {str(number): number for number in ids}
-    if isinstance(agent, str) and (names := record.graph.names):
-        known |= {names[number]: number for number in ids}
-    if str(agent) not in known:
-        raise ConfigError(
-            f"the run has no final model of agent {agent}{nearest(str(agent), known)}: give one of its "
-            f"{len(ids)} agents, from {ids[0]} to {ids[-1]}"
-        )
-    return known[str(agent)]
 
 
 def _layout_and_others(folder: Path, record: RunRecord, trained_only: bool) -> tuple[Layout, dict[str, Any]]:

@@ -17,6 +17,9 @@ from decentral.data.new_rows import encode
 from decentral.errors import ConfigError, RunWarning
 from decentral.experiment import Experiment, load
 from decentral.metrics.running_statistics import final_statistics
+from decentral.problems.base import softmax
+from decentral.runner.linear_model import LOGISTIC, classes_of, require_scaling
+from decentral.runner.model_choice import folder_of
 from decentral.state import Array
 from decentral.storage.records import read_run_record, read_with_mean
 from decentral.storage.run_record import DataFacts
@@ -25,7 +28,7 @@ if TYPE_CHECKING:
     from decentral.runner.driver import Outcome
 
 
-def predict(run: Outcome | str | Path, rows: Any) -> Array:
+def predict(run: Outcome | str | Path, rows: Any, *, probabilities: bool = False) -> Array:
     """Predict the class or the target of each row, with the average of the agents' final models.
 
     Args:
@@ -34,14 +37,16 @@ def predict(run: Outcome | str | Path, rows: Any) -> Array:
             in their order, without the label and the dropped columns. The columns of a frame are selected by name, in any order.
             `decentral data` describes the columns of the built-in data sets. Give unscaled values: the scaling of the training
             data is applied here.
+        probabilities: Whether to return the probability of each class, for logistic or softmax regression.
 
     Returns:
         An array of shape (n,) with the class of each row, named as in the training data, or the predicted number.
-        A network with k > 1 outputs and no classes gives shape (n, k).
+        A network with k > 1 outputs and no classes gives shape (n, k). Probabilities have the shape
+        (n, classes), with the columns in the order of `coefficients(run).classes`.
 
     Raises:
         ConfigError: If the run has no final model or was not trained on rows and targets, or `rows` lacks the columns of the
-            training data or has a value that is not a finite number.
+            training data or has a value that is masked or not a finite number. Also if the model has no probabilities.
 
     Examples:
         >>> import numpy as np
@@ -50,27 +55,58 @@ def predict(run: Outcome | str | Path, rows: Any) -> Array:
         >>> outcome = decentral.run(decentral.configure(algorithm="nids", graph="ring:4", data=(X, y), rounds=50))
         >>> decentral.predict(outcome, [[-0.8], [0.7]]).tolist()
         ['low', 'high']
+        >>> decentral.coefficients(outcome).classes
+        ['high', 'low']
+        >>> decentral.predict(outcome, [[0.7]], probabilities=True).round(1).tolist()
+        [[0.7, 0.3]]
     """
-    folder = Path(run if isinstance(run, str | Path) else run.folder)
+    folder = folder_of(run)
     record = read_run_record(folder)
     final = read_with_mean(folder / "final.npz")
     if not record or "x" not in final:
         raise ConfigError(f"{folder} has no final model: give the folder of a finished run")
     if notice := record.change_notice:
         warnings.warn(f"{notice} of this run", RunWarning, stacklevel=2)
+    if record.shortfall:
+        warnings.warn(f"{folder} {record.shortfall}", RunWarning, stacklevel=2)
     e = load(folder / "config.toml", [("out", ".")])  # Its own `out` may name a variable that is not set here.
     described = record.data
     e.kind.check_prediction(folder)
     if not e.data or described.text:
         raise ConfigError(f"{folder} was not trained on features and targets, so it cannot predict")
-    if described.features is None:
+    require_scaling(folder, described)
+    name = e.problem["name"]
+    if probabilities and name not in LOGISTIC:
         raise ConfigError(
-            f"{folder} was written by an earlier version, which did not record how the data were scaled: run it again with --force"
+            f'{folder} is a run of "{name}", and only {", ".join(LOGISTIC)} give probabilities: leave out probabilities=True'
         )
+    _refuse_masked(rows)
     X = _prepared(_as_matrix(rows, described, folder), described, final)
-    return _predictions(
-        e, folder / "final.npz", final["x"], X, list(described.classes), list(record.problem.target_shape)
-    )
+    classes = classes_of(name, described)
+    if not X.shape[0]:
+        if probabilities:
+            return np.empty((0, len(classes)))
+        return np.array(classes)[:0]
+    problem, outputs = _outputs(e, folder / "final.npz", final["x"], X, classes, list(record.problem.target_shape))
+    if probabilities:
+        return softmax(outputs.astype(np.float64))
+    if not classes:
+        return e.kind.predicted_numbers(outputs)
+    return np.array(classes)[e.kind.predicted_classes(problem, outputs, len(classes))]
+
+
+def _refuse_masked(rows: Any) -> None:
+    """Raise ConfigError for a masked entry of a masked array, or of a list of them. NumPy would read the value beneath it."""
+    if isinstance(rows, np.ma.MaskedArray):
+        masked = np.ma.getmaskarray(np.atleast_2d(rows)).nonzero()[0].tolist()
+    elif isinstance(rows, list | tuple):
+        masked = [number for number, row in enumerate(rows) if np.ma.is_masked(row)]
+    else:
+        return
+    if masked:
+        raise ConfigError(
+            f"row {masked[0]} has a masked entry: leave out such rows, or give values with rows.filled(…)"
+        )
 
 
 def _select_columns(rows: Any, names: list[str], folder: Path) -> Any:
@@ -107,15 +143,11 @@ def _as_matrix(rows: Any, described: DataFacts, folder: Path) -> Any:
     return X
 
 
-def _predictions(
+def _outputs(
     e: Experiment, final: Path, parameters: Array, X: Any, classes: list[Any], target_shape: list[int]
-) -> Array:
-    """The classes or numbers that the mean model of final.npz, with `parameters` (1, d), predicts for the scaled rows X."""
-    if problems.load(e.problem["name"]).targets == "numbers" and len(classes) > 2:
-        classes = []
+) -> tuple[Any, Array]:
+    """The problem, and the outputs (rows, k) of the mean model of final.npz, with `parameters` (1, d), for the scaled rows X."""
     count = X.shape[0]
-    if not count:
-        return np.array(classes)[:0]
     X = X.astype(e.dtype) if sparse.is_sparse(X) else np.ascontiguousarray(X, e.dtype)
     if sparse.is_sparse(X) and not problems.takes_sparse(problems.load(e.problem["name"])):
         X = sparse.dense(X, "rows", "Pass fewer rows at a time")
@@ -123,10 +155,7 @@ def _predictions(
     own = problems.OwnData(np.zeros(1, np.int64), e.seed, e.dtype, X, y, np.array([0, count]), len(classes), 1)
     problem: Any = problems.build(e.problem, own)
     mean = np.concatenate((parameters, final_statistics(final, problem)), axis=1, dtype=e.dtype)
-    found = problem.outputs(mean, X)[0].reshape(count, -1)
-    if not classes:
-        return e.kind.predicted_numbers(found)
-    return np.array(classes)[e.kind.predicted_classes(problem, found, len(classes))]
+    return problem, problem.outputs(mean, X)[0].reshape(count, -1)
 
 
 def _prepared(X: Any, described: DataFacts, final: dict[str, Array]) -> Any:

@@ -281,6 +281,15 @@ class RunRecord(JsonObject):
         return self.advice.text.startswith(DID_NOT_LEARN)
 
     @property
+    def shortfall(self) -> str:
+        """Why the final models may be far from a solution, as the end of a sentence about the run, or ""."""
+        if self.status == "diverged":
+            return "has diverged, so its final model is not a fit of the data"
+        if self.target and self.status != "target":
+            return f"ended in round {self.rounds_run} without reaching its target, so its model may be inaccurate"
+        return ""
+
+    @property
     def began_again(self) -> bool:
         """Whether the run restarted with other step sizes."""
         return self.restarted or any(attempt.restart > 0 for attempt in self.attempts)

@@ -23,7 +23,7 @@ PAGES = tomllib.loads((ROOT / "docs" / "api.toml").read_text())
 NAMES = [f"decentral.{name}" for page in PAGES.values() for name in page["names"]]
 WITH_EXAMPLES = [
     "configure", "load", "run", "setup", "rounds", "run_study", "tune", "results", "predict", "export", "check_algorithm",
-    "report.report", "report.draw", "torch.Task", "torch.join", "torch.compress",
+    "report.report", "report.draw", "torch.Task", "torch.join", "torch.compress", "coefficients",
 ]  # fmt: skip
 DOCTEST = """
 import doctest, pkgutil, sys
