@@ -82,8 +82,9 @@ def coefficients(run: str | os.PathLike[str], *, agent: int | str | None = None,
         record = record_of(folder)
         if not is_linear(folder):
             raise ConfigError(f"{folder} has no coefficients: give a run of one of the problems {', '.join(LINEAR)}")
+        check_usable(folder, record, best)
         models, row = chosen_models(folder, record, best, agent)
-        return in_original_units(folder, record, models, row, best)
+        return in_original_units(folder, record.data, models, row)
 
 
 def is_linear(folder: Path) -> bool:
@@ -91,10 +92,8 @@ def is_linear(folder: Path) -> bool:
     return read_settings(folder).get("problem.name") in LINEAR
 
 
-def in_original_units(folder: Path, record: RunRecord, models: Models, row: int | None, best: bool) -> Coefficients:
+def in_original_units(folder: Path, data: DataFacts, models: Models, row: int | None) -> Coefficients:
     """Undo the scaling of the model in this row, or of the mean model. Raises ConfigError."""
-    _check_usable(folder, record, best)
-    data = record.data
     weights = _parameters(models, row).reshape(-1, data.features or 0)
     if len(weights) == 2:  # softmax regression with two classes
         weights = weights[1:] - weights[:1]
@@ -133,8 +132,9 @@ def require_scaling(folder: Path, data: DataFacts) -> None:
         )
 
 
-def _check_usable(folder: Path, record: RunRecord, best: bool) -> None:
-    if record.status == "diverged" and not best:
+def check_usable(folder: Path, record: RunRecord, best: bool) -> None:
+    """Raise ConfigError for a run that has diverged or not ended, and warn of a missed target."""
+    if record.status == "diverged":
         raise ConfigError(f"{folder} {record.shortfall}: give the folder of another run")
     if not (folder / "final.npz").exists():
         raise ConfigError(

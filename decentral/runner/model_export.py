@@ -71,6 +71,9 @@ def export(
         raise ConfigError("--pretrained names a folder, and the model chooses its files: omit --out and --trained-only")
     folder = folder_of(run)
     record = record_of(folder)
+    is_linear = linear_model.is_linear(folder)
+    if is_linear:
+        linear_model.check_usable(folder, record, best)
     models, row = chosen_models(folder, record, best, agent)
     name = "model"
     if best:
@@ -78,11 +81,11 @@ def export(
     elif row is not None:
         name = f"agent-{models.agents[row]}"
 
-    if linear_model.is_linear(folder):
+    if is_linear:
         if pretrained is not None:
             raise ConfigError(f"{folder} has a linear model, which is exported as a CSV table: leave out --pretrained")
         path = Path(path or folder / f"{name}.csv")
-        coefficient_table.write(linear_model.in_original_units(folder, record, models, row, best), path)
+        coefficient_table.write(linear_model.in_original_units(folder, record.data, models, row), path)
         return path
     if pretrained is not None:
         _export_pretrained(folder, record, models, row, Path(pretrained))

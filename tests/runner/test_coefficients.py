@@ -191,12 +191,12 @@ def test_a_missed_target_is_reported():
 
 
 def test_runs_without_usable_coefficients_are_refused():
-    with pytest.raises(ConfigError, match="diverged"):
+    with pytest.raises(ConfigError, match="has diverged"):
         decentral.export(fit("least-squares", 0, step_size=5.0, rounds=50))
     with pytest.raises(ConfigError, match="has no coefficients"):
         decentral.coefficients(decentral.run({"problem": "consensus", "graph": "ring:3", "rounds": 1}))
     (stopped,) = (unpacked("0.13.0") / "runs" / "results").glob("admm-form-a-*")
-    with pytest.raises(ConfigError, match="finish the run"):
+    with pytest.raises(ConfigError, match="finish the run"), warnings.catch_warnings(action="error"):
         decentral.coefficients(stopped)
 
 
