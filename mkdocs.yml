@@ -51,6 +51,7 @@ nav:
       - recipes.md
       - troubleshooting.md
   - Tutorials:
+      - tutorials/coefficients.md
       - tutorials/language-model.md
       - tutorials/train.md
       - tutorials/sites.md

@@ -42,6 +42,7 @@ from decentral.cli.launch.request import parse as parse_launch
 from decentral.cli.parser import build_parser
 from decentral.data.registry import RECIPES
 from tests.documents.extras import environment_with
+from tests.support.mpirun import PERMISSIONS
 
 ROOT = Path(__file__).resolve().parents[2]
 FENCE = re.compile(
@@ -284,7 +285,10 @@ class Tutorial:
         elif block.language == "python":
             output_of([sys.executable, "-W", "error::DeprecationWarning:__main__", "-c", block.code], self.environment)
         elif block.language in ("bash", "console"):
-            run_in_shell(block, self.environment)
+            environment = self.environment
+            if any(line.startswith("mpirun ") for line in command_lines(block)):  # `launch` must do without them.
+                environment = environment | PERMISSIONS
+            run_in_shell(block, environment)
         else:
             assert block.file, "A tutorial names each file that its reader saves."
 

@@ -79,14 +79,16 @@ def test_coefficients_applied_to_raw_rows_give_the_predictions(kind, scale, form
 def test_the_model_is_that_of_scikit_learn(problem, classes):
     linear = pytest.importorskip("sklearn.linear_model")
     mean, deviation = X.mean(axis=0), X.std(axis=0)
-    theirs = linear.Ridge(alpha=0.1 * len(X), fit_intercept=False)
+    theirs = linear.Ridge(alpha=0.1 * len(X))
     if classes:
-        theirs = linear.LogisticRegression(C=1 / (0.1 * len(X)), fit_intercept=False, solver="newton-cg", tol=1e-12)
+        theirs = linear.LogisticRegression(C=1 / (0.1 * len(X)), solver="newton-cg", tol=1e-12)
     theirs.fit((X - mean) / deviation, LABELS[classes])
-    outcome = fit(problem, classes, {"intercept": False}, **SOLVE)
+    outcome = fit(problem, classes, {"intercept": "free"}, **SOLVE)
     model = decentral.coefficients(outcome.folder)
     np.testing.assert_allclose(model.coef, theirs.coef_ / deviation, rtol=1e-7, strict=True)
-    np.testing.assert_allclose(model.intercept, -(theirs.coef_ / deviation) @ mean, rtol=1e-7, strict=True)
+    np.testing.assert_allclose(
+        model.intercept, theirs.intercept_ - (theirs.coef_ / deviation) @ mean, rtol=1e-7, strict=True
+    )
     if classes:
         assert model.classes == theirs.classes_.tolist()
         expected = theirs.predict_proba((X - mean) / deviation)

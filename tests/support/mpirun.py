@@ -14,13 +14,18 @@ from decentral.neighborhood import launched
 
 MPIRUN = shutil.which("mpirun", path=os.pathsep.join((str(Path(sys.executable).parent), os.environ.get("PATH", ""))))
 pytestmark = pytest.mark.skipif(MPIRUN is None or launched() > 1, reason="needs mpirun, outside of mpirun")
+PERMISSIONS = {
+    "OMPI_ALLOW_RUN_AS_ROOT": "1",
+    "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1",
+    "OMPI_MCA_rmaps_base_oversubscribe": "1",
+    "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",
+}
+"""Open MPI needs these to run as root, and with more ranks than cores."""
 
 
 def environment() -> dict[str, str]:
-    root = {"OMPI_ALLOW_RUN_AS_ROOT": "1", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1"} if os.geteuid() == 0 else {}
-    calm = {"OMPI_MCA_rmaps_base_oversubscribe": "1", "OMP_NUM_THREADS": "1"}
     path = os.pathsep.join(p for p in (str(Path(__file__).parents[2]), os.environ.get("PYTHONPATH", "")) if p)
-    return {**os.environ, **root, **calm, "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe", "PYTHONPATH": path}
+    return {**os.environ, **PERMISSIONS, "OMP_NUM_THREADS": "1", "PYTHONPATH": path}
 
 
 def start(ranks: int, *arguments: str) -> subprocess.Popen[str]:
