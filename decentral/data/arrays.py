@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import npz, sparse
+from decentral.data import byte_strings, masks, npz, sparse
 from decentral.data.dataset import Raw
 from decentral.errors import DataError
 from decentral.state import Array
@@ -20,10 +20,13 @@ def checked_samples(objects: Mapping[str, Any]) -> Raw:
 
     if not {"X", "y"} <= objects.keys():
         raise DataError(f"data has only {' and '.join(objects)}: give both X (rows, features) and y (rows,)")
+    for key, values in objects.items():
+        masks.refuse(values, f"data: {key}")
     X = sparse.of_frame(objects["X"])
     names = [*getattr(X, "columns", ())]
     _check_numeric(X, names)
-    given = {key: as_array(values) for key, values in objects.items() if key != "X"}
+    given = {key: as_array(values) for key, values in objects.items() if key not in ("X", "y")}
+    given["y"] = as_labels(objects["y"], "data: y")
     for key, array in given.items():
         if sparse.is_sparse(array):
             raise DataError(f"data: {key} is a sparse matrix: give an array with one entry for each row")
@@ -58,6 +61,13 @@ def as_array(values: Any) -> Array:
         return values  # type: ignore[no-any-return]
     array = np.asarray(values)
     return np.array(array.tolist()) if array.dtype == object else array
+
+
+def as_labels(values: Any, name: str) -> Array:
+    """Like `as_array`, with text in place of byte strings. Raises DataError, which begins with `name`."""
+    if sparse.is_sparse(values):
+        return as_array(values)
+    return as_array(byte_strings.decoded(np.asarray(values), name))
 
 
 def _check_numeric(frame: Any, names: list[Any]) -> None:

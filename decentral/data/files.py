@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from decentral.data import decoding, doubts, frames, lazy, libsvm, limits, npz, pixels
+from decentral.data import byte_strings, decoding, doubts, frames, lazy, libsvm, limits, npz, pixels
 from decentral.data.columns import Roles, samples
 from decentral.data.dataset import Raw
 from decentral.data.nodes import Nodes
@@ -481,6 +481,7 @@ def checked(raw: Raw, path: Path | str) -> Raw:
         raise DataError(
             f"{path}: X[{row}, {column}] is {X[row][column]}; all features must be finite: fill it, or leave out the row"
         )
+    labels = byte_strings.decoded(labels, f"{path}: y")
     if labels.dtype.kind == "f":
         if not np.isfinite(labels).all():
             row = int(np.argmin(np.isfinite(labels)))

@@ -12,7 +12,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import IO, Any
 
-from decentral.data import lazy, limits
+from decentral.data import byte_strings, lazy, limits
 from decentral.data.decoding import opened
 from decentral.data.spool import Lists, Spool
 from decentral.errors import DataError, install_command, unknown
@@ -142,6 +142,9 @@ def _parquet(content: IO[bytes]) -> Frame:
     for number, (frame, columns) in enumerate(_column_groups(content)):
         levels = frame.index.nlevels if any(frame.index.names) else 0
         frame = frame.reset_index(drop=number > 0 or not levels)
+        for position in range(frame.shape[1]):
+            with suppress(DataError):  # A column of images or hashes is no text, and data.drop may leave it out.
+                byte_strings.decode_column(frame, position, "")
         kinds += ["categorical" if str(name) in categorical else infer_dtype(column) for name, column in frame.items()]
         tiles = _csv_tiles(frame, max(1, CHUNK // max(1, levels + columns)))
         for band, tile in enumerate(tiles):

@@ -121,6 +121,8 @@ def _bytes(archive: zipfile.ZipFile, name: str, path: Path) -> float:
     if name == "X" and dtype.hasobject and not shape:
         how = "scipy.sparse.save_npz(path, X), and add the labels with numpy.savez(new_path, y=y, **numpy.load(path))"
         raise DataError(f"{path} cannot be read: X is a pickled object. Save a sparse matrix with {how}")
+    if name == "y" and dtype.hasobject:
+        raise DataError(f"{path} cannot be read: y holds pickled objects. Save it as numpy.array(y.tolist())")
     itemsize = max(dtype.itemsize, 8) if name in ("X", "data") else dtype.itemsize
     return float(math.prod(shape)) * itemsize
 

@@ -21,7 +21,7 @@ from typing import Any
 import numpy as np
 
 from decentral import logs
-from decentral.data import lazy, limits, pixels, scratch, sparse
+from decentral.data import byte_strings, lazy, limits, masks, pixels, scratch, sparse
 from decentral.data.dataset import USE_TASK, Raw
 from decentral.errors import DataError, need
 from decentral.registry import own_function
@@ -77,7 +77,13 @@ def _sets(found: Any, on_demand: bool) -> list[tuple[Array, Array]]:
         log.warning(
             f"the data function returned {len(parts)} sets: the second is the test set, and later ones are unused"
         )
-    return [arrays(part, on_demand) for part in parts[:2]]
+    sets = [arrays(parts[0], on_demand)]
+    if len(parts) > 1:
+        try:
+            sets.append(arrays(parts[1], on_demand))
+        except DataError as error:
+            raise DataError(f"in the test set, {error}") from None
+    return sets
 
 
 def splits(data: Any) -> tuple[tuple[Array, Array], ...]:
@@ -115,6 +121,8 @@ def splits(data: Any) -> tuple[tuple[Array, Array], ...]:
 def arrays(data: Any, on_demand: bool = False) -> tuple[Array, Array]:
     """Convert a Dataset or a pair (X, y) to X of shape (rows, features) and y."""
     if isinstance(data, tuple):
+        for name, values in zip(("X", "y"), data, strict=False):
+            masks.refuse(values, name)
         data = (sparse.of_frame(data[0]), *data[1:])
     if isinstance(data, tuple) and sparse.is_sparse(data[0]):
         X, y = data[0], np.asarray(data[1])
@@ -122,7 +130,7 @@ def arrays(data: Any, on_demand: bool = False) -> tuple[Array, Array]:
             raise DataError(
                 f"it returned sparse samples {X.shape} of {X.dtype} and targets {y.shape}: return (X, y), with a target for each row"
             )
-        return sparse.checked(X, "its sparse matrix"), y
+        return sparse.checked(X, "its sparse matrix"), byte_strings.decoded(y, "y")
     if isinstance(data, tuple):
         X, y = (np.asarray(part) for part in data)
     else:
@@ -145,7 +153,7 @@ def arrays(data: Any, on_demand: bool = False) -> tuple[Array, Array]:
         X = lazy.applied(X, lambda rows: rows.astype(np.promote_types(rows.dtype, np.float32), copy=False))
         if place := lazy.first_not_finite(X):
             raise DataError(f"sample {place[0]} has entries that are not finite")
-    return X, y
+    return X, byte_strings.decoded(y, "y")
 
 
 def _read(data: Any, empty: Callable[..., Array]) -> tuple[Array, Array]:
@@ -173,6 +181,9 @@ def _read(data: Any, empty: Callable[..., Array]) -> tuple[Array, Array]:
 
 def _pair(data: Any, i: int) -> tuple[Array, Array]:
     item = data[i]
+    if isinstance(item, list | tuple):
+        for name, values in zip(("sample", "target"), item, strict=False):
+            masks.refuse(values, f"the {name} of item {i}", "leave out such items, or fill in values of your choice")
     if not isinstance(item, Mapping):
         with suppress(TypeError, ValueError):
             sample, target = map(np.asarray, item)

@@ -10,13 +10,14 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import decoding, sparse
-from decentral.data.arrays import as_array, by_name, checked_samples, digest
+from decentral.data import byte_strings, decoding, masks, sparse
+from decentral.data.arrays import as_array, as_labels, by_name, checked_samples, digest
 from decentral.data.rank_samples import is_per_rank
 from decentral.data.sites import is_per_agent
 from decentral.errors import DataError
 from decentral.experiment.object_files import write_once
 from decentral.experiment.paths import expanded
+from decentral.state import Array
 from decentral.storage.folder import save_arrays, write_text
 
 ARRAYS = ("X", "y", "agent", "group")
@@ -53,8 +54,11 @@ def names_nodes(data: Any) -> bool:
     if not isinstance(data, dict):
         return False
     if "agent" in data:
-        found = np.unique(as_array(data["agent"]))
-        return found.dtype.kind not in "iu" or not np.array_equal(found, np.arange(len(found)))
+        agents = as_array(data["agent"])
+        if agents.dtype.kind not in "iu":
+            return True
+        found = np.unique(agents)
+        return not np.array_equal(found, np.arange(len(found)))
     if "group" in data or "agent" in getattr(data.get("X"), "columns", ()) or is_per_agent(data):
         return True
     with (
@@ -77,11 +81,15 @@ def _save_frame(table: dict[str, Any], out: Path) -> dict[str, Any]:
     """Write the frame X to a CSV file, and return the table that names this file in its place."""
     frame = table.pop("X")
     numbers = frame.astype({name: int for name in frame.columns if frame[name].dtype == bool})
-    text = numbers.to_csv(index=False, header=[*map(_name, frame.columns)])
     for key in {"label", "group"} & table.keys():
         table[key] = _name(table[key])
     for key in {"drop", "categorical"} & table.keys():
         table[key] = [*map(_name, table[key] if isinstance(table[key], list) else [table[key]])]
+    header = [*map(_name, frame.columns)]
+    for position, name in enumerate(header):
+        if name not in table.get("drop", []):
+            byte_strings.decode_column(numbers, position, f'data: the column "{name}"')
+    text = numbers.to_csv(index=False, header=header)
     if typed := _numbered_categories(frame, table):
         table["categorical"] = [*table.get("categorical", []), *typed]
     path = out / f"data-{sha256(text.encode()).hexdigest()[:16]}.csv"
@@ -129,11 +137,19 @@ def _with_text(table: dict[str, Any]) -> dict[str, Any]:
     if not has_categories and all(as_array(frame[c]).dtype.kind in "iufb" for c in frame):
         return table
     names = {key: name for key, name in (("y", "label"), ("agent", "agent"), ("group", "group")) if key in table}
-    columns = {name: as_array(table[key]).squeeze() for key, name in names.items()}
+    columns = {name: _as_column(table[key], f"data: {key}") for key, name in names.items()}
     if any(name in frame.columns or column.shape != (len(frame),) for name, column in columns.items()):
         return table  # refused below
     others = {key: value for key, value in table.items() if key not in names}
     return others | {"X": frame.assign(**columns), "label": "label"} | ({"group": "group"} if "group" in names else {})
+
+
+def _as_column(values: Any, name: str) -> Array:
+    """Convert labels, agents or groups for a CSV file. There, data.missing decides on None, NaN and NA."""
+    if np.iterable(values):
+        only_masked = [cell if isinstance(cell, np.ma.MaskedArray) else 0 for cell in values]
+        masks.refuse(only_masked, name)
+    return as_labels(values, name).squeeze()
 
 
 def _name(column: Any) -> str:

@@ -20,6 +20,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral.algorithms import build
+from decentral.data import masks
 from decentral.data.arrays import as_array
 from decentral.data.rank_samples import RankSamples, TableWithSamples, is_per_rank
 from decentral.errors import ConfigError, unknown_key
@@ -102,6 +103,8 @@ def tables_of(keys: dict[str, Any]) -> tuple[dict[str, Any], list[Override]]:
         table["graph"] = graph_table(table["graph"], table)
     if "data" in table:
         table["data"] = table_of_data(table["data"], out)
+    if table.get("x0") is not None:
+        masks.refuse(table["x0"], "x0", "give a number for each entry, such as 0", ConfigError)
     if getattr(table.get("x0"), "shape", None) == ():
         table["x0"] = as_array(table["x0"]).item()
     elif hasattr(table.get("x0"), "shape"):

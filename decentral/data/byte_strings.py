@@ -1,0 +1,47 @@
+"""Read byte strings, in which HDF5 and other binary formats return their text, as UTF-8."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+
+from decentral.errors import DataError
+from decentral.state import Array
+
+
+def decoded(array: Array, name: str) -> Array:
+    """Return labels with text in place of byte strings. Raises DataError, which begins with `name`."""
+    if not _has_bytes(array):
+        return array
+    return np.array(_texts(array, name)).reshape(array.shape)
+
+
+def decode_column(frame: Any, position: int, name: str) -> None:
+    """Replace the byte strings in a column of a pandas frame by text. Missing cells stay missing."""
+    if frame.dtypes.iloc[position].kind not in "OS":
+        return
+    cells = frame.iloc[:, position].to_numpy(object)
+    if _has_bytes(cells):
+        frame.isetitem(position, np.array(_texts(cells, name), object))
+
+
+def _has_bytes(array: Array) -> bool:
+    if array.dtype == object:
+        return any(isinstance(cell, bytes) for cell in array.flat)
+    return array.dtype.kind == "S"
+
+
+def _texts(array: Array, name: str) -> list[Any]:
+    cells = array.ravel().tolist()
+    for row, cell in enumerate(cells):
+        if not isinstance(cell, bytes):
+            continue
+        try:
+            cells[row] = cell.decode()
+        except UnicodeDecodeError:
+            raise DataError(
+                f"{name} has {cell!r:.60} in row {row}, which is not UTF-8 text: decode the values with their "
+                'encoding, as in [value.decode("latin-1") for value in values]'
+            ) from None
+    return cells  # type: ignore[no-any-return]
