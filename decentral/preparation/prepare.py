@@ -35,7 +35,7 @@ from decentral.loop import Setup
 from decentral.metrics.names import GAPS
 from decentral.neighborhood import Neighborhood
 from decentral.neighborhood.ranks import Ranks, binding_warning, kernel_threads
-from decentral.preparation import checks, communication, same_code, sites
+from decentral.preparation import checks, communication, feature_scales, same_code, sites
 from decentral.preparation.cache import MAX_DATA, Cache, cache_for
 from decentral.preparation.losses import Losses, of_rank
 from decentral.preparation.reading import Reading
@@ -133,6 +133,7 @@ class Loaded:
     Attributes:
         setup: Its method still has "auto", and it lacks the starting points and the length.
         sizes: The number of samples of every agent, shape (N,).
+        warnings: What this stage has logged, and the run must record.
     """
 
     experiment: Experiment
@@ -142,6 +143,7 @@ class Loaded:
     sizes: Array
     cache: Cache
     with_optimum: bool
+    warnings: list[str]
 
     def resolved(self, parameters: dict[str, Any]) -> ResolvedRun:
         """Resolve the run, given these values for "auto". Local steps that they leave open have their defaults."""
@@ -219,6 +221,9 @@ def load_problem(
         if by_smoothness(estimator):
             curvatures = *curvatures[:2], tickets_of(problem).smoothness
         constants = _constants(curvatures, method, problem, hood)
+        warnings = cache.once("scales", lambda: feature_scales.warnings(local.data, problem, ranks))
+        for warning in warnings:  # F* and the search may take long on such features.
+            log.warning(warning)
         f_star = None
         if with_optimum and _needs_f_star(e, problem):
             f_star = cache.once("f_star", lambda: _f_star(e, local.data, problem, hood, constants["mu"]))
@@ -237,7 +242,7 @@ def load_problem(
         if not e.schedule.is_constant:
             setup.schedule = e.schedule
         facts = Facts(**ranks.share(lambda: constants | _facts(setup)))
-        return Loaded(e, ranks, setup, facts, sizes, cache, with_optimum)
+        return Loaded(e, ranks, setup, facts, sizes, cache, with_optimum, warnings)
 
 
 @np.errstate(over="ignore", invalid="ignore")
@@ -281,6 +286,7 @@ def complete(
         if loaded.with_optimum and "distance_sq" in e.metrics:
             _add_minimizer(setup, loaded.cache, loaded.facts)
     _check_device_and_warn(setup, ranks)
+    setup.warnings = loaded.warnings + setup.warnings
     return setup
 
 

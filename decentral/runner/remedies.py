@@ -6,7 +6,7 @@ They follow from the fields of the method and from its compressor, so they cover
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
@@ -50,7 +50,11 @@ class Change:
 
 
 LAZY_WEIGHTS = Change("graph.weights", "lazy", "the negative eigenvalues of the mixing matrix")
-SCALED_DATA = Change("data.scale", "standard", "features of very different magnitudes")
+SCALED_DATA = (
+    Change("data.scale", "standard", "badly scaled features"),
+    Change("data.scale", "maxabs", "badly scaled features"),
+    Change("data.intercept", True, "badly scaled features"),
+)
 
 
 def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
@@ -91,7 +95,7 @@ def _suspects(e: Experiment, record: RunRecord) -> tuple[list[Change], list[Chan
     """Return the changes that undo the likely causes of a failure, and those for the unlikely ones."""
     method, estimator = e.method()
     published = paper_values(method, {}, e.network.delivers_all(method)) if e.published else {}
-    likely = [*_if_warned(LAZY_WEIGHTS, record), *_other_compressor(method, record.problem.d)]
+    likely = [*_if_warned([LAZY_WEIGHTS], record), *_other_compressor(method, record.problem.d)]
     unlikely = list(_easier_setting(e))
     resets = [*_defaults(method, "algorithm", published), *_defaults(estimator, "algorithm.estimator", {})]
     for change in resets:
@@ -175,10 +179,9 @@ def _other_compressor(method: Any, d: int) -> Iterator[Change]:
     yield Change("algorithm.compressor", COMPRESSORS[-1], cause, COMPRESSORS[:-1])
 
 
-def _if_warned(change: Change, record: RunRecord) -> list[Change]:
-    """Return the change if a warning of the run asks for it."""
-    setting = f'{change.key} = "{change.value}"'
-    return [change] if any(setting in warning for warning in record.warnings) else []
+def _if_warned(changes: Iterable[Change], record: RunRecord) -> list[Change]:
+    """Return the changes that a warning of the run asks for."""
+    return [change for change in changes if any(str(change.remedy) in warning for warning in record.warnings)]
 
 
 def _easier_setting(e: Experiment) -> Iterator[Change]:
