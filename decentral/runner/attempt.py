@@ -16,11 +16,11 @@ from decentral.experiment.schema import Experiment
 from decentral.experiment.spacing import log_spacing
 from decentral.loop import rounds
 from decentral.metrics.mean_model import Travel
-from decentral.metrics.names import METRICS, WORST
+from decentral.metrics.names import WORST
 from decentral.metrics.rows import largest
 from decentral.metrics.running_statistics import statistics_of
 from decentral.neighborhood.stragglers import Patience
-from decentral.runner import task_faults
+from decentral.runner import task_faults, untrained
 from decentral.runner.clock import Clock
 from decentral.runner.health import UNCHANGED, Health, finite
 from decentral.runner.heartbeat import Heartbeat, News
@@ -509,26 +509,14 @@ class Attempt:
 
     def warnings(self, ending: Ending) -> list[str]:
         """What the user should know about an attempt that has ended in this way."""
-        warnings = [*self.training.warnings, *self._buffer_warnings, *self._direction_warnings(ending)]
+        warnings = [*self.training.warnings, *self._buffer_warnings]
+        warnings += untrained.warnings(self.experiment, self.output, ending, self.first_row, self.last_row)
         metric, ratio = self.health.growth(self.first_row, self.last_row)
         if ending.reason is Reason.FINISHED and ratio >= 1.05:
             warnings.append(f"{metric} ended {ratio:.2g} times as large as it began")
         elif ending.reason is Reason.FINISHED and ratio > 1:
             warnings.append(f"{metric} did not fall")
         return warnings
-
-    def _direction_warnings(self, ending: Ending) -> list[str]:
-        """Warn if the untrained model is the winner by a metric of the user, for which higher may be better."""
-        winners = {}
-        if ending.reason is Reason.TARGET_REACHED and ending.round == 0:
-            winners = dict.fromkeys(self.experiment.target, "the untrained model meets the target")
-        elif ending.reason.status == "finished" and ending.round > 0 and self.output.best.round == 0:
-            winners = {self.output.best.metric: "the untrained model is the best"}
-        return [
-            f"{what}, because lower values of {name} count as better: if higher is better, name it in Task(maximize=...)"
-            for name, what in winners.items()
-            if name in self.last_row and name not in (*METRICS, *self.metrics.maximized)
-        ]
 
     def remains(self) -> Left:
         """The models and costs of this rank's agents, from which the next attempt starts when agents are lost."""
