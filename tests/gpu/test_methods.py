@@ -5,6 +5,7 @@ import pytest
 import decentral
 from tests.documents import examples
 from tests.gpu.jobs import check_against_cpu, job
+from tests.support.corrections import assert_corrections_sum_to_zero
 
 each_method = pytest.mark.parametrize("method", ["lt-admm-cc", "cedas", "cold", "lead"])
 each_compressor = pytest.mark.parametrize("compressor", ["quantize:8", "top-k:10"])
@@ -38,6 +39,11 @@ def test_the_warning_about_a_penalized_intercept(tmp_path):
     table = job("lt-admm-cc", "identity", step_size=0.05) | {"problem": "least-squares", "data": data}
     outcome = decentral.run(decentral.parse(table | {"device": "cuda", "out": str(tmp_path)}))
     assert any("shrinks the intercept" in warning for warning in outcome.record["warnings"])
+
+
+@pytest.mark.parametrize("form", "AE")
+def test_the_corrections_of_lt_admm_cc_sum_to_zero(form):
+    assert_corrections_sum_to_zero(form)
 
 
 def test_the_example_compressor_of_the_manual(tmp_path):
