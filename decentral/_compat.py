@@ -159,7 +159,6 @@ RENAMED: dict[str, str] = {
     "prepare:AGAIN": "autotune.plan:MAX_RESTARTS",
     "prepare:KEPT": "preparation.cache:MAX_DATA",
     "prepare:LARGEST": "preparation.prepare:MAX_CURVATURE",
-    "prepare:LONG": "autotune.resolve:MANY_ROUNDS",
     "prepare:MANY": "preparation.prepare:OVERDETERMINED",
     "runner:AGAIN": "autotune.plan:MAX_RESTARTS",
     "runner:BEAT": "runner.attempt:HEARTBEAT",

@@ -36,8 +36,6 @@ from decentral.timing.rates import Rates
 log = logs.Logger(__name__)
 COMPONENTS = ("compressor", "estimator")
 """The chosen parameters that are tables."""
-MANY_ROUNDS = 10_000
-"""If more rounds than this are predicted and the features are unscaled, a warning suggests scaling them."""
 GAIN = 0.95
 """A field such as local_steps moves to its next value if that takes at most this share of the modelled time."""
 
@@ -209,9 +207,6 @@ def _theory_warnings(method: Any, facts: Facts) -> list[str]:
 def _report(searches: Searches, chosen: Candidate, seconds: float) -> tuple[str, list[str]]:
     """Log the result of the first search. Return its prediction in words, or "" if it has none, and warnings about it."""
     e, method = searches.experiment, searches.setup.method
-    unscaled = searches.setup.data is not None and searches.facts.L > 100 and e.data.get("scale") is None
-    scaling = '. Features of very different magnitudes can cause this: data.scale = "standard" standardizes them'
-    hint = scaling if unscaled else ""
     if not chosen.numbers:
         succeeds = "reaches the target" if e.target else "converges"
         given = getattr(method, "step_size", "auto")
@@ -219,14 +214,12 @@ def _report(searches: Searches, chosen: Candidate, seconds: float) -> tuple[str,
             failure = f"the search found no step sizes with which the method {succeeds}"
         else:
             failure = f'with step_size = {given:g}, the search found no values for the keys on "auto" with which the method {succeeds}'
-        return "", [f"{failure}, so their defaults are used: better ones may exist{hint}"]
+        return "", [f"{failure}, so their defaults are used: better ones may exist"]
     if chosen.expected is None or searches.facts.estimator == "sgd":
         log.info(f"step sizes chosen in {seconds:.1f} s: they had the lowest error at the end of the trials")
         return "", []
     if chosen.is_rough:
         log.info(f"step sizes chosen in {seconds:.1f} s")
-        if unscaled and chosen.expected > MANY_ROUNDS:
-            return "", [f"the step-size search expects slow convergence{hint}"]
         return "", []
     goal, rounds = "an error reduction by a factor of 1e10", chosen.expected
     if chosen.to_target is not None:
@@ -236,11 +229,9 @@ def _report(searches: Searches, chosen: Candidate, seconds: float) -> tuple[str,
     if method.floor and searches.setup.rounds is not None and rounds >= searches.setup.rounds:
         too_few = f"{searches.setup.rounds:,} rounds are probably too few to reach {goal}"
         log.info(f"step sizes chosen in {seconds:.1f} s: {too_few}, so they are chosen to come nearest to it")
-        return "", [too_few + hint] if unscaled else []
+        return "", []
     forecast = f"{rounds:.0f} rounds for {goal}"
     log.info(f"step sizes chosen in {seconds:.1f} s: the search expects {forecast}")
-    if unscaled and rounds > MANY_ROUNDS:
-        return forecast, [f"the step-size search expects {rounds:,.0f} rounds for {goal}{hint}"]
     return forecast, []
 
 

@@ -15,7 +15,7 @@ from decentral.data import Dataset, lazy, sparse
 from decentral.experiment.assembly import Data
 from decentral.logs import short_number
 from decentral.neighborhood.ranks import Ranks
-from decentral.problems import Problem
+from decentral.problems import Problem, can_free_intercept
 from decentral.problems.linear_models import LinearModel
 from decentral.problems.softmax import Softmax
 from decentral.state import Array
@@ -79,7 +79,7 @@ def warnings(data: Data | None, problem: Problem, ranks: Ranks) -> list[str]:
     if not findings and not offsets:
         return []
     evidence = "; ".join(findings + offsets)
-    remedy = _remedy(dataset, has_offsets=bool(offsets))
+    remedy = _remedy(dataset, problem, has_offsets=bool(offsets))
     return [f"the features are badly scaled, so training may be slow or end with a poor model: {evidence}. {remedy}"]
 
 
@@ -167,7 +167,7 @@ def _enumerated(names: list[str], count: int) -> str:
     return ", ".join(names)
 
 
-def _remedy(dataset: Dataset, has_offsets: bool) -> str:
+def _remedy(dataset: Dataset, problem: Problem, has_offsets: bool) -> str:
     """Centering would make sparse samples dense, and it takes away the offset that a model without an intercept needs."""
     is_sparse = sparse.is_sparse(dataset.X)
     settings = []
@@ -176,7 +176,10 @@ def _remedy(dataset: Dataset, has_offsets: bool) -> str:
     elif dataset.parameters.get("scale") != "maxabs":
         settings.append('data.scale = "maxabs"')
     if (has_offsets or not is_sparse) and not dataset.parameters.get("intercept"):
-        settings.append("data.intercept = true")
+        if can_free_intercept(type(problem)):
+            settings.append('data.intercept = "free"')
+        else:
+            settings.append("data.intercept = true")
     if not (is_sparse and has_offsets):
         return f"Set {' and '.join(settings)}"
     centering = "Subtract the mean from each column that is far from zero"

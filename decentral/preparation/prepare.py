@@ -425,7 +425,7 @@ def _add_minimizer(setup: Setup, cache: Cache, facts: Facts) -> None:
     if not is_unique(setup.problem, setup.hood, setup.x_star, facts.mu, facts.L):
         setup.warnings.append(
             "the minimizer x* may not be unique, or may not exist. distance_sq is the distance to the point that the "
-            'reference solver found, and need not fall to zero: give problem.l2 above 0, or use "gap"'
+            'reference solver found, and need not fall to zero: use "gap", or a problem with a unique minimizer'
         )
 
 

@@ -71,7 +71,7 @@ def coefficients(run: str | os.PathLike[str], *, agent: int | str | None = None,
     Examples:
         >>> import numpy as np
         >>> X = np.random.default_rng(0).normal(290, 10, size=(40, 2))
-        >>> data = {"X": X, "y": X @ [2.0, -0.5] + 7, "scale": "standard", "intercept": True}
+        >>> data = {"X": X, "y": X @ [2.0, -0.5] + 7, "scale": "standard", "intercept": "free"}
         >>> job = decentral.configure(data=data, problem="least-squares", l2=0, algorithm="nids", graph="ring:4", rounds=500)
         >>> model = decentral.coefficients(decentral.run(job))
         >>> model.names, model.coef.round(2).tolist(), round(model.intercept, 2)

@@ -13,6 +13,7 @@ from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import communication, inputs
+from decentral.runner import untrained
 from decentral.runner.checkpoint_choice import Request, next_restart
 from decentral.runner.outcome import Outcome
 from decentral.runner.relabel import relabel
@@ -69,6 +70,8 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
             lock.release()
             return {"finished_meanwhile": True}
         _warn_if_outdated(e, stored, ranks)
+        for warning in untrained.among(stored.warnings):
+            log.warning(warning)
         _add_missing_events(e, stored)
         return {"record": stored.content, "row": read_last(e.folder / "trace.csv")}
 

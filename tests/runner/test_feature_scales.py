@@ -55,8 +55,8 @@ def test_the_columns_are_named_and_the_remedy_works(case):
     (message,) = said(features, **data)
     assert re.search(expected, message)
     data = data | {"scale": re.search(r'data.scale = "(\w+)"', message)[1]}
-    if "data.intercept = true" in message:
-        data["intercept"] = True
+    if 'data.intercept = "free"' in message:
+        data["intercept"] = "free"
     if "Subtract" in message:
         features = csr_array(np.c_[THIN, X[:, 0] - X[:, 0].mean()])
     assert not said(features, **data)
