@@ -66,7 +66,7 @@ MOVED = {
     "report.live": "report.page_data",
     "report.properties": "report.cost_plots",
     "runner": "runner.driver runner.outcome runner.progress runner.signals runner.resume "
-    "runner.attempt runner.output runner.health preparation.prepare",
+    "runner.attempt runner.output runner.health runner.course runner.final_checks preparation.prepare",
     "runner.network": "preparation.communication",
     "runner.task_setup": "networks.task_kind",
     "steps": "autotune.step_sizes",
@@ -163,7 +163,7 @@ RENAMED: dict[str, str] = {
     "runner:AGAIN": "autotune.plan:MAX_RESTARTS",
     "runner:BEAT": "runner.attempt:HEARTBEAT",
     "runner:FIRST": "runner.attempt:CHECKPOINT_INTERVAL",
-    "runner:MOST": "runner.health:LARGEST_SCALE",
+    "runner:MOST": "runner.course:LARGEST_SCALE",
     "runner:Run": "runner.attempt:Attempt",
     "runner:SETTLED": "runner.health:WARM_UP",
     "runner:SHARE": "runner.attempt:CHECKPOINT_SHARE",

@@ -25,7 +25,7 @@ FOREIGN_KEYS = {
 }
 """Configuration keys, and what other tools call them. Messages point from those names to ours, but never accept them."""
 TOP_LEVEL_KEYS = (
-    "name", "seed", "rounds", "epochs", "out", "target", "dtype", "device", "x0", "published", "faults",
+    "name", "seed", "rounds", "max_rounds", "epochs", "out", "target", "dtype", "device", "x0", "published", "faults",
     "graph", "problem", "data", "algorithm", "record", "transport", "time", "network", "schedule",
 )  # fmt: skip
 """The keys that TOML puts into the last table if they are appended to a file."""
@@ -245,3 +245,15 @@ def need(module: str, purpose: str, *, instead: str = "", error: type[DecentralE
 def rebuild_mpi4py() -> str:
     """The shell command that compiles mpi4py for the MPI on the PATH."""
     return install_command("--force-reinstall", "--no-cache-dir", "--no-binary", "mpi4py", "mpi4py")
+
+
+class Advisory(str):
+    """The text of a warning that advises some `settings`. A run that fails later may try them."""
+
+    settings: dict[str, object]
+
+    @classmethod
+    def of(cls, text: str, settings: dict[str, object]) -> Advisory:
+        warning = cls(text)
+        warning.settings = settings
+        return warning

@@ -31,6 +31,7 @@ from decentral.algorithms.abilities import nonsmooth_of, proximal_step
 from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Number, auto, departure_in
 from decentral.algorithms.checks import check_positive, warn_mixing_step
 from decentral.algorithms.facts import Facts
+from decentral.errors import Advisory
 from decentral.estimators import Memory, Oracle
 from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
@@ -138,8 +139,9 @@ class D2(ExactDiffusion):
 
     def check(self, facts: Facts) -> list[str]:
         if self.mixing_step == 1 and facts.lambda_min <= -1 / 3:
-            return [
+            text = (
                 f"D² needs the smallest eigenvalue of the mixing matrix to be above −1/3, but it is {facts.lambda_min:.3g}, "
                 'so the run may diverge: set graph.weights = "lazy"'
-            ]
+            )
+            return [Advisory.of(text, {"graph.weights": "lazy"})]
         return super().check(facts)

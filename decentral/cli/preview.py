@@ -92,6 +92,8 @@ def _plan(
     lines = [f"runs       {what}", f"stops      {stops} {resolved.rounds} rounds"]
     if experiment.has_auto_rounds:
         lines[1] = f"stops      at {levels}, or when it stalls"
+    if experiment.max_rounds:
+        lines[1] += f", and after {experiment.max_rounds} rounds at the latest"
     lines += [f"{name:<11}{text}" for name, text in recipe.described(recipe.entries(experiment, resolved)).items()]
     if forecast:
         lines.append(f"expects    {forecast}")

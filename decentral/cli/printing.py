@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import math
 import sys
 import time
 from collections import Counter
@@ -41,6 +42,7 @@ class Printer:
         self.first = self.total = 0
         self.unit = "round"
         self.training_row: dict[str, float] = {}
+        self.expected_end = math.inf
         self.since = self.printed = time.monotonic()
 
     def say(self, sentence: str) -> None:
@@ -50,6 +52,7 @@ class Printer:
         report(Status(Event.BEGUN))
         self.record = upgrade(record)
         self.training_row = {}
+        self.expected_end = math.inf
         if not self.quiet:
             self._print_header()
             lost = self.record.lost
@@ -87,6 +90,9 @@ class Printer:
     def training(self, row: dict[str, float]) -> None:
         self.training_row = row
 
+    def forecast(self, rounds: float) -> None:
+        self.expected_end = rounds
+
     def progress(self, k: int, row: dict[str, float]) -> None:
         if not self._is_due():  # This is called for every row of the trace.
             return
@@ -102,7 +108,11 @@ class Printer:
         for name in ("train_loss", "train_grad_norm"):
             if name in self.training_row:
                 parts.append(f"{name} {self.training_row[name]:.4g} (worst {self.training_row[name + '_worst']:.4g})")
-        self.at(k, ", ".join([*parts, *self._metrics(k, row)]))
+        parts += self._metrics(k, row)
+        if k < self.expected_end < math.inf and rate > 0:
+            left = self.expected_end - k
+            parts.append(f"about {float(f'{left:.2g}'):,.0f} rounds ({duration(left / rate)}) left")
+        self.at(k, ", ".join(parts))
 
     def _metrics(self, k: int, row: dict[str, float]) -> list[str]:
         """Describe the last row of the trace and the target. Most rows lack the worst agent, and show the mean model."""

@@ -314,6 +314,10 @@ def _with_defaults(experiment: Experiment) -> Experiment:
         if reason := auto_rounds.why_not(experiment):
             raise auto_rounds.refusal(reason)
         auto_rounds.leave_open(filled, table)
+    elif experiment.max_rounds:
+        if experiment.epochs or experiment.most_rounds > experiment.max_rounds:
+            log.warning(f'max_rounds = {experiment.max_rounds} has no effect, because it limits only rounds = "auto"')
+        experiment = replace(experiment, max_rounds=0)
     if experiment.device != "cpu":
         devices.check(experiment.device)
     return replace(experiment, algorithm=toml_values(filled))

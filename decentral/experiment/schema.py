@@ -159,6 +159,7 @@ class TopKeys(Top, frozen=True):
 
     published: bool = False
     epochs: float = 0.0
+    max_rounds: int = 0
 
 
 class Experiment(Top, frozen=True, dict=True):
@@ -186,6 +187,7 @@ class Experiment(Top, frozen=True, dict=True):
         network: The probabilities that a message is lost and that an agent skips a round.
         schedule: The change of the step size from round to round.
         epochs: If it is not 0, the passes over the samples of all agents, in place of `rounds`.
+        max_rounds: If it is not 0, the most rounds of all attempts together, for rounds = "auto".
     """
 
     graph: GraphTable = field(default_factory=GraphTable)
@@ -197,11 +199,13 @@ class Experiment(Top, frozen=True, dict=True):
     published: Annotated[bool, Role.FROM_THE_START] = False
     schedule: Schedule = field(default_factory=Schedule)
     epochs: Annotated[float, Role.STOPPING] = 0.0
+    max_rounds: Annotated[int, Role.STOPPING] = 0
 
     def __post_init__(self) -> None:
         starts.check(self.x0)
         for key, value, least in (
             ("rounds", self.most_rounds, 0),
+            ("max_rounds", self.max_rounds, 0),
             (
                 "record.every",
                 self.record.every,

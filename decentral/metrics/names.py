@@ -30,6 +30,10 @@ METRICS = {
 }
 WORST = {"grad_norm_sq": "grad_norm_sq_worst", "gap": "gap_worst"}
 """Metrics of the average model, each with its counterpart for the worst of the agents' own models."""
+ERRORS = ("grad_norm_sq_worst", "gap_worst", "grad_norm_sq", "gap", "distance_sq")
+"""The metrics that measure the distance from the optimum."""
+VANISHING = (*ERRORS, "consensus")
+"""The metrics that an exact method takes to zero."""
 GAPS = ("gap", "gap_worst")
 """Metrics that need F*."""
 TEST_GROUPS = ("test", "test_agents", "test_worst")

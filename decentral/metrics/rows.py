@@ -167,6 +167,14 @@ class Metrics:
             self._add_worst(rows, x)
         return rows
 
+    def models_of(self, index: int) -> Array:
+        """Return the models behind a row of the last flush, with their running statistics."""
+        x = self.snapshots.models(index)
+        statistics = self.statistics.snapshot(index)
+        if statistics is None:
+            return x
+        return np.hstack((x, statistics))
+
     def _totals(self, snapshots: list[Snapshot], x: Array, limit: float) -> dict[str, Array]:
         """Return the columns (K,) of the snapshots' `sums` and "beyond". `Sums.finish` sums them over the ranks."""
         beyond = np.zeros(len(x))

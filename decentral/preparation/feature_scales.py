@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 
 from decentral.data import Dataset, lazy, sparse
+from decentral.errors import Advisory
 from decentral.experiment.assembly import Data
 from decentral.logs import short_number
 from decentral.neighborhood.ranks import Ranks
@@ -79,8 +80,10 @@ def warnings(data: Data | None, problem: Problem, ranks: Ranks) -> list[str]:
     if not findings and not offsets:
         return []
     evidence = "; ".join(findings + offsets)
-    remedy = _remedy(dataset, problem, has_offsets=bool(offsets))
-    return [f"the features are badly scaled, so training may be slow or end with a poor model: {evidence}. {remedy}"]
+    settings = _settings(dataset, problem, has_offsets=bool(offsets))
+    remedy = _remedy(settings, must_center=bool(offsets) and sparse.is_sparse(dataset.X))
+    text = f"the features are badly scaled, so training may be slow or end with a poor model: {evidence}. {remedy}"
+    return [Advisory.of(text, settings)]
 
 
 def _columns(X: Any, ranks: Ranks, is_private: bool) -> Columns:
@@ -167,22 +170,26 @@ def _enumerated(names: list[str], count: int) -> str:
     return ", ".join(names)
 
 
-def _remedy(dataset: Dataset, problem: Problem, has_offsets: bool) -> str:
+def _settings(dataset: Dataset, problem: Problem, has_offsets: bool) -> dict[str, object]:
     """Centering would make sparse samples dense, and it takes away the offset that a model without an intercept needs."""
     is_sparse = sparse.is_sparse(dataset.X)
-    settings = []
+    settings: dict[str, object] = {}
     if not is_sparse:
-        settings.append('data.scale = "standard"')
+        settings["data.scale"] = "standard"
     elif dataset.parameters.get("scale") != "maxabs":
-        settings.append('data.scale = "maxabs"')
+        settings["data.scale"] = "maxabs"
     if (has_offsets or not is_sparse) and not dataset.parameters.get("intercept"):
+        settings["data.intercept"] = True
         if can_free_intercept(type(problem)):
-            settings.append('data.intercept = "free"')
-        else:
-            settings.append("data.intercept = true")
-    if not (is_sparse and has_offsets):
-        return f"Set {' and '.join(settings)}"
+            settings["data.intercept"] = "free"
+    return settings
+
+
+def _remedy(settings: dict[str, object], must_center: bool) -> str:
+    listed = " and ".join(f"{key} = {json.dumps(value)}" for key, value in settings.items())
+    if not must_center:
+        return f"Set {listed}"
     centering = "Subtract the mean from each column that is far from zero"
     if not settings:
         return centering
-    return f"{centering}, and set {' and '.join(settings)}"
+    return f"{centering}, and set {listed}"

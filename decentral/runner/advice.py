@@ -1,9 +1,7 @@
-"""Advice after a run that diverged, stalled or did not learn: the cause, and settings that cure it.
+"""The remedy for the cause that the judge has found.
 
-The run is repeated in a temporary folder with all suspected keys changed (see `remedies`). If that works, the changes
-are taken back one by one. Those that cannot be taken back are the remedy, and name the cause.
-
-A run that learned, but whose agents end far worse than their mean model, has one remedy: `remedies.against_drift`.
+Some causes have one remedy. For the others, the run is repeated in a temporary folder with all suspected keys changed
+(see `remedies`). If that works, the changes are taken back one by one. Those that cannot be taken back are the remedy.
 """
 
 from __future__ import annotations
@@ -20,37 +18,27 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from decentral import logs
-from decentral.algorithms.abilities import evaluates_common, is_isolated
-from decentral.algorithms.base import whose_step_sizes
 from decentral.errors import ConfigError
-from decentral.experiment import Experiment, auto_rounds, parse
+from decentral.experiment import Experiment, parse
 from decentral.experiment.remedy import as_options
-from decentral.runner.health import UNCHANGED
-from decentral.runner.learning import ROUNDS_TO_LEARN
+from decentral.metrics.names import ERRORS
+from decentral.runner import findings
 from decentral.runner.outcome import Outcome
 from decentral.runner.progress import Silent, Watch
 from decentral.runner.remedies import Change, against_drift, first_guess, remedies
 from decentral.storage.records import Row
-from decentral.storage.run_record import DID_NOT_LEARN, Advice, FinalLosses, RunRecord
+from decentral.storage.run_record import Advice, Cause, RunRecord
 
 log = logs.Logger(__name__)
 SECONDS = "DECENTRAL_ADVICE_SECONDS"
 """The environment variable that limits the processor time of the trials after one run."""
 DEFAULT_SECONDS = 20.0
-ERRORS = ("grad_norm_sq_worst", "gap_worst", "grad_norm_sq", "gap", "distance_sq")
-"""The metrics that an exact method takes to zero."""
-LOSSES = ("loss", "test_loss")
-OTHER_SIGNS = ("test_loss_agents", "test_error_agents", "test_error", "error_rate", "test_perplexity", "loss_agents")
-"""The metrics that show progress if a run records none of the above."""
-EARLY_GROWTH = 2.0
-"""The factor by which a metric may grow in fewer than `ROUNDS_TO_LEARN` rounds."""
-ROUNDS_TO_STALL = 100
-AVERAGE_FAR_WORSE, WORST_FAR_WORSE = 0.4, 1.0
-"""The shares of the mean model's test loss by which the agents' average loss, and the worst agent's, may exceed it."""
-SUSPECT = 0.5
-"""If a run did not learn, this part of those shares suggests that its agents drifted apart."""
-NEGLIGIBLE = 0.05
-"""A difference of losses below this share of the first loss does not count."""
+ADVISED_FALL = 1e6
+"""In place of a target that was too loose, the advice is the first error divided by this."""
+SEARCHED = (
+    Cause.DIVERGENCE, Cause.OSCILLATION, Cause.SLOW, Cause.STALL, Cause.NOT_LEARNED, Cause.NOT_LEARNED_APART,
+)  # fmt: skip
+"""The causes for which trials find the keys to change."""
 
 Runner = Callable[[Experiment, Watch], Outcome]
 
@@ -64,190 +52,119 @@ def allowed_seconds() -> float:
     raise ConfigError(f"{SECONDS}={text}: give a number of seconds, at least 0")
 
 
-def symptom(e: Experiment, outcome: Outcome) -> str:
-    """Return "diverged", "did not learn" or "stalled", or "" if nothing is wrong with the run."""
-    if outcome.status == "diverged":
-        return "diverged"
-    if outcome.run_record.agents_losses:
-        return DID_NOT_LEARN
-    if outcome.status != "finished" or is_isolated(e.method()[0]):
-        return ""
-    if e.has_auto_rounds and not outcome.run_record.best:  # It has no other reason to finish.
-        return "stalled"
-    metric = _metric(e, outcome)
-    if not metric:
-        return ""
-    values = outcome.trace[metric]
-    allowed = UNCHANGED if outcome.rounds >= ROUNDS_TO_LEARN else EARLY_GROWTH
-    if values[-1] > allowed * values[0] and not _has_fitted(outcome):
-        return DID_NOT_LEARN
-    should_vanish = metric in ERRORS and outcome.run_record.exact and not outcome.run_record.lost
-    if not should_vanish or outcome.rounds < ROUNDS_TO_STALL or len(values) < 4:
-        return ""
-    enough = e.target.get(metric, 100 * np.finfo(outcome.run_record.dtype).eps * max(values[0], 1.0))
-    _, second, _, last = (np.median(quarter) for quarter in np.array_split(values, 4))
-    # An error that fluctuates around a floor may fall by chance, but then it also rises.
-    fluctuates = np.mean(np.diff(values[len(values) // 2 :]) > 0) > 1 / 3
-    share = 0.5 if fluctuates else UNCHANGED
-    return "stalled" if last > max(share * second, enough) else ""
-
-
-def _has_fitted(outcome: Outcome) -> bool:
-    """Whether the training loss has clearly fallen, although the test loss has not."""
-    first, last = outcome.run_record.training_losses or (0.0, 0.0)
-    return bool(last < first - NEGLIGIBLE * abs(first))
-
-
-def _overfits(outcome: Outcome) -> bool:
-    """Whether the training loss has clearly fallen, while the test loss has given back half of its gain or more."""
-    if not _has_fitted(outcome):
-        return False
-    losses = outcome.trace["test_loss"]
-    return bool(losses[-1] >= (losses[0] + np.nanmin(losses)) / 2)
-
-
-def _overfitting_advice(outcome: Outcome) -> Advice:
-    first, last = outcome.run_record.training_losses
-    lowest = int(outcome.trace["round"][np.nanargmin(outcome.trace["test_loss"])])
-    text = (
-        f"overfits, or its test data differ from the training data: the training loss fell from {first:.3g} to "
-        f"{last:.3g}, but test_loss was lowest in round {lowest}"
-    )
-    if outcome.run_record.best:
-        return _entry(f"{text}. decentral export --best writes the best model", [], tried=False)
-    return _entry(
-        f"{text}. To keep the best model, use", [Change("record.best", "test_loss", "overfitting")], tried=False
-    )
-
-
-def _out_of_rounds_advice(e: Experiment, outcome: Outcome) -> Advice | None:
-    """Advise rounds = "auto" if the run has ended on its way to the target, and that value applies."""
-    record = outcome.run_record
-    if outcome.status != "finished" or record.stopped_early or e.epochs or not record.problem.L:
-        return None
-    if record.search_failed or auto_rounds.why_not(e) or not e.target.keys() <= {*ERRORS, "consensus"}:
-        return None
-    text = "ran out of rounds on its way to the target. To run until it is reached, use"
-    return _entry(text, [Change("rounds", "auto", "too few rounds")], tried=False)
-
-
-def _metric(e: Experiment, outcome: Outcome) -> str:
-    """The recorded metric that shows progress best, or "". The gradient of a network may grow while it learns."""
-    names: tuple[str, ...] = LOSSES
-    if e.kind.seeks_exact_optimum:
-        targeted = [name for name in ERRORS if name in e.target]
-        names = (*targeted, *ERRORS, *LOSSES)
-    names += OTHER_SIGNS
-    if e.problem["name"] == "consensus":
-        names = ("consensus",)
-    return next((name for name in names if name in outcome.trace and outcome.trace[name][0] > 1e-12), "")
-
-
-def _final_losses(outcome: Outcome) -> FinalLosses | None:
-    """Return the test losses at the end of the run, or None unless all were measured and are finite."""
-    losses = outcome.run_record.final_losses
-    if not losses or None in losses.content.values():
-        return None
-    return losses
-
-
-def _drift(e: Experiment, outcome: Outcome, tolerance: float = 1.0) -> str:
-    """Return how much worse than their mean model the agents ended, or "" if they are close to it or meant to differ."""
-    losses = _final_losses(outcome)
-    method, _ = e.method()
-    if losses is None or getattr(method, "personalized", False) or evaluates_common(method):
-        return ""
-    metric = _metric(e, outcome)
-    negligible = NEGLIGIBLE * outcome.trace[metric][0] if metric in LOSSES else 0.0
-    mean = losses.mean_model
-    limits = [(losses.agents, AVERAGE_FAR_WORSE), (losses.worst, WORST_FAR_WORSE)]
-    if not any(loss - mean > max(tolerance * share * abs(mean), negligible) for loss, share in limits):
-        return ""
-    return (
-        f"left its agents far worse than their mean model (test loss {losses.agents:.3g} on average "
-        f"and up to {losses.worst:.3g}, against {mean:.3g})"
-    )
-
-
-def _drift_advice(e: Experiment, outcome: Outcome, trials: Trials | None = None) -> Advice | None:
-    """Return the entry "advice" if the agents have drifted apart. Its remedy is tested if there are `trials`."""
-    what = _drift(e, outcome)
-    if not what:
-        return None
-    changes = against_drift(e, outcome.run_record)
-    if not changes:
-        return _entry(f"{what}: use the mean model", [], tried=False)
-    cure = trials.test(changes) if trials else None
-    before = outcome.run_record.final_losses.agents
-    if cure and cure.agents_loss < before:
-        result = f"A trial lowered the average to {cure.agents_loss:.3g} with"
-        return _entry(f"{what} because of {changes[0].cause}. {result}", changes, tried=True)
-    if trials and not trials.expired:
-        return _entry(f"{what}, and more exchanges did not help: use the mean model", [], tried=True)
-    return _guess(what, changes)
-
-
-def _diagnosis(e: Experiment, outcome: Outcome, what: str) -> tuple[str, list[list[Change]]]:
-    """Return the symptom `what` with any drift that may explain it, and the remedies, the most promising first."""
-    record = outcome.run_record
-    options = remedies(e, record)
-    if what != DID_NOT_LEARN:
-        if _search_failed(e, record):
-            what += " (the search for step sizes failed; others may work)"
-        return what, options
-    what += f" (with {whose_step_sizes(e.algorithm, e.method()[0])})"
-    drift = _drift(e, outcome, SUSPECT)
-    if not drift and record.agents_losses:
-        first, last = record.agents_losses
-        what += f", as the loss of the agents' own models went from {first:.3g} to {last:.3g}"
-    if drift and (changes := against_drift(e, record)):
-        return f"{what} and {drift}", [changes, *options]
-    return what, options
-
-
-def _search_failed(e: Experiment, record: RunRecord) -> bool:
-    """Whether the search for step sizes gave up, and no value that the user gave is suspected instead."""
-    if not record.search_failed and not any(attempt.restart for attempt in record.attempts):
-        return False
-    return all(change.key == "algorithm.compressor" for change in first_guess(e, record))
-
-
 def untried(e: Experiment, outcome: Outcome) -> Advice | None:
     """Return the entry "advice" of run.json with the most promising remedy, or None if the run needs or has none."""
-    what = symptom(e, outcome)
-    if not what and _overfits(outcome):
-        return _overfitting_advice(outcome)
-    if not what:
-        return _out_of_rounds_advice(e, outcome) or _drift_advice(e, outcome)
-    what, options = _diagnosis(e, outcome, what)
+    record = outcome.run_record
+    if not record.cause:
+        return None
+    if record.cause not in SEARCHED:
+        return _direct(e, outcome)
+    options = _options(e, record)
     if not options and outcome.status == "diverged":
         return None
-    if not options:
-        return _entry(what, [], tried=False)
-    return _untested(e, outcome, what, options[0])
+    return _untested(e, record, options)
+
+
+def _direct(e: Experiment, outcome: Outcome) -> Advice:
+    """Return the advice for a cause that has one remedy."""
+    record = outcome.run_record
+    what = record.finding
+    match Cause(record.cause):
+        case Cause.ROUND_LIMIT:
+            return _setting(f"{what}. To continue it, use --resume with", {"max_rounds": 10 * e.max_rounds})
+        case Cause.OUT_OF_ROUNDS:
+            return _setting(f"{what}. To run until it is reached, use", {"rounds": "auto"})
+        case Cause.SOLVED:
+            return _setting(f"{what}. Change the model or the data, or use", _met_levels(e, outcome.row, 1.001))
+        case Cause.ROUNDING if record.dtype != "float64":
+            return _setting(f"{what}. Loosen the target, or use", {"dtype": "float64"})
+        case Cause.ROUNDING:
+            return _setting(f"{what}. Loosen the target:", _met_levels(e, outcome.row, 10))
+        case Cause.LOOSE_TARGET:
+            return _stricter_target(e, outcome)
+        case Cause.OVERFITTING if record.best:
+            return _setting(f"{what}. decentral export --best writes the best model", {})
+        case Cause.OVERFITTING:
+            return _setting(f"{what}. To keep the best model, use", {"record.best": "test_loss"})
+        case _:
+            return _against_drift(e, record, None)
+
+
+def _met_levels(e: Experiment, row: Row, margin: float) -> dict[str, object]:
+    """Return levels that this row meets, for the metrics of the target that it misses."""
+    missed = [name for name, level in e.target.items() if row.get(name, level) > level]
+    return {f"target.{name}": float(f"{margin * row[name]:.4g}") for name in missed}
+
+
+def _stricter_target(e: Experiment, outcome: Outcome) -> Advice:
+    what = outcome.run_record.finding
+    errors = [name for name in ERRORS if name in e.target]
+    if not errors:
+        return _setting(f"{what}: set a stricter target, or add one for grad_norm_sq_worst", {})
+    level = float(f"{findings.first_value(outcome.trace, errors[0]) / ADVISED_FALL:.0e}")
+    text = (
+        f"{what}. Targets are absolute, and small labels or features make the error small. If the features are small, "
+        "scale them with data.scale. Otherwise use"
+    )
+    return _setting(text, {f"target.{errors[0]}": level})
+
+
+def _against_drift(e: Experiment, record: RunRecord, trials: Trials | None) -> Advice:
+    """Return the advice for agents that have drifted apart. Its remedy is tested if there are `trials`."""
+    what = record.finding
+    changes = against_drift(e, record)
+    if not changes:
+        return _entry(f"{what}: use the mean model", [], tried=False)
+    if trials is None:
+        return _guess(what, changes)
+    cure = trials.test(changes)
+    if cure and cure.agents_loss < record.final_losses.agents:
+        result = f"A trial lowered the average to {cure.agents_loss:.3g} with"
+        return _entry(f"{what} because of {changes[0].cause}. {result}", changes, tried=True)
+    if trials.expired:
+        return _guess(what, changes)
+    return _entry(f"{what}, and more exchanges did not help: use the mean model", [], tried=True)
+
+
+def _options(e: Experiment, record: RunRecord) -> list[list[Change]]:
+    """Return the sets of changes for a cause in `SEARCHED`, the most promising first."""
+    options = remedies(e, record)
+    if record.cause == Cause.NOT_LEARNED_APART and (changes := against_drift(e, record)):
+        return [changes, *options]
+    return options
+
+
+def _opening(e: Experiment, record: RunRecord) -> str:
+    """Return the finding, and say if the search for step sizes gave up while no given value is suspected instead."""
+    has_search_failed = record.search_failed or record.began_again
+    if record.did_not_learn or not has_search_failed:
+        return record.finding
+    if all(change.key == "algorithm.compressor" for change in first_guess(e, record)):
+        return f"{record.finding} (the search for step sizes failed; others may work)"
+    return record.finding
 
 
 def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> Advice | None:
-    """Return the entry "advice" of run.json as trials establish it, or None if one would exceed `seconds`."""
-    pace = outcome.run_record.seconds / max(outcome.rounds, 1)
-    least_rounds = outcome.run_record.rounds
+    """Return the entry "advice" of run.json as trials establish it, or None if none apply or fit into `seconds`."""
+    record = outcome.run_record
+    least_rounds = record.rounds
     if e.target:
-        least_rounds = min(least_rounds, ROUNDS_TO_STALL)
-    if pace * least_rounds >= seconds or _overfits(outcome):
+        least_rounds = min(least_rounds, findings.ROUNDS_TO_STALL)
+    if record.seconds / max(outcome.rounds, 1) * least_rounds >= seconds:
         return None
-    what = symptom(e, outcome)
-    if not what and not _drift(e, outcome):
-        return None
-    if not what:
+    trials = Trials(e, run, time.process_time() + seconds, math.inf)
+    if record.cause == Cause.DRIFT:
         log.info(f"the agents drifted apart: testing a remedy for up to {seconds:g} s ({SECONDS})")
-        return _drift_advice(e, outcome, Trials(e, run, time.process_time() + seconds, math.inf))
-    log.info(f"the run {what}: testing remedies for up to {seconds:g} s ({SECONDS})")
-    # A smaller step size must not count as a cure because it only postpones a stall.
-    level = outcome.trace[_metric(e, outcome)][-1] / 10 if what == "stalled" else math.inf
-    trials = Trials(e, run, time.process_time() + seconds, level)
-    what, options = _diagnosis(e, outcome, what)
+        return _against_drift(e, record, trials)
+    if record.cause not in SEARCHED:
+        return None
+    log.info(f"the run {record.finding}: testing remedies for up to {seconds:g} s ({SECONDS})")
+    metric = findings.progress_metric(e, outcome.trace)
+    if metric and outcome.status == "finished" and not record.did_not_learn:
+        trials.level = outcome.trace[metric][-1] / 10  # A smaller step size may only postpone a stall.
+    options = _options(e, record)
     cures = []
-    can_reach_target = e.target and outcome.run_record.exact
+    can_reach_target = e.target and record.exact
     while options and not trials.expired:
         if cure := trials.test(options[0]):
             cures.append(cure)
@@ -255,21 +172,30 @@ def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> Advic
                 break
         if not trials.expired:
             options.pop(0)
+    what = _opening(e, record)
     if cures:
         cure = trials.smallest(max(cures, key=lambda cure: cure.digits))
         causes = " and ".join(dict.fromkeys(change.cause for change in cure.changes))
         return _entry(f"{what} because of {causes}. A trial {cure.result} with", cure.changes, tried=True)
     if options:
-        return _untested(e, outcome, what, options[0])
+        return _untested(e, record, options)
     text = "neither the defaults nor other step sizes helped: check the data and the target, or change the method"
     return _entry(f"{what}, and {text}", [], tried=True)
 
 
-def _untested(e: Experiment, outcome: Outcome, what: str, changes: list[Change]) -> Advice:
-    """Advise these changes without a trial if the configuration speaks for them, and otherwise nothing."""
-    if changes in (first_guess(e, outcome.run_record), against_drift(e, outcome.run_record)):
-        return _guess(what, changes)
-    return _entry(f"{what}, and no trial has found the cause", [], tried=False)
+def _untested(e: Experiment, record: RunRecord, options: list[list[Change]]) -> Advice:
+    """Advise the first of these sets that the configuration speaks for without a trial, if there is one."""
+    what = _opening(e, record)
+    for changes in options:
+        if changes in (first_guess(e, record), against_drift(e, record)):
+            return _guess(what, changes)
+    if record.cause == Cause.SLOW:
+        return _setting(f"{what}: loosen the target, or raise problem.l2", {})
+    return _setting(what, {})
+
+
+def _setting(text: str, values: dict[str, object]) -> Advice:
+    return _entry(text, [Change(key, value, "") for key, value in values.items()], tried=False)
 
 
 def _guess(what: str, changes: list[Change]) -> Advice:
@@ -336,7 +262,7 @@ class Trials(Silent):
             return None
         if outcome.signal:  # it was meant for the program
             signal.raise_signal(outcome.signal)
-        losses = _final_losses(outcome)
+        losses = findings.measured_losses(outcome.run_record)
         if cure and losses is not None:
             return replace(cure, agents_loss=losses.agents)
         return cure
@@ -358,12 +284,14 @@ class Trials(Silent):
 
 
 def _cure(e: Experiment, outcome: Outcome, changes: list[Change], level: float) -> Cure | None:
-    """Return the cure if a trial reached the target, or has no symptom and ends below `level`."""
-    if outcome.status == "target" and not symptom(e, outcome):
-        return Cure(changes, f"reached the target in {outcome.rounds:,} rounds", math.inf)
-    if outcome.status != "finished" or symptom(e, outcome):
+    """Return the cure if a trial reached the target, or has not failed and ends below `level`."""
+    if outcome.run_record.cause in (*SEARCHED, Cause.ROUNDING, Cause.SOLVED):
         return None
-    metric = _metric(e, outcome)
+    if outcome.status == "target":
+        return Cure(changes, f"reached the target in {outcome.rounds:,} rounds", math.inf)
+    if outcome.status != "finished":
+        return None
+    metric = findings.progress_metric(e, outcome.trace)
     if not metric:
         return Cure(changes, "ran all rounds", 0.0)
     first, last = outcome.trace[metric][[0, -1]]

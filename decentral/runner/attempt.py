@@ -1,41 +1,35 @@
-"""One attempt: the rounds of one set of agents with one set of step sizes, until there is a `Reason` to end."""
+"""One attempt: the rounds of one set of agents with one set of step sizes, until its `Judge` ends it."""
 
 from __future__ import annotations
 
-import math
 import signal
 import time
-from functools import partial
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from decentral import logs
 from decentral.errors import DivergedError
-from decentral.experiment.schema import Experiment
 from decentral.experiment.spacing import log_spacing
 from decentral.loop import rounds
 from decentral.metrics.mean_model import Travel
-from decentral.metrics.names import WORST
 from decentral.metrics.rows import largest
 from decentral.metrics.running_statistics import statistics_of
 from decentral.neighborhood.stragglers import Patience
-from decentral.runner import task_faults, untrained
 from decentral.runner.clock import Clock
-from decentral.runner.health import UNCHANGED, Health, finite
+from decentral.runner.final_checks import End
+from decentral.runner.health import finite
 from decentral.runner.heartbeat import Heartbeat, News
-from decentral.runner.learning import collapse, losses_if_unlearned
+from decentral.runner.judge import Judge
 from decentral.runner.outcome import Ending, Reason
-from decentral.runner.output import Output
 from decentral.runner.progress import Watch
 from decentral.runner.recovery import Left, OwnTraffic, Progress
 from decentral.runner.signals import Interrupts
-from decentral.runner.stopping import Stopping
 from decentral.runner.training_log import TrainingLog
 from decentral.runner.user_log import UserLog
 from decentral.state import Array, rows
 from decentral.storage.records import Row
-from decentral.storage.run_record import FinalLosses, Rest
+from decentral.storage.run_record import Cause, Rest
 
 log = logs.Logger(__name__)
 HEARTBEAT = 0.1
@@ -72,9 +66,11 @@ class Attempt:
         x: The final models of this rank's agents, once the attempt has finished or reached its target.
     """
 
-    def __init__(self, experiment: Experiment, output: Output, watch: Watch, interrupts: Interrupts, user_log: UserLog):
-        self.experiment = experiment
-        self.output = output
+    def __init__(self, judge: Judge, watch: Watch, interrupts: Interrupts, user_log: UserLog):
+        self.judge = judge
+        self.course = judge.course
+        self.experiment = experiment = judge.experiment
+        self.output = output = judge.output
         self.watch = watch
         self.user_log = user_log
         self.interrupts = interrupts
@@ -84,7 +80,7 @@ class Attempt:
         self.metrics = output.metrics
         start = output.start
 
-        self.end = setup.first + setup.resolved.rounds
+        self.end = output.end
         self.until = min([self.end, *(fault.round for fault in experiment.faults if fault.round)])
         self.k = 0
         self.seconds = 0.0
@@ -95,8 +91,6 @@ class Attempt:
         self.x: Array | None = None
         self.first_row: Row = output.first_row
         self.last_row: Row = {}
-        self.health = Health(experiment, setup, self.metrics, start)
-        self.stopping = Stopping(experiment.target, self.metrics.maximized, self.metrics.objective)
         log_every = log_spacing(experiment, setup.resolved, setup.method, setup.problem.d, setup.weights)
         self.training = TrainingLog(setup, self.ranks, log_every, setup.graph.n_agents + len(experiment.gone))
 
@@ -112,7 +106,7 @@ class Attempt:
         self._next_beat = self.k + 1
         self._stragglers = Patience(experiment.transport.patience, self.ranks.rank, self.ranks.size, self.k)
         self._later_rows: list[Row] = []
-        self._buffer_warnings: list[str] = []
+        self._final_index: int | None = None  # of the row that has ended the attempt, in the last flush
         self._first_peak = 0.0  # the largest entry of the starting points
         self._flushed_at = 0.0  # by `perf_counter`, like the next
         self._save_at = np.inf
@@ -123,39 +117,32 @@ class Attempt:
     def run(self) -> Ending:
         """Run the remaining rounds, and return how the attempt ended. COLLECTIVE."""
         if self.output.recorder:
-            self.watch.start(self.output.recorder.record.content, self.k, self.end)
+            self.watch.start(self.output.recorder.record.content, self.k, self.setup.first + self.setup.resolved.rounds)
         # A rank cannot leave a round alone, as its neighbors wait for its messages. It sends zeros until the next flush.
         self.hood.defer_errors = self.ranks.size > 1
         try:
             ending = self._rounds() or self._flush() or self._conclude()
-            if ending.reason.status in ("finished", "target"):
-                with self._counting("metrics"):
-                    self.training.end()
-                    self._check_buffers(ending)
-            return self._with_true_cause(ending)
         except DivergedError as error:
             if self.ranks.size > 1:  # raised by a device or by the user's code, on this rank alone
                 raise
             self.hood.deferred_error = self.k, str(error)
             failure = self._flush()
             assert failure is not None
-            return self._with_true_cause(failure)
+            ending = failure
         finally:
             if self.output.recorder:
                 self.watch.stop()
+        if ending.reason.status in ("finished", "target"):
+            with self._counting("metrics"):
+                self.training.end()
+        self.output.warnings += self.training.warnings
+        return self.judge.review(ending, self._end())
 
-    def _check_buffers(self, ending: Ending) -> None:
-        if self.experiment.kind.is_task and self.x is not None:
-            mean_of = partial(self.metrics.shared.final_mean, self.x, ending.round)
-            self._buffer_warnings = task_faults.buffer_warnings(
-                self.setup, self.metrics, self.output.statistics, mean_of
-            )
-
-    def _with_true_cause(self, ending: Ending) -> Ending:
-        if not self.experiment.kind.is_task:
-            return ending
-        with self._counting("control"):
-            return task_faults.with_true_cause(ending, self.setup)
+    def _end(self) -> End:
+        index = self._final_index
+        if index is None:
+            index = self.metrics.snapshots.last_index
+        return End(self.k, self.first_row, self.last_row, index, self.x, self.output.statistics)
 
     def _rounds(self) -> Ending | None:
         """The loop over rounds. Between heartbeats and recorded rounds it does nothing but call the method."""
@@ -222,7 +209,8 @@ class Attempt:
         snapshots = self.metrics.snapshots
         if not snapshots.pending:
             return False
-        return snapshots.full or self.stopping.is_due(snapshots.pending[0].round, self.output.row_rounds.after(self.k))
+        next_row = self.output.row_rounds.after(self.k)
+        return snapshots.full or self.judge.stopping.is_due(snapshots.pending[0].round, next_row)
 
     def _settle(self) -> None:
         """Finish the exchange that is in flight. Its time belongs to the rounds, and must not hide behind an evaluation."""
@@ -308,7 +296,7 @@ class Attempt:
             if recorder := self.output.recorder:
                 recorder.record.rests = [*recorder.record.rests, Rest(round=k, every=stragglers.every.tolist())]
         if k == self.setup.first + 1:
-            self.health.set_scale(news.peak)
+            self.course.set_scale(news.peak)
         rounds_per_beat = HEARTBEAT * self._beats.stretch / max(self._beats.pace or 0.0, 1e-9)
         self._next_beat = k + int(np.clip(rounds_per_beat, stragglers.rounds, 10_000))
         self._last_beat = Moment(k, self.seconds)
@@ -327,7 +315,7 @@ class Attempt:
                 failure = self._non_finite_message()
         with self._counting("metrics"):
             self.training.exchange(at_once=True)
-            pending = self.metrics.flush(self.health.limit)
+            pending = self.metrics.flush(self.course.limit)
         if self.clock:
             for row in pending:
                 row["modelled_seconds"] = self._times.pop(row["round"])
@@ -337,18 +325,15 @@ class Attempt:
             self._sent_by_this = Sent(latest.sums["wire_bytes"], latest.sums["ideal_bits"])
         valid = [row for row in pending if failure is None or row["round"] <= failure.round]
         for index, row in enumerate(valid):
-            ending = self.health.check(index, row) or self._stop_at(index, row)
-            if ending is None or ending.reason is Reason.TARGET_REACHED:
-                early_stop = self._follow_best(row)
-                ending = ending or early_stop
+            ending = self.judge.examine(index, row)
             if ending is None:
                 continue
             written = valid[:index]
             if finite(row):
                 written.append(row)
             self._write(written, self.training.take_rows(int(row["round"])))
-            if not ending.reason.blames_step_sizes:
-                self._end_at_row(index, valid[index + 1 :], can_continue=failure is None)
+            if self.judge.leaves_models(ending):
+                self._end_at_row(ending, index, valid[index + 1 :], is_sound=failure is None)
             return ending
         last = self.k
         if failure:
@@ -358,75 +343,31 @@ class Attempt:
             self.metrics.shared.forget_mean()
         return failure
 
-    def _stop_at(self, index: int, row: Row) -> Ending | None:
-        """Return the ending if row `index` reaches the target or shows a stall. The row then gets its worst agent. COLLECTIVE."""
-        stopping = self.stopping
-        if stopping.lacking(row):
-            with self._counting("metrics"):
-                row |= stopping.confirm(row, self._models_of(index))
-        if stopping.is_reached(row):
-            return Ending(Reason.TARGET_REACHED, int(row["round"]))
-        ending = self.health.check_progress(row)
-        if ending and ending.reason is Reason.OUT_OF_REACH:
-            with self._counting("metrics"):
-                row |= stopping.worst(row, self._models_of(index))
-        return ending
-
-    def _models_of(self, index: int) -> Array:
-        """Return the models behind a row of the last flush, with their running statistics."""
-        x = self.metrics.snapshots.models(index)
-        statistics = self.metrics.statistics.snapshot(index)
-        if statistics is None:
-            return x
-        return np.hstack((x, statistics))
-
-    def _follow_best(self, row: Row) -> Ending | None:
-        """Keep the mean model if this row is the best so far, and return the ending of early stopping if it is due."""
-        best = self.output.best
-        if not self.metrics.keeps_mean or self.metrics.shared.mean is None:
-            return None
-        if best.update(row):
-            self.output.keep_best(self.metrics.shared.mean.models)
-        if not best.ends_run:
-            return None
-        why = f"stopped early: {best.metric} has not improved since round {best.round}"
-        return Ending(Reason.STOPPED_EARLY, int(row["round"]), why)
-
-    def _end_at_row(self, index: int, later: list[Row], can_continue: bool) -> None:
+    def _end_at_row(self, ending: Ending, index: int, later: list[Row], is_sound: bool) -> None:
         """Take the models behind row `index` as the final ones. The state is that of the last `later` row. COLLECTIVE."""
+        self._final_index = index
         self.x = self.metrics.snapshots.final_models(index)
-        if can_continue and not any(self.metrics.beyond) and all(map(finite, later)):
+        # A run with a lower target or more patience can continue from here. After a failure, it would fail here too.
+        if ending.cause is None and is_sound and not any(self.metrics.beyond) and all(map(finite, later)):
             if later:
                 self._later_rows = later
             else:
-                self._save(keep=1)  # a run with a lower target can continue from it
+                self._save(keep=1)
         self.output.statistics = self.metrics.statistics.snapshot(index)
-        if not self.setup.problem.convex:
-            self._note_unlearned_agents(index)
-        if self.output.best.ends_run:
-            self._note_training_losses()
-        else:
-            self._note_worst_agent(index)
 
     def save_later_state(self) -> None:
         """Write the checkpoint of a state beyond the ending, once that is stored: no resume could go back. COLLECTIVE."""
         if self._later_rows:
             self._save(keep=1, later=self._later_rows)
 
-    def _note_worst_agent(self, index: int) -> None:
-        """If the target concerns the average model, record how far the worst agent is at that row. COLLECTIVE."""
-        if self.setup.problem.convex and self.experiment.target.keys() & WORST.keys():
-            with self._counting("metrics"):
-                worst = self.metrics.objective.worst(self.metrics.snapshots.models(index)[None])
-            if self.output.recorder:
-                self.output.recorder.record.worst_at_target = {name: float(v[0]) for name, v in worst.items()}
-
     def _non_finite_message(self) -> Ending | None:
         """The first round in which any agent would have sent NaN or infinity. COLLECTIVE."""
         error = self.hood.deferred_error
         if self.ranks.size > 1 and self.hood.max(np.array([float(error is not None)]))[0]:
             error = min(filter(None, self.ranks.comm.allgather(error)))
-        return None if error is None else Ending(Reason.NON_FINITE, *error)
+        if error is None:
+            return None
+        return Ending(Reason.NON_FINITE, *error, Cause.DIVERGENCE)
 
     def _write(self, new: list[Row], training: list[Row]) -> None:
         if new:
@@ -440,13 +381,16 @@ class Attempt:
             if hasattr(self.watch, "training"):
                 for row in training:
                     self.watch.training(row)
+            if new and hasattr(self.watch, "forecast"):
+                self.watch.forecast(new[-1]["round"] + self.judge.forecast(new[-1]))
             for row in new:
                 self.watch.progress(self.k, row)
 
     def _save(self, keep: int, later: list[Row] | None = None) -> None:
         """Write a checkpoint; `later` has the rows up to this state that are not in the trace. COLLECTIVE."""
-        errors = [(b, *span) for b, span in self.health.spans.items()]
-        facts = {"seconds": self.seconds, "scale": self.health.scale, "errors": errors, "rows": later or []}
+        facts = {"seconds": self.seconds, "rows": later or [], "scale": self.course.scale}
+        facts["errors"] = self.course.errors.stored()
+        facts["misses"] = self.course.misses.stored()
         if self.clock:
             facts["times"] = self.clock.timeline.done.tolist()
             facts["send_times"] = self.clock.timeline.sent.tolist()
@@ -456,14 +400,11 @@ class Attempt:
 
     def _conclude(self) -> Ending:
         """The ending after the last round. COLLECTIVE."""
-        k = self.k
         if self.until < self.end:
-            return Ending(Reason.AGENTS_LOST, k)
-        if ending := self.health.check_end(self.first_row, self.last_row, k):
+            return Ending(Reason.AGENTS_LOST, self.k)
+        ending = self.judge.after_last_round(self._end())
+        if ending.reason is not Reason.FINISHED:
             return ending
-        with self._counting("metrics"):
-            if ending := collapse(self.setup, self.metrics, k):
-                return ending
         self._save(keep=1)  # a run with more rounds can continue from it
         self.x = self.state.x
         if self.metrics.shared.last_cycle is not None:
@@ -471,34 +412,7 @@ class Attempt:
         elif self.metrics.shared.travel is Travel.COMMON:
             self.x = self.state.common
         self.output.statistics = self.metrics.statistics.snapshot(-1)
-        if self.output.recorder and self.metrics.final_losses:
-            self.output.recorder.record.final_losses = FinalLosses.of(self.metrics.final_losses)
-        self._note_unlearned_agents(self.metrics.snapshots.last_index)
-        self._note_training_losses()
-        return Ending(Reason.FINISHED, k)
-
-    def _note_unlearned_agents(self, index: int) -> None:
-        """Record the agents' losses at row `index` of the last flush, if they have not learned. COLLECTIVE."""
-        if index < 0:  # A resumed run had no rounds left.
-            return
-        if self.health.has_lost_agents:  # The attempt began with trained models.
-            return
-        with self._counting("metrics"):
-            losses = losses_if_unlearned(self.setup, self.metrics, self.first_row, self.last_row, index)
-        if self.output.recorder and losses:
-            self.output.recorder.record.agents_losses = losses
-
-    def _note_training_losses(self) -> None:
-        """If the test loss of a network has not fallen, record whether its training loss has. COLLECTIVE."""
-        first, last = (row.get("test_loss", math.nan) for row in (self.first_row, self.last_row))
-        if self.experiment.kind.seeks_exact_optimum or "loss" in self.last_row or not last > UNCHANGED * first:
-            return
-        assert self.x is not None
-        with self._counting("metrics"):
-            at_end = self.metrics.objective.training_loss(self.metrics.shared.mean_of_end(self.x, self.k))
-            losses = [self.metrics.objective.training_loss(self.metrics.shared.mean_model(self.setup.start)), at_end]
-        if self.output.recorder and np.isfinite(losses).all():
-            self.output.recorder.record.training_losses = losses
+        return ending
 
     def agreed_signal(self) -> int:
         """The number of a signal that any rank has received, or 0. COLLECTIVE."""
@@ -506,17 +420,6 @@ class Attempt:
 
     def _interrupted(self, number: int) -> Ending:
         return Ending(Reason.INTERRUPTED, self.k, f"stopped by {signal.Signals(number).name} after round {self.k}")
-
-    def warnings(self, ending: Ending) -> list[str]:
-        """What the user should know about an attempt that has ended in this way."""
-        warnings = [*self.training.warnings, *self._buffer_warnings]
-        warnings += untrained.warnings(self.experiment, self.output, ending, self.first_row, self.last_row)
-        metric, ratio = self.health.growth(self.first_row, self.last_row)
-        if ending.reason is Reason.FINISHED and ratio >= 1.05:
-            warnings.append(f"{metric} ended {ratio:.2g} times as large as it began")
-        elif ending.reason is Reason.FINISHED and ratio > 1:
-            warnings.append(f"{metric} did not fall")
-        return warnings
 
     def remains(self) -> Left:
         """The models and costs of this rank's agents, from which the next attempt starts when agents are lost."""
@@ -551,7 +454,7 @@ class Attempt:
             progress=progress,
             traffic=traffic,
             overhead_bytes=dict(self.output.overhead.sent),
-            scale=self.health.scale,
+            scale=self.course.scale,
             lost=start.lost if start else [],
             statistics=statistics,
             changes=self.output.changes,

@@ -109,6 +109,7 @@ class Choice:
         self._open: list[Candidate] = []
         self._unaccepted: list[Candidate] = []
         self._reasons: dict[Path, str] = {}  # why another run is not continued
+        self._other_keys: dict[Path, int] = {}  # in how many decisive keys it differs
         self._faults: list[str] = []  # why a checkpoint of this run cannot be used
         self._lacks_parts = False
         self.ranks.share(self._list_candidates)
@@ -144,6 +145,7 @@ class Choice:
         other_keys = stored.keys(Role.FROM_THE_START)
         if other_keys and self.request.accept_changes:
             self._reasons[stored.folder] = f"it has another {' and another '.join(other_keys)}"
+            self._other_keys[stored.folder] = len(other_keys)
         if stored.is_other_run:
             return
         for path in checkpoints(stored.folder):
@@ -311,7 +313,8 @@ class Choice:
                 f"starting at round 0. To {ACCEPT}, stop this run and remove {e.folder}"
             )
         elif self._reasons and request.resume:
-            folder, why = min(self._reasons.items(), key=lambda item: item[1].count(" and another "))
+            folder = min(self._reasons, key=lambda other: self._other_keys.get(other, 0))
+            why = self._reasons[folder]
             say = log.warning if request.accept_changes else log.info
             say(f"{folder} is not continued, because {why}: starting at round 0")
         elif request.resume:

@@ -194,6 +194,10 @@ class Copies:
             self._sent = {}
         return trouble
 
+    def forget_sent(self) -> None:
+        """Send whole files with the next `update`, because rank 0 has replaced its own."""
+        self._sent = {}
+
     def _restore_removed(self) -> str:
         """If a copy was removed, create it again. All copies then get whole files."""
         if not any(self.ranks.all_gather(self._has_copy and self._lock.lost)):

@@ -1,8 +1,8 @@
-"""A run is a loop over attempts. Each attempt ends with a `Reason`, which decides what follows:
+"""A run is a loop over attempts. Each attempt has an `Ending`, which decides what follows:
 
-    the step sizes have failed, and came from a search    restart at round 0 with the next of `autotune.restarts.candidates`
-    agents were lost                                      continue with the remaining agents, see `recovery`
-    anything else                                         the run ends
+    the `Judge` asks for smaller steps    restart at round 0 with the next of `autotune.restarts.candidates`
+    agents were lost                      continue with the remaining agents, see `recovery`
+    anything else                         the run ends
 
 Under MPI every rank runs the same code, and rank 0 writes the run folder. An error that all ranks see is raised on all of them.
 A rank that fails alone prints its error, notes it in run.json and aborts the job.
@@ -36,6 +36,7 @@ from decentral.runner import advice, recovery, site_tables, termination
 from decentral.runner.attempt import Attempt
 from decentral.runner.checkpoint_choice import Choice, Request
 from decentral.runner.copies import Copies
+from decentral.runner.judge import Judge
 from decentral.runner.newest_copy import follow_newest
 from decentral.runner.outcome import Ending, Outcome, Reason
 from decentral.runner.output import Output, data_name, note_failure
@@ -181,6 +182,7 @@ class Driver:
         self.output: Output | None = None
         self.attempt: Attempt | None = None
         self._searches: dict[str, Any] = {}
+        self._has_warned = False  # that the run takes far longer than expected
 
     def run(self) -> Outcome:
         """Make attempts until one ends the run. COLLECTIVE."""
@@ -287,6 +289,7 @@ class Driver:
         attempt = self._begin(loaded, start, copies)
         with self.interrupts:  # during the set-up, a signal ends the process at once
             ending = attempt.run()
+            self._has_warned = attempt.judge.has_warned
             ending.note_in(attempt.output.attempts[-1])
             result = ending if ending.reason is Reason.AGENTS_LOST else self._finish(attempt, ending)
         attempt.setup.close()
@@ -354,7 +357,8 @@ class Driver:
         entry = AttemptEntry(restart=self.restart, reason=None, round=None, detail=None, parameters=setup.parameters)
         metrics = metrics_of(loaded.experiment, setup, self.ranks)
         self.output = Output(self.experiment, setup, metrics, copies, self.lock, start, [*self.history, entry])
-        self.attempt = Attempt(loaded.experiment, self.output, self.watch, self.interrupts, self.user_log)
+        judge = Judge(loaded.experiment, self.output, self._has_warned)
+        self.attempt = Attempt(judge, self.watch, self.interrupts, self.user_log)
         return self.attempt
 
     def _setup(self, loaded: Loaded, start: Checkpoint | None) -> Setup:
@@ -372,27 +376,27 @@ class Driver:
         return setup
 
     def _finish(self, attempt: Attempt, ending: Ending) -> Outcome | Ending:
-        """Write the end of an attempt to the run folder, and decide whether the run restarts. COLLECTIVE."""
+        """Write the end of an attempt to the run folder. Return the ending if the run restarts. COLLECTIVE."""
         expected, output = attempt.setup.expected, attempt.output
-        restart = ending.reason.blames_step_sizes and attempt.setup.may_restart
-        # A run that is killed before its next attempt must not look finished.
-        status = "interrupted" if restart else ending.reason.status
+        status = ending.reason.status
+        if ending.restarts:  # A run that is killed before its next attempt must not look finished.
+            status = "interrupted"
         why = ending.detail
         seconds = attempt.last_row.get("seconds", attempt.seconds)
-        error = output.finish(status, ending, attempt.x, attempt.k, seconds, attempt.warnings(ending))
+        error = output.finish(status, ending, attempt.x, attempt.k, seconds)
         if not error:
             attempt.save_later_state()
         output.close()
         number = attempt.agreed_signal() if status == "interrupted" else 0
         if error:
             status, why = "failed", error
-        elif restart and not number:
+        elif ending.restarts and not number:
             return ending
         record = output.recorder.record.content if output.recorder else {}
         folder = Path(self.ranks.share(lambda: str(self.experiment.folder)))
-        outcome = Outcome(
-            folder, status, why, ending.round, attempt.last_row, output.x, record, False, number, expected
-        )
+        row = output.kept_row or attempt.last_row
+        rounds = int(output.kept_row.get("round", ending.round))
+        outcome = Outcome(folder, status, why, rounds, row, output.x, record, False, number, expected)
         outcome.own_folder = self.experiment.folder.absolute()
         return outcome
 

@@ -1,193 +1,216 @@
-"""The health check of an attempt: it turns rows of the trace into a `Reason` to end. All ranks reach the same verdict."""
+"""The rules by which a row of the trace ends an attempt that fails. `judge` chooses those that suit the run.
+
+A rule gets the row, and its index in the last evaluation of the metrics. All ranks call it, and reach the same verdict.
+"""
 
 from __future__ import annotations
 
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
 import numpy as np
 
-from decentral.algorithms.base import local_steps_of
-from decentral.estimators import LOCAL
-from decentral.experiment.schema import Experiment
-from decentral.loop import Setup
 from decentral.metrics.names import WORST
-from decentral.metrics.rows import Metrics, largest
+from decentral.metrics.rows import largest
+from decentral.runner.course import DEEP, FALLEN, REGROWN, SLOW_ROUNDS, STALL_WARM_UP, Course, Trend
 from decentral.runner.outcome import Ending, Reason
-from decentral.storage.checkpoint import Checkpoint
+from decentral.storage import final
 from decentral.storage.records import Row
+from decentral.storage.run_record import Cause
 
-GROWTH = 1e10
-"""A run has blown up when an entry is this many times larger than both 1 and the largest entry after the first round.
-
-No step of a convergent method is much longer than its first, so it would need about as many rounds to get there.
-"""
-LARGEST_SCALE = 1e20
-"""The upper bound of `Health.scale`, so that its product with `GROWTH` fits into float32."""
-WORSE = 1e3
-"""A run has diverged if its metric ends this many times larger than it began."""
-UNCHANGED = 0.98
-"""A metric that keeps this share of its value has not fallen."""
 WARM_UP = 100
 """Rounds before the error is expected to fall."""
-REGROWN = 100.0
-"""The error has grown again when it is this many times its maximum over a recent span of rounds from k to 2k."""
-STALL_WARM_UP, MIXING_TIMES, SETTLING_PASSES = 512, 50, 16
-"""A run has settled after so many rounds, multiples of 1 / the spectral gap, and passes over its samples."""
-SLOW_ROUNDS = 1 << 15
-"""If the error falls steadily, however slowly, a run with rounds = "auto" gets this many rounds to leave the plateau."""
+ROUNDING = 300.0
+"""Rounding errors keep the gradient within this multiple of eps · L ‖x‖. Up to 10 is usual."""
+NEAR = 16
+"""A run that creeps goes on if its target is at most this multiple of its rounds away."""
 DIVERGED = ": the method diverged"
+CAUSES = {Trend.GROWS: Cause.DIVERGENCE, Trend.FLUCTUATES: Cause.OSCILLATION}
 
 
-class Health:
-    """Examines the rows of one attempt in order.
+class Rule(Protocol):
+    def check(self, index: int, row: Row) -> Ending | None: ...
 
-    Attributes:
-        scale: The largest entry of a model after the first round, and at least 1.
-        limit: The largest allowed magnitude of an entry.
-        watched: The metric whose progress decides on a restart. It is that of the worst agent if the target is, and
-            otherwise that of the average model.
-        spans: For each b, the smallest and largest value of that metric in the rounds k with `k.bit_length() == b`.
-    """
 
-    def __init__(self, experiment: Experiment, setup: Setup, metrics: Metrics, checkpoint: Checkpoint | None):
-        self.experiment, self.setup, self.metrics = experiment, setup, metrics
-        self.has_lost_agents = checkpoint is not None and bool(checkpoint.lost)
-        self.watched = _watched(experiment)
-        self.spans = {b: (least, most) for b, least, most in (checkpoint.errors if checkpoint else ())}
-        self.set_scale(checkpoint.scale if checkpoint else 1.0)
+@dataclass
+class BlowUp:
+    """A model has entries beyond the limit."""
 
-    def set_scale(self, largest_entry: float) -> None:
-        self.scale = float(np.clip(np.nan_to_num(largest_entry), 1.0, LARGEST_SCALE))
-        self.limit = GROWTH * self.scale
+    course: Course
 
     def check(self, index: int, row: Row) -> Ending | None:
-        """Whether row `index` of the last evaluation of the metrics shows a divergence. COLLECTIVE."""
-        k = int(row["round"])
-        if self.metrics.beyond[index]:
-            return self._blow_up(index, k)
-        if not finite(row):
-            return Ending(Reason.NON_FINITE, k, f"round {k}: the metrics are no longer finite{DIVERGED}")
-        return None
-
-    def check_progress(self, row: Row) -> Ending | None:
-        """Whether a row that misses the target shows that more rounds will not help."""
-        if self.experiment.has_auto_rounds:
-            return self._stall(row)
-        return self._progress(int(row["round"]), row.get(self.watched))
-
-    def check_end(self, first: Row, last: Row, k: int) -> Ending | None:
-        """Whether an attempt that has made all its k rounds has diverged."""
-        metric, ratio = self.growth(first, last)
-        setup = self.setup
-        # The logistic loss has bounded gradients, so unstable mixing need not blow up.
-        is_unchecked = setup.may_restart and setup.expected is None and setup.problem.convex
-        should_fall = is_unchecked and k > WARM_UP and self.experiment.x0 == "zero"
-        if ratio > WORSE or (ratio > 1 and should_fall):
-            return Ending(Reason.METRIC_GREW, k, f"{metric} ended {ratio:.2g} times as large as it began{DIVERGED}")
-        return None
-
-    def growth(self, first: Row, last: Row) -> tuple[str, float]:
-        """A metric that should fall, and the ratio of its last to its first value; ("", 0) if there is none."""
-        if self.has_lost_agents or self.metrics.is_isolated or first.get("round") != 0:
-            return "", 0.0
-        for metric in ("grad_norm_sq", "gap", "loss", "test_loss", "grad_norm_sq_worst", "gap_worst", "distance_sq"):
-            if metric in last and first.get(metric, 0.0) > 1e-12:
-                return metric, last[metric] / first[metric]
-        return "", 0.0
-
-    def _blow_up(self, index: int, k: int) -> Ending:
-        """Name the first agent whose model is beyond the limit. COLLECTIVE."""
-        hood, limit = self.setup.hood, self.limit
-        own = zip(hood.graph.ids[hood.agents], self.metrics.snapshots.models(index), strict=True)
-        first = min((float(agent) for agent, x in own if not largest(x) <= limit), default=np.inf)
+        course = self.course
+        if not course.metrics.beyond[index]:
+            return None
+        hood = course.setup.hood
+        own = zip(hood.graph.ids[hood.agents], course.metrics.snapshots.models(index), strict=True)
+        first = min((float(agent) for agent, x in own if not largest(x) <= course.limit), default=np.inf)
         agent = -hood.max(np.array([-first]))[0]
-        return Ending(Reason.BLOW_UP, k, f"round {k}: agent {agent:.0f} has entries beyond {limit:.0e}{DIVERGED}")
+        what = f"agent {agent:.0f} has entries beyond {course.limit:.0e}{DIVERGED}"
+        return _ending(Reason.BLOW_UP, Cause.DIVERGENCE, row, what)
 
-    def _note(self, k: int, error: float) -> bool:
-        """Add the error of round k to the `spans`, and return whether it begins one."""
-        b = k.bit_length()
-        is_new = b not in self.spans
-        least, most = self.spans.get(b, (error, error))
-        self.spans[b] = min(least, error), max(most, error)
-        return is_new
 
-    def _has_settled(self, rounds: int) -> bool:
-        """Whether the error should be falling by now. At first, agents drift apart, and tables hold old gradients."""
-        facts = self.setup.facts
-        assert facts is not None
-        samples = rounds * self.setup.oracle.estimator.cost(facts.samples, local_steps_of(self.setup.method))
-        has_mixed = rounds * facts.gap >= MIXING_TIMES or rounds >= SLOW_ROUNDS
-        return rounds >= STALL_WARM_UP and has_mixed and samples >= SETTLING_PASSES * facts.samples
+class NonFinite:
+    """A metric is NaN or infinite."""
 
-    def _stall(self, row: Row) -> Ending | None:
-        """End an attempt without a limit on its rounds, if the later half of them has hardly lowered the error."""
-        setup = self.setup
-        assert setup.facts is not None
-        k = int(row["round"])
-        error = row["grad_norm_sq"] + setup.facts.L**2 * row["consensus"]
-        age = k - setup.first
-        if not self._note(age, error) or age < STALL_WARM_UP or len(self.spans) < 4:
+    def check(self, index: int, row: Row) -> Ending | None:
+        if finite(row):
             return None
-        first, *_, before, recent, _ = (self.spans[b] for b in sorted(self.spans))
-        if recent[0] < 0.9 * before[0]:
-            return None
-        stalled = f"round {k}: grad_norm_sq stays at {row['grad_norm_sq']:.1e}, and consensus at {row['consensus']:.1e}"
-        dtype = setup.resolved.dtype
-        rounding = float(np.finfo(dtype).eps) * first[0]
-        if recent[0] <= rounding:
-            cause = f"the models are as near to the optimum as {dtype} allows, so loosen the target"
-            if dtype != "float64":
-                cause += ', or set dtype = "float64"'
-            return Ending(Reason.OUT_OF_REACH, k, f"{stalled}: {cause}")
-        if error < recent[0] and recent[1] < before[0]:  # It falls steadily, so smaller steps would be slower still.
-            if age < SLOW_ROUNDS:
-                return None
-            cause = "the step sizes are too small for a problem of this condition number"
-            return Ending(Reason.OUT_OF_REACH, k, f"{stalled}: {cause}")
-        if not self._has_settled(age):
-            return None
-        if setup.may_restart or error > WORSE * first[0]:
-            return Ending(Reason.STALLED, k, stalled)
-        cause = "the error fluctuates, so the step sizes are too large for this batch or compressor"
-        return Ending(Reason.OUT_OF_REACH, k, f"{stalled}: {cause}")
+        return _ending(Reason.NON_FINITE, Cause.DIVERGENCE, row, f"the metrics are no longer finite{DIVERGED}")
 
-    def _progress(self, k: int, error: float | None) -> Ending | None:
-        """Detect step sizes from a search that lead to a cycle, or to oscillations that grow slowly."""
-        setup = self.setup
-        is_searched = setup.expected is not None or setup.may_restart
-        is_noisy = setup.oracle.estimator.name in ("sgd", *LOCAL)
-        is_linear = setup.problem.convex and setup.schedule is None and not (setup.method.floor or is_noisy)
-        if not is_searched or not is_linear or error is None:
-            return None
-        spans, b = self.spans, k.bit_length()
-        new_span = self._note(k, error)
-        if k <= WARM_UP or not {0, b - 2, b - 1} <= spans.keys():
-            return None
-        eps = float(np.finfo(self.setup.resolved.dtype).eps)
-        rounding = max(eps * spans[0][0], 1e3 * eps**2)
+
+@dataclass
+class Regrowth:
+    """With a number of rounds, searched step sizes have led to oscillations that grow slowly."""
+
+    course: Course
+
+    def check(self, index: int, row: Row) -> Ending | None:
+        course = self.course
+        setup = course.setup
+        every = setup.resolved.every
+        if course.watched in WORST.values():
+            every = max(every, course.metrics.worst_every)
         # With few rows in a span, all of them may lie where an oscillating error is low.
-        every = self.setup.resolved.every
-        if self.watched in WORST.values():
-            every = max(every, self.metrics.worst_every)
-        dense = k >= 32 * every
-        expected, recent = self.setup.expected, min(spans[b - 1][1], spans[b - 2][1])
-        if expected is None:  # Under strong compression, a run may converge in spite of bursts.
-            expected, recent = self.setup.resolved.rounds / 4, spans[0][0]
-        falls_steadily = error < spans[b - 1][0] and spans[b - 1][1] < spans[b - 2][0]
-        is_late = k > expected or (setup.may_restart and self._has_settled(k) and not falls_steadily)
-        if dense and error > REGROWN * max(recent, rounding):
-            reason, what = Reason.ERROR_REGREW, f"has grown again, to {error:.1e}"
-        elif new_span and is_late and spans[b - 1][0] > max(0.9 * spans[b - 2][0], rounding):
-            reason, what = Reason.STALLED, f"has stayed at {error:.1e} for half of the rounds"
-        else:
+        if not _has_three_spans(course) or course.age < 32 * every:
             return None
-        return Ending(reason, k, f"round {k}: {self.watched} {what}")
+        earlier = min(course.errors.ago(1).most, course.errors.ago(2).most)
+        if setup.expected is None:  # Under strong compression, a run may converge in spite of bursts.
+            earlier = course.errors.first
+        if course.error <= REGROWN * max(earlier, _negligible(course)):
+            return None
+        what = f"{course.watched} has grown again, to {course.error:.1e}"
+        return _ending(Reason.ERROR_REGREW, Cause.DIVERGENCE, row, what)
 
 
-def _watched(experiment: Experiment) -> str:
-    """The squared gradient norm that suits the target, or the other if only that is computed."""
-    every_agent = not experiment.target.keys().isdisjoint(WORST.values())
-    order = ("grad_norm_sq_worst", "grad_norm_sq") if every_agent else ("grad_norm_sq", "grad_norm_sq_worst")
-    return next((name for name in order if name in experiment.metrics), order[0])
+@dataclass
+class Cycle:
+    """With a number of rounds, searched step sizes have led to a cycle."""
+
+    course: Course
+
+    def check(self, index: int, row: Row) -> Ending | None:
+        course = self.course
+        setup = course.setup
+        if not course.begins_span or not _has_three_spans(course) or course.trend not in CAUSES:
+            return None
+        expected = setup.expected or setup.resolved.rounds / 4
+        is_late = course.age > expected or (setup.may_restart and course.has_settled)
+        if not is_late or course.errors.ago(1).least <= _negligible(course):
+            return None
+        what = f"{course.watched} has stayed at {course.error:.1e} for half of the rounds"
+        return _ending(Reason.STALLED, CAUSES[course.trend], row, what)
+
+
+@dataclass
+class Solved:
+    """The optimum is found, and a metric of the target no longer approaches its level."""
+
+    course: Course
+
+    def check(self, index: int, row: Row) -> Ending | None:
+        course = self.course
+        if not _is_due(course) or len(course.misses) < 4 or course.error > DEEP * course.errors.first:
+            return None
+        if course.errors.ago(1).least < course.errors.ago(2).least / REGROWN:  # More digits cost little.
+            return None
+        if course.misses.ago(1).least < FALLEN * course.misses.ago(3).least:
+            return None
+        target = course.experiment.target
+        missed = [name for name in course.other_targets if course.miss(row, [name])]
+        if not missed:
+            return None
+        values = " and ".join(
+            f"{name} at {row.get(name, math.nan):.4g}, for a target of {target[name]:g}" for name in missed
+        )
+        what = f"the problem is solved to grad_norm_sq = {row['grad_norm_sq']:.1e}, which leaves {values}"
+        return _ending(Reason.OUT_OF_REACH, Cause.SOLVED, row, what)
+
+
+@dataclass
+class Rounding:
+    """The error has stopped falling at the level of the rounding errors."""
+
+    course: Course
+
+    def check(self, index: int, row: Row) -> Ending | None:
+        course = self.course
+        setup = course.setup
+        assert setup.facts is not None
+        if not _is_due(course) or course.trend is Trend.FALLS:
+            return None
+        norm = final.norm_of_mean(course.metrics.snapshots.models(index), setup.hood)
+        dtype = setup.resolved.dtype
+        squared_size = (setup.facts.L * norm) ** 2 + course.errors.first
+        if course.error > (ROUNDING * float(np.finfo(dtype).eps)) ** 2 * squared_size:
+            return None
+        return _stall(
+            Reason.OUT_OF_REACH, Cause.ROUNDING, row, f"the models are as near to the optimum as {dtype} allows"
+        )
+
+
+@dataclass
+class Creep:
+    """The error falls so slowly that the target is out of reach. `forecast` returns the rounds that are left."""
+
+    course: Course
+    forecast: Callable[[Row], float]
+
+    def check(self, index: int, row: Row) -> Ending | None:
+        course = self.course
+        if not _is_due(course) or course.trend is not Trend.CREEPS or course.age < SLOW_ROUNDS:
+            return None
+        if self.forecast(row) <= NEAR * course.age:
+            return None
+        what = "the error is stable, but falls too slowly in a direction of little curvature"
+        return _stall(Reason.OUT_OF_REACH, Cause.SLOW, row, what)
+
+
+@dataclass
+class Instability:
+    """The error grows, or fluctuates far from the optimum."""
+
+    course: Course
+
+    def check(self, index: int, row: Row) -> Ending | None:
+        course = self.course
+        if not _is_due(course) or course.trend not in CAUSES or not course.has_settled:
+            return None
+        motion = "fluctuates"
+        if course.trend is Trend.GROWS:
+            motion = "grows"
+        what = f"the error {motion}, so the step sizes are too large for this batch or compressor"
+        return _stall(Reason.STALLED, CAUSES[course.trend], row, what)
 
 
 def finite(row: Row) -> bool:
     return all(np.isfinite(value) for value in row.values())
+
+
+def _has_three_spans(course: Course) -> bool:
+    """Whether a run with a number of rounds has rows in round 0 and in the last two spans."""
+    b = course.age.bit_length()
+    return course.age > WARM_UP and {0, b - 2, b - 1} <= course.errors.keys()
+
+
+def _negligible(course: Course) -> float:
+    """Return an error so small that its changes are no reason to restart."""
+    eps = float(np.finfo(course.setup.resolved.dtype).eps)
+    return max(eps * course.errors.first, 1e3 * eps**2)
+
+
+def _is_due(course: Course) -> bool:
+    """Whether a run with rounds = "auto" has completed a span, and has made enough rounds to be judged."""
+    return course.begins_span and course.age >= STALL_WARM_UP and len(course.errors) >= 4
+
+
+def _stall(reason: Reason, cause: Cause, row: Row, why: str) -> Ending:
+    levels = f"grad_norm_sq stays at {row['grad_norm_sq']:.1e}, and consensus at {row['consensus']:.1e}"
+    return _ending(reason, cause, row, f"{levels}: {why}")
+
+
+def _ending(reason: Reason, cause: Cause, row: Row, what: str) -> Ending:
+    k = int(row["round"])
+    return Ending(reason, k, f"round {k}: {what}", cause)

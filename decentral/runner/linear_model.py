@@ -134,7 +134,7 @@ def require_scaling(folder: Path, data: DataFacts) -> None:
 
 def check_usable(folder: Path, record: RunRecord, best: bool) -> None:
     """Raise ConfigError for a run that has diverged or not ended, and warn of a missed target."""
-    if record.status == "diverged":
+    if not record.has_models:
         raise ConfigError(f"{folder} {record.shortfall}: give the folder of another run")
     if not (folder / "final.npz").exists():
         raise ConfigError(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
@@ -15,7 +16,7 @@ from decentral.errors import ConfigError
 from decentral.state import Array
 from decentral.storage.final import ReadOnFirstUse
 from decentral.storage.records import Row, read_run_record, read_trace
-from decentral.storage.run_record import AttemptEntry, RunRecord
+from decentral.storage.run_record import AttemptEntry, Cause, RunRecord
 from decentral.storage.upgrade import upgrade
 
 Module = TypeVar("Module")
@@ -25,14 +26,14 @@ class Reason(StrEnum):
     """Why an attempt ended. The values appear under "attempts" in run.json."""
 
     FINISHED = "finished"
-    """All rounds are done."""
+    """All rounds are done, or all that max_rounds allows."""
     TARGET_REACHED = "target_reached"
     STOPPED_EARLY = "stopped_early"
     """The metric of record.best has not improved for record.early_stopping rows."""
     NON_FINITE = "non_finite"
     """A message or a metric contains NaN or infinity."""
     BLOW_UP = "blow_up"
-    """An entry of a model has grown beyond the limit, see `health.GROWTH`."""
+    """An entry of a model has grown beyond the limit, see `course.GROWTH`."""
     METRIC_GREW = "metric_grew"
     """The error at the end is far larger than at the start."""
     ERROR_REGREW = "error_regrew"
@@ -74,16 +75,36 @@ _STATUSES = {
 
 
 class Ending(NamedTuple):
-    """The reason for which an attempt ends, the round, and an explanation for the user."""
+    """How an attempt ends.
+
+    Attributes:
+        detail: An explanation for the user.
+        cause: Why the attempt has failed, if it has.
+        restarts: Whether the judge has decided that the run restarts with smaller steps.
+    """
 
     reason: Reason
     round: int
     detail: str | None = None
+    cause: Cause | None = None
+    restarts: bool = False
 
     def note_in(self, attempt: AttemptEntry) -> None:
         attempt.reason = self.reason
         attempt.round = self.round
         attempt.detail = self.detail
+        attempt.cause = self.cause
+
+
+def spent_rounds(attempts: Iterable[AttemptEntry]) -> int:
+    """Return the rounds of the attempts that were given up. After a loss of agents, the count of rounds goes on."""
+    return sum(entry.round or 0 for entry in attempts if entry.reason != Reason.AGENTS_LOST)
+
+
+def recorded_columns(folder: Path) -> dict[str, Array]:
+    """Return the columns of a run's trace that have any value."""
+    columns = read_trace(folder / "trace.csv")
+    return {name: column for name, column in columns.items() if not np.isnan(column).all()}
 
 
 @dataclass(eq=False)
@@ -101,6 +122,7 @@ class Outcome:
             With record.final = "mean" it has only their mean.
             It is None on all ranks but rank 0. Large models are read from final.npz on first use.
         record: The content of run.json, on rank 0. Its entry "attempts" lists the restarts with other step sizes.
+            If the run has missed its target, `rounds`, `row`, `x` and the trace are those of its best attempt.
         again: Whether the run had ended earlier, so that this result was read from its folder.
         signal: The number of the signal that interrupted the run, or 0.
         expected: The number of rounds that the step-size search predicted for reducing the error by ten orders of
@@ -207,8 +229,7 @@ class Outcome:
     @cached_property
     def trace(self) -> dict[str, Array]:
         """The recorded columns of trace.csv as arrays, by name. Use it on rank 0, as in `pandas.DataFrame(outcome.trace)`."""
-        columns = read_trace(self.folder / "trace.csv")
-        return {name: column for name, column in columns.items() if not np.isnan(column).all()}
+        return recorded_columns(self.folder)
 
 
 Outcome.x = ReadOnFirstUse()  # type: ignore[assignment]

@@ -23,17 +23,27 @@ from decentral.runner import intercept_bias, metrics_traffic, site_tables
 from decentral.runner.changed_inputs import origin
 from decentral.runner.checkpoint_choice import set_aside
 from decentral.runner.copies import Copies
-from decentral.runner.outcome import Ending
+from decentral.runner.outcome import Ending, spent_rounds
 from decentral.runner.past import Past, take_over
 from decentral.runner.provenance import provenance
 from decentral.state import Array, nbytes, rows
+from decentral.storage import attempts as kept_attempts
 from decentral.storage import final, npz
 from decentral.storage.checkpoint import Checkpoint, Verify, save_part
 from decentral.storage.events import Events
 from decentral.storage.folder import Lock, now
 from decentral.storage.models import latest_models
 from decentral.storage.recorder import Recorder, unwritable, write_record
-from decentral.storage.records import DONE, TRAINING, Row, read_arrays, read_rows, read_run_record
+from decentral.storage.records import (
+    DONE,
+    TRAINING,
+    Row,
+    read_arrays,
+    read_last,
+    read_rows,
+    read_run_record,
+    read_with_mean,
+)
 from decentral.storage.run_record import AttemptEntry, RunRecord
 from decentral.storage.verification import share_verifying
 from decentral.transport.overhead import PURPOSES, Overhead
@@ -64,7 +74,10 @@ class Output:
         best: What the rows before the first of this attempt show of `record.best`.
         first_row: The first of these rows, or an empty one.
         changes: The entry "changes" of run.json.
+        end: The last round that the attempt may make.
+        warnings: What the attempt has to tell at its end.
         x: The value for `Outcome.x`, after `finish`.
+        kept_row: The last row of an earlier attempt, if `finish` has made that the result.
     """
 
     def __init__(
@@ -92,6 +105,11 @@ class Output:
         self.recorder: Recorder | None = None
         self.statistics: Array | None = None
         self.x: Any = None
+        self.kept_row: Row = {}
+        self.warnings: list[str] = []
+        self.end = setup.first + setup.resolved.rounds
+        if experiment.max_rounds:
+            self.end = experiment.max_rounds - spent_rounds(attempts[:-1])
         self.overhead = Overhead(start.overhead_bytes if start and ranks.rank == 0 else {})
         self.metrics = metrics
         past = take_over(experiment, setup, metrics, ranks, start)
@@ -102,13 +120,13 @@ class Output:
             copies.forget_checkpoints()
         opened = share_verifying(copies.disks, lambda verify: self._open(lock, copies.disks.hosts, past, verify))
         try:
-            copies.begin(self._record, start, opened["unused"])
+            copies.begin(self.record, start, opened["unused"])
         except BaseException:
             self.close()
             raise
 
     @property
-    def _record(self) -> RunRecord:
+    def record(self) -> RunRecord:
         """The content of run.json on rank 0, and an empty record elsewhere."""
         if self.recorder is None:
             return RunRecord()
@@ -127,7 +145,10 @@ class Output:
                 log.warning(
                     f"the trace lacks rows of the first {start.round} rounds, so `decentral compare` is unreliable for those rounds"
                 )
+        best_attempt = kept_attempts.best_of(self.attempts[:-1])
         try:
+            if best_attempt:
+                kept_attempts.keep(e.folder, best_attempt.restart, (start or e).folder)
             unused = set_aside(e, start, verify)
         except OSError as error:
             raise unwritable(e.folder, error) from None
@@ -137,6 +158,7 @@ class Output:
             lock, e.table(), record, self.metrics.names, past.rows, path, past.best_model, training
         )
         try:
+            kept_attempts.remove_others(e.folder, best_attempt)
             if layout := e.kind.layout(self.setup.problem):
                 layout.save(e.folder)
             if e.record.tensorboard:
@@ -201,7 +223,7 @@ class Output:
 
     def records(self, k: int) -> bool:
         """Whether the trace has a row for round k."""
-        return k in self.row_rounds or k == self.setup.first + self.setup.resolved.rounds
+        return k in self.row_rounds or k == self.end
 
     def traffic(self) -> Traffic:
         """Sum the traffic counters over all ranks. COLLECTIVE."""
@@ -269,7 +291,7 @@ class Output:
             if part:
                 with suppress(OSError):  # rank 0 cannot remove it from another host's disk
                     (e.folder / "checkpoint" / part).unlink()
-        elif trouble := self.copies.add_checkpoint(self._record, f"round-{k}.npz"):
+        elif trouble := self.copies.add_checkpoint(self.record, f"round-{k}.npz"):
             log.warning(f"{trouble}. The run continues, and retries later")
         else:
             self._prune(k, parts, token, keep)
@@ -327,13 +349,12 @@ class Output:
             f'{self.setup.method.label} does not compute the average. "d-psgd" and "choco-sgd" do'
         ]
 
-    def finish(self, status: str, ending: Ending, x: Array | None, k: int, seconds: float, more: Iterable[str]) -> str:
+    def finish(self, status: str, ending: Ending, x: Array | None, k: int, seconds: float) -> str:
         """Write final.npz and the last run.json, and return why that failed, or "". COLLECTIVE.
 
         Args:
             x: The final models of this rank's agents, if the attempt has any. They may be on the device.
             k: The number of rounds that were run, which may exceed the round of the ending.
-            more: Further warnings of the attempt.
         """
         hood = self.setup.hood
         keeps_only_mean = self.experiment.record.final == "mean"
@@ -346,7 +367,7 @@ class Output:
         statistics: Array | npz.Stream | None
         if mean is not None and keeps_only_mean:
             models, statistics = mean, self._mean_statistics()
-            self._record.final = "mean"
+            self.record.final = "mean"
         else:
             models = self._gathered(x)
             statistics = self._gathered(self.statistics)
@@ -355,9 +376,9 @@ class Output:
             with self.overhead.counting("storage"):
                 model_norm = final.norm_of_mean(x, hood)
         if x is not None and status in DONE:
-            more = [*more, *self._warn_of_other_mean(x)]
+            self.warnings += self._warn_of_other_mean(x)
             with self.overhead.counting("storage"):
-                more += intercept_bias.warnings(self.experiment, self.setup, x)
+                self.warnings += intercept_bias.warnings(self.experiment, self.setup, x)
         traffic = self.traffic()
         totals = RunRecord()
         trouble = ""
@@ -370,7 +391,7 @@ class Output:
             costly = metrics_traffic.warnings(
                 self.experiment, self.metrics, sent, traffic.transport_bytes, self._spacing, k
             )
-            warnings = [*self._warnings(ending, k, traffic.saturated), *costly, *more]
+            warnings = [*self._warnings(ending, k, traffic.saturated), *costly, *self.warnings]
             for message in warnings:
                 log.warning(message)
             dataset = self.setup.data.dataset if self.setup.data else None
@@ -389,21 +410,65 @@ class Output:
             if isinstance(stream, npz.Stream):
                 for _ in stream.pieces:  # The other ranks send here, and rank 0 discards what it could not write.
                     pass
+        return self._conclude(status, totals, mean, self.ranks.share(lambda: trouble))
+
+    def _conclude(self, status: str, totals: RunRecord, mean: Array | None, trouble: str) -> str:
+        """Choose the attempt that gives the result, and write the last run.json on every disk. COLLECTIVE."""
+        best = kept_attempts.best_of(self.attempts)
+        if not trouble and status in ("finished", "diverged") and best and best.restart < self.attempts[-1].restart:
+            trouble = self._return_to(best, totals)
+        if self.kept_row:
+            totals = RunRecord()
+            mean = self._kept_mean()
         # The copies come first, because a run that rank 0 has recorded as finished is never resumed.
-        if not self.ranks.share(lambda: trouble):
-            ended = RunRecord.of(self._record.content | totals.content)
+        if not trouble:
+            ended = RunRecord.of(self.record.content | totals.content)
             ended.end = now()
             trouble = self.copies.finish(ended, mean, self._beside_mean)
         if self.recorder:
             self.recorder.finish(totals, trouble)
         return self.ranks.share(lambda: self.recorder.trouble if self.recorder else "")
 
+    def _return_to(self, best: AttemptEntry, totals: RunRecord) -> str:
+        """Make an earlier attempt the result, if this disk has it. Return why that failed, or "". COLLECTIVE."""
+        folder = self.experiment.folder
+
+        def restore() -> dict[str, Any]:
+            if not kept_attempts.is_kept(folder, best.restart):
+                return {}
+            record = self.record
+            record.content.update(totals.content)
+            try:
+                kept_attempts.restore(folder, best.restart, record)
+            except OSError as error:
+                return {"trouble": str(unwritable(folder, error))}
+            warning = (
+                f"the models and the trace are those of attempt {best.restart + 1} of {self.attempts[-1].restart + 1}, "
+                f"which came nearest to the target, and ended in round {best.round}"
+            )
+            log.warning(warning)
+            record.warnings = [*record.warnings, warning]
+            self.x = final.stored_models(folder)
+            return {"row": read_last(folder / "trace.csv")}
+
+        result = self.ranks.share(restore)
+        self.kept_row = result.get("row", {})
+        self.copies.forget_sent()
+        return str(result.get("trouble", ""))
+
+    def _kept_mean(self) -> Array | None:
+        """Return the mean model of rank 0's final.npz, if the other disks need it. COLLECTIVE."""
+        if self.copies.disks.is_shared:
+            return None
+        mean: Array = self.ranks.share(lambda: read_with_mean(self.experiment.folder / "final.npz")["x"])
+        return mean.astype(self.setup.hood.dtype)
+
     def _beside_mean(self) -> dict[str, Array]:
         """Return the other arrays of a final.npz that has only the mean model, computed as an export on rank 0 does."""
         folder = self.experiment.folder
         arrays = read_arrays(folder / "final.npz", without=("x",))
-        if self.statistics is not None and self._record.final != "mean":
-            statistics = stored_statistics(folder, latest_models(folder, self._record), mode_of(self.setup.problem))
+        if self.statistics is not None and self.record.final != "mean":
+            statistics = stored_statistics(folder, latest_models(folder, self.record), mode_of(self.setup.problem))
             arrays["statistics"] = statistics[None].astype(self.setup.hood.dtype)
         return arrays
 

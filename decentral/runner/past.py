@@ -19,7 +19,9 @@ from decentral.metrics.rows import Metrics
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.best import Best
 from decentral.runner.changed_inputs import StoredRun
+from decentral.runner.outcome import spent_rounds
 from decentral.state import Array
+from decentral.storage import attempts
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import BEST, Row, best_facts, reached, read_arrays, read_best, read_rows, read_run_record
 from decentral.storage.run_record import AcceptedChange
@@ -34,7 +36,7 @@ def stored_rows(checkpoint: Checkpoint, last: int, row_rounds: RowRounds) -> dic
 
     These are the rows that it would have written itself. If the stored run lacks some of them, it takes all.
     """
-    found = chain(read_rows(checkpoint.folder / "trace.csv", last), checkpoint.rows)
+    found = chain(read_rows(attempts.trace_of(checkpoint.folder, checkpoint.restart), last), checkpoint.rows)
     rows = {int(row["round"]): row for row in found if row["round"] < last}
     own_rounds = row_rounds.before(last)
     if all(k in rows for k in own_rounds):
@@ -57,6 +59,8 @@ def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: Resolved
     for begin, end in zip([0, *losses], [*(k + 1 for k in losses), last], strict=True):
         if end - begin > resolved.rounds:
             return f"this run ends before round {last}"
+    if e.max_rounds and spent_rounds(checkpoint.attempts) + last > e.max_rounds:
+        return f"with max_rounds = {e.max_rounds}, this run ends before that"
     if stored.is_own and not checkpoint.rows:
         return ""
     if any((attempt.round or 0) > resolved.rounds for attempt in checkpoint.attempts if not checkpoint.lost):

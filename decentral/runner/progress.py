@@ -12,7 +12,8 @@ from decentral.storage.records import Row
 class Watch(Protocol):
     """Receives the progress of a run, on rank 0. `start` and `stop` are called for each attempt.
 
-    If it has a method `training`, that gets each row of a task's training.csv.
+    If it has a method `training`, that gets each row of a task's training.csv. If it has a method `forecast`, that gets
+    the estimated round in which a run with rounds = "auto" reaches its target, or infinity.
     """
 
     def say(self, sentence: str) -> None:
@@ -38,6 +39,7 @@ class Silent:
     def start(self, record: dict[str, Any], first: int, rounds: int) -> None: ...
     def progress(self, k: int, row: Row) -> None: ...
     def training(self, row: Row) -> None: ...
+    def forecast(self, rounds: float) -> None: ...
     def stop(self) -> None: ...
 
 

@@ -12,6 +12,7 @@ from decentral import formats, kernels
 from decentral.algorithms.base import local_steps_of
 from decentral.algorithms.cohorts import cohort_rounds_of
 from decentral.algorithms.floors import floor_reason
+from decentral.errors import Advisory
 from decentral.estimators.site_batches import each_agent, has_site_batches
 from decentral.experiment import Experiment, marks
 from decentral.experiment.assembly import describe
@@ -119,8 +120,16 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         schedule=plan.schedule, early_stopping=plan.early_stopping, choice=recipe.choice(e, setup),
         expected_rounds=setup.expected if floor is None and not setup.is_rough else None,
         plan=setup.plan, search_failed=setup.search_failed,
-        transport_bytes=0, down_bytes=0, saturated=0, warnings=setup.warnings,
+        transport_bytes=0, down_bytes=0, saturated=0, warnings=setup.warnings, advised=_advised(setup.warnings),
     )  # fmt: skip
+
+
+def _advised(warnings: list[str]) -> dict[str, object]:
+    settings: dict[str, object] = {}
+    for warning in warnings:
+        if isinstance(warning, Advisory):
+            settings |= warning.settings
+    return settings
 
 
 def _known(constant: float) -> float | None:

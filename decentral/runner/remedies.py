@@ -6,7 +6,7 @@ They follow from the fields of the method and from its compressor, so they cover
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
@@ -16,7 +16,7 @@ from decentral.estimators import LOCAL
 from decentral.experiment import Experiment
 from decentral.experiment.published import paper_values
 from decentral.experiment.remedy import Remedy
-from decentral.storage.run_record import RunRecord
+from decentral.storage.run_record import Cause, RunRecord
 
 SHORTER_STEPS = 3
 """The divisor of the step size for agents that drift apart without local steps."""
@@ -49,12 +49,9 @@ class Change:
         return Remedy("", self.key, self.value)
 
 
-LAZY_WEIGHTS = Change("graph.weights", "lazy", "the negative eigenvalues of the mixing matrix")
-SCALED_DATA = (
-    Change("data.scale", "standard", "badly scaled features"),
-    Change("data.scale", "maxabs", "badly scaled features"),
-    Change("data.intercept", True, "badly scaled features"),
-)
+LAZY_WEIGHTS = {"graph.weights": "the negative eigenvalues of the mixing matrix"}
+SCALED_DATA = dict.fromkeys(("data.scale", "data.intercept"), "badly scaled features")
+"""The keys that a warning of the set-up may advise, each with the fault that it cures."""
 
 
 def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
@@ -77,7 +74,7 @@ def _less_mixing(e: Experiment, record: RunRecord) -> Iterator[Change]:
     """Lower the mixing that "auto" chose under strong compression, before the compressor is suspected."""
     method, _ = e.method()
     name = mixing_field(method)
-    if name and is_strong(method, record.problem.d) and not any(attempt.restart for attempt in record.attempts):
+    if name and is_strong(method, record.problem.d) and not record.began_again and record.cause != Cause.SLOW:
         value = record.parameters[name]
         for divisor in (10, 100):
             yield Change(f"algorithm.{name}", float(f"{value / divisor:.2g}"), f"the automatic {name} = {value:.3g}")
@@ -95,7 +92,7 @@ def _suspects(e: Experiment, record: RunRecord) -> tuple[list[Change], list[Chan
     """Return the changes that undo the likely causes of a failure, and those for the unlikely ones."""
     method, estimator = e.method()
     published = paper_values(method, {}, e.network.delivers_all(method)) if e.published else {}
-    likely = [*_if_warned([LAZY_WEIGHTS], record), *_other_compressor(method, record.problem.d)]
+    likely = [*_if_warned(LAZY_WEIGHTS, record), *_other_compressor(method, record.problem.d)]
     unlikely = list(_easier_setting(e))
     resets = [*_defaults(method, "algorithm", published), *_defaults(estimator, "algorithm.estimator", {})]
     for change in resets:
@@ -179,9 +176,9 @@ def _other_compressor(method: Any, d: int) -> Iterator[Change]:
     yield Change("algorithm.compressor", COMPRESSORS[-1], cause, COMPRESSORS[:-1])
 
 
-def _if_warned(changes: Iterable[Change], record: RunRecord) -> list[Change]:
-    """Return the changes that a warning of the run asks for."""
-    return [change for change in changes if any(str(change.remedy) in warning for warning in record.warnings)]
+def _if_warned(causes: Mapping[str, str], record: RunRecord) -> list[Change]:
+    """Return the changes of these keys that a warning of the run asks for."""
+    return [Change(key, record.advised[key], cause) for key, cause in causes.items() if key in record.advised]
 
 
 def _easier_setting(e: Experiment) -> Iterator[Change]:
@@ -205,4 +202,6 @@ def _other_step_sizes(record: RunRecord) -> Iterator[Change]:
     step = parameters.get("step_size")
     if isinstance(step, float):
         for factor in STEP_FACTORS:
+            if factor < 1 and record.cause == Cause.SLOW:
+                continue
             yield Change(f"{table}.step_size", float(f"{factor * step:.2g}"), f"step_size = {step:.3g}")

@@ -13,7 +13,6 @@ from decentral.experiment.parsing import read
 from decentral.experiment.schema import Experiment
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import communication, inputs
-from decentral.runner import untrained
 from decentral.runner.checkpoint_choice import Request, next_restart
 from decentral.runner.outcome import Outcome
 from decentral.runner.relabel import relabel
@@ -70,8 +69,6 @@ def stored_result(e: Experiment, ranks: Ranks, lock: Lock, request: Request) -> 
             lock.release()
             return {"finished_meanwhile": True}
         _warn_if_outdated(e, stored, ranks)
-        for warning in untrained.among(stored.warnings):
-            log.warning(warning)
         _add_missing_events(e, stored)
         return {"record": stored.content, "row": read_last(e.folder / "trace.csv")}
 
@@ -202,7 +199,7 @@ def _warn_if_outdated(e: Experiment, record: RunRecord, ranks: Ranks) -> None:
         )
     if died := [agent for loss in record.lost if loss.ranks for agent in loss.agents]:
         log.warning(f"{several('agent', died, 'was', 'were')} lost in this stored run: {RERUN} with all agents")
-    if record.status != "diverged" and not (e.folder / "final.npz").exists():
+    if record.has_models and not (e.folder / "final.npz").exists():
         log.warning(f"{e.folder / 'final.npz'} is missing, so this result has no models: {RERUN}")
     if other := record.other_version:
         log.warning(f"this result was computed by {other}, and may differ now: {RERUN}")

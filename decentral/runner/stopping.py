@@ -7,7 +7,7 @@ shows that the run goes on, so all agents are evaluated only to confirm the targ
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import numpy as np
 
@@ -29,12 +29,14 @@ class Stopping:
     Attributes:
         maximized: The metrics for which higher is better.
         suspect: The agent that was last found above the target. It decides the cost of a verdict, but never the verdict.
+        suspected: Its metrics at that time, for the forecast.
     """
 
     target: dict[str, float]
     maximized: Collection[str]
     objective: Objective
     suspect: int = 0
+    suspected: Row = field(default_factory=dict)
 
     def is_due(self, first_pending: int, next_row: int) -> bool:
         """Whether the rows from round `first_pending` on must be examined before the run goes on to its next row."""
@@ -57,6 +59,7 @@ class Stopping:
         if not self.objective.problem.convex:
             of_mean = {}
         if not self.is_reached(row | worst | of_mean):
+            self.suspected = {}
             return {}
         agents = self.objective.hood.graph.n_agents
         order = np.roll(np.arange(agents), -self.suspect)
@@ -65,6 +68,7 @@ class Stopping:
             for name in worst:
                 if not values[name].max() <= self.target[name]:
                     self.suspect = int(group[values[name].argmax()])
+                    self.suspected = {name: float(values[name].max())}
                     return {}
                 worst[name] = max(worst[name], float(values[name].max()))
         return worst

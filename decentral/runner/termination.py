@@ -10,7 +10,7 @@ from decentral.data.rank_samples import is_per_rank
 from decentral.experiment import Experiment
 
 log = logs.Logger(__name__, stderr=True)
-LENGTH = ("rounds", "epochs", "target")
+LENGTH = ("rounds", "max_rounds", "epochs", "target")
 stopped: Experiment | None = None
 """The run that has deferred SIGTERM, until the script asks for its next run."""
 

@@ -98,7 +98,7 @@ class Checkpoint(Struct, eq=False):
             File 0 is `path`, and the `parts` follow.
         saturated: The number of entries of messages that were clipped.
         vectors: The number of vectors exchanged with each neighbor.
-        scale, errors: The values of `Health.scale` and `Health.spans`.
+        scale, errors, misses: The values of `runner.course.Course`.
         rows: The last rows of the trace, if a target ended the run a few rounds before this state.
         origin: The digest that the function `origin` returns.
         version: The version of decentral that wrote the checkpoint.
@@ -168,6 +168,7 @@ class Checkpoint(Struct, eq=False):
     earlier_times: list[list[float]] = field(default_factory=list)
     plan: str = ""
     is_rough: bool = False
+    misses: list[tuple[int, float, float]] = field(default_factory=list)
 
     def save(self, path: Path, best: Mapping[str, Array] | None = None) -> None:
         """Write the file of rank 0, with the arrays `best` of best.npz. The `parts` of the other ranks must already exist."""
@@ -280,6 +281,7 @@ FACTS = (
     "round", "seconds", "wire_bytes", "ideal_bits", "transport_bytes", "saturated", "vectors", "down_bytes", "parameters", "kinds",
     "scale", "rows", "origin", "version", "data", "lost", "first", "expected", "errors", "restart", "parts", "begun_by", "attempts",
     "first_reader", "reader", "times", "send_times", "overhead_bytes", "training", "hosts", "earlier_times", "plan", "is_rough",
+    "misses",
 )  # fmt: skip
 OF_AGENTS = ("evaluations", "sizes", "degrees", "ranks")
 

@@ -7,6 +7,7 @@ that failed in its set-up has little more than `status` and `why`. A part that i
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import StrEnum
 from typing import Any
 
 from decentral import formats
@@ -14,8 +15,34 @@ from decentral.storage.typed_json import JsonObject, optional
 
 UNLIMITED = 10**9
 """The limit of a run with rounds = "auto"."""
-DID_NOT_LEARN = "did not learn"
-"""How the advice for such a run begins, in the records of all releases."""
+
+
+class Cause(StrEnum):
+    """Why a run or an attempt has a poor result. docs/troubleshooting.md explains the values to users."""
+
+    DIVERGENCE = "divergence"
+    """The error grows, or is not finite."""
+    OSCILLATION = "oscillation"
+    """The error fluctuates far from the optimum."""
+    SLOW = "slow"
+    """The error is stable, but falls too slowly to reach the target."""
+    ROUNDING = "rounding"
+    SOLVED = "solved"
+    """The optimum is found, but does not meet the target."""
+    ROUND_LIMIT = "round_limit"
+    """The run has used up max_rounds."""
+    OUT_OF_ROUNDS = "out_of_rounds"
+    """A number of rounds was too small for the target."""
+    STALL = "stall"
+    """The error of a run that made all its rounds has stopped falling."""
+    NOT_LEARNED = "not_learned"
+    NOT_LEARNED_APART = "not_learned_apart"
+    """The run has not learned, and its agents have drifted apart."""
+    DRIFT = "drift"
+    """The mean model has learned, but the agents' own models are far worse."""
+    OVERFITTING = "overfitting"
+    LOOSE_TARGET = "loose_target"
+    """The target was met with little or no training."""
 
 
 class GraphFacts(JsonObject):
@@ -118,6 +145,9 @@ class AttemptEntry(JsonObject):
     round: int | None = None
     detail: str | None = None
     parameters: dict[str, Any] = {}
+    cause: str | None = optional(None)  # a `Cause`, if the attempt has failed
+    least_error: float | None = optional(None)  # if it has stalled, the least error that it had
+    miss: float | None = optional(None)  # if it has left models, their relative distance from the target
 
 
 class Loss(JsonObject):
@@ -205,7 +235,13 @@ class RunRecord(JsonObject):
     rests: Sequence[Rest] = optional(())
     changes: Sequence[AcceptedChange] = optional(())
     warnings: Sequence[str] = ()
+    advised: dict[str, Any] = optional({})  # the settings that the warnings of the set-up advise, by dotted key
+    cause: str = optional("")  # a `Cause`, if the result is poor
+    finding: str = optional("")  # the same in words, which continue "the run"
     advice: Advice = optional(Advice())
+    kept_restart: int | None = optional(
+        None
+    )  # the `restart` of the attempt that gave the result, if it is not the last
 
     # The method
     algorithm: str = ""
@@ -278,12 +314,17 @@ class RunRecord(JsonObject):
     @property
     def did_not_learn(self) -> bool:
         """Whether the run has ended without diverging, but with models that are no better than at its start."""
-        return self.advice.text.startswith(DID_NOT_LEARN)
+        return self.cause in (Cause.NOT_LEARNED, Cause.NOT_LEARNED_APART)
+
+    @property
+    def has_models(self) -> bool:
+        """Whether a run that has ended has final models. One that diverged may keep those of a stalled attempt."""
+        return self.status != "diverged" or any(attempt.miss is not None for attempt in self.attempts)
 
     @property
     def shortfall(self) -> str:
         """Why the final models may be far from a solution, as the end of a sentence about the run, or ""."""
-        if self.status == "diverged":
+        if self.status == "diverged" and not self.has_models:
             return "has diverged, so its final model is not a fit of the data"
         if self.target and self.status != "target":
             return f"ended in round {self.rounds_run} without reaching its target, so its model may be inaccurate"
@@ -297,6 +338,8 @@ class RunRecord(JsonObject):
     @property
     def stopped_early(self) -> bool:
         """Whether early stopping ended the run before its last round."""
+        if self.attempts and self.attempts[-1].reason != "stopped_early":
+            return False
         last_round = self.rounds
         if self.lost:
             last_round += self.lost[-1].round

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from decentral.errors import BEGAN_AGAIN, ConfigError
-from decentral.storage.run_record import RunRecord
+from decentral.storage.run_record import Cause, RunRecord
 
 OLD_ADVICE = re.compile(r"([;:] try a smaller step_size|: the step sizes are too large)$")
 """What releases up to 0.3.0 appended to a reason or a warning, whatever the cause was."""
@@ -21,7 +21,7 @@ def upgrade(content: dict[str, Any], folder: Path | str = "the run") -> RunRecor
     """
     stored = RunRecord.of(content, f"{folder} cannot be read as a run folder: in run.json, ")
     changed = RunRecord()
-    for step in (_old_advice, _old_label, _facts_in_warnings, _refusal, _cohort_rounds, _agent_ids):
+    for step in (_old_advice, _cause_in_advice, _old_label, _facts_in_warnings, _refusal, _cohort_rounds, _agent_ids):
         with suppress(ConfigError):  # Damage is reported to the reader that needs the field.
             step(stored, changed)
     stored.corrections = {name: getattr(changed, name) for name in changed.content}
@@ -33,6 +33,12 @@ def _old_advice(stored: RunRecord, changed: RunRecord) -> None:
         changed.why = OLD_ADVICE.sub("", stored.why)
     if any(OLD_ADVICE.search(warning) for warning in stored.warnings):
         changed.warnings = [OLD_ADVICE.sub("", warning) for warning in stored.warnings]
+
+
+def _cause_in_advice(stored: RunRecord, changed: RunRecord) -> None:
+    """Releases up to 0.13.0 recorded only in their advice that a run did not learn."""
+    if not stored.cause and stored.advice.text.startswith("did not learn"):
+        changed.cause = Cause.NOT_LEARNED
 
 
 def _old_label(stored: RunRecord, changed: RunRecord) -> None:

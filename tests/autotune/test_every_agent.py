@@ -9,7 +9,8 @@ import decentral
 from decentral import experiment
 from decentral.autotune import step_sizes, surrogate
 from decentral.runner import Reason
-from decentral.runner.health import Health
+from decentral.runner.course import Course
+from decentral.runner.health import Cycle
 from tests.cases import p100
 
 RING = {"graph": "ring:24", "problem": {"name": "quadratic", "d": 6, "mu": 0.2, "L": 1.0}, "rounds": 3000}
@@ -51,9 +52,10 @@ def test_agents_that_stay_apart_end_the_attempt(recorded):
         worst_every = 1
 
     e = parsed({"grad_norm_sq_worst": 1e-9}, record={"metrics": ["consensus", *recorded]})
-    health = Health(e, decentral.setup(e), Metrics(), None)
+    course = Course(e, decentral.setup(e), Metrics(), None)
     rows = ({"round": k, "grad_norm_sq": 0.5**k, "grad_norm_sq_worst": 1e-3 + 0.5**k} for k in range(3000))
-    ending = next(filter(None, (health.check_progress(row) for row in rows)))
+    endings = (Cycle(course).check(0, row) for row in rows if course.note(row))
+    ending = next(filter(None, endings))
     assert ending.reason is Reason.STALLED and "grad_norm_sq_worst" in ending.detail
 
 

@@ -76,6 +76,7 @@ def each(key, *values, **needed):
 
 EDITS = {
     "rounds": [{"rounds": rounds, "epochs": None} for rounds in (14, 0, 5, 6, 21, "auto")],
+    "max_rounds": [{"max_rounds": limit, "rounds": "auto", "epochs": None} for limit in (9, 5, 21, None)],
     "epochs": [{"epochs": epochs, "rounds": None} for epochs in (12, 2, 3.5, 7)],
     "target": [{"target": target} for target in ({"test_loss": 0.3}, {"test_loss": 0.55}, {"consensus": 1e-4}, None)],
     **each("record.early_stopping", 9, 1, 2, 4, None, best="test_loss"),

@@ -18,6 +18,7 @@ import numpy as np
 import pytest
 
 import decentral
+from decentral.autotune.restarts import Candidate
 from decentral.errors import ConfigError
 from decentral.neighborhood.ranks import Ranks
 from decentral.runner.progress import Silent
@@ -296,6 +297,25 @@ def histories():
             if ranks.rank == 0:
                 np.testing.assert_array_equal(x, decentral.run(keys | {"out": "empty"}, ranks=Ranks()).x)
     assert set(outcomes) == {"resumed", "refused"}
+
+
+def best_attempt():
+    """Every disk ends with the models and the trace of the first attempt, which has stalled nearer to the target."""
+    keys = {"rounds": "auto", "graph": "ring:6", "algorithm": "nids", "target": {"grad_norm_sq": 1e-12}, "l2": 0.01}
+    keys["data"] = {"name": "breast-cancer", "split": "sorted"}
+    ladder = [Candidate({"step_size": size}, 50.0) for size in (8.0, 1e9)]
+    with (
+        patch("decentral.autotune.resolve.candidates", lambda *_: iter(ladder)),
+        patch("decentral.autotune.plan.MAX_RESTARTS", 1),
+    ):
+        outcome = run(keys=keys)
+    assert outcome.status == "diverged" and outcome.rounds == outcome.row["round"] >= 512
+    if ranks.rank == 0:
+        for disk in "bc":
+            copy = disk / outcome.folder
+            assert read_run_record(copy).kept_restart == 0
+            np.testing.assert_allclose(read_arrays(copy / "final.npz")["x"][0], outcome.x.mean(axis=0), rtol=1e-12)
+            assert (copy / "trace.csv").read_bytes() == ("a" / outcome.folder / "trace.csv").read_bytes()
 
 
 if __name__ == "__main__":

@@ -13,7 +13,8 @@ import decentral
 from decentral import formats
 from decentral.errors import RunWarning
 from decentral.experiment import load
-from decentral.runner import advice
+from decentral.runner import Reason, advice, findings
+from decentral.runner.outcome import Ending
 from decentral.storage import wrong_start
 from decentral.storage.run_record import RunRecord
 
@@ -33,6 +34,13 @@ def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv(advice.SECONDS, "inf")
     Path("run.toml").write_text(CONFIG)
+
+
+def advised(e, outcome, final_losses):
+    """Return the advice that a finished run would have got with these losses."""
+    outcome.record["final_losses"] = final_losses
+    findings.enter(findings.Result(e, outcome.run_record, Ending(Reason.FINISHED, outcome.rounds), True))
+    return advice.untried(e, outcome)
 
 
 def remedy_in(text):
@@ -217,8 +225,7 @@ def test_drift_is_reported_if_it_is_large_and_unwanted(method, agents, remedy):
     settings = f"target= rounds=30 algorithm={method} algorithm.step_size=0.3 schedule.milestones=[20]"
     e = load("run.toml", [*settings.split(), 'record.metrics=["loss"]'])
     outcome = decentral.run(e)
-    outcome.record["final_losses"] = {"mean_model": 0.5, "agents": agents, "worst": agents}
-    found = advice.untried(e, outcome)
+    found = advised(e, outcome, {"mean_model": 0.5, "agents": agents, "worst": agents})
     assert (found and found.set) == remedy
 
 
@@ -234,7 +241,6 @@ def test_a_result_without_the_mixing_that_its_configuration_implies_is_marked(gi
 def test_drift_is_the_first_suspect_of_a_run_that_did_not_learn(agents, is_drift):
     e = load("run.toml", ["target=", "rounds=30", "algorithm.step_size=1e-9", 'record.metrics=["loss"]'])
     outcome = decentral.run(e, try_remedies=False, watch=advice.Silent())
-    outcome.record["final_losses"] = {"mean_model": 2.55, "agents": agents, "worst": agents}
-    found = advice.untried(e, outcome)
+    found = advised(e, outcome, {"mean_model": 2.55, "agents": agents, "worst": agents})
     assert found.text.startswith("did not learn") and ("far worse" in found.text) == is_drift
     assert (found.set == ["algorithm.local_steps=1", "rounds=150"]) == is_drift

@@ -131,7 +131,7 @@ def test_it_says_why_it_does_not_apply(tmp_path, method, keys, words):
 def test_a_stalled_run_ends_with_a_cause_and_keeps_its_models(tmp_path, method, keys, cause):
     outcome = decentral.run(job(tmp_path, method, **keys), try_remedies=False)
     assert outcome.status == "finished" and cause in outcome.why and WORST in outcome.row and len(outcome.x) == 5
-    assert "stalled" in outcome.advice
+    assert outcome.remedy
 
 
 def test_a_run_that_lacks_rounds_keeps_its_defaults_and_advises_auto(tmp_path):

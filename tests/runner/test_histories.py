@@ -94,6 +94,7 @@ def test_each_key_does_to_a_stored_run_what_its_role_says(kind):
     for key, role in editable_keys(table).items():
         if key in (
             "graph.params",
+            "max_rounds",
             "network.sleep",
             "problem",
             "schedule.a",

@@ -16,7 +16,7 @@ from decentral.preparation import cache
 from decentral.report import compare
 from decentral.report.notes import sentences
 from decentral.report.runs import read_runs
-from decentral.runner import Reason, health
+from decentral.runner import Reason, course, health
 from decentral.runner.outcome import Ending
 
 pytestmark = pytest.mark.core
@@ -100,12 +100,12 @@ def test_a_run_that_is_stopped_before_it_begins_again_is_not_over(tmp_path, monk
 
 
 def test_a_signal_that_comes_as_the_steps_fail_is_not_forgotten(tmp_path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def stuck(self, k, error):
+    def stuck(self, index, row):
         signal.raise_signal(signal.SIGTERM)
-        return Ending(Reason.STALLED, k, "it has stalled")
+        return Ending(Reason.STALLED, row["round"], "it has stalled")
 
     monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
-    monkeypatch.setattr(health.Health, "_progress", stuck)
+    monkeypatch.setattr(health.Cycle, "check", stuck)
     outcome, said = heard(swinging(tmp_path))
     assert outcome.exit_status == 143 and "restarted" not in said
 
@@ -127,7 +127,7 @@ def swinging(out: object, **tables: object) -> experiment.Experiment:
 @pytest.mark.slow
 def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypatch) -> None:
     """Long before the rounds that were expected, and without ever being far above its start."""
-    monkeypatch.setattr(health, "STALL_WARM_UP", 10**6)  # It would otherwise be found stalled first.
+    monkeypatch.setattr(course, "STALL_WARM_UP", 10**6)  # It would otherwise be found stalled first.
     monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
     outcome, told = heard(swinging(tmp_path))
     said = told.splitlines()
@@ -192,13 +192,14 @@ def test_a_run_that_stays_where_it_is_begins_again_with_shorter_steps(
 def test_a_resumed_run_continues_down_the_ladder_of_step_sizes(tmp_path, monkeypatch):
     """It has restarted once, and fails again after the checkpoint. It must not try the same step sizes twice."""
 
-    def fails(self, k, error):
-        limit = {0.4: 10, 0.2: 50}.get(self.setup.parameters["step_size"])
+    def fails(self, index, row):
+        k = row["round"]
+        limit = {0.4: 10, 0.2: 50}.get(self.course.setup.parameters["step_size"])
         return Ending(Reason.STALLED, k, "it has stalled") if k == limit else None
 
     monkeypatch.setattr(steps, "choose", lambda *how: ({"step_size": 0.4}, 50.0, None))
     monkeypatch.setattr(cache, "_last", cache.Cache())
-    monkeypatch.setattr(health.Health, "_progress", fails)
+    monkeypatch.setattr(health.Cycle, "check", fails)
     table = QUADRATIC | {"algorithm": "nids", "graph": "ring:4", "out": str(tmp_path), "record": {"every": 5}}
     heard(parsed(**table, rounds=30))
     attempts = heard(parsed(**table, rounds=60), resume=True)[0].record["attempts"]
@@ -223,7 +224,7 @@ def test_a_watch_is_stopped_once_for_each_start(tmp_path):
 
 
 def test_an_error_before_the_first_round_is_recorded(tmp_path, monkeypatch):
-    monkeypatch.setattr(health.Health, "__init__", lambda *_: 1 / 0)
+    monkeypatch.setattr(course.Course, "__init__", lambda *_: 1 / 0)
     e = parsed(**QUADRATIC, algorithm={"name": "nids", "step_size": 0.4}, graph="ring:4", out=str(tmp_path))
     with pytest.raises(ZeroDivisionError):
         decentral.run(e)

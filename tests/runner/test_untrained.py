@@ -1,6 +1,5 @@
 """A target that asks for no training gets a warning."""
 
-import re
 import warnings
 
 import numpy as np
@@ -31,16 +30,16 @@ def quietly(keys, **options):
 @pytest.mark.parametrize("metric", ["grad_norm_sq", "grad_norm_sq_worst", "gap", "gap_worst", "distance_sq"])
 @pytest.mark.parametrize("size, finding", [(1e-5, "the untrained model"), (1e-4, "a hardly trained model")])
 def test_the_advised_target_gives_the_model(metric, size, finding):
-    with pytest.warns(RunWarning, match=f"{finding} meets the target") as caught:
-        decentral.run(job(size, {metric: 1e-8}))
-    advised = float(re.search(rf"target\.{metric} = (\S+)", str(caught[0].message))[1])
+    with pytest.warns(RunWarning, match=f"met its target with {finding}"):
+        (remedy,) = decentral.run(job(size, {metric: 1e-8})).remedy
+    advised = float(remedy.removeprefix(f"target.{metric}="))
     np.testing.assert_allclose(quietly(job(size, {metric: advised})).x.mean(axis=0), size * MODEL, rtol=0.01)
 
 
 @pytest.mark.parametrize("keys", [{}, {"x0": np.zeros(3)}, {"target": {"loss": 1e-8}}])
 def test_a_stored_result_repeats_the_warning(keys):
     for is_stored in (False, True):
-        with pytest.warns(RunWarning, match="the untrained model meets the target"):
+        with pytest.warns(RunWarning, match="met its target with the untrained model"):
             assert decentral.run(job(1e-5, {"grad_norm_sq": 1e-8}) | keys).again == is_stored
 
 
