@@ -29,6 +29,7 @@ from decentral.algorithms.abilities import (
 from decentral.algorithms.base import compressor_of, open_choices, with_defaults
 from decentral.algorithms.checks import is_asynchronous
 from decentral.algorithms.schedule import Schedule
+from decentral.autotune.choice import Choice
 from decentral.errors import ConfigError
 from decentral.estimators.oracle import adapt
 from decentral.estimators.scaled import for_method
@@ -72,13 +73,7 @@ class Setup:
         resolved: The type and the length of a configured run.
         rounds_per_epoch: For a network, or if the configuration has `epochs`, the rounds that an epoch takes.
         warnings: Settings that the convergence theory of the method does not cover.
-        plan: How the step sizes were chosen, and why, in a line.
-        is_rough: Whether no trial was long enough to support `expected`.
-        may_restart: Whether a run that fails with these step sizes restarts with smaller ones.
-        restarts_if_untrained: Whether it also restarts if its training loss has not fallen at the end.
-        search_failed: Whether the step-size search found nothing that converges, so that formulas are used.
-        forecast: The prediction of the step-size search in words, such as "120 rounds for gap = 1e-08", or "".
-        compressor_report: If the compressor was "auto", a line for each candidate with its measured cost.
+        choice: The record of how `decentral.setup` chose the parameters, with the source of each.
         others_arrive: Always None. It exists for programs written against version 0.1.0.
     """
 
@@ -100,13 +95,7 @@ class Setup:
     resolved: ResolvedRun = None  # type: ignore[assignment]
     rounds_per_epoch: float = field(init=False, default=0.0)
     warnings: list[str] = field(init=False, default_factory=list)
-    plan: str = field(init=False, default="")
-    is_rough: bool = field(init=False, default=False)
-    may_restart: bool = field(init=False, default=False)
-    restarts_if_untrained: bool = field(init=False, default=False)
-    search_failed: bool = field(init=False, default=False)
-    forecast: str = field(init=False, default="")
-    compressor_report: list[str] = field(init=False, default_factory=list)
+    choice: Choice = field(init=False, default_factory=Choice)
     others_arrive: Callable[[], bool] | None = field(init=False, default=None, repr=False)
 
     def __post_init__(self) -> None:
@@ -124,6 +113,41 @@ class Setup:
         self.hood.close()
         if isinstance(self.problem, NeuralProblem):
             self.problem.close()
+
+    @property
+    def plan(self) -> str:
+        """How the step sizes were chosen, and why, in a line."""
+        return self.choice.plan
+
+    @property
+    def is_rough(self) -> bool:
+        """Whether no trial was long enough to support `expected`."""
+        return self.choice.is_rough
+
+    @property
+    def may_restart(self) -> bool:
+        """Whether a run that fails with these step sizes restarts with smaller ones."""
+        return self.choice.may_restart
+
+    @property
+    def restarts_if_untrained(self) -> bool:
+        """Whether it also restarts if its training loss has not fallen at the end."""
+        return self.choice.restarts_if_untrained
+
+    @property
+    def search_failed(self) -> bool:
+        """Whether the step-size search found nothing that converges, so that formulas are used."""
+        return self.choice.search_failed
+
+    @property
+    def forecast(self) -> str:
+        """The prediction of the step-size search in words, such as "120 rounds for gap = 1e-08", or ""."""
+        return self.choice.forecast
+
+    @property
+    def compressor_report(self) -> list[str]:
+        """If the compressor was "auto", a line for each candidate with its measured cost."""
+        return self.choice.compressor_report
 
     @property
     def planned_rounds(self) -> int:

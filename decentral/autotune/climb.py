@@ -9,22 +9,22 @@ Trials run the method itself, and start from its formulas.
 from __future__ import annotations
 
 import math
-from dataclasses import fields, replace
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
 from decentral import logs
-from decentral.algorithms.base import PLAIN, is_auto
+from decentral.algorithms.base import PLAIN
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
+from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.own_models import FAILED, Score, Scorer, Stage
 from decentral.autotune.plan import STEP, Plan, is_small, tuned_steps
 from decentral.autotune.search import Factors
 from decentral.autotune.surrogate import Losses
 from decentral.errors import ConfigError
 from decentral.estimators import SGD, Oracle
-from decentral.experiment.published import capped, ceilings
 from decentral.loop import Setup
 from decentral.neighborhood import InProcess
 from decentral.problems import Problem
@@ -137,23 +137,18 @@ def refine(setup: Setup, facts: Facts, scorer: Scorer, plan: Plan) -> dict[str, 
                     moved = factors | {name: factors[name] * move}
     if only_grows and best.stage is not Stage.CONVERGED:  # An instability may not have shown yet.
         factors[STEP] = max(1.0, factors[STEP] / 2**0.5)
-    chosen = _candidate(method, facts, factors)
-    return {field.name: getattr(chosen, field.name) for field in fields(method) if is_auto(method, field.name)}
+    return open_values(method, _candidate(method, facts, factors))
 
 
 def _candidate(method: Any, facts: Facts, factors: Factors) -> Any:
     """Return the method with multiples of its formulas. It mixes no more than it would without compression."""
     scale = factors.get(STEP, 1.0)
-    facts = replace(facts, L=facts.L / scale, L_max=facts.L_max / scale, mu=facts.mu / scale)
-    formulas = method.tuned(facts)
+    usual = Formulas(method, facts).tuned(scale)
     values = {}
     for name in factors.keys() - {STEP}:
-        uncompressed = replace(method, compressor=PLAIN).tuned(facts)
-        values[name] = min(factors[name] * getattr(formulas, name), getattr(uncompressed, name))
-    candidate = replace(formulas, **values)
-    if facts.published:
-        return capped(candidate, ceilings(method))
-    return candidate
+        uncompressed = Formulas(replace(method, compressor=PLAIN), facts).tuned(scale)
+        values[name] = min(factors[name] * getattr(usual, name), getattr(uncompressed, name))
+    return replace(usual, **values)
 
 
 def raced(made: Setup, facts: Facts, losses: Losses) -> float:

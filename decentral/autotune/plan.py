@@ -72,7 +72,7 @@ class Strategy(Enum):
 
 
 class Place(Enum):
-    """Where trials run. Those of `PATTERN` and `GRID` move to the surrogate if the problem proves too costly."""
+    """Where trials run."""
 
     SURROGATE = "on a quadratic model"
     ONE_PROCESS = "on the problem in one process"
@@ -98,6 +98,7 @@ class Plan:
         finds_rate: Whether short trials first find the learning rate, because the formulas lack their L.
         restarts: How often a run may restart with more careful values.
         fragile_key: The key that amplifies the errors of strong compression, which restarts lower first, or "".
+        fallback: The plan that decides if these trials prove too short to tell, or too costly.
     """
 
     why: str
@@ -111,6 +112,14 @@ class Plan:
     finds_rate: bool = False
     restarts: int = 0
     fragile_key: str = ""
+    fallback: Plan | None = None
+
+    @property
+    def summary(self) -> str:
+        """What the trials do, in a few words."""
+        if self.place is None or self.goal is None:
+            return "formulas"
+        return f"trials {self.place.value} for {self.goal.value}"
 
     def __str__(self) -> str:
         text = "formulas"
@@ -122,6 +131,8 @@ class Plan:
         if self.finds_rate:
             text = f"short trials on the ranks for the learning rate, then {text}"
         text += f", because {self.why}"
+        if self.fallback:
+            text += f"; if {self.fallback.why}, {self.fallback.summary}"
         if self.restarts:
             text += f"; up to {counted(self.restarts, 'restart')}"
         return text
@@ -144,12 +155,29 @@ def make_plan(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
     else:
         plan = _with_surrogate(setup, facts, target, keys)
     plan = replace(_in_proportion(plan, setup.rounds), finds_rate=math.isnan(facts.L) and STEP in keys)
+    plan = replace(plan, fallback=_fallback(plan, method, facts))
 
     if is_strong(method, facts.d) and mixing_field(method):
         return replace(plan, restarts=STRONG_RESTARTS, fragile_key=mixing_field(method))
     if plan.strategy is Strategy.FORMULAS or plan.restarts:
         return plan
     return replace(plan, restarts=MAX_RESTARTS)
+
+
+def _fallback(plan: Plan, method: Any, facts: Facts) -> Plan | None:
+    """Return the plan for the case that trials on the problem do not decide. Only running them shows that."""
+    if plan.place is not Place.ONE_PROCESS:
+        return None
+    if plan.strategy is Strategy.PATTERN and not method.floor:
+        return replace(plan, why="they are too short to tell", place=Place.SURROGATE)
+    if plan.strategy is not Strategy.GRID:
+        return None
+    why = "rounds on the problem are too costly"
+    if plan.goal is Goal.ROUNDS:
+        return replace(plan, why=why, place=Place.SURROGATE)
+    if is_strong(method, facts.d):  # The surrogate has no sampling noise, so it cannot show the final error.
+        return replace(plan, why=why, place=Place.SURROGATE, goal=Goal.STABILITY)
+    return Plan(why)
 
 
 def has_long_rounds(setup: Setup) -> bool:

@@ -1,47 +1,82 @@
-"""Replace every "auto" of a method by a value: first the compressor, then fields such as local_steps, then the step sizes."""
+"""Replace every "auto" of a method by a value, in a sequence of steps that fill one `Choice`.
+
+`_choose` lists the steps. Each enters its values with their source, and a later step may replace those of an earlier one.
+"""
 
 from __future__ import annotations
 
 import json
+import math
 import time
-from dataclasses import fields, replace
+from dataclasses import dataclass, fields, replace
 from itertools import islice
 from typing import Any
 
-import numpy as np
-
-from decentral import algorithms, compressors, logs
+from decentral import compressors, logs
 from decentral.algorithms import reserved
 from decentral.algorithms.abilities import warn_unused_weights
-from decentral.algorithms.base import compressor_of, is_auto, local_steps_of, open_choices, with_defaults
-from decentral.algorithms.cohorts import vector_price
+from decentral.algorithms.base import compressor_of, is_auto, open_choices, with_defaults
 from decentral.algorithms.facts import Facts
-from decentral.autotune import climb, compression, measured_error, workload
+from decentral.autotune import climb, measured_error, modelled_choices, workload
+from decentral.autotune.choice import Choice, Origin, Source
+from decentral.autotune.formulas import Formulas
 from decentral.autotune.plan import STEP, Goal
 from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe
-from decentral.compressors.auto import Auto
 from decentral.errors import DivergedError, ProblemError
 from decentral.estimators import LOCAL
-from decentral.experiment import Experiment
-from decentral.experiment.published import capped, ceilings
+from decentral.experiment import Experiment, auto_rounds
+from decentral.experiment.published import paper_values
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
 from decentral.neighborhood.ranks import Ranks
 from decentral.registry.sources import is_reference
 from decentral.roles import Role
 from decentral.storage.checkpoint import Checkpoint
-from decentral.timing.plan import Hardware, try_rounds
-from decentral.timing.rates import Rates
+from decentral.storage.upgrade import former_parameters
 
 log = logs.Logger(__name__)
 COMPONENTS = ("compressor", "estimator")
 """The chosen parameters that are tables."""
-GAIN = 0.95
-"""A field such as local_steps moves to its next value if that takes at most this share of the modelled time."""
+
+
+@dataclass
+class Draft:
+    """A choice in the making.
+
+    Attributes:
+        searches: The setup with the values that are `settle`d so far. Its step sizes stay "auto" until the end.
+        facts: The constants of the problem. Those of `searches` may have a learning rate in place of an unknown L.
+        formulas: The values of the method's formulas.
+        first: The step sizes of the first attempt.
+    """
+
+    searches: Searches
+    facts: Facts
+    choice: Choice
+    formulas: dict[str, Any]
+    first: Candidate = FORMULAS
+
+    @property
+    def method(self) -> Any:
+        return self.searches.setup.method
+
+    def settle(self, values: dict[str, Any], source: Source, detail: str = "") -> None:
+        """Enter values of the method on which the later steps build."""
+        self.searches = self.searches.with_values(values)
+        self.choice.set(values, source, detail)
+
+    def settle_compressor(self, table: dict[str, Any], origin: Origin) -> None:
+        self.searches = self.searches.with_values({"compressor": compressors.build(table)})
+        self.choice.set({"compressor": table}, *origin)
+
+    def settle_estimator(self, table: dict[str, Any]) -> None:
+        self.searches = workload.with_estimator(self.searches, table)
+        self.facts = self.searches.facts
+        self.choice.parameters["estimator"] = table
 
 
 def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, restart: int) -> Setup:
-    """Return the setup with values in place of "auto", and with its warnings and expected rounds. COLLECTIVE.
+    """Return the setup with values in place of "auto", and with the record of that choice. COLLECTIVE.
 
     Args:
         searches: The setup and what a search needs of it.
@@ -49,76 +84,277 @@ def resolve(searches: Searches, checkpoint: Checkpoint | None, formulas: bool, r
         formulas: Whether to skip the search and use the default formulas of the method.
         restart: How many earlier attempts of the run have failed.
     """
-    searches = replace(searches, facts=replace(searches.facts, published=searches.experiment.published))
-    began = time.perf_counter()
-    ranks, problem_facts = searches.ranks, searches.facts
-    stored = kept_parameters(searches.experiment, searches.setup.method, checkpoint)
-    choices = open_choices(searches.setup.method)
-    searches = _with(searches, **choices)
-    if problem_facts.estimator in LOCAL and is_auto(searches.setup.method, "step_size"):
-        searches = _with(searches, step_size=1.0)
-    searches, components, compressor_report = _with_compressor(searches, stored)
-    if not stored:
-        problem_facts = _with_compression_error(searches)
-        searches = replace(searches, facts=problem_facts)
-    if not stored and searches.plan.finds_rate:
-        searches = replace(searches, facts=_with_learning_rate(searches), has_tried_smoothness=True)
-    work = None
-    estimator = stored.get("estimator")
-    if searches.experiment.has_auto_rounds and not stored:
-        work = workload.choose(searches)
-        estimator = work.estimator
-        searches = _with(searches, **work.steps)
-        for name in sorted(choices.keys() - work.steps.keys()):
-            log.info(f'using the default {name} = {json.dumps(choices[name])}: rounds = "auto" does not choose it')
-    elif choices and not stored and not formulas:
-        searches = _cheapest(searches, [*choices])
-    if estimator is not None:
-        searches = workload.with_estimator(searches, estimator)
-        problem_facts = searches.facts
-        components["estimator"] = estimator
-    searches = _with(searches, **{name: stored[name] for name in choices if name in stored})
-    stored_numbers = {name: value for name, value in stored.items() if name not in COMPONENTS}
-    method: Any = _with(searches, **stored_numbers).setup.method
-    numbers = ranks.share(lambda: _formulas(method, searches.facts, str(searches.setup.hood.dtype)))
-    warnings = _theory_warnings(replace(method, **numbers), searches.facts)  # searched values are not checked
-    warnings += warn_unused_weights(method, searches.setup.hood.mixing.name)
-    warnings += method.check_mixing(searches.setup.hood.mixing)
-    chosen, first = FORMULAS, None
-    failed: dict[str, Any] = {}  # the values of the first attempt
-    forecast = ""
-    plan = str(searches.plan)
-    if checkpoint is not None and stored:
-        chosen = Candidate(stored_numbers, checkpoint.expected, is_rough=checkpoint.is_rough)
-        plan = checkpoint.plan or "the values of the checkpoint"
-        failed = checkpoint.attempts[0].parameters if checkpoint.attempts else {}
-    elif not formulas:
-        if work is not None:
-            first = work.step_sizes
-            plan = work.plan
-        elif (first := searches.first()) is not None:
-            forecast, search_warnings = _report(searches, first, time.perf_counter() - began)
-            plan = searches.account(first)
-            warnings += search_warnings
-        *_, chosen = islice(candidates(searches, first or FORMULAS, numbers), restart + 1)
-        failed = numbers | (first or FORMULAS).numbers
-    numbers |= chosen.numbers
-    if restart:
-        warnings.append(describe(failed, numbers))
-    parameters = numbers | components
-    method = replace(method, **numbers)
-    setup = replace(searches.setup, method=method, parameters=parameters, facts=problem_facts, expected=chosen.expected)
-    setup.warnings = warnings
-    setup.plan = plan
-    setup.is_rough = chosen.is_rough
-    setup.may_restart = restart < searches.plan.restarts and _has_other_values(searches, numbers)
-    is_searched_network = bool(np.isnan(problem_facts.L)) and STEP in searches.plan.keys
-    begins_untrained = _begins_untrained(searches.experiment, checkpoint)
-    setup.restarts_if_untrained = setup.may_restart and is_searched_network and begins_untrained and restart == 0
-    setup.search_failed = work is None and first is not None and not first.numbers
-    setup.forecast = forecast
-    setup.compressor_report = compressor_report
+    facts = replace(searches.facts, published=searches.experiment.published)
+    draft = Draft(replace(searches, facts=facts), facts, Choice(), {})
+    _choose(draft, checkpoint, formulas, restart)
+    choice = draft.choice
+    method = replace(draft.method, **_scalars(choice.parameters))
+    setup = replace(
+        draft.searches.setup, method=method, parameters=choice.parameters, facts=draft.facts, expected=choice.expected
+    )
+    setup.choice = choice
+    setup.warnings = choice.warnings
     return setup
+
+
+def _choose(draft: Draft, checkpoint: Checkpoint | None, only_formulas: bool, restart: int) -> None:
+    e = draft.searches.experiment
+    open_keys = [*open_choices(draft.method)]
+    stored = kept_parameters(e, draft.method, checkpoint)
+    _take_configuration(draft)
+    if checkpoint is not None and stored:
+        _take_checkpoint(draft, checkpoint, stored, open_keys, restart)
+    else:
+        _choose_compressor(draft)
+        _measure(draft)
+        if e.has_auto_rounds:
+            _choose_work_of_round(draft, open_keys, only_formulas)
+        else:
+            _choose_by_modelled_time(draft, open_keys, only_formulas)
+            _apply_formulas(draft)
+            if not only_formulas:
+                _search(draft)
+        if restart:
+            _restart(draft, restart)
+    _allow_restart(draft, checkpoint, restart)
+
+
+def _take_configuration(draft: Draft) -> None:
+    """Note what the user gave and what the paper fixes. Keys such as local_steps on "auto" begin at their defaults."""
+    e = draft.searches.experiment
+    choice = draft.choice
+    configured, estimator = e.method()
+    paper = {}
+    if e.published:
+        paper = paper_values(configured, {}, e.network.delivers_all(configured))
+    choice.origins = _origins(configured, "", paper) | _origins(estimator, "estimator.", {})
+    choice.origins["estimator"] = Origin(Source.GIVEN)
+    if estimator.name == "full":
+        choice.origins["estimator"] = Origin(Source.DEFAULT)
+    if getattr(draft.method, "form", None) == "D" and getattr(configured, "form", "D") != "D":
+        choice.origins["form"] = Origin(Source.FORMULA, "the only form that tolerates lost messages and changing edges")
+    if e.schedule.a:
+        choice.origins[STEP] = Origin(Source.GIVEN, "by schedule.a")
+    draft.settle(open_choices(draft.method), Source.DEFAULT)
+    if draft.facts.estimator in LOCAL and is_auto(draft.method, STEP):
+        draft.settle({STEP: 1.0}, Source.DEFAULT, "the local optimizer has its own step size")
+
+
+def _origins(component: Any, prefix: str, paper: dict[str, Any]) -> dict[str, Origin]:
+    """A configuration lists all defaults, so a given value that equals its default counts as the default."""
+    origins = {}
+    for field in fields(component):
+        if not field.init:
+            continue
+        value = getattr(component, field.name)
+        source = Source.GIVEN
+        if field.name in paper and value == paper[field.name]:
+            source = Source.PAPER
+        elif value == field.default:
+            source = Source.DEFAULT
+        origins[prefix + field.name] = Origin(source)
+    return origins
+
+
+def _take_checkpoint(
+    draft: Draft, checkpoint: Checkpoint, stored: dict[str, Any], open_keys: list[str], restart: int
+) -> None:
+    """A resumed run keeps the values that it began with."""
+    choice = draft.choice
+    origin = Origin(Source.CHECKPOINT, f"of round {checkpoint.round}")
+    if "compressor" in stored:
+        draft.settle_compressor(stored["compressor"], origin)
+    else:
+        _choose_compressor(draft)
+    if "estimator" in stored:
+        draft.settle_estimator(stored["estimator"])
+        for key in auto_rounds.open_estimator_keys(draft.searches.experiment):
+            choice.origins[f"estimator.{key}"] = origin
+    numbers = _scalars(stored)
+    chosen = [name for name, value in numbers.items() if getattr(draft.method, name) != value or name in open_keys]
+    if auto_rounds.chooses_local_steps(draft.searches.experiment) and "estimator" in stored:
+        chosen.append("local_steps")
+    draft.settle({name: numbers[name] for name in open_keys if name in numbers}, *origin)
+    _apply_formulas(draft, numbers)
+    choice.set({name: numbers[name] for name in chosen if name in numbers}, *origin)
+    choice.parameters |= numbers
+    choice.expected = checkpoint.expected
+    choice.is_rough = checkpoint.is_rough
+    choice.plan = checkpoint.plan or "the values of the checkpoint"
+    if restart:
+        failed = next((attempt.parameters for attempt in checkpoint.attempts), {})
+        choice.warnings.append(describe(failed, choice.parameters))
+
+
+def kept_parameters(e: Experiment, method: Any, checkpoint: Checkpoint | None) -> dict[str, Any]:
+    """Return the parameters that a run takes from its checkpoint. Those of the schedule come from the configuration."""
+    if checkpoint is None or not checkpoint.parameters:
+        return {}
+    stored = checkpoint.parameters
+    kept = {name: stored[name] for name in stored if e.roles.of(f"algorithm.{name}") is not Role.FROM_NOW_ON}
+    if e.schedule.a:
+        kept.pop(STEP, None)
+    return former_parameters(method) | kept
+
+
+def _choose_compressor(draft: Draft) -> None:
+    """Replace the compressor "auto". COLLECTIVE."""
+    if compressor_of(draft.method).name != "auto":
+        return
+    table, report = modelled_choices.best_compressor(draft.searches)
+    for line in report:
+        log.info(f"compressor auto: {line}")
+    draft.choice.compressor_report = report
+    draft.settle_compressor(table, Origin(Source.SEARCH, "the least measured time"))
+
+
+def _measure(draft: Draft) -> None:
+    """Measure what the formulas need: the compressor's error, and a learning rate if L is unknown. COLLECTIVE."""
+    searches = draft.searches
+    setup = searches.setup
+    compressor_of(setup.method).nbytes(draft.facts.d, setup.hood.dtype)  # All ranks refuse an unsuitable model size.
+    with searches.ranks.aborting(ProblemError):
+        draft.facts = measured_error.on_first_vectors(setup, draft.facts)
+    draft.searches = searches = replace(searches, facts=draft.facts)
+    if not searches.plan.finds_rate:
+        return
+    began = time.perf_counter()
+    with searches.ranks.aborting(ProblemError, DivergedError):
+        rate = climb.learning_rate(setup, draft.facts, searches.sample())
+    log.info(f"step sizes chosen in {time.perf_counter() - began:.1f} s: they reduce the loss most in the first rounds")
+    draft.searches = replace(searches, facts=draft.facts.with_smoothness(1 / rate), has_tried_smoothness=True)
+
+
+def _choose_work_of_round(draft: Draft, open_keys: list[str], only_formulas: bool) -> None:
+    """With rounds = "auto", choose the local steps, the batch and the step sizes together. COLLECTIVE."""
+    work = workload.choose(draft.searches)
+    draft.settle(work.steps, Source.FORMULA)
+    draft.settle_estimator(work.estimator)
+    for name in open_keys:
+        if name not in work.steps:
+            _keep_default(draft, [name], 'rounds = "auto" does not choose it. With a number of rounds, a search does')
+    _apply_formulas(draft)
+    if not only_formulas:
+        draft.first = work.step_sizes
+        draft.choice.plan = work.plan
+        _take_candidate(draft, work.step_sizes, work.step_origin)
+    draft.choice.origins |= work.origins
+
+
+def _choose_by_modelled_time(draft: Draft, open_keys: list[str], only_formulas: bool) -> None:
+    """With a number of rounds, choose the keys such as local_steps that are "auto". COLLECTIVE."""
+    if not open_keys or only_formulas:
+        return
+    began = time.perf_counter()
+    values = modelled_choices.cheapest(draft.searches, open_keys)
+    if values is None and draft.searches.plan.goal is Goal.ROUNDS:
+        _keep_default(
+            draft, open_keys, "none of the values that were tried converges. decentral tune --vary compares more"
+        )
+    elif values is None:
+        _keep_default(draft, open_keys, f"{draft.searches.plan.why}. decentral tune --vary compares values")
+    else:
+        goal = f"the least modelled time with {modelled_choices.prices(draft.searches)}"
+        draft.settle(values, Source.SEARCH, goal)
+        log.info(f"{_listed(values)} chosen in {time.perf_counter() - began:.1f} s for {goal}")
+
+
+def _keep_default(draft: Draft, names: list[str], why: str) -> None:
+    values = {name: getattr(draft.method, name) for name in names}
+    draft.choice.set(values, Source.DEFAULT, '"auto" cannot choose it here')
+    draft.choice.warnings.append(_ignored_auto(values, why))
+
+
+def _ignored_auto(values: dict[str, Any], why: str) -> str:
+    return f'using the default {_listed(values)} in place of "auto", because {why}'
+
+
+def _apply_formulas(draft: Draft, stored: dict[str, Any] | None = None) -> None:
+    """Enter all scalar parameters, with the method's formulas for "auto", and check them against its theory. COLLECTIVE."""
+    searches = draft.searches
+    choice = draft.choice
+    hood = searches.setup.hood
+    method = replace(draft.method, **stored or {})
+    draft.formulas = searches.ranks.share(lambda: _formulas(method, searches.facts, str(hood.dtype)))
+    choice.parameters = draft.formulas | {
+        name: table for name, table in choice.parameters.items() if name in COMPONENTS
+    }
+    for name, value in draft.formulas.items():
+        if is_auto(method, name):
+            choice.origins[name] = Origin(Source.FORMULA, _formula_name(name, searches))
+        elif value != getattr(method, name):  # The method itself follows `published`.
+            choice.origins[name] = Origin(Source.PAPER)
+    choice.plan = str(searches.plan)
+    tuned = replace(method, **draft.formulas)
+    choice.warnings += _theory_warnings(tuned, searches.facts)  # Searched values are not checked.
+    choice.warnings += warn_unused_weights(method, hood.mixing.name)
+    choice.warnings += method.check_mixing(hood.mixing)
+    if "relaxation" in draft.formulas and not tuned.relaxed:
+        if choice.origins["relaxation"].source is Source.GIVEN:
+            choice.warnings.append(
+                f"relaxation = {tuned.relaxation:g} has no effect, because this form does not use it"
+            )
+        choice.origins["relaxation"] = Origin(choice.origins["relaxation"].source, "this form does not use it")
+
+
+def _formula_name(key: str, searches: Searches) -> str:
+    """Say what the formula of a key depends on."""
+    if key == STEP and searches.has_tried_smoothness:
+        return "from the best learning rate of short trials"
+    if key == STEP:
+        return "from the largest curvature of the losses"
+    if compressor_of(searches.setup.method).name == "identity":
+        return "the method's value for this graph"
+    if key in ("mixing_step", "dual_step"):
+        return "stable mixing for this graph and compressor"
+    return "from the error of the compressor"
+
+
+def _search(draft: Draft) -> None:
+    """Run the trials of the plan, if it has any. COLLECTIVE."""
+    began = time.perf_counter()
+    searches = draft.searches
+    found = searches.first()
+    if found is None:
+        return
+    draft.first = found
+    draft.choice.plan = searches.account(found)
+    draft.choice.search_failed = not found.numbers
+    _report(draft, time.perf_counter() - began)
+    _take_candidate(draft, found, searches.origin(found))
+
+
+def _take_candidate(draft: Draft, candidate: Candidate, origin: Origin) -> None:
+    """Enter the values of a candidate. Those that it has left at their formulas keep that origin."""
+    choice = draft.choice
+    changed = {name: value for name, value in candidate.numbers.items() if value != choice.parameters[name]}
+    is_unused = not getattr(replace(draft.method, **_scalars(choice.parameters)), "relaxed", True)
+    for name, value in changed.items():
+        choice.parameters[name] = value
+        if not (name == "relaxation" and is_unused):
+            choice.origins[name] = origin
+    choice.expected = candidate.expected
+    choice.is_rough = candidate.is_rough
+
+
+def _restart(draft: Draft, restart: int) -> None:
+    """Replace the step sizes of the first attempt by those of this restart."""
+    failed = dict(draft.choice.parameters)
+    *_, candidate = islice(candidates(draft.searches, draft.first, draft.formulas), restart + 1)
+    numbers = {name: draft.formulas[name] for name in draft.first.numbers} | candidate.numbers
+    origin = Origin(Source.RESTART, f"number {restart}, after an instability")
+    _take_candidate(draft, replace(candidate, numbers=numbers), origin)
+    draft.choice.warnings.append(describe(failed, draft.choice.parameters))
+
+
+def _allow_restart(draft: Draft, checkpoint: Checkpoint | None, restart: int) -> None:
+    """Decide whether this attempt has a successor. COLLECTIVE."""
+    choice = draft.choice
+    plan = draft.searches.plan
+    choice.may_restart = restart < plan.restarts and _has_other_values(draft.searches, choice.parameters)
+    is_searched_network = math.isnan(draft.facts.L) and STEP in plan.keys
+    begins_untrained = _begins_untrained(draft.searches.experiment, checkpoint)
+    choice.restarts_if_untrained = choice.may_restart and is_searched_network and begins_untrained and restart == 0
 
 
 def _has_other_values(searches: Searches, numbers: dict[str, Any]) -> bool:
@@ -138,59 +374,32 @@ def _begins_untrained(e: Experiment, checkpoint: Checkpoint | None) -> bool:
     return e.x0 == "random" or (e.x0 == "model" and is_built_in)
 
 
-def _with_compressor(searches: Searches, stored: dict[str, Any]) -> tuple[Searches, dict[str, Any], list[str]]:
-    """Replace the compressor "auto". Also return the entry for the parameters, and a report on the choice. COLLECTIVE."""
-    table = stored.get("compressor")
-    report: list[str] = []
-    if table is None and compressor_of(searches.setup.method).name == "auto":
-        table, report = _choose_compressor(searches)
-    for line in report:
-        log.info(f"compressor auto: {line}")
-    if table is None:
-        return searches, {}, report
-    return _with(searches, compressor=compressors.build(table)), {"compressor": table}, report
-
-
-def kept_parameters(e: Experiment, method: Any, checkpoint: Checkpoint | None) -> dict[str, Any]:
-    """Return the parameters that a run takes from its checkpoint. Those of the schedule come from the configuration."""
-    if checkpoint is None or not checkpoint.parameters:
-        return {}
-    stored = checkpoint.parameters
-    kept = {name: stored[name] for name in stored if e.roles.of(f"algorithm.{name}") is not Role.FROM_NOW_ON}
-    if e.schedule.a:
-        kept.pop("step_size", None)
-    if method.name == "lt-admm-cc-inner":
-        kept.setdefault("mixing_step", 0.0)  # Releases up to 0.4.0 had no such key, and did not mix.
-    if isinstance(method, algorithms.load("lt-admm-cc-inner")):
-        kept.setdefault("gains", "block")  # the recursion of releases up to 0.8.0
-    if isinstance(method, algorithms.load("lt-admm-cc")):
-        kept.setdefault("edge_reference", "damped")  # the recursion of releases up to 0.9.0
-        kept.setdefault("edge_update", "plain")  # the recursion of releases up to 0.13.0
-    if isinstance(method, algorithms.load("diloco")):
-        kept.setdefault("evaluate", "mean")  # the model of releases up to 0.9.0
-    return kept
-
-
 def by_formulas(method: Any, facts: Facts, ranks: Ranks, dtype: str) -> tuple[Any, list[str]]:
     """Return the method with the values of its formulas for "auto", and its warnings. It needs no losses. COLLECTIVE."""
-    method = replace(method, **open_choices(method))
+    defaults = open_choices(method)
+    method = replace(method, **defaults)
     values = ranks.share(lambda: _formulas(method, measured_error.on_random_vector(method, facts, dtype), dtype))
     method = replace(method, **values)
-    return with_defaults(method), _theory_warnings(method, facts)
-
-
-def _with(searches: Searches, **values: Any) -> Searches:
-    """The searches for the same method with other values of some fields."""
-    method: Any = searches.setup.method
-    return replace(searches, setup=replace(searches.setup, method=replace(method, **values)))
+    warnings = _theory_warnings(method, facts)
+    if defaults:
+        warnings.append(_ignored_auto(defaults, "no trials can run on your own loop"))
+    return with_defaults(method), warnings
 
 
 def _formulas(method: Any, facts: Facts, dtype: str) -> dict[str, Any]:
-    """The scalar parameters of a method, with its own formulas in place of "auto"."""
+    """Return the scalar parameters of a method, with its own formulas in place of "auto"."""
     compressor_of(method).nbytes(facts.d, dtype)  # raises for an unsuitable model size before a run folder exists
-    tuned = capped(method.tuned(facts), ceilings(method) if facts.published else {})
+    tuned = Formulas(method, facts).tuned()
     values = {field.name: getattr(tuned, field.name) for field in fields(tuned) if field.init}
     return {name: value for name, value in values.items() if isinstance(value, int | float | str | None)}
+
+
+def _scalars(parameters: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in parameters.items() if name not in COMPONENTS}
+
+
+def _listed(values: dict[str, Any]) -> str:
+    return ", ".join(f"{name} = {json.dumps(value)}" for name, value in values.items())
 
 
 def _theory_warnings(method: Any, facts: Facts) -> list[str]:
@@ -204,132 +413,45 @@ def _theory_warnings(method: Any, facts: Facts) -> list[str]:
     return warnings
 
 
-def _report(searches: Searches, chosen: Candidate, seconds: float) -> tuple[str, list[str]]:
-    """Log the result of the first search. Return its prediction in words, or "" if it has none, and warnings about it."""
-    e, method = searches.experiment, searches.setup.method
-    if not chosen.numbers:
-        succeeds = "reaches the target" if e.target else "converges"
-        given = getattr(method, "step_size", "auto")
-        if given == "auto":
-            failure = f"the search found no step sizes with which the method {succeeds}"
-        else:
-            failure = f'with step_size = {given:g}, the search found no values for the keys on "auto" with which the method {succeeds}'
-        return "", [f"{failure}, so their defaults are used: better ones may exist"]
-    if chosen.expected is None or searches.facts.estimator == "sgd":
-        log.info(f"step sizes chosen in {seconds:.1f} s: they had the lowest error at the end of the trials")
-        return "", []
-    if chosen.is_rough:
-        log.info(f"step sizes chosen in {seconds:.1f} s")
-        return "", []
-    goal, rounds = "an error reduction by a factor of 1e10", chosen.expected
-    if chosen.to_target is not None:
-        targeted = [name for mean, worst in WORST.items() for name in (worst, mean) if name in e.target]
-        metrics = targeted[:1] if method.floor else [*e.target]
-        goal, rounds = ", ".join(f"{name} = {e.target[name]:g}" for name in metrics), chosen.to_target
-    if method.floor and searches.setup.rounds is not None and rounds >= searches.setup.rounds:
-        too_few = f"{searches.setup.rounds:,} rounds are probably too few to reach {goal}"
-        log.info(f"step sizes chosen in {seconds:.1f} s: {too_few}, so they are chosen to come nearest to it")
-        return "", []
-    forecast = f"{rounds:.0f} rounds for {goal}"
-    log.info(f"step sizes chosen in {seconds:.1f} s: the search expects {forecast}")
-    return forecast, []
-
-
-def _with_compression_error(searches: Searches) -> Facts:
-    """Return the facts with the measured error of the compressor. COLLECTIVE."""
-    setup = searches.setup
-    compressor_of(setup.method).nbytes(searches.facts.d, setup.hood.dtype)  # All ranks refuse an unsuitable model size.
-    with searches.ranks.aborting(ProblemError):
-        return measured_error.on_first_vectors(setup, searches.facts)
-
-
-def _with_learning_rate(searches: Searches) -> Facts:
-    """Return the facts with L = 1 / the best learning rate, for a loss whose smoothness is unknown. COLLECTIVE."""
-    began = time.perf_counter()
-    with searches.ranks.aborting(ProblemError, DivergedError):
-        rate = climb.learning_rate(searches.setup, searches.facts, searches.sample())
-    log.info(f"step sizes chosen in {time.perf_counter() - began:.1f} s: they reduce the loss most in the first rounds")
-    return searches.facts.with_smoothness(1 / rate)
-
-
-def _hardware(searches: Searches) -> Hardware:
-    """Return the links and the times of the gradients that [time] describes. COLLECTIVE."""
-    rates = Rates.read(searches.experiment, searches.setup.graph, searches.ranks)
-    return Hardware(rates.links, searches.experiment.time.t_g / rates.speed)
-
-
-def _round_seconds(searches: Searches) -> float:
-    """Return the modelled seconds of a round with the searched values. COLLECTIVE."""
-    setup = _with(searches, **(searches.first() or FORMULAS).numbers).setup
-    with searches.ranks.aborting(ProblemError):
-        plan = try_rounds(replace(setup, facts=searches.facts)).plan
-    setup.hood.forget()
-    return plan.seconds(_hardware(searches))
-
-
-def _cheapest(searches: Searches, names: list[str]) -> Searches:
-    """Set these `auto_choices` of the method to the values with the least modelled time. COLLECTIVE.
-
-    Each field moves away from its default for as long as the time falls. Each value gets its own step-size search.
-    """
-    e, best, began = searches.experiment, searches, time.perf_counter()
-
-    def seconds(option: Searches) -> float:
-        if option.plan.goal is not Goal.ROUNDS:
-            return np.inf
-        setup, rounds = option.setup, (option.first() or FORMULAS).expected
-        if rounds is None:
-            return np.inf
-        if e.time.has_links:
-            return rounds * _round_seconds(option)
-        steps, small = local_steps_of(setup.method), setup.problem.small_coefficients
-        gradients = setup.oracle.estimator.cost(option.facts.samples, steps, small)
-        exchanges = vector_price(setup.method, e.time.t_c, e.time.t_server) * setup.method.vectors
-        return rounds * (e.time.t_g * gradients + exchanges)
-
-    for name in names:
-        values = best.setup.method.auto_choices[name]
-        default = values.index(getattr(best.setup.method, name))
-        for direction in (values[:default][::-1], values[default + 1 :]):
-            if getattr(best.setup.method, name) != values[default]:  # the first direction was better
-                break
-            for value in direction:
-                if not seconds(other := _with(best, **{name: value})) < GAIN * seconds(best):
-                    break
-                best = other
-    chosen = ", ".join(f"{name} = {json.dumps(getattr(best.setup.method, name))}" for name in names)
-    if seconds(best) == np.inf:
-        why = searches.plan.why
-        if searches.plan.goal is Goal.ROUNDS:
-            why = "none of the values that were tried converges"
+def _report(draft: Draft, seconds: float) -> None:
+    """Log the result of the search. Enter its forecast, or a warning if it has failed."""
+    found = draft.first
+    method = draft.method
+    target = draft.searches.experiment.target
+    run_rounds = draft.searches.setup.rounds
+    done = f"step sizes chosen in {seconds:.1f} s"
+    if not found.numbers:
+        draft.choice.warnings.append(_failure(method, has_target=bool(target)))
+        return
+    if found.expected is None or draft.facts.estimator == "sgd":
+        log.info(f"{done}: they had the lowest error at the end of the trials")
+        return
+    if found.is_rough:
+        log.info(done)
+        return
+    goal = "an error reduction by a factor of 1e10"
+    rounds = found.expected
+    if found.to_target is not None:
+        metrics = [*target]
+        if method.floor:
+            metrics = [name for mean, worst in WORST.items() for name in (worst, mean) if name in target][:1]
+        goal = ", ".join(f"{name} = {target[name]:g}" for name in metrics)
+        rounds = found.to_target
+    if method.floor and run_rounds is not None and rounds >= run_rounds:
         log.info(
-            f'using the default {chosen}: "auto" cannot choose because {why}. Use decentral tune --vary to compare values'
+            f"{done}: {run_rounds:,} rounds are probably too few to reach {goal}, so they are chosen to come nearest to it"
         )
-    else:
-        prices = f"time.t_g = {e.time.t_g:g} and time.t_c = {e.time.t_c:g}"
-        if e.time.has_links:
-            prices = f"time.t_g = {e.time.t_g:g} on {e.time.network_text(best.setup.graph.name)}"
-        log.info(f"{chosen} chosen in {time.perf_counter() - began:.1f} s for the least modelled time with {prices}")
-    return best
+        return
+    draft.choice.forecast = f"{rounds:.0f} rounds for {goal}"
+    log.info(f"{done}: the search expects {draft.choice.forecast}")
 
 
-def _choose_compressor(searches: Searches) -> tuple[dict[str, Any], list[str]]:
-    """Measure the candidates for compressor "auto". Return the table of the best, and a report on all. COLLECTIVE."""
-    setup, facts, ranks = searches.setup, searches.facts, searches.ranks
-    method: Any = setup.method
-    tables, methods, excluded = compression.candidates(method, facts)
-    report = list(excluded)
-    if len(tables) == 1:
-        report.append("identity <- chosen, because all other candidates were skipped")
-        return dict(tables[0]), report
-    network = method.compressor
-    if searches.experiment.time.has_links and network == Auto():
-        network = _hardware(searches)
-    with ranks.aborting(ProblemError):
-        predictions, caveat = compression.predict(setup, tables, methods, network, facts)
-    if caveat:
-        report.append(f"{caveat}; 8-bit quantization is assumed to need as many rounds as no compression")
-    best = ranks.share(lambda: compression.choose(predictions).table)
-    for prediction in predictions:
-        report.append(f"{prediction} <- chosen" if prediction.table == best else str(prediction))
-    return best, report
+def _failure(method: Any, has_target: bool) -> str:
+    succeeds = "converges"
+    if has_target:
+        succeeds = "reaches the target"
+    failure = f"the search found no step sizes with which the method {succeeds}"
+    if getattr(method, STEP, "auto") != "auto":
+        values = f'no values for the keys on "auto" with which the method {succeeds}'
+        failure = f"with step_size = {method.step_size:g}, the search found {values}"
+    return f"{failure}, so their defaults are used: better ones may exist"

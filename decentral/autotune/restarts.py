@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import math
 from collections.abc import Callable, Iterator, Mapping
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 from decentral import logs
 from decentral.algorithms.facts import Facts
 from decentral.autotune import climb, step_sizes
+from decentral.autotune.choice import Origin, Source
 from decentral.autotune.constants import MAX_DATA_ENTRIES, STRONG_RESTART_DIVISOR
 from decentral.autotune.own_models import Scorer
 from decentral.autotune.plan import Place, Plan, Strategy, make_plan
@@ -61,6 +63,12 @@ class Searches:
     def plan(self) -> Plan:
         return make_plan(self.setup, self.problem_facts, self.experiment.target)
 
+    def with_values(self, values: Mapping[str, Any]) -> Searches:
+        """Return the searches for the same method with other values of some keys."""
+        method: Any = self.setup.method
+        setup = dataclasses.replace(self.setup, method=dataclasses.replace(method, **values))
+        return dataclasses.replace(self, setup=setup)
+
     @property
     def has_floor(self) -> bool:
         return bool(self.setup.method.floor) or self.facts.estimator == "sgd"
@@ -95,6 +103,13 @@ class Searches:
         if found is not None and found.remark:
             return f"{self.plan}; {found.remark}"
         return str(self.plan)
+
+    def origin(self, found: Candidate) -> Origin:
+        """Return the origin of the values that `first` has found."""
+        plan = self.plan
+        if found.remark and plan.fallback:
+            plan = plan.fallback
+        return Origin(Source.SEARCH, plan.summary)
 
     def _search(self) -> Candidate:
         """Run the trials of the plan. COLLECTIVE."""

@@ -17,10 +17,10 @@ from decentral.algorithms.base import PLAIN, UNRELAXED, compressor_of, is_auto
 from decentral.algorithms.facts import Facts
 from decentral.autotune import constants as c
 from decentral.autotune.forecast import grows
+from decentral.autotune.formulas import Formulas
 from decentral.autotune.score import RoundsNeeded, score
 from decentral.autotune.trial import Trials
 from decentral.errors import DecentralError
-from decentral.experiment.published import capped, ceilings
 
 Factors = dict[str, float]
 """Multipliers of single fields, by name."""
@@ -63,7 +63,6 @@ class Search:
         rounds: The score of the best candidate.
         horizon: The maximum number of rounds of a trial.
         max_reference_step: The largest `reference_step` that is tried.
-        ceilings: With ``published = true``, the upper limits of the fields that could over-relax the method.
         bound: With stochastic gradients, a search on the noise-free surrogate, whose scores are lower bounds.
     """
 
@@ -72,7 +71,6 @@ class Search:
         self.compressed = compressor_of(method).name != "identity"
         self.biased = biased_gossip(method, facts.d)
         self.fields = [name for name in c.FIELDS if is_auto(method, name)]
-        self.ceilings = ceilings(method) if facts.published else {}
         self.scale: float = c.FIRST_SCALE
         self.factors: Factors = {}
         self.bound: Search | None = None
@@ -82,6 +80,10 @@ class Search:
         self._last = math.inf  # the score of the last candidate
         self.reset(c.SHORT_HORIZON)
         self.use(trials)
+
+    @property
+    def formulas(self) -> Formulas:
+        return Formulas(self.method, self.facts)
 
     @property
     def mixing_fields(self) -> list[str]:
@@ -104,7 +106,7 @@ class Search:
 
     def _limited(self, method: Any) -> Any:
         """Lower the fields to their ceilings, and the dual step to what the relaxation allows."""
-        method = capped(method, self.ceilings)
+        method = self.formulas.capped(method)
         excess = self._dual_step_excess(method)
         if excess > 1 and "dual_step" in self.fields:
             return replace(method, dual_step=method.dual_step / excess)
@@ -121,15 +123,13 @@ class Search:
             return False
         if not self.compressed and method.relaxation < 0.49:
             return True
-        excess = self._dual_step_excess(capped(method, self.ceilings))
+        excess = self._dual_step_excess(self.formulas.capped(method))
         if "dual_step" in self.fields:
             return excess > CEILING_OVERSHOOT
         return excess > 1
 
     def _uncapped(self, scale: float, factors: Factors) -> Any:
-        facts = self.facts
-        method = self.method.tuned(replace(facts, L=facts.L / scale, L_max=facts.L_max / scale, mu=facts.mu / scale))
-        method = capped(method, self.ceilings)  # the factors apply to formulas that are allowed
+        method = self.formulas.tuned(scale)
         return replace(method, **{name: getattr(method, name) * factor for name, factor in factors.items()})
 
     # --- One candidate ------------------------------------------------------------------------------------------------
@@ -140,7 +140,7 @@ class Search:
             method = self._uncapped(scale, factors)
         except (DecentralError, ArithmeticError, ValueError):  # a field is out of its range
             return RoundsNeeded(math.inf, {})
-        if any(getattr(method, name) > CEILING_OVERSHOOT * ceiling for name, ceiling in self.ceilings.items()):
+        if any(getattr(method, name) > CEILING_OVERSHOOT * ceiling for name, ceiling in self.formulas.ceilings.items()):
             return RoundsNeeded(math.inf, {})
         if self._skips_relaxation(method):
             return RoundsNeeded(math.inf, {})

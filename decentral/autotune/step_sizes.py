@@ -15,7 +15,7 @@ from __future__ import annotations
 import bisect
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -25,6 +25,7 @@ from decentral.algorithms.facts import Facts
 from decentral.autotune import checks, climb, error_floor, surrogate
 from decentral.autotune import constants as c
 from decentral.autotune.climb import raced
+from decentral.autotune.formulas import open_values
 from decentral.autotune.long_trials import STALLED, LongTrials
 from decentral.autotune.own_models import Scorer
 from decentral.autotune.plan import (
@@ -99,7 +100,7 @@ class Candidate:
         expected: The predicted rounds for the error to fall by a factor of 1e10, or None.
         to_target: The predicted rounds to reach the target, or None.
         is_rough: Whether the trials were too short to support these predictions, which then only rank candidates.
-        remark: Where the search has departed from its plan, or "".
+        remark: Why the fallback of the plan has decided, or "".
     """
 
     numbers: dict[str, Any]
@@ -168,8 +169,9 @@ def choose(
     remark = ""
     if plan.place is not Place.SURROGATE:
         found = _by_trials(made, facts, losses, target, plan)
-        if found is not None or made.method.floor:
+        if found is not None or plan.fallback is None:
             return found
+        plan = plan.fallback
         remark = "these trials were too short to tell, so the quadratic model decided"
     exact = replace(made, oracle=Oracle(made.problem, Full(), made.oracle.agents))
     found = _by_trials(exact, replace(facts, estimator="full", batch=1), losses, target, plan, sampled=facts)
@@ -302,7 +304,7 @@ def _smoothness(made: Setup, model: Trials) -> float:
 
 
 def _found(method: Any, tuned: Any, rounds: float | None, model: Trials, is_rough: bool = False) -> Candidate:
-    numbers = {field.name: getattr(tuned, field.name) for field in fields(method) if is_auto(method, field.name)}
+    numbers = open_values(method, tuned)
     if rounds is None:
         return Candidate(numbers)
     expected = min(rounds * c.DIGITS / -math.log10(model.level), 1e9)
@@ -324,8 +326,6 @@ def _by_long_trials(
 ) -> Candidate | None:
     """Run `long_trials` on the real problem if that is cheap and needs no other rank's samples, or else on the surrogate."""
     method: Any = made.method
-    goal = plan.goal
-    assert goal is not None
     run_rounds = made.rounds or 0
     remark = ""
     max_reference_step = _max_reference_step(method, facts.d)
@@ -335,26 +335,26 @@ def _by_long_trials(
         Search(method, facts, trials)  # It measures the price of a round.
         return trials.horizon_within(LONG_SECONDS / plan.trials, c.LONG_POINTS)
 
-    trials, max_scale = real, math.inf
-    least = LEAST_HORIZON if facts.stochastic else min(plan.rounds, affordable(model)) / 2
-    if plan.place is Place.SURROGATE or affordable(real) < least:
-        if plan.place is not Place.SURROGATE:
-            remark = "rounds on the problem were too costly, so the trials ran on a quadratic model"
+    least: float = LEAST_HORIZON
+    if not facts.stochastic:
+        least = min(plan.rounds, affordable(model)) / 2
+    if plan.fallback and affordable(real) < least:
+        plan = plan.fallback
+        remark = f"rounds on the problem were too costly, so it used {plan.summary}"
+    goal = plan.goal
+    if goal is None:
+        return replace(_found(method, method.tuned(facts), None, model), remark=remark)
+    trials = real
+    max_scale = math.inf
+    if plan.place is Place.SURROGATE:
         trials = model
         if facts.stochastic:  # The surrogate has no sampling noise, which limits the step size.
             max_scale = 1.0
-        if goal is Goal.FINAL_ERROR:
-            goal = Goal.STABILITY
     horizon = min(max(affordable(trials), LEAST_HORIZON), plan.rounds)
     if goal is Goal.STABILITY:
         horizon = min(horizon, c.STABILITY_HORIZON)
-        formulas = method.tuned(facts)
-        if not is_strong(method, facts.d):
-            return replace(
-                _found(method, formulas, None, model), remark="rounds were too costly, so the formulas stayed"
-            )
         if is_auto(method, "step_size"):
-            method = replace(method, step_size=formulas.step_size)
+            method = replace(method, step_size=method.tuned(facts).step_size)
     search = LongTrials(Search(method, surrogate_facts, trials, max_reference_step), goal, max_scale)
     cost, factors, errors = search.best(horizon)
     if cost == math.inf or errors[max(errors)] >= 1:

@@ -13,7 +13,7 @@ takes as many samples as keep these steps stable, and renew the estimator's tabl
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -21,7 +21,9 @@ import numpy as np
 from decentral import estimators
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.autotune import step_sizes
+from decentral.autotune.choice import Origin, Source
 from decentral.autotune.constants import DIGITS, MAX_AGENTS
+from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.plan import exceeds_one_rank, has_long_rounds, mixing_field
 from decentral.autotune.restarts import Candidate, Searches
 from decentral.autotune.surrogate import Curvature
@@ -30,7 +32,6 @@ from decentral.estimators.sampling import by_smoothness, knows_smoothness, ticke
 from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.steps import has_kernel
 from decentral.experiment import auto_rounds
-from decentral.experiment.published import capped, ceilings
 from decentral.problems.device_samples import needs_whole_batches
 
 STRETCH = 1.5
@@ -44,16 +45,29 @@ COMPILED_BATCH = 4
 MOST_COMPILED_STEPS, MOST_LOOPED_STEPS = 1 << 14, 100
 UNKNOWN_CONDITION = 1e4
 """Without a surrogate, L/μ is assumed to be at most this."""
+RULES = {
+    "local_steps": "the length of a round, divided by the longest stable step",
+    "batch": "enough samples for stable steps, and to renew the old gradients",
+    "sampling": "by smoothness if that allows steps twice as long",
+    "every": "one snapshot for each pass over the samples",
+    "probability": "one snapshot for each pass over the samples",
+}
+"""The formula of each open key, in words."""
 
 
 @dataclass(frozen=True)
 class Workload:
-    """`steps` has the method's local steps if they were open, and `estimator` is the whole table [algorithm.estimator]."""
+    """`steps` has the method's local steps if they were open, and `estimator` is the whole table [algorithm.estimator].
+
+    `origins` are those of the open keys among these, and `step_origin` is that of the `step_sizes`.
+    """
 
     steps: dict[str, int]
     estimator: dict[str, Any]
     step_sizes: Candidate
     plan: str
+    origins: dict[str, Origin]
+    step_origin: Origin
 
 
 class Round(NamedTuple):
@@ -63,6 +77,7 @@ class Round(NamedTuple):
     batch: int
     rounds: float
     plan: str
+    origin: Origin
 
 
 def choose(searches: Searches) -> Workload:
@@ -79,8 +94,8 @@ def choose(searches: Searches) -> Workload:
             table["sampling"] = "smoothness"
     searches = with_estimator(searches, table)
 
-    if auto_rounds.has_open_steps(e):  # Any number above one gives the same plan.
-        searches = replace(searches, setup=replace(searches.setup, method=replace(method, local_steps=5)))
+    if auto_rounds.chooses_local_steps(e):
+        searches = searches.with_values({"local_steps": "auto"})
     if has_long_rounds(searches.setup):
         chosen = _local_round(searches, "batch" in open_keys)
     else:
@@ -92,12 +107,17 @@ def choose(searches: Searches) -> Workload:
         table["every"] = rounds_per_pass
     if "probability" in open_keys:
         table["probability"] = 1 / rounds_per_pass
+    origins = {f"estimator.{key}": Origin(Source.FORMULA, RULES[key]) for key in open_keys}
     steps = {}
-    if auto_rounds.has_open_steps(e):
+    if auto_rounds.chooses_local_steps(e):
         steps["local_steps"] = chosen.method.local_steps
-    numbers = {one.name: getattr(chosen.method, one.name) for one in fields(method) if is_auto(method, one.name)}
+        origins["local_steps"] = Origin(Source.FORMULA, RULES["local_steps"])
+    numbers = open_values(method, chosen.method)
     steps, table, numbers, rounds = searches.ranks.share(lambda: (steps, table, numbers, chosen.rounds))
-    return Workload(steps, table, Candidate(numbers, rounds if numbers else None, is_rough=True), chosen.plan)
+    step_sizes = Candidate({}, is_rough=True)
+    if numbers:
+        step_sizes = Candidate(numbers, rounds, is_rough=True)
+    return Workload(steps, table, step_sizes, chosen.plan, origins, chosen.origin)
 
 
 def with_estimator(searches: Searches, table: dict[str, Any]) -> Searches:
@@ -139,7 +159,7 @@ def _local_round(searches: Searches, has_open_batch: bool) -> Round:
     if not is_free:
         step_size = getattr(method, "step_size", step_size)
     steps = method.local_steps
-    if auto_rounds.has_open_steps(searches.experiment):
+    if auto_rounds.chooses_local_steps(searches.experiment):
         steps = math.ceil(length / step_size)
         most = MOST_LOOPED_STEPS
         if has_kernel(setup.oracle.problem, setup.oracle.estimator):
@@ -155,14 +175,12 @@ def _local_round(searches: Searches, has_open_batch: bool) -> Round:
     if has_open_batch:
         batch = math.ceil(max(step_size * noise, _renewal(searches, rate) / steps))
 
-    # With exact gradients and the smoothness 1/T, a method's formulas make a round of the length T.
-    method = replace(method, local_steps=steps)
-    tuned = method.tuned(replace(facts, estimator="full", L=1 / (steps * step_size)))
-    if facts.published:
-        tuned = capped(tuned, ceilings(method))
-    return Round(
-        tuned, batch, DIGITS * math.log(10) / (2 * min(balanced, steps * step_size) * curvature.mu), str(searches.plan)
-    )
+    # With exact gradients, a method's formulas make a round of the length 1/L.
+    formulas = Formulas(replace(method, local_steps=steps), replace(facts, estimator="full"))
+    tuned = formulas.tuned(scale=steps * step_size * facts.L)
+    rounds = DIGITS * math.log(10) / (2 * min(balanced, steps * step_size) * curvature.mu)
+    origin = Origin(Source.FORMULA, "the length of a round, which balances the curvature and the graph")
+    return Round(tuned, batch, rounds, str(searches.plan), origin)
 
 
 def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
@@ -175,9 +193,7 @@ def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
     found = searched.first()
     plan = searched.account(found)
     found = found or Candidate({})
-    tuned = replace(method, **found.numbers).tuned(searched.facts)
-    if facts.published:
-        tuned = capped(tuned, ceilings(method))
+    tuned = replace(Formulas(method, searched.facts).tuned(), **found.numbers)
     step_size = getattr(tuned, "step_size", 1 / facts.L)
     steps = local_steps_of(tuned)
     rounds = found.expected or DIGITS * math.log(10) / (2 * steps * step_size * _curvature(searches).mu)
@@ -185,7 +201,10 @@ def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
     if has_open_batch:
         rate = DIGITS * math.log(10) / (2 * rounds)
         batch = math.ceil(max(SINGLE_MARGIN * step_size * facts.L_max, _renewal(searches, rate) / steps))
-    return Round(tuned, batch, rounds, plan)
+    origin = Origin(Source.FORMULA, "the method's own")
+    if found.numbers:
+        origin = searched.origin(found)
+    return Round(tuned, batch, rounds, plan, origin)
 
 
 def _renewal(searches: Searches, rate: float) -> float:
@@ -217,6 +236,7 @@ def _effective_gap(searches: Searches) -> float:
         gap = facts.l_l / facts.l_u
     mixing = mixing_field(method)
     if mixing and compressor_of(method) != PLAIN:
+        method = replace(method, local_steps=2)  # The ratio is the same for any number above one.
         uncompressed = replace(method, compressor=PLAIN).tuned(facts)
         gap *= getattr(method.tuned(facts), mixing) / getattr(uncompressed, mixing)
     return gap

@@ -12,7 +12,7 @@ from decentral import data, logs
 from decentral.algorithms.cohorts import vector_price
 from decentral.cli import neural_preview
 from decentral.cli.preview_time import Timing
-from decentral.cli.printing import parameters, title
+from decentral.cli.printing import applying, parameters, title, value_text
 from decentral.cli.rank_costs import Footprint, RankCosts, state_bytes
 from decentral.data import lazy
 from decentral.data.sparse import is_sparse, nbytes
@@ -45,6 +45,8 @@ PYTORCH = 230e6
 SCIPY = 15e6
 ARROW = 100e6
 """The resident bytes of a rank with NumPy and MPI, and what PyTorch's CPU build, SciPy and reading Parquet add."""
+VALUE_WIDTH = 12
+"""The width of the column of values. A longer value shifts its source."""
 STANDARD = {"name": "quadratic", "d": 20, "L": 1.0, "mu": 0.1}
 """The problem on which graphs are compared."""
 
@@ -98,6 +100,20 @@ def _plan(
     if forecast:
         lines.append(f"expects    {forecast}")
     return lines
+
+
+def _value_table(record: RunRecord) -> list[str]:
+    """Return a table of the keys of [algorithm], with their values and where these come from."""
+    estimator = record.parameters["estimator"]
+    values = applying(record.parameters) | {"estimator": estimator["name"]}
+    values |= {f"estimator.{key}": value for key, value in applying(estimator).items()}
+    rows = [("key", "value", "source")]
+    for key, value in values.items():
+        if key in record.sources:
+            rows.append((key, value_text(value), ": ".join(filter(None, record.sources[key]))))
+    key_width = max(len(key) for key, _, _ in rows)
+    value_width = min(VALUE_WIDTH, max(len(value) for _, value, _ in rows))
+    return [f"{key:<{key_width}}  {value:<{value_width}}  {source}" for key, value, source in rows]
 
 
 def _senders(plan: Plan) -> float:
@@ -304,7 +320,7 @@ def preview(experiment: Experiment, ranks: int = 1, network: str | None = None, 
     costs = RankCosts(prepared.method, footprint, graph, prepared.weights, placement)
     lines = [card(graph, [prepared.weights]), "", f"problem    {constants(record.problem)}"]
     lines += _data_lines(prepared, record)
-    lines += [f"method     {title(record)}", *(f"             {line}" for line in parameters(record.parameters))]
+    lines += [f"method     {title(record)}", *(f"           {line}" for line in _value_table(record))]
     if compressor_report:
         lines += [f"compressor auto: {line}" for line in compressor_report]
         lines.append("           measured here, in one process; a run measures again on its ranks and network")

@@ -254,10 +254,10 @@ def _executor(record: RunRecord) -> str:
 
 def parameters(table: dict[str, Any]) -> list[str]:
     """Return a string "key value" for each entry of a method's configuration table, except its name and label."""
-    return [f"{key} {value_text(value)}" for key, value in _applying(table).items() if key != "label"]
+    return [f"{key} {value_text(value)}" for key, value in applying(table).items() if key != "label"]
 
 
-def _applying(table: dict[str, Any]) -> dict[str, Any]:
+def applying(table: dict[str, Any]) -> dict[str, Any]:
     """Leave out the name, and the keys of a method's own schedule that are off. They would seem to contradict [schedule]."""
     hidden = ["name", *(key for key in recipe.OWN_SCHEDULE if table.get(key) == 0)]
     return {key: value for key, value in table.items() if key not in hidden}
@@ -265,7 +265,7 @@ def _applying(table: dict[str, Any]) -> dict[str, Any]:
 
 def value_text(value: Any) -> str:
     if isinstance(value, dict):
-        inner = ", ".join(f"{k}={value_text(v)}" for k, v in _applying(value).items())
+        inner = ", ".join(f"{k}={value_text(v)}" for k, v in applying(value).items())
         return f"{value.get('name', '')}" + (f"({inner})" if inner else "")
     return f"{value:.4g}" if isinstance(value, float) else f"{value}"
 

@@ -59,7 +59,7 @@ def leave_open(filled: dict[str, Any], given: Mapping[str, Any]) -> None:
             filled["estimator"].pop(key, None)
 
 
-def has_open_steps(e: Experiment) -> bool:
+def chooses_local_steps(e: Experiment) -> bool:
     """Whether the run chooses its local steps."""
     method, _ = e.method()
     if "local_steps" not in method.__dataclass_fields__:

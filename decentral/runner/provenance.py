@@ -114,6 +114,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         device="cpu" if hood.device is None else str(hood.device), git=commit(), start=now(), end=None, seconds=0.0,
         command=command(), graph=GraphFacts.of(summary.facts(graph, setup.weights)), problem=problem, data=described,
         parameters=e.algorithm | setup.parameters, cost=cost,
+        sources={key: list(origin) for key, origin in setup.choice.origins.items()},
         exact=floor is None, floor_reason=floor, cite=bibtex(k for k in dict.fromkeys(keys) if k in known),
         notes=list(data.dataset.notes) if data else [], target=e.target or None, rounds=setup.resolved.rounds,
         every=setup.resolved.every, dtype=setup.resolved.dtype, rounds_per_epoch=plan.rounds_per_epoch,

@@ -247,6 +247,7 @@ class RunRecord(JsonObject):
     algorithm: str = ""
     label: str = ""
     parameters: dict[str, Any] = {}  # the table [algorithm], with the values chosen for "auto"
+    sources: dict[str, Sequence[str]] = optional({})  # for each of its dotted keys, a `Source` and a detail
     origin: str | None = None  # "paper", "reading", "ours", or "" for a user's class
     variant: str = ""  # its departures from the paper
     compressor_reading: str = ""  # the name of a compressor that is reconstructed

@@ -1,4 +1,4 @@
-"""Read the run.json of any release as today's `RunRecord`."""
+"""Read the run.json of any release as today's `RunRecord`, and complete the parameters of its checkpoints."""
 
 from __future__ import annotations
 
@@ -12,6 +12,24 @@ from decentral.storage.run_record import Cause, RunRecord
 
 OLD_ADVICE = re.compile(r"([;:] try a smaller step_size|: the step sizes are too large)$")
 """What releases up to 0.3.0 appended to a reason or a warning, whatever the cause was."""
+
+
+FORMER_RECURSIONS: dict[str, dict[str, Any]] = {
+    "lt-admm-cc": {"edge_reference": "damped", "edge_update": "plain"},  # up to releases 0.9.0 and 0.13.0
+    "lt-admm-cc-inner": {"gains": "block"},  # up to 0.8.0
+    "diloco": {"evaluate": "mean"},  # up to 0.9.0
+}
+"""For a method and its subclasses, the keys that old checkpoints lack, with the values that they ran with."""
+
+
+def former_parameters(method: Any) -> dict[str, Any]:
+    """Return the values of the parameters that a checkpoint of this method may lack."""
+    values: dict[str, Any] = {}
+    for base in type(method).__mro__:
+        values |= FORMER_RECURSIONS.get(vars(base).get("name", ""), {})
+    if method.name == "lt-admm-cc-inner":
+        values["mixing_step"] = 0.0  # Releases up to 0.4.0 had no such key, and did not mix.
+    return values
 
 
 def upgrade(content: dict[str, Any], folder: Path | str = "the run") -> RunRecord:

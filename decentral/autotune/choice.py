@@ -1,0 +1,52 @@
+"""The record of a choice: each value of the table [algorithm] with its source, and what the run may expect of them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+
+class Source(StrEnum):
+    """Where a value comes from. The values appear under "sources" in run.json."""
+
+    GIVEN = "given"
+    DEFAULT = "default"
+    PAPER = "paper"
+    FORMULA = "formula"
+    SEARCH = "search"
+    RESTART = "restart"
+    CHECKPOINT = "checkpoint"
+
+
+class Origin(NamedTuple):
+    """`detail` names the formula or the search, or says why a default applies."""
+
+    source: Source
+    detail: str = ""
+
+
+@dataclass
+class Choice:
+    """The values of one attempt. The other attributes are explained in `Setup`, which has them as properties.
+
+    Attributes:
+        parameters: The method's scalar parameters, and the table of its compressor or estimator if that was chosen.
+        origins: The origin of each key of [algorithm]. A key of the estimator is dotted, as in "estimator.batch".
+    """
+
+    parameters: dict[str, Any] = field(default_factory=dict)
+    origins: dict[str, Origin] = field(default_factory=dict)
+    expected: float | None = None
+    warnings: list[str] = field(default_factory=list)
+    plan: str = ""
+    is_rough: bool = False
+    may_restart: bool = False
+    restarts_if_untrained: bool = False
+    search_failed: bool = False
+    forecast: str = ""
+    compressor_report: list[str] = field(default_factory=list)
+
+    def set(self, values: dict[str, Any], source: Source, detail: str = "") -> None:
+        self.parameters |= values
+        self.origins |= dict.fromkeys(values, Origin(source, detail))
