@@ -67,6 +67,10 @@ def listening(listener: Listener | None = None, mute: bool = False) -> Iterator[
         _muted.reset(tokens[1])
 
 
+def current_listener() -> Listener | None:
+    return _listener.get()
+
+
 def to_callback(say: Say | None) -> Listener | None:
     """The listener for a `say=` argument."""
     return None if say is None else lambda level, text: say(_prefixed(level, text)) or True  # type: ignore[func-returns-value]

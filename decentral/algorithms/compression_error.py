@@ -45,6 +45,14 @@ def lag(compressor: Any, facts: Facts) -> float:
     return 1 / kept_share(compressor, facts) - 1
 
 
+def late_share(compressor: Any, facts: Facts) -> float | None:
+    """Return the share δ that a biased sparsifier keeps of the later messages of a convex run, and otherwise None."""
+    error = facts.compression_error
+    if error is None or error.compressor != compressor or error.late is None:
+        return None
+    return 1 - error.late
+
+
 def contraction(compressor: Any, d: int) -> float:
     """Return the contraction constant δ that a compressor guarantees for vectors of d entries.
 

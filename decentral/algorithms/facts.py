@@ -7,10 +7,14 @@ from typing import Any, NamedTuple
 
 
 class MeasuredError(NamedTuple):
-    """`relative` is ‖C(v) − v‖² / ‖v‖² for this compressor."""
+    """`relative` is ‖C(v) − v‖² / ‖v‖² for this compressor.
+
+    `late` is the same for the messages of a convex run after its first rounds. Only a biased sparsifier has it.
+    """
 
     compressor: Any
     relative: float
+    late: float | None = None
 
 
 @dataclass(eq=False, repr=False)  # generating these methods would slow the start of every rank

@@ -55,7 +55,7 @@ from decentral.algorithms.base import (
     departure_in,
 )
 from decentral.algorithms.checks import check_local_steps, check_momentum, check_positive, warn_unbiased
-from decentral.algorithms.compression_error import lag, variance
+from decentral.algorithms.compression_error import lag, late_share, variance
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.stability import largest_mixing
 from decentral.estimators import Memory, Oracle
@@ -96,18 +96,34 @@ def largest_mixing_step(
 
 def formulas(method: Any, facts: Facts) -> dict[str, Any]:
     """Return the step sizes of LEAD or CEDAS, with defaults in place of "auto"."""
-    omega = variance(method.compressor, facts)
+    step_size = auto(method.step_size, (1 - method.momentum) * facts.local_step(method.local_steps))
     kappa = auto(method.dual_step, 1.0)
+    if method.needs_slow_reference(facts):
+        return {"step_size": step_size, "dual_step": kappa} | _with_sparsifier(method, facts, step_size)
+    omega = variance(method.compressor, facts)
     # Late messages make the agents oscillate, and a slow reference damps that. Both factors were fitted on small networks.
     delay = lag(method.compressor, facts)
     reference_step = auto(method.reference_step, min(0.5, 1 / (1 + omega)) / (1 + 10 * delay))
     mixing_step = largest_mixing_step(omega, facts, kappa, reference_step, method.momentum) / (1 + delay / 4)
     return {
-        "step_size": auto(method.step_size, (1 - method.momentum) * facts.local_step(method.local_steps)),
+        "step_size": step_size,
         "mixing_step": auto(method.mixing_step, mixing_step),
         "reference_step": reference_step,
         "dual_step": kappa,
     }
+
+
+def _with_sparsifier(method: Any, facts: Facts, step_size: float) -> dict[str, float]:
+    """Return γ and α for a sparsifier that keeps the share δ of a message's squared norm, on a convex problem.
+
+    In a flat direction, the slowest mode of the graph oscillates. The mixing damps it by δγλ₂/2 in a round, where λ₂ is the
+    spectral gap, and the curvature by ημ. The lag of the reference feeds it by α, which must stay below that damping.
+    """
+    share = late_share(method.compressor, facts)
+    assert share is not None
+    mixing_step = auto(method.mixing_step, min(0.5, 1.2 * share))
+    damping = 0.7 * share * mixing_step * facts.gap / 2 + method.local_steps * step_size * facts.mu
+    return {"mixing_step": mixing_step, "reference_step": auto(method.reference_step, min(0.5, damping))}
 
 
 class LeadFamily(Algorithm):
@@ -124,6 +140,11 @@ class LeadFamily(Algorithm):
     @property
     def state(self: Any) -> type:  # type: ignore[override]
         return MomentumState if self.momentum else State
+
+    def needs_slow_reference(self: Any, facts: Facts) -> bool:
+        """Return whether the formulas for a biased sparsifier apply. They were derived for the published dual update."""
+        is_plain = not self.momentum and auto(self.dual_step, 1.0) == 1
+        return is_plain and late_share(self.compressor, facts) is not None
 
     def tuned(self: Any, facts: Facts) -> Any:
         return replace(self, **formulas(self, facts))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import fields, replace
 from typing import Any
 
@@ -13,6 +14,7 @@ from decentral.algorithms.stability import typical_variance
 from decentral.autotune.failures import TrialOracle
 from decentral.estimators import SGD, Full
 from decentral.loop import Setup
+from decentral.problems.consensus import Consensus
 from decentral.random import Key, Purpose
 from decentral.state import Agents, Array, aligned_copy
 
@@ -20,6 +22,8 @@ MESSAGES = 4
 """The messages that are simulated. With error feedback, the first few remove the largest entries."""
 AGENTS = 8
 """The most agents whose vectors are compressed."""
+NORMAL_ENTRIES = 30_000
+"""The entries of the normal vectors on which a sparsifier is measured."""
 
 
 def on_first_vectors(setup: Setup, facts: Facts) -> Facts:
@@ -36,7 +40,23 @@ def on_first_vectors(setup: Setup, facts: Facts) -> Facts:
         if not vector.any():
             vector = _random_vector(facts.d, hood.dtype)
         errors[hood.agents[row]] = _relative_error(compressor, vector)
-    return _with_error(facts, compressor, hood.sum(errors[:AGENTS]).mean())
+    late = None
+    if setup.problem.convex and not isinstance(setup.problem, Consensus) and _is_biased_sparsifier(compressor, facts.d):
+        late = _error_on_normal_vectors(compressor, facts.d, hood.dtype)
+    return _with_error(facts, compressor, hood.sum(errors[:AGENTS]).mean(), late)
+
+
+def _is_biased_sparsifier(compressor: Any, d: int) -> bool:
+    return hasattr(compressor, "kept") and compressor.omega(d) is None and compressor.kept(d) < d
+
+
+def _error_on_normal_vectors(compressor: Any, d: int, dtype: Any) -> float:
+    """The first gradients have peaks, which a sparsifier keeps well. Later messages are closer to normal vectors."""
+    key = Key(0, Purpose.TEST, MESSAGES, np.arange(math.ceil(NORMAL_ENTRIES / d)))
+    vectors = key.normal(d).astype(dtype)
+    payload = compressor.encode(vectors, Key(0, Purpose.TEST, 0, key.ids))
+    residuals = vectors - compressor.decode(payload, d, vectors.dtype)
+    return _rounded(float(np.vdot(residuals, residuals) / np.vdot(vectors, vectors)))
 
 
 def on_random_vector(method: Any, facts: Facts, dtype: str) -> Facts:
@@ -61,9 +81,12 @@ def _is_needed(method: Any, facts: Facts) -> bool:
     return any(getattr(exact, name) != getattr(coarse, name) for name in names)
 
 
-def _with_error(facts: Facts, compressor: Any, error: float) -> Facts:
-    rounded = float(f"{error:.3g}")  # The last bits depend on the processor.
-    return replace(facts, compression_error=MeasuredError(compressor, rounded))
+def _with_error(facts: Facts, compressor: Any, error: float, late: float | None = None) -> Facts:
+    return replace(facts, compression_error=MeasuredError(compressor, _rounded(error), late))
+
+
+def _rounded(error: float) -> float:
+    return float(f"{error:.3g}")  # The last bits depend on the processor.
 
 
 def _first_gradients(setup: Setup) -> Agents:

@@ -15,6 +15,7 @@ from decentral import problems
 from decentral.algorithms.abilities import exchanges_mean, is_isolated
 from decentral.algorithms.base import compressor_of, is_auto, local_steps_of
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.lead import LeadFamily
 from decentral.algorithms.parts import parts_of
 from decentral.algorithms.stability import typical_variance
 from decentral.autotune import constants as c
@@ -29,6 +30,7 @@ from decentral.problems.quadratic import Quadratic
 from decentral.storage.run_record import UNLIMITED
 
 STEP = "step_size"
+REFERENCE = "reference_step"
 MAX_RESTARTS = 3
 TRIAL_LENGTHS = (100, 300, 1000)
 """A long trial has the most of these rounds that the run has. With few lengths, similar runs share their step sizes."""
@@ -67,6 +69,8 @@ class Strategy(Enum):
     """Short trials are extrapolated; see `search`."""
     GRID = auto()
     """Long trials begin with a coarse grid; see `long_trials`."""
+    UNCOMPRESSED = auto()
+    """`PATTERN` finds the step size for uncompressed messages, and the formulas give the other values."""
     CLIMB = auto()
     """Long trials begin with the formulas; see `climb`."""
 
@@ -119,6 +123,8 @@ class Plan:
         """What the trials do, in a few words."""
         if self.place is None or self.goal is None:
             return "formulas"
+        if self.strategy is Strategy.UNCOMPRESSED:
+            return "trials without compression for the step size"
         return f"trials {self.place.value} for {self.goal.value}"
 
     def __str__(self) -> str:
@@ -155,8 +161,10 @@ def make_plan(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
     else:
         plan = _with_surrogate(setup, facts, target, keys)
     plan = replace(_in_proportion(plan, setup.rounds), finds_rate=math.isnan(facts.L) and STEP in keys)
-    plan = replace(plan, fallback=_fallback(plan, method, facts))
+    plan = replace(plan, fallback=_fallback(plan, method, facts, setup.rounds))
 
+    if needs_slow_reference(method, facts) and is_auto(method, REFERENCE):
+        return replace(plan, restarts=STRONG_RESTARTS, fragile_key=REFERENCE)
     if is_strong(method, facts.d) and mixing_field(method):
         return replace(plan, restarts=STRONG_RESTARTS, fragile_key=mixing_field(method))
     if plan.strategy is Strategy.FORMULAS or plan.restarts:
@@ -164,8 +172,17 @@ def make_plan(setup: Setup, facts: Facts, target: Mapping[str, float]) -> Plan:
     return replace(plan, restarts=MAX_RESTARTS)
 
 
-def _fallback(plan: Plan, method: Any, facts: Facts) -> Plan | None:
+def needs_slow_reference(method: Any, facts: Facts) -> bool:
+    """Whether a method is LEAD or CEDAS with a biased sparsifier, whose instability may take thousands of rounds to show."""
+    return isinstance(method, LeadFamily) and method.needs_slow_reference(facts)
+
+
+def _fallback(plan: Plan, method: Any, facts: Facts, run_rounds: int | None) -> Plan | None:
     """Return the plan for the case that trials on the problem do not decide. Only running them shows that."""
+    outlasts_trials = plan.goal is Goal.ROUNDS and (run_rounds or UNLIMITED) > plan.rounds
+    if plan.strategy is Strategy.GRID and outlasts_trials and needs_slow_reference(method, facts):
+        why = "they do not reach the target on the problem"
+        return Plan(why, Strategy.UNCOMPRESSED, Place.SURROGATE, Goal.ROUNDS, (STEP,))
     if plan.place is not Place.ONE_PROCESS:
         return None
     if plan.strategy is Strategy.PATTERN and not method.floor:

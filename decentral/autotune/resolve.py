@@ -127,10 +127,11 @@ def _take_configuration(draft: Draft) -> None:
     paper = {}
     if e.published:
         paper = paper_values(configured, {}, e.network.delivers_all(configured))
-    choice.origins = _origins(configured, "", paper) | _origins(estimator, "estimator.", {})
+    choice.origins = _origins(configured, "", paper)
     choice.origins["estimator"] = Origin(Source.GIVEN)
     if estimator.name == "full":
         choice.origins["estimator"] = Origin(Source.DEFAULT)
+    choice.origins |= _origins(estimator, "estimator.", {})
     if getattr(draft.method, "form", None) == "D" and getattr(configured, "form", "D") != "D":
         choice.origins["form"] = Origin(Source.FORMULA, "the only form that tolerates lost messages and changing edges")
     if e.schedule.a:

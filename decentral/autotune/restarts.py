@@ -14,12 +14,14 @@ import numpy as np
 from msgspec.structs import replace
 
 from decentral import logs
+from decentral.algorithms.base import is_auto
 from decentral.algorithms.facts import Facts
 from decentral.autotune import climb, step_sizes
 from decentral.autotune.choice import Origin, Source
 from decentral.autotune.constants import MAX_DATA_ENTRIES, STRONG_RESTART_DIVISOR
+from decentral.autotune.formulas import Formulas
 from decentral.autotune.own_models import Scorer
-from decentral.autotune.plan import Place, Plan, Strategy, make_plan
+from decentral.autotune.plan import REFERENCE, STEP, Place, Plan, Strategy, make_plan
 from decentral.autotune.served import Service
 from decentral.autotune.step_sizes import Candidate
 from decentral.autotune.surrogate import Losses
@@ -184,6 +186,10 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
     yield first
     method, d = searches.setup.method, searches.facts.d
     plan = searches.plan
+    if plan.fragile_key == REFERENCE:
+        for restart in range(1, plan.restarts + 1):
+            yield _with_slower_reference(searches, first, formulas, restart)
+        return
     if mixing := plan.fragile_key:
         values = {**formulas, **first.numbers}
         for restart in range(1, plan.restarts + 1):
@@ -202,6 +208,18 @@ def candidates(searches: Searches, first: Candidate, formulas: Mapping[str, Any]
         slowdown = max(first.numbers[name] / value for name, value in smaller.items())
         yield Candidate(first.numbers | smaller, first.expected and first.expected * slowdown, is_rough=True)
     yield FORMULAS
+
+
+def _with_slower_reference(
+    searches: Searches, first: Candidate, formulas: Mapping[str, Any], restart: int
+) -> Candidate:
+    """Halve the reference step beyond what the smaller step sizes need. Less mixing alone would damp less."""
+    method: Any = searches.setup.method
+    values = {**formulas, **first.numbers}
+    smaller = {name: values[name] / 1.25**restart for name in (STEP, "mixing_step") if is_auto(method, name)}
+    stable = Formulas(dataclasses.replace(method, **smaller), searches.facts).tuned().reference_step
+    smaller[REFERENCE] = min(stable, values[REFERENCE]) / 2**restart
+    return Candidate(first.numbers | smaller, first.expected and first.expected * 2**restart, is_rough=True)
 
 
 def describe(first: Mapping[str, Any], now: Mapping[str, Any]) -> str:

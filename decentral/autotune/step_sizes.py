@@ -25,7 +25,7 @@ from decentral.algorithms.facts import Facts
 from decentral.autotune import checks, climb, error_floor, surrogate
 from decentral.autotune import constants as c
 from decentral.autotune.climb import raced
-from decentral.autotune.formulas import open_values
+from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.long_trials import STALLED, LongTrials
 from decentral.autotune.own_models import Scorer
 from decentral.autotune.plan import (
@@ -85,6 +85,8 @@ RESTART_FACTORS = (0.5, 0.125, 0.0)
 """Factors of the step size in successive restarts; 0 stands for the formulas, the last resort."""
 LONG_SECONDS = 10.0
 """The most seconds of a search by long trials. Beyond that its trials get shorter, or move to the surrogate."""
+SPARSE_STEP = 0.7
+"""With a biased sparsifier, LEAD and CEDAS get this share of the step size that suits uncompressed messages."""
 LEAST_HORIZON = 150
 """The fewest rounds of a long trial that show an instability."""
 GRADIENT_OVERHEAD = 1.5e-4
@@ -164,6 +166,8 @@ def choose(
     plan = make_plan(made, facts, target)
     if made.problem.nonsmooth_term is not None:
         return _by_climbing(made, facts, losses(np.arange(facts.agents), 1), plan)
+    if plan.fallback and plan.fallback.strategy is Strategy.UNCOMPRESSED:
+        return _with_slow_reference(made, facts, losses, target, plan)
     if not facts.stochastic or plan.strategy is Strategy.GRID:
         return _by_trials(made, facts, losses, target, plan)
     remark = ""
@@ -178,6 +182,30 @@ def choose(
     if found is None:
         return None
     return replace(found, remark=remark)
+
+
+def _with_slow_reference(
+    made: Setup, facts: Facts, losses: Losses, target: Mapping[str, float], plan: Plan
+) -> Candidate | None:
+    """Take the result of long trials only if they have reached the target. Otherwise search only the step size."""
+    method: Any = made.method
+    plain = replace(made, method=replace(method, compressor=PLAIN))
+    uncompressed = choose(plain, replace(facts, compression_error=None), losses, target)
+    if uncompressed is None or uncompressed.expected is None:
+        return None
+    may_reach_target = (uncompressed.to_target or uncompressed.expected) <= plan.rounds
+    if may_reach_target and plan.place is Place.ONE_PROCESS:
+        found = _by_trials(made, facts, losses, target, plan)
+        if found is not None:
+            return found
+    settled = method
+    if is_auto(method, "step_size"):
+        settled = replace(method, step_size=SPARSE_STEP * uncompressed.numbers["step_size"])
+    tuned = Formulas(settled, facts).tuned()
+    reference_rounds = c.DIGITS * math.log(10) / (2 * tuned.reference_step)
+    expected = max(uncompressed.expected / SPARSE_STEP, reference_rounds)
+    remark = "they could not reach the target, so the formulas for a sparsifier decided"
+    return Candidate(open_values(method, tuned), expected, is_rough=True, remark=remark)
 
 
 def _by_climbing(made: Setup, facts: Facts, problem: Problem, plan: Plan) -> Candidate | None:
@@ -338,7 +366,10 @@ def _by_long_trials(
     least: float = LEAST_HORIZON
     if not facts.stochastic:
         least = min(plan.rounds, affordable(model)) / 2
+    must_reach_target = plan.fallback is not None and plan.fallback.strategy is Strategy.UNCOMPRESSED
     if plan.fallback and affordable(real) < least:
+        if must_reach_target:  # The surrogate has too few flat directions to show the instability.
+            return None
         plan = plan.fallback
         remark = f"rounds on the problem were too costly, so it used {plan.summary}"
     goal = plan.goal
@@ -357,7 +388,7 @@ def _by_long_trials(
             method = replace(method, step_size=method.tuned(facts).step_size)
     search = LongTrials(Search(method, surrogate_facts, trials, max_reference_step), goal, max_scale)
     cost, factors, errors = search.best(horizon)
-    if cost == math.inf or errors[max(errors)] >= 1:
+    if cost == math.inf or errors[max(errors)] >= 1 or (must_reach_target and cost > horizon):
         return None
     rounds = None
     if goal is Goal.ROUNDS and cost < 0.1 / STALLED:

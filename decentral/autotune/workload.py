@@ -1,13 +1,20 @@
 """The work of a round with rounds = "auto": its local steps, its batch and its sampling.
 
 The length of a round is T = steps × step size. A round gains about Tμ on the mean model, and about gap/(TL) on the agents'
-disagreement, where gap is the ratio of the graph Laplacian's extreme eigenvalues. The two are equal at
+disagreement, where gap is the ratio of the graph Laplacian's extreme eigenvalues, or of those of I − W if the method
+uses the weights W. The two are equal at
 
     T = √(gap / (L μ))                                                                    (1)
 
 L and μ come from the surrogate, because the bounds of the problem may be far from its curvature near the optimum.
-A method with one step per round gets the step size that the search finds for exact gradients. In both cases, a round then
-takes as many samples as keep these steps stable, and renew the estimator's table as fast as the error falls.
+A method with one step per round gets the step size that the search finds for exact gradients. For every method, a round
+then takes
+
+    S = 2 · rate · m + T · L_max / room                                                   (2)
+
+of an agent's m samples. The first term renews the estimator's old gradients as fast as the squared error falls, if the
+error itself falls at this rate per round. The second keeps the steps stable in spite of the noise, where L_max is the
+smoothness of a sample. A short step has the room 1 for noise, and one near its stability limit has less.
 """
 
 from __future__ import annotations
@@ -19,10 +26,12 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from decentral import estimators
+from decentral.algorithms.abilities import uses_weights
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
+from decentral.algorithms.facts import Facts
 from decentral.autotune import step_sizes
 from decentral.autotune.choice import Origin, Source
-from decentral.autotune.constants import DIGITS, MAX_AGENTS
+from decentral.autotune.constants import DIGITS, MAX_AGENTS, NEGLIGIBLE_VARIANCE
 from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.plan import exceeds_one_rank, has_long_rounds, mixing_field
 from decentral.autotune.restarts import Candidate, Searches
@@ -36,8 +45,11 @@ from decentral.problems.device_samples import needs_whole_batches
 
 STRETCH = 1.5
 """The factor on (1). On our data sets, the fewest rounds lie between the factors 1 and 2."""
-LOCAL_MARGIN, SINGLE_MARGIN = 2.0, 16.0
-"""A batch is this multiple of the step size times a sample's smoothness. A searched step is near its stability limit."""
+OVER_RELAXATION = 0.75
+"""The `relaxation` of local steps if it is open and the messages are nearly exact. It saves about a quarter of the rounds."""
+LEAST_ROOM = 1 / 16
+RING_EIGENVALUE = 4 / 3
+"""λ_max(I − W) of a ring. A matrix with a smaller one mixes more slowly, because the mixing step stays at most 1."""
 UNEVEN = 2.0
 """Samples are drawn by their smoothness if that allows a step size this many times as large."""
 COMPILED_BATCH = 4
@@ -47,6 +59,7 @@ UNKNOWN_CONDITION = 1e4
 """Without a surrogate, L/μ is assumed to be at most this."""
 RULES = {
     "local_steps": "the length of a round, divided by the longest stable step",
+    "relaxation": "over-relaxed, because the messages are nearly exact",
     "batch": "enough samples for stable steps, and to renew the old gradients",
     "sampling": "by smoothness if that allows steps twice as long",
     "every": "one snapshot for each pass over the samples",
@@ -113,6 +126,8 @@ def choose(searches: Searches) -> Workload:
         steps["local_steps"] = chosen.method.local_steps
         origins["local_steps"] = Origin(Source.FORMULA, RULES["local_steps"])
     numbers = open_values(method, chosen.method)
+    if numbers.get("relaxation") == OVER_RELAXATION:
+        origins["relaxation"] = Origin(Source.FORMULA, RULES["relaxation"])
     steps, table, numbers, rounds = searches.ranks.share(lambda: (steps, table, numbers, chosen.rounds))
     step_sizes = Candidate({}, is_rough=True)
     if numbers:
@@ -137,24 +152,24 @@ def _local_round(searches: Searches, has_open_batch: bool) -> Round:
     facts = searches.facts
     method: Any = setup.method
     curvature = _curvature(searches)
-    gap = _effective_gap(searches)
-    balanced = math.sqrt(gap / (curvature.L * curvature.mu))
+    balanced = math.sqrt(_effective_gap(searches) / (curvature.L * curvature.mu))
     length = STRETCH * balanced
-    rate = min(balanced * curvature.mu, gap / 4)  # A faster renewal would cost more time than it saves rounds.
     step_size = 1 / math.sqrt(facts.L * curvature.L)  # The curvature falls from the first to the second.
-    noise = LOCAL_MARGIN * facts.L_max * facts.stochastic
+
     batch = facts.batch
+    if has_open_batch:
+        batch = COMPILED_BATCH
     _, most_samples = _size_range(searches)
     allows_all_samples = _largest_batch(searches) == most_samples
-    if has_open_batch and allows_all_samples and step_size * noise >= most_samples:
+    if has_open_batch and allows_all_samples and _stable_batch(searches, step_size) >= most_samples:
         batch = most_samples  # Smaller batches would need so many more steps that they save nothing.
         has_open_batch = False
-    if batch >= most_samples:  # The gradients are exact.
-        noise = 0.0
-    samples = max(length * noise, _renewal(searches, rate))
-
-    if noise and not has_open_batch:
-        step_size = min(step_size, batch / noise)
+    samples = 0.0
+    if facts.stochastic and (has_open_batch or batch < most_samples):  # Otherwise the gradients are exact.
+        noisy_step = min(step_size, _stable_step(facts, batch))
+        samples = _samples(searches, length / noisy_step, noisy_step, balanced * curvature.mu)
+        if not has_open_batch:
+            step_size = noisy_step
     is_free = is_auto(method, "step_size")
     if not is_free:
         step_size = getattr(method, "step_size", step_size)
@@ -171,16 +186,26 @@ def _local_round(searches: Searches, has_open_batch: bool) -> Round:
         steps = min(max(steps, 2), most)
     if is_free:
         step_size = min(step_size, length / steps)
-    rate = min(rate, steps * step_size * curvature.mu)
+    rate = min(balanced, steps * step_size) * curvature.mu
     if has_open_batch:
-        batch = math.ceil(max(step_size * noise, _renewal(searches, rate) / steps))
+        batch = math.ceil(_samples(searches, steps, step_size, rate) / steps)
 
     # With exact gradients, a method's formulas make a round of the length 1/L.
-    formulas = Formulas(replace(method, local_steps=steps), replace(facts, estimator="full"))
+    method = replace(method, local_steps=steps)
+    if _may_over_relax(method, facts):
+        method = replace(method, relaxation=OVER_RELAXATION)
+    formulas = Formulas(method, replace(facts, estimator="full"))
     tuned = formulas.tuned(scale=steps * step_size * facts.L)
-    rounds = DIGITS * math.log(10) / (2 * min(balanced, steps * step_size) * curvature.mu)
+    rounds = DIGITS * math.log(10) / (2 * rate)
     origin = Origin(Source.FORMULA, "the length of a round, which balances the curvature and the graph")
     return Round(tuned, batch, rounds, str(searches.plan), origin)
+
+
+def _may_over_relax(method: Any, facts: Facts) -> bool:
+    if facts.published or not is_auto(method, "relaxation") or not method.relaxed:
+        return False
+    variance = compressor_of(method).omega(facts.d)
+    return variance is not None and variance <= NEGLIGIBLE_VARIANCE
 
 
 def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
@@ -200,18 +225,32 @@ def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
     batch = facts.batch
     if has_open_batch:
         rate = DIGITS * math.log(10) / (2 * rounds)
-        batch = math.ceil(max(SINGLE_MARGIN * step_size * facts.L_max, _renewal(searches, rate) / steps))
+        batch = math.ceil(_samples(searches, steps, step_size, rate) / steps)
     origin = Origin(Source.FORMULA, "the method's own")
     if found.numbers:
         origin = searched.origin(found)
     return Round(tuned, batch, rounds, plan, origin)
 
 
-def _renewal(searches: Searches, rate: float) -> float:
-    """Return the samples of a round with which the noise of old gradients falls at this rate per round. COLLECTIVE."""
-    if not searches.facts.stochastic:
-        return 0.0
-    return 2 * rate * _size_range(searches)[1]
+def _samples(searches: Searches, steps: float, step_size: float, rate: float) -> float:
+    """Return the samples (2) of a round with these steps, in which the error falls at this rate. COLLECTIVE."""
+    _, most_samples = _size_range(searches)
+    return 2 * rate * most_samples + steps * _stable_batch(searches, step_size)
+
+
+def _stable_batch(searches: Searches, step_size: float) -> float:
+    """Return the second term of (2) for one step. A stable step may exceed 2/L, because L only bounds the curvature."""
+    facts = searches.facts
+    relative_step = min(step_size * facts.L, 2)
+    room = 1 - relative_step / 3
+    if searches.setup.problem.name == "least-squares":  # Its curvature is L everywhere, so 2/L is a sharp limit.
+        room = min(room, max(2 - relative_step, LEAST_ROOM))
+    return step_size * facts.L_max / room
+
+
+def _stable_step(facts: Facts, batch: int) -> float:
+    """Return the step size whose `_stable_batch` this is, away from the stability limit."""
+    return max(batch / (facts.L_max + batch * facts.L / 3), batch / (3 * facts.L_max))
 
 
 def _curvature(searches: Searches) -> Curvature:
@@ -232,7 +271,9 @@ def _effective_gap(searches: Searches) -> float:
     facts = searches.facts
     method: Any = searches.setup.method
     gap = 1.0
-    if not method.common and facts.l_l > 0:
+    if uses_weights(method) and not method.common and facts.gap > 0:
+        gap = facts.gap / max(facts.beta_w, RING_EIGENVALUE)
+    elif not method.common and facts.l_l > 0:
         gap = facts.l_l / facts.l_u
     mixing = mixing_field(method)
     if mixing and compressor_of(method) != PLAIN:

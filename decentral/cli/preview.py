@@ -108,9 +108,9 @@ def _value_table(record: RunRecord) -> list[str]:
     values = applying(record.parameters) | {"estimator": estimator["name"]}
     values |= {f"estimator.{key}": value for key, value in applying(estimator).items()}
     rows = [("key", "value", "source")]
-    for key, value in values.items():
-        if key in record.sources:
-            rows.append((key, value_text(value), ": ".join(filter(None, record.sources[key]))))
+    for key, source in record.sources.items():
+        if key in values:
+            rows.append((key, value_text(values[key]), ": ".join(filter(None, source))))
     key_width = max(len(key) for key, _, _ in rows)
     value_width = min(VALUE_WIDTH, max(len(value) for _, value, _ in rows))
     return [f"{key:<{key_width}}  {value:<{value_width}}  {source}" for key, value, source in rows]

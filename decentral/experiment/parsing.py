@@ -194,7 +194,10 @@ def parse(
     if outer.epochs and "every" in missing:  # It depends on the rounds; see `resolve_run`.
         missing["every"] = 0
     built["record"] = replace(built["record"], **missing)
-    experiment = _with_defaults(Experiment(**{key: getattr(outer, key) for key in TopKeys.__struct_fields__}, **built))
+    with logs.listening(logs.to_callback(say) or logs.current_listener() or logs.to_warnings):
+        experiment = _with_defaults(
+            Experiment(**{key: getattr(outer, key) for key in TopKeys.__struct_fields__}, **built)
+        )
     if "topology" not in content["graph"] and exchanges_mean(experiment.method()[0]):
         experiment = replace(experiment, graph=replace(experiment.graph, topology="complete"))
     with logs.listening(logs.to_callback(say)):
@@ -290,6 +293,15 @@ def _graph(table: dict[str, Any]) -> dict[str, Any]:
     return table
 
 
+def _warn_of_fixed_keys(method: Any, fixed: dict[str, Any]) -> None:
+    """Say that the paper's values replace the "auto" that the user has written for these keys."""
+    if fixed:
+        values = " and ".join(f"{key} = {json.dumps(value)}" for key, value in fixed.items())
+        log.warning(
+            f'published = true gives {method.label} {values} in place of "auto": to have it chosen, set published = false'
+        )
+
+
 def _with_defaults(experiment: Experiment) -> Experiment:
     """Validate the algorithm, estimator and compressor, and write out their defaults."""
     table = experiment.algorithm
@@ -298,6 +310,7 @@ def _with_defaults(experiment: Experiment) -> Experiment:
     algorithm, estimator = experiment.method()
     if experiment.published and (fixed := paper_values(algorithm, table, experiment.network.delivers_all(algorithm))):
         algorithm = dataclasses.replace(algorithm, **fixed)
+        _warn_of_fixed_keys(algorithm, {key: value for key, value in fixed.items() if key in table})
     if experiment.epochs:
         estimator = _in_epochs(estimator, table.get("estimator"))
     filled: dict[str, Any] = {"name": table["name"]}

@@ -150,11 +150,11 @@ def test_max_rounds_changes_nothing_else_and_can_be_raised():
     assert run(job(**keys, max_rounds=20), resume=True).rounds == 20
 
 
-def test_max_rounds_says_if_a_number_of_rounds_exceeds_it(caplog):
-    assert job(rounds=50, max_rounds=100).folder == job(rounds=50).folder
-    assert not caplog.text
-    job(rounds=500, max_rounds=100)
-    assert "max_rounds = 100 has no effect" in caplog.text
+def test_max_rounds_says_if_a_number_of_rounds_exceeds_it():
+    with warnings.catch_warnings(action="error"):
+        assert job(rounds=50, max_rounds=100).folder == job(rounds=50).folder
+    with pytest.warns(RunWarning, match="max_rounds = 100 has no effect"):
+        job(rounds=500, max_rounds=100)
 
 
 def assert_first_attempt_is_kept(outcome, attempts):
