@@ -243,7 +243,7 @@ def _stable_batch(searches: Searches, step_size: float) -> float:
     facts = searches.facts
     relative_step = min(step_size * facts.L, 2)
     room = 1 - relative_step / 3
-    if searches.setup.problem.name == "least-squares":  # Its curvature is L everywhere, so 2/L is a sharp limit.
+    if searches.experiment.problem["name"] == "least-squares":  # Its curvature is L everywhere, so 2/L is a sharp limit.
         room = min(room, max(2 - relative_step, LEAST_ROOM))
     return step_size * facts.L_max / room
 
