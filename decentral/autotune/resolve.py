@@ -20,7 +20,7 @@ from decentral.algorithms.facts import Facts
 from decentral.autotune import climb, measured_error, modelled_choices, workload
 from decentral.autotune.choice import Choice, Origin, Source
 from decentral.autotune.formulas import Formulas
-from decentral.autotune.plan import STEP, Goal
+from decentral.autotune.plan import REFERENCE, STEP, Goal, needs_slow_reference
 from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe
 from decentral.errors import DivergedError, ProblemError
 from decentral.estimators import LOCAL
@@ -116,6 +116,7 @@ def _choose(draft: Draft, checkpoint: Checkpoint | None, only_formulas: bool, re
                 _search(draft)
         if restart:
             _restart(draft, restart)
+    _note_unused_relaxation(draft)
     _allow_restart(draft, checkpoint, restart)
 
 
@@ -238,7 +239,7 @@ def _choose_work_of_round(draft: Draft, open_keys: list[str], only_formulas: boo
     if not only_formulas:
         draft.first = work.step_sizes
         draft.choice.plan = work.plan
-        _take_candidate(draft, work.step_sizes, work.step_origin)
+        _take_candidate(draft, work.step_sizes, work.step_origins)
     draft.choice.origins |= work.origins
 
 
@@ -290,12 +291,6 @@ def _apply_formulas(draft: Draft, stored: dict[str, Any] | None = None) -> None:
     choice.warnings += _theory_warnings(tuned, searches.facts)  # Searched values are not checked.
     choice.warnings += warn_unused_weights(method, hood.mixing.name)
     choice.warnings += method.check_mixing(hood.mixing)
-    if "relaxation" in draft.formulas and not tuned.relaxed:
-        if choice.origins["relaxation"].source is Source.GIVEN:
-            choice.warnings.append(
-                f"relaxation = {tuned.relaxation:g} has no effect, because this form does not use it"
-            )
-        choice.origins["relaxation"] = Origin(choice.origins["relaxation"].source, "this form does not use it")
 
 
 def _formula_name(key: str, searches: Searches) -> str:
@@ -306,6 +301,8 @@ def _formula_name(key: str, searches: Searches) -> str:
         return "from the largest curvature of the losses"
     if compressor_of(searches.setup.method).name == "identity":
         return "the method's value for this graph"
+    if key == REFERENCE and needs_slow_reference(searches.setup.method, searches.facts):
+        return "below the damping of the graph's slowest mode"
     if key in ("mixing_step", "dual_step"):
         return "stable mixing for this graph and compressor"
     return "from the error of the compressor"
@@ -322,18 +319,16 @@ def _search(draft: Draft) -> None:
     draft.choice.plan = searches.account(found)
     draft.choice.search_failed = not found.numbers
     _report(draft, time.perf_counter() - began)
-    _take_candidate(draft, found, searches.origin(found))
+    _take_candidate(draft, found, searches.origins(found))
 
 
-def _take_candidate(draft: Draft, candidate: Candidate, origin: Origin) -> None:
-    """Enter the values of a candidate. Those that it has left at their formulas keep that origin."""
+def _take_candidate(draft: Draft, candidate: Candidate, origins: dict[str, Origin]) -> None:
+    """Enter the values of a candidate. One that stays as it was, or has no entry in `origins`, keeps its origin."""
     choice = draft.choice
-    changed = {name: value for name, value in candidate.numbers.items() if value != choice.parameters[name]}
-    is_unused = not getattr(replace(draft.method, **_scalars(choice.parameters)), "relaxed", True)
-    for name, value in changed.items():
+    for name, value in candidate.numbers.items():
+        if name in origins and value != choice.parameters[name]:
+            choice.origins[name] = origins[name]
         choice.parameters[name] = value
-        if not (name == "relaxation" and is_unused):
-            choice.origins[name] = origin
     choice.expected = candidate.expected
     choice.is_rough = candidate.is_rough
 
@@ -344,8 +339,20 @@ def _restart(draft: Draft, restart: int) -> None:
     *_, candidate = islice(candidates(draft.searches, draft.first, draft.formulas), restart + 1)
     numbers = {name: draft.formulas[name] for name in draft.first.numbers} | candidate.numbers
     origin = Origin(Source.RESTART, f"number {restart}, after an instability")
-    _take_candidate(draft, replace(candidate, numbers=numbers), origin)
+    _take_candidate(draft, replace(candidate, numbers=numbers), dict.fromkeys(numbers, origin))
     draft.choice.warnings.append(describe(failed, draft.choice.parameters))
+
+
+def _note_unused_relaxation(draft: Draft) -> None:
+    """Forms A and B of LT-ADMM-CC have this key, but no use for it."""
+    choice = draft.choice
+    if "relaxation" not in choice.parameters or draft.method.relaxed:
+        return
+    source = choice.origins["relaxation"].source
+    choice.origins["relaxation"] = Origin(source, "this form does not use it")
+    if source is Source.GIVEN and choice.parameters["relaxation"] != 0.5:
+        value = choice.parameters["relaxation"]
+        choice.warnings.append(f"relaxation = {value:g} has no effect, because this form does not use it")
 
 
 def _allow_restart(draft: Draft, checkpoint: Checkpoint | None, restart: int) -> None:

@@ -106,12 +106,12 @@ class Searches:
             return f"{self.plan}; {found.remark}"
         return str(self.plan)
 
-    def origin(self, found: Candidate) -> Origin:
-        """Return the origin of the values that `first` has found."""
+    def origins(self, found: Candidate) -> dict[str, Origin]:
+        """Return the origin of each value of `first` that its trials have varied. The others follow from the formulas."""
         plan = self.plan
         if found.remark and plan.fallback:
             plan = plan.fallback
-        return Origin(Source.SEARCH, plan.summary)
+        return dict.fromkeys(plan.keys, Origin(Source.SEARCH, plan.summary))
 
     def _search(self) -> Candidate:
         """Run the trials of the plan. COLLECTIVE."""

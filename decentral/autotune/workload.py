@@ -72,7 +72,7 @@ RULES = {
 class Workload:
     """`steps` has the method's local steps if they were open, and `estimator` is the whole table [algorithm.estimator].
 
-    `origins` are those of the open keys among these, and `step_origin` is that of the `step_sizes`.
+    `origins` are those of the open keys among these, and `step_origins` those of the `step_sizes`.
     """
 
     steps: dict[str, int]
@@ -80,7 +80,7 @@ class Workload:
     step_sizes: Candidate
     plan: str
     origins: dict[str, Origin]
-    step_origin: Origin
+    step_origins: dict[str, Origin]
 
 
 class Round(NamedTuple):
@@ -90,7 +90,7 @@ class Round(NamedTuple):
     batch: int
     rounds: float
     plan: str
-    origin: Origin
+    origins: dict[str, Origin]
 
 
 def choose(searches: Searches) -> Workload:
@@ -132,7 +132,7 @@ def choose(searches: Searches) -> Workload:
     step_sizes = Candidate({}, is_rough=True)
     if numbers:
         step_sizes = Candidate(numbers, rounds, is_rough=True)
-    return Workload(steps, table, step_sizes, chosen.plan, origins, chosen.origin)
+    return Workload(steps, table, step_sizes, chosen.plan, origins, chosen.origins)
 
 
 def with_estimator(searches: Searches, table: dict[str, Any]) -> Searches:
@@ -198,7 +198,7 @@ def _local_round(searches: Searches, has_open_batch: bool) -> Round:
     tuned = formulas.tuned(scale=steps * step_size * facts.L)
     rounds = DIGITS * math.log(10) / (2 * rate)
     origin = Origin(Source.FORMULA, "the length of a round, which balances the curvature and the graph")
-    return Round(tuned, batch, rounds, str(searches.plan), origin)
+    return Round(tuned, batch, rounds, str(searches.plan), {"step_size": origin})
 
 
 def _may_over_relax(method: Any, facts: Facts) -> bool:
@@ -226,10 +226,7 @@ def _searched_round(searches: Searches, has_open_batch: bool) -> Round:
     if has_open_batch:
         rate = DIGITS * math.log(10) / (2 * rounds)
         batch = math.ceil(_samples(searches, steps, step_size, rate) / steps)
-    origin = Origin(Source.FORMULA, "the method's own")
-    if found.numbers:
-        origin = searched.origin(found)
-    return Round(tuned, batch, rounds, plan, origin)
+    return Round(tuned, batch, rounds, plan, searched.origins(found))
 
 
 def _samples(searches: Searches, steps: float, step_size: float, rate: float) -> float:
@@ -243,7 +240,9 @@ def _stable_batch(searches: Searches, step_size: float) -> float:
     facts = searches.facts
     relative_step = min(step_size * facts.L, 2)
     room = 1 - relative_step / 3
-    if searches.experiment.problem["name"] == "least-squares":  # Its curvature is L everywhere, so 2/L is a sharp limit.
+    if (
+        searches.experiment.problem["name"] == "least-squares"
+    ):  # Its curvature is L everywhere, so 2/L is a sharp limit.
         room = min(room, max(2 - relative_step, LEAST_ROOM))
     return step_size * facts.L_max / room
 

@@ -29,7 +29,7 @@ from decentral.metrics.names import METRICS
 from decentral.roles import flat
 from decentral.storage import wrong_start
 from decentral.storage.records import DONE, load_record, read_trace
-from decentral.storage.run_record import RunRecord
+from decentral.storage.run_record import Cause, RunRecord
 from decentral.storage.upgrade import upgrade
 
 FloatArray = NDArray[np.float64]
@@ -240,7 +240,11 @@ class Run:
     @property
     def has_fault(self) -> bool:
         """Whether its `advice` names a cause other than too few rounds."""
-        return bool(self.advice) and list(self.run_record.advice.set) != ["rounds=auto"]
+        return (
+            bool(self.advice)
+            and list(self.run_record.advice.set) != ["rounds=auto"]
+            and self.run_record.cause != Cause.ROUND_LIMIT
+        )
 
     @cached_property
     def spoiled(self) -> str:

@@ -71,7 +71,9 @@ def _direct(e: Experiment, outcome: Outcome) -> Advice:
     what = record.finding
     match Cause(record.cause):
         case Cause.ROUND_LIMIT:
-            return _setting(f"{what}. To continue it, use --resume with", {"max_rounds": 10 * e.max_rounds})
+            return _setting(
+                f"{what}. To continue it (decentral run needs --resume), use", {"max_rounds": 10 * e.max_rounds}
+            )
         case Cause.OUT_OF_ROUNDS:
             return _setting(f"{what}. To run until it is reached, use", {"rounds": "auto"})
         case Cause.SOLVED:

@@ -35,6 +35,8 @@ DEEP = 1e-6
 """Below this share of the first error, a method is nearly linear. Its error can then grow or creep, but has no cycle."""
 STALL_WARM_UP, MIXING_TIMES, SETTLING_PASSES = 512, 50, 16
 """A run has settled after so many rounds, multiples of 1 / the spectral gap, and passes over its samples."""
+REFERENCE_TIMES = 10
+"""It also needs this multiple of 1 / reference_step. Until the references have caught up, the error may rise."""
 SLOW_ROUNDS = 1 << 15
 """An error that creeps gets this many rounds to leave its plateau."""
 
@@ -176,7 +178,8 @@ class Course:
         facts = self.setup.facts
         assert facts is not None
         samples = self.age * self.setup.oracle.estimator.cost(facts.samples, local_steps_of(self.setup.method))
-        has_mixed = self.age * facts.gap >= MIXING_TIMES or self.age >= SLOW_ROUNDS
+        has_caught_up = self.age * getattr(self.setup.method, "reference_step", 1.0) >= REFERENCE_TIMES
+        has_mixed = (self.age * facts.gap >= MIXING_TIMES and has_caught_up) or self.age >= SLOW_ROUNDS
         return self.age >= STALL_WARM_UP and has_mixed and samples >= SETTLING_PASSES * facts.samples
 
     def rounds_to_fall(self, factor: float) -> float:

@@ -108,6 +108,19 @@ def test_a_slow_run_gets_no_smaller_steps(monkeypatch, rounds):
     assert rounds != "auto" or outcome.record["cause"] == Cause.SLOW
 
 
+def test_an_error_that_rises_until_a_slow_reference_catches_up_is_no_instability():
+    keys = {
+        "algorithm": "lead",
+        "compressor": "top-k:1",
+        "step_size": 4.0,
+        "mixing_step": 0.22,
+        "reference_step": 0.0087,
+    }
+    data = {"name": "breast-cancer", "split": "sorted"}
+    outcome = run(job(**keys, data=data, graph="ring:6", published=True, max_rounds=1300))
+    assert outcome.record["cause"] == Cause.ROUND_LIMIT
+
+
 def test_a_run_that_is_far_slower_than_expected_warns_once_and_goes_on(monkeypatch):
     ladder(monkeypatch, 0.15)
     forecasts = []
