@@ -29,6 +29,7 @@ from decentral import estimators
 from decentral.algorithms.abilities import uses_weights
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.lead import LeadFamily
 from decentral.autotune import step_sizes
 from decentral.autotune.choice import Origin, Source
 from decentral.autotune.constants import DIGITS, MAX_AGENTS, NEGLIGIBLE_VARIANCE
@@ -45,8 +46,8 @@ from decentral.problems.device_samples import needs_whole_batches
 
 STRETCH = 1.5
 """The factor on (1). On our data sets, the fewest rounds lie between the factors 1 and 2."""
-OVER_RELAXATION = 0.75
-"""The `relaxation` of local steps if it is open and the messages are nearly exact. It saves about a quarter of the rounds."""
+RELAXATION, MIXING = 0.75, 1.8
+"""An over-relaxed `relaxation` of LT-ADMM, and `mixing_step` · λ_max(I − W) of LEAD or CEDAS. Each saves rounds."""
 LEAST_ROOM = 1 / 16
 RING_EIGENVALUE = 4 / 3
 """λ_max(I − W) of a ring. A matrix with a smaller one mixes more slowly, because the mixing step stays at most 1."""
@@ -59,7 +60,6 @@ UNKNOWN_CONDITION = 1e4
 """Without a surrogate, L/μ is assumed to be at most this."""
 RULES = {
     "local_steps": "the length of a round, divided by the longest stable step",
-    "relaxation": "over-relaxed, because the messages are nearly exact",
     "batch": "enough samples for stable steps, and to renew the old gradients",
     "sampling": "by smoothness if that allows steps twice as long",
     "every": "one snapshot for each pass over the samples",
@@ -126,8 +126,6 @@ def choose(searches: Searches) -> Workload:
         steps["local_steps"] = chosen.method.local_steps
         origins["local_steps"] = Origin(Source.FORMULA, RULES["local_steps"])
     numbers = open_values(method, chosen.method)
-    if numbers.get("relaxation") == OVER_RELAXATION:
-        origins["relaxation"] = Origin(Source.FORMULA, RULES["relaxation"])
     steps, table, numbers, rounds = searches.ranks.share(lambda: (steps, table, numbers, chosen.rounds))
     step_sizes = Candidate({}, is_rough=True)
     if numbers:
@@ -191,21 +189,26 @@ def _local_round(searches: Searches, has_open_batch: bool) -> Round:
         batch = math.ceil(_samples(searches, steps, step_size, rate) / steps)
 
     # With exact gradients, a method's formulas make a round of the length 1/L.
-    method = replace(method, local_steps=steps)
-    if _may_over_relax(method, facts):
-        method = replace(method, relaxation=OVER_RELAXATION)
-    formulas = Formulas(method, replace(facts, estimator="full"))
+    over_relaxed = _over_relaxation(method, facts)
+    formulas = Formulas(replace(method, local_steps=steps, **over_relaxed), replace(facts, estimator="full"))
     tuned = formulas.tuned(scale=steps * step_size * facts.L)
     rounds = DIGITS * math.log(10) / (2 * rate)
-    origin = Origin(Source.FORMULA, "the length of a round, which balances the curvature and the graph")
-    return Round(tuned, batch, rounds, str(searches.plan), {"step_size": origin})
+    origins = dict.fromkeys(over_relaxed, Origin(Source.FORMULA, "over-relaxed, because the messages are nearly exact"))
+    origins["step_size"] = Origin(Source.FORMULA, "the length of a round, which balances the curvature and the graph")
+    return Round(tuned, batch, rounds, str(searches.plan), origins)
 
 
-def _may_over_relax(method: Any, facts: Facts) -> bool:
-    if facts.published or not is_auto(method, "relaxation") or not method.relaxed:
-        return False
+def _over_relaxation(method: Any, facts: Facts) -> dict[str, float]:
+    """Return the value that over-relaxes a method with local steps, if that key is open and the messages are nearly exact."""
     variance = compressor_of(method).omega(facts.d)
-    return variance is not None and variance <= NEGLIGIBLE_VARIANCE
+    if facts.published or not facts.edges or variance is None or variance > NEGLIGIBLE_VARIANCE:
+        return {}
+    if is_auto(method, "relaxation") and method.relaxed:
+        return {"relaxation": RELAXATION}
+    is_plain_lead = isinstance(method, LeadFamily) and not method.momentum and method.dual_step in (1, "auto")
+    if is_plain_lead and is_auto(method, "mixing_step"):
+        return {"mixing_step": MIXING / facts.beta_w}
+    return {}
 
 
 def _searched_round(searches: Searches, has_open_batch: bool) -> Round:

@@ -138,3 +138,8 @@ def test_the_length_of_a_round_follows_the_weights_if_the_method_uses_them(name,
 def test_form_e_is_over_relaxed_if_its_messages_are_nearly_exact(keys, relaxation):
     keys = {"algorithm": "lt-admm-cc", "published": False, "compressor": "quantize:8"} | keys
     assert decentral.setup(job(**keys)).method.relaxation == relaxation
+
+
+@pytest.mark.core
+def test_lead_with_local_steps_gets_the_same_freedom():
+    assert decentral.setup(job(algorithm="lead", local_steps="auto", published=False)).method.mixing_step > 1

@@ -117,7 +117,9 @@ def test_an_error_that_rises_until_a_slow_reference_catches_up_is_no_instability
         "reference_step": 0.0087,
     }
     data = {"name": "breast-cancer", "split": "sorted"}
-    outcome = run(job(**keys, data=data, graph="ring:6", published=True, max_rounds=1300))
+    outcome = run(
+        job(**keys, data=data, estimator={"name": "saga", "batch": 40}, graph="ring:6", published=True, max_rounds=1300)
+    )
     assert outcome.record["cause"] == Cause.ROUND_LIMIT
 
 
