@@ -141,10 +141,13 @@ class LeadFamily(Algorithm):
     def state(self: Any) -> type:  # type: ignore[override]
         return MomentumState if self.momentum else State
 
+    @property
+    def has_published_dual_update(self: Any) -> bool:
+        return not self.momentum and auto(self.dual_step, 1.0) == 1
+
     def needs_slow_reference(self: Any, facts: Facts) -> bool:
         """Return whether the formulas for a biased sparsifier apply. They were derived for the published dual update."""
-        is_plain = not self.momentum and auto(self.dual_step, 1.0) == 1
-        return is_plain and late_share(self.compressor, facts) is not None
+        return self.has_published_dual_update and late_share(self.compressor, facts) is not None
 
     def tuned(self: Any, facts: Facts) -> Any:
         return replace(self, **formulas(self, facts))

@@ -205,7 +205,7 @@ def _over_relaxation(method: Any, facts: Facts) -> dict[str, float]:
         return {}
     if is_auto(method, "relaxation") and method.relaxed:
         return {"relaxation": RELAXATION}
-    is_plain_lead = isinstance(method, LeadFamily) and not method.momentum and method.dual_step in (1, "auto")
+    is_plain_lead = isinstance(method, LeadFamily) and method.has_published_dual_update
     if is_plain_lead and is_auto(method, "mixing_step"):
         return {"mixing_step": MIXING / facts.beta_w}
     return {}

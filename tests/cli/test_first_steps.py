@@ -59,7 +59,8 @@ def test_the_first_pages_show_the_job_of_init_and_the_demo(page):
     text = (Path(__file__).parents[2] / page).read_text(encoding="utf-8")
     Path("job.toml").write_text(text.split("```toml\n")[1].split("```")[0])
     shown = decentral.load("job.toml").essence
-    assert shown == decentral.load(starter.TEMPLATE).essence == decentral.load(demo.CONFIG, ["data.fallback="]).essence
+    assert shown == decentral.load(starter.TEMPLATE, ["max_rounds="]).essence
+    assert shown == decentral.load(demo.CONFIG, ["max_rounds=", "data.fallback="]).essence
 
 
 def test_the_demo_has_the_configuration_of_the_clone() -> None:
@@ -124,4 +125,7 @@ def test_show_begins_with_what_the_starter_does_and_costs(capsys: pytest.Capture
         "memory",
         "disk",
     ]
-    assert "LT-ADMM-CC" in summary[0] and summary[1].endswith("at grad_norm_sq_worst ≤ 1e-08, or when it stalls")
+    assert "LT-ADMM-CC" in summary[0]
+    assert summary[1].endswith(
+        "at grad_norm_sq_worst ≤ 1e-08, or when it stalls, and after 100000 rounds at the latest"
+    )

@@ -109,9 +109,11 @@ def test_a_path_is_not_an_option() -> None:
 @pytest.mark.parametrize("out", ["it's $HOME; [a]", "-runs"])
 def test_printed_commands_can_be_pasted(command, config: Path, out: str) -> None:
     for _ in ("runs", "was run already"):
-        printed = command("run", config, "--set", f"out={json.dumps(out)}").out.splitlines()[-1]
-        _, _, name, folder = shlex.split(printed)
-        assert name == "report" and command("compare", folder).status == 0
+        printed = command("run", config, "--set", f"out={json.dumps(out)}").out.partition("\nnext ")[2]
+        assert shlex.split(printed)[1] == "report"
+        for line in printed.splitlines():
+            _, _, folder = shlex.split(line)
+            assert command("compare", folder).status == 0
     advice = command("compare", f"./{out}/missing").err.partition("See: decentral")[2]
     assert command(*shlex.split(advice)).status == 0
 
