@@ -65,7 +65,8 @@ def test_show_config_says_what_a_run_then_does(config: Path, command: Command) -
     assert shown.status == 0, shown.err
     assert "56 bytes per arc" in shown.out  # 16 of framing, 5 numbers of 8
     assert "rank 2     agents 4, 5; neighbors on other ranks: 2" in shown.out
-    assert re.search(r"\n +step_size 0\.\d{1,5}\n", shown.out) and "\n             estimator full\n" in shown.out
+    assert re.search(r"\n +step_size +0\.\d{1,5} +formula: ", shown.out)
+    assert re.search(r"\n +estimator +full +default\n", shown.out)
     assert not Path("results").exists()
     assert command("show", config, "--ranks", 7).status == 2
     for ranks in (0, -2):
@@ -197,7 +198,7 @@ def test_a_component_within_a_component(config: Path, command: Command) -> None:
     inner = "algorithm.compressor={name='top-k-quantize', k=2, quantize={bits=3}}"
     assert command("run", config, "--set", "algorithm.name=choco-sgd", "--set", inner).status == 0
     shown = command("show", config, "--set", "algorithm.name=choco-sgd", "--set", inner).out
-    assert "compressor top-k-quantize(k=2, quantize=quantize(bits=3, " in shown
+    assert re.search(r"compressor +top-k-quantize\(k=2, quantize=quantize\(bits=3, ", shown)
     (resolved,) = Path("results").glob("*/config.toml")
     assert 'name = "quantize"' in resolved.read_text()
     assert "was run already" in command("run", resolved).out
