@@ -193,7 +193,7 @@ def _untested(e: Experiment, record: RunRecord, options: list[list[Change]]) -> 
             return _guess(what, changes)
     if record.cause == Cause.SLOW:
         return _setting(f"{what}: loosen the target, or raise problem.l2", {})
-    return _setting(what, {})
+    return _setting(f"{what}, and no trial has found the cause", {})
 
 
 def _setting(text: str, values: dict[str, object]) -> Advice:
