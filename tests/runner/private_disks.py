@@ -305,6 +305,7 @@ def best_attempt():
     keys["data"] = {"name": "breast-cancer", "split": "sorted"}
     ladder = [Candidate({"step_size": size}, 50.0) for size in (8.0, 1e9)]
     with (
+        patch("decentral.autotune.step_sizes.choose", lambda *_: ({"step_size": 8.0}, 50.0, None)),
         patch("decentral.autotune.resolve.candidates", lambda *_: iter(ladder)),
         patch("decentral.autotune.plan.MAX_RESTARTS", 1),
     ):
