@@ -29,10 +29,10 @@ from decentral.algorithms.abilities import (
 from decentral.algorithms.base import compressor_of, open_choices, with_defaults
 from decentral.algorithms.checks import is_asynchronous
 from decentral.algorithms.schedule import Schedule
-from decentral.autotune.choice import Choice
 from decentral.errors import ConfigError
 from decentral.estimators.oracle import adapt
 from decentral.estimators.scaled import for_method
+from decentral.experiment.choice import Choice
 from decentral.neighborhood import Neighborhood
 from decentral.problems.neural import NeuralProblem
 from decentral.state import Agents, Array, aligned_copy, drop_later_fields, rows, rows_of

@@ -17,14 +17,15 @@ from decentral.algorithms import reserved
 from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import compressor_of, is_auto, open_choices, with_defaults
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.autotune import climb, measured_error, modelled_choices, workload
-from decentral.autotune.choice import Choice, Origin, Source
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.plan import REFERENCE, STEP, Goal, needs_slow_reference
 from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe
 from decentral.errors import DivergedError, ProblemError
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment, auto_rounds
+from decentral.experiment.choice import Choice, Origin, Source
 from decentral.experiment.published import paper_values
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
@@ -133,7 +134,7 @@ def _take_configuration(draft: Draft) -> None:
     if estimator.name == "full":
         choice.origins["estimator"] = Origin(Source.DEFAULT)
     choice.origins |= _origins(estimator, "estimator.", {})
-    if getattr(draft.method, "form", None) == "D" and getattr(configured, "form", "D") != "D":
+    if isinstance(configured, LTADMMCC) and configured.form != "D" and draft.method.form == "D":
         choice.origins["form"] = Origin(Source.FORMULA, "the only form that tolerates lost messages and changing edges")
     if e.schedule.a:
         choice.origins[STEP] = Origin(Source.GIVEN, "by schedule.a")

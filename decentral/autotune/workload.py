@@ -31,7 +31,6 @@ from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lead import LeadFamily
 from decentral.autotune import step_sizes
-from decentral.autotune.choice import Origin, Source
 from decentral.autotune.constants import DIGITS, MAX_AGENTS, NEGLIGIBLE_VARIANCE
 from decentral.autotune.formulas import Formulas, open_values
 from decentral.autotune.plan import exceeds_one_rank, has_long_rounds, mixing_field
@@ -42,6 +41,7 @@ from decentral.estimators.sampling import by_smoothness, knows_smoothness, ticke
 from decentral.estimators.scaled import gradient_factors
 from decentral.estimators.steps import has_kernel
 from decentral.experiment import auto_rounds
+from decentral.experiment.choice import Origin, Source
 from decentral.problems.device_samples import needs_whole_batches
 
 STRETCH = 1.5

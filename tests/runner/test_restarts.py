@@ -125,7 +125,7 @@ def swinging(out: object, **tables: object) -> experiment.Experiment:
 
 
 @pytest.mark.slow
-def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypatch) -> None:
+def test_a_run_whose_error_grows_again_slows_its_reference_and_says_so(tmp_path, monkeypatch) -> None:
     """Long before the rounds that were expected, and without ever being far above its start."""
     monkeypatch.setattr(course, "STALL_WARM_UP", 10**6)  # It would otherwise be found stalled first.
     monkeypatch.setattr(steps, "choose", lambda *args: (SWINGS, 1e5, None))
@@ -133,7 +133,7 @@ def test_a_run_whose_error_grows_again_mixes_less_and_says_so(tmp_path, monkeypa
     said = told.splitlines()
     numbers = outcome.record["parameters"]
     assert outcome.status == "finished" and outcome.row["grad_norm_sq"] < 1e-2
-    assert numbers["mixing_step"] / numbers["step_size"] < 0.4 * SWINGS["mixing_step"] / SWINGS["step_size"]
+    assert numbers["reference_step"] <= SWINGS["reference_step"] / 2
     assert "has grown again" in "".join(said) and "in place of 0.0067" in said[-1] and len(set(said)) == len(said)
     longer = decentral.run(swinging(tmp_path, rounds=1510), resume=True, watch=runner.Silent())
     runs, to = read_runs(longer.folder), {"grad_norm_sq": 1e-2}
