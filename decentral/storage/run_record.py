@@ -324,7 +324,7 @@ class RunRecord(JsonObject):
 
     @property
     def shortfall(self) -> str:
-        """Why the final models may be far from a solution, as the end of a sentence about the run, or ""."""
+        """The reason why the final models may be inaccurate, or an empty string. It completes the sentence "The run ..."."""
         if self.status == "diverged" and not self.has_models:
             return "has diverged, so its final model is not a fit of the data"
         if self.target and self.status != "target":
