@@ -24,7 +24,7 @@ class RowRounds:
     """The rounds that have a row in the trace: the multiples of `every`, unless the rows thin out.
 
     Rows that thin out are `every` rounds apart too, within two limits. The distance is at most `EARLY_ROUNDS` or the share
-    `EARLY_SPACING` of the rounds so far, so that a short run ends near its target. It is at least the share `LATE_SPACING`.
+    `EARLY_SPACING` of the rounds so far, so that a short run has a curve too. It is at least the share `LATE_SPACING`.
     """
 
     every: int

@@ -11,7 +11,7 @@ from decentral.metrics.mean_model import COLUMNS
 from decentral.metrics.snapshots import room_for, saves_memory
 from decentral.problems.base import Problem
 from decentral.problems.pooled import objective
-from decentral.state import Array, aligned_empty
+from decentral.state import Agents, Array, aligned_empty
 
 if TYPE_CHECKING:
     from decentral.neighborhood import Neighborhood
@@ -63,6 +63,17 @@ class Objective:
         for at in range(0, self.problem.d, COLUMNS):
             norms += np.square(self.hood.sum(gradients[:, at : at + COLUMNS]), dtype=np.float64).sum(axis=1)
         return np.array([self.hood.sum(losses) / agents, norms / agents**2])
+
+    def gradients(self, points: Array) -> Array:
+        """Return the gradients (K, d) of the smooth part of F at points (K, d) that all ranks share. COLLECTIVE."""
+        return self.hood.sum(self.losses.evaluate(points)[1]) / self.hood.graph.n_agents
+
+    def models_of(self, x: Agents, agents: Array) -> Array:
+        """Return the models of these agents in float64 on all ranks, given those of the local agents. COLLECTIVE."""
+        is_own = self.hood.placement[agents] == self.hood.rank
+        models = np.zeros((len(agents), x.shape[1]))
+        models[is_own] = x[np.searchsorted(self.hood.agents, agents[is_own])]
+        return self.hood.sum(models)  # The other ranks add zeros.
 
     def worst(self, x: Array) -> dict[str, Array]:
         """The columns (K,) of the worst agent, for the models (K, n, d); the gap only if F* is known. COLLECTIVE."""

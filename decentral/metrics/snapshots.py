@@ -5,6 +5,7 @@ They are evaluated together, because a pass over the data for many points costs 
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -74,13 +75,25 @@ class Snapshots:
             self._copies[len(self.pending)] = x
         self.pending.append(snapshot)
 
+    def pending_models(self) -> Array:
+        """Return the pending iterates (K, n, d)."""
+        if self._copies is None:
+            return self._uncopied[None][: len(self.pending)]
+        return self._copies[: len(self.pending)]
+
+    def drop(self, rounds: Collection[int]) -> None:
+        """Remove the pending snapshots of these rounds. They must have no running statistics."""
+        kept = [index for index, snapshot in enumerate(self.pending) if snapshot.round not in rounds]
+        if self._copies is not None and len(kept) < len(self.pending):
+            self._copies[: len(kept)] = self._copies[kept]
+        self.pending = [self.pending[index] for index in kept]
+
     def flush(self) -> Array:
         """Return the pending iterates (K, n, d), which stay valid until the next `add`."""
+        x = self.pending_models()
         self.flushed = self.pending
         self.pending = []
-        if self._copies is None:
-            return self._uncopied[None]
-        return self._copies[: len(self.flushed)]
+        return x
 
     @property
     def full(self) -> bool:

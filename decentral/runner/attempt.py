@@ -160,7 +160,7 @@ class Attempt:
         for k, state in states:
             self.k, self.state = k, state
             self.training.after_round(k)
-            is_recorded = self.output.records(k)
+            is_recorded = self._takes_snapshot(k)
             if self.hood.will_send and (is_recorded or self.clock):
                 self.hood.settle()
             if self.clock:
@@ -180,6 +180,9 @@ class Attempt:
                 return ending
             since = time.perf_counter()
         return None
+
+    def _takes_snapshot(self, k: int) -> bool:
+        return self.output.records(k) or self.judge.checks.is_due(k)
 
     def _between_rounds(self, must_save: bool) -> Ending | None:
         """Hear from the other ranks if that is due, and then write the trace or a checkpoint if needed. COLLECTIVE."""
@@ -210,6 +213,10 @@ class Attempt:
         if not snapshots.pending:
             return False
         next_row = self.output.row_rounds.after(self.k)
+        if self.output.row_rounds.thins_out:
+            if not self.judge.checks.may_wait(self.k):
+                return True
+            next_row = self.k + 1
         return snapshots.full or self.judge.stopping.is_due(snapshots.pending[0].round, next_row)
 
     def _settle(self) -> None:
@@ -231,7 +238,7 @@ class Attempt:
         x = hood.take(self.state.x)
         if self.k == 0 and getattr(self.setup.method, "warm_start", False):
             x = self.setup.start  # The curves of all methods begin at x0.
-        if self.output.records(self.k):
+        if self._takes_snapshot(self.k):
             self._take_row(x)
         return x
 
@@ -315,10 +322,12 @@ class Attempt:
                 failure = self._non_finite_message()
         with self._counting("metrics"):
             self.training.exchange(at_once=True)
+            self._sift_checks()
             pending = self.metrics.flush(self.course.limit)
         if self.clock:
             for row in pending:
-                row["modelled_seconds"] = self._times.pop(row["round"])
+                row["modelled_seconds"] = self._times[row["round"]]
+            self._times.clear()
         if pending:
             latest = self.metrics.snapshots.flushed[-1]
             self._sent_by_all = Sent(pending[-1]["wire_bytes"], pending[-1]["ideal_bits"])
@@ -328,29 +337,40 @@ class Attempt:
             ending = self.judge.examine(index, row)
             if ending is None:
                 continue
-            written = valid[:index]
+            written = self._of_trace(valid[:index])
             if finite(row):
                 written.append(row)
             self._write(written, self.training.take_rows(int(row["round"])))
             if self.judge.leaves_models(ending):
-                self._end_at_row(ending, index, valid[index + 1 :], is_sound=failure is None)
+                self._end_at_row(ending, index, valid[index:], is_sound=failure is None)
             return ending
         last = self.k
         if failure:
             last = failure.round
-        self._write(valid, self.training.take_rows(last))
+        self._write(self._of_trace(valid), self.training.take_rows(last))
         if valid and self.k < self.end:
             self.metrics.shared.forget_mean()
         return failure
 
-    def _end_at_row(self, ending: Ending, index: int, later: list[Row], is_sound: bool) -> None:
-        """Take the models behind row `index` as the final ones. The state is that of the last `later` row. COLLECTIVE."""
+    def _sift_checks(self) -> None:
+        """Drop the pending checks that are known to miss the target. COLLECTIVE."""
+        snapshots = self.metrics.snapshots
+        pending = [snapshot.round for snapshot in snapshots.pending]
+        needless = self.judge.checks.sift(pending, snapshots.pending_models())
+        snapshots.drop({k for k in needless if not self.output.records(k)})
+
+    def _of_trace(self, rows: list[Row]) -> list[Row]:
+        """Leave out the checks."""
+        return [row for row in rows if self.output.records(int(row["round"]))]
+
+    def _end_at_row(self, ending: Ending, index: int, rest: list[Row], is_sound: bool) -> None:
+        """Take the models behind row `index` as the final ones. `rest` has that row and the later ones. COLLECTIVE."""
         self._final_index = index
         self.x = self.metrics.snapshots.final_models(index)
         # A run with a lower target or more patience can continue from here. After a failure, it would fail here too.
-        if ending.cause is None and is_sound and not any(self.metrics.beyond) and all(map(finite, later)):
-            if later:
-                self._later_rows = later
+        if ending.cause is None and is_sound and not any(self.metrics.beyond) and all(map(finite, rest)):
+            if self.k > ending.round:
+                self._later_rows = rest
             else:
                 self._save(keep=1)
         self.output.statistics = self.metrics.statistics.snapshot(index)
@@ -387,10 +407,11 @@ class Attempt:
                 self.watch.progress(self.k, row)
 
     def _save(self, keep: int, later: list[Row] | None = None) -> None:
-        """Write a checkpoint; `later` has the rows up to this state that are not in the trace. COLLECTIVE."""
+        """Write a checkpoint; `later` has the rows from the ending up to this state. COLLECTIVE."""
         facts = {"seconds": self.seconds, "rows": later or [], "scale": self.course.scale}
         facts["errors"] = self.course.errors.stored()
         facts["misses"] = self.course.misses.stored()
+        facts |= self.judge.checks.stored()
         if self.clock:
             facts["times"] = self.clock.timeline.done.tolist()
             facts["send_times"] = self.clock.timeline.sent.tolist()

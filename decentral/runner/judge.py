@@ -3,6 +3,7 @@
 It applies rules at three times. They are chosen once, for the kind of run:
 
     at each row of the trace       `stopping` for the target, and `health` for a failure
+    between the rows               `target_checks`, with rounds = "auto"
     after the last round           `final_checks`, which may still fail the attempt
     once the ending is certain     `findings`, which name the cause of a poor result
 
@@ -26,6 +27,7 @@ from decentral.runner.final_checks import WORSE, End
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.output import Output
 from decentral.runner.stopping import Stopping
+from decentral.runner.target_checks import OF_WORST, TargetChecks
 from decentral.storage.records import Row
 from decentral.storage.run_record import Cause
 
@@ -50,6 +52,7 @@ class Judge:
         self.has_warned = has_warned
         self.course = Course(experiment, output.setup, output.metrics, output.start)
         self.stopping = Stopping(experiment.target, output.metrics.maximized, output.metrics.objective)
+        self.checks = TargetChecks(self.course, output.row_rounds, output.start)
         self._divergence_rules: list[health.Rule] = [health.BlowUp(self.course), health.NonFinite()]
         self._progress_rules = self._choose_progress_rules()
         self._final_rules = final_checks.rules_for(experiment, output.setup)
@@ -72,15 +75,28 @@ class Judge:
             if ending := _first_ending(self._divergence_rules, index, row):
                 return ending
             if self.stopping.lacking(row):
-                row |= self.stopping.confirm(row, self.output.metrics.models_of(index))
+                row |= self._worst_at_target(index, row)
             if self.stopping.is_reached(row):
                 self._follow_best(row)
                 return Ending(Reason.TARGET_REACHED, int(row["round"]))
+            self.checks.note_miss(row)
+            if not self.output.records(int(row["round"])):
+                return None
             ending = self._check_progress(index, row)
             is_at_limit = self.experiment.has_auto_rounds and row["round"] == self.output.end
             if is_at_limit or (ending and self.leaves_models(ending)):
                 row |= self.stopping.worst(row, self.output.metrics.models_of(index))
         return ending or self._follow_best(row)
+
+    def _worst_at_target(self, index: int, row: Row) -> Row:
+        """Return the metrics of the worst agent that a row lacks, or nothing if they miss the target."""
+        found = self.checks.worst.get(int(row["round"]))
+        if found is None:
+            return self.stopping.confirm(row, self.output.metrics.models_of(index))
+        if self.stopping.is_reached({OF_WORST: found}):
+            return {OF_WORST: found}
+        self.stopping.suspected = {OF_WORST: found}
+        return {}
 
     def _check_progress(self, index: int, row: Row) -> Ending | None:
         if self.experiment.has_auto_rounds and int(row["round"]) not in self.output.row_rounds:
@@ -176,6 +192,8 @@ class Judge:
                 ending = task_faults.with_true_cause(ending, output.setup)
         if ending.reason in (Reason.AGENTS_LOST, Reason.INTERRUPTED):
             return ending
+        if ending.reason is Reason.TARGET_REACHED and output.row_rounds.thins_out:
+            output.record.last_miss = self.checks.approach.last_miss
         entry = output.attempts[-1]
         if ending.reason in STALLS and self.course.errors:
             entry.least_error = self.course.errors.least

@@ -75,6 +75,8 @@ def earlier_ending(stored: StoredRun, checkpoint: Checkpoint, resolved: Resolved
     if not e.target and not needs_patience:
         return ""
     rows = stored_rows(checkpoint, last, resolved.row_rounds)
+    if resolved.thins_out:  # The target may have been met between two of these rows.
+        rows = stored_rows(checkpoint, last, RowRounds(1))
     missing = [k for k in resolved.row_rounds.before(last) if k >= changed_at and k not in rows]
     if missing and not e.record.adaptive:  # A default of record.every follows the length, and must not cost the run.
         return f"its trace has no row for round {missing[0]}, where this run may stop (its record.every is {every})"

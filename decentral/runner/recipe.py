@@ -44,7 +44,7 @@ def choice(e: Experiment, setup: Setup) -> str:
     elif estimator.name == "full":
         text += " on all samples"
     if setup.resolved.thins_out:
-        text += f"; rows up to {setup.resolved.every} rounds or {LATE_SPACING:.0%} apart"
+        text += f"; rows up to {setup.resolved.every} rounds or {LATE_SPACING:.0%} apart, with checks between"
     return text
 
 

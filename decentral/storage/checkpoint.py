@@ -99,6 +99,7 @@ class Checkpoint(Struct, eq=False):
         saturated: The number of entries of messages that were clipped.
         vectors: The number of vectors exchanged with each neighbor.
         scale, errors, misses: The values of `runner.course.Course`.
+        approach, gradient_bound: What `runner.target_checks.TargetChecks` has stored.
         rows: The last rows of the trace, if a target ended the run a few rounds before this state.
         origin: The digest that the function `origin` returns.
         version: The version of decentral that wrote the checkpoint.
@@ -169,6 +170,8 @@ class Checkpoint(Struct, eq=False):
     plan: str = ""
     is_rough: bool = False
     misses: list[tuple[int, float, float]] = field(default_factory=list)
+    approach: dict[str, Any] = field(default_factory=dict)
+    gradient_bound: Array | None = None
 
     def save(self, path: Path, best: Mapping[str, Array] | None = None) -> None:
         """Write the file of rank 0, with the arrays `best` of best.npz. The `parts` of the other ranks must already exist."""
@@ -179,6 +182,8 @@ class Checkpoint(Struct, eq=False):
         facts["lost"] = [loss.content for loss in self.lost]
         facts["attempts"] = [attempt.content for attempt in self.attempts]
         arrays = {"facts": np.array(json.dumps(facts)), **{name: getattr(self, name) for name in OF_AGENTS}}
+        if self.gradient_bound is not None:
+            arrays["gradient_bound"] = self.gradient_bound
         arrays |= {f"best.{name}": array for name, array in (best or {}).items()}
         save_arrays(path, arrays | {f"state.{name}": rows for name, rows in self.arrays.items()})
 
@@ -264,6 +269,8 @@ class Checkpoint(Struct, eq=False):
             facts["lost"] = [Loss.of(loss) for loss in facts.get("lost", ())]
             facts["attempts"] = [AttemptEntry.of(attempt) for attempt in facts.get("attempts", ())]
             found = cls(**facts, **{name: file[name] for name in OF_AGENTS if name in file}, path=path)
+            if "gradient_bound" in file:
+                found.gradient_bound = file["gradient_bound"]
             counts = {"arcs": found.degrees, "samples": found.sizes}
             files, each = [file, *parts], np.ones_like(found.ranks)
             found.arrays = {
@@ -281,7 +288,7 @@ FACTS = (
     "round", "seconds", "wire_bytes", "ideal_bits", "transport_bytes", "saturated", "vectors", "down_bytes", "parameters", "kinds",
     "scale", "rows", "origin", "version", "data", "lost", "first", "expected", "errors", "restart", "parts", "begun_by", "attempts",
     "first_reader", "reader", "times", "send_times", "overhead_bytes", "training", "hosts", "earlier_times", "plan", "is_rough",
-    "misses",
+    "misses", "approach",
 )  # fmt: skip
 OF_AGENTS = ("evaluations", "sizes", "degrees", "ranks")
 

@@ -149,12 +149,14 @@ def test_a_run_with_rare_rows_computes_no_round_past_its_target(tmp_path, monkey
 
 
 def test_many_agents_are_evaluated_only_to_confirm_the_target(tmp_path, monkeypatch):
-    points, at = [], Objective.at
+    points, at, gradients = [], Objective.at, Objective.gradients
     monkeypatch.setattr(Objective, "at", lambda self, x: points.append(len(x)) or at(self, x))
+    monkeypatch.setattr(Objective, "gradients", lambda self, x: points.append(len(x)) or gradients(self, x))
     outcome = decentral.run(job(tmp_path, graph="torus:8x8", data=(X, Y), l2=0.001))
     rows = len(outcome.trace["round"])
     assert outcome.status == "target" and 8 < rows < outcome.rounds / 8
-    assert 64 < sum(points) < 2 * rows + 2 * 64
+    assert 63 <= sum(count for count in points if count > 1) < 2 * 64
+    assert points.count(1) <= 3 * rows  # the mean model, a suspect, and a direction of the bound
 
 
 def test_comparisons_have_curves_and_state_their_resolution(tmp_path):
