@@ -159,7 +159,8 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     given |= dict(_leaves(study.cases[0])) if study.cases else {}
     missing = given.keys() - dict(_leaves(base)).keys()
     needed = [(key, given[key]) for key in ("rounds", "epochs", "algorithm", "algorithm.name") if key in missing]
-    first = parse(base, [*needed, *file_overrides, ("name", study.name or tables.get("name") or path.stem), *overrides])
+    study_name = study.name or tables.get("name") or path.stem
+    first = _draft(base, [*needed, *file_overrides, ("name", study_name), *overrides])
     if isinstance(study.seeds, int) and study.seeds < 1 or not study.seeds:
         raise ConfigError(f"study.seeds = {study.seeds}: give a count of at least 1, or a list of seeds")
     seeds = list(range(first.seed, first.seed + study.seeds)) if isinstance(study.seeds, int) else study.seeds
@@ -171,15 +172,15 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     for seed, (written, taken) in itertools.product(seeds, combinations):
         varied = {"seed": seed, **taken}
         changes = [*file_overrides, *overrides, *varied.items()]
-        experiment = parse(base, changes, first.name)
-        method = short_name(experiment.algorithm["name"])
-        if method in study.methods:
-            own = _own_keys(study.methods[method])
-            experiment = parse(base, [*changes, *own.items()], first.name)
-            varied |= own
+        own = {}
+        if study.methods:
+            method = short_name(_draft(base, changes).algorithm["name"])
+            own = _own_keys(study.methods.get(method, {}))
+        experiment = parse(base, [*changes, *own.items()], first.name)
+        varied |= own
         if study.samples_per_round:
             experiment = with_samples(experiment, study.samples_per_round, "study.samples_per_round")
-        name = varied.pop("name", method)
+        name = varied.pop("name", short_name(experiment.algorithm["name"]))
         experiment = replace(experiment, name=name, out=str(first.folder.parent / first.name))
         # an uncompressed method is the same for all bits
         runs.setdefault(experiment.digest, Planned(varied, experiment, len(runs)))
@@ -196,6 +197,13 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     adds_seeds = "seed" in overridden or ("study.seeds" in overridden and isinstance(study.seeds, list))
     folder = first.folder.parent / first.name
     return Study(folder, ordered, notes_on(dropped), study.samples_per_round, tuning, adds_seeds=adds_seeds)
+
+
+def _draft(base: dict[str, Any], overrides: Sequence[Override]) -> Experiment:
+    """Parse a configuration that later keys may still change. Whether rounds = "auto" applies to it is left open."""
+    if _shared_tables(base, overrides).get("rounds") == "auto":
+        overrides = [*overrides, ("rounds", 1), ("record.every", 1)]
+    return parse(base, overrides)
 
 
 def _base_file(folder: Path, base: str) -> Path:
