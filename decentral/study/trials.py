@@ -4,6 +4,7 @@ Each trial is a run with its own folder. The first uses the configured step size
 or divide one step size of the best trial by a factor, which shrinks when no trial improves. While all trials diverge or fail,
 the search has no direction, so it divides the step size by powers of ten instead. If other keys are varied too, up to
 half of the trials go to them, with "auto" step sizes. Their combinations are enumerated if they fit, and else Optuna proposes them.
+With rounds = "auto", `complete_runs` replaces the pattern search.
 
 Processes on any number of machines share the trials through Optuna's journal, which lies beside the run folders. The process that
 holds the lock of a trial runs it. If it is killed, the lock is released and the trial resumes from its last checkpoint.
@@ -95,8 +96,6 @@ class Tuning:
     """The trials of one method."""
 
     def __init__(self, e: Experiment, method: str, trials: int, goal: str, alone: bool, prices: Prices = (None, None)):
-        if e.has_auto_rounds:
-            raise ConfigError('rounds = "auto": the trials of a tuning need a limit, so give a number of rounds')
         self.given, self.trials, self.goal, self.prices = e, trials, goal, prices
         network, t_g = prices
         self.options = [f"{flag}={one}" for flag, one in (("--network", network), ("--t-g", t_g)) if one is not None]
@@ -213,7 +212,8 @@ class Tuning:
                 self.key = f"{self.name}-{crc32(json.dumps(identity).encode()):08x}"
                 self.study = self.optuna.create_study(storage=storage, study_name=self.key, load_if_exists=True)
             if "start" not in self.study.user_attrs:
-                self.study.set_user_attr("start", formats.stamp("tuning journal") | self._start())
+                start = self._start(prepared_on_cpu(self.base))
+                self.study.set_user_attr("start", formats.stamp("tuning journal") | start)
             formats.check("tuning journal", self.study.user_attrs["start"], self.folder / "journal.log")
         except OSError as error:
             raise unwritable(self.folder, error) from None
@@ -236,17 +236,11 @@ class Tuning:
         finally:
             turn.release()
 
-    def _start(self) -> dict[str, Any]:
+    def _start(self, prepared: Setup) -> dict[str, Any]:
         """Return the journal's first entry: the initial step sizes, the search space, and the method's table."""
-        # on the CPU, because workers are forked later, and CUDA fails in the fork of a process that has used it
-        on_cpu = replace(self.base, device="cpu")
-        try:
-            prepared = setup(on_cpu, ranks=Ranks(), optimum=False)
-        except Exception:  # A user's method may fail in the search of "auto". Any other error occurs again.
-            prepared = setup(on_cpu, ranks=Ranks(), optimum=False, formulas=True)
         numbers = prepared.parameters
-        steps = self._step_sizes(prepared)
-        configured = flat(self.base.table()) | {f"algorithm.{k}": v for k, v in numbers.items()}
+        steps = self._searched_values(prepared)
+        configured = flat(self.base.table()) | flat({"algorithm": numbers})
         space = {path: _range(self.optuna.distributions, path, text, configured) for path, text in self.varied.items()}
         if not steps and not space:
             ranges = [f"{k}={v / 10:g}..{v * 10:g}" for k, v in numbers.items() if isinstance(v, float) and v > 0]
@@ -264,8 +258,8 @@ class Tuning:
             "left": [path for path in floats if path not in steps | space],
         }
 
-    def _step_sizes(self, prepared: Setup) -> dict[str, float]:
-        """Return the initial value of each step size that the pattern search moves, by its key."""
+    def _searched_values(self, prepared: Setup) -> dict[str, Any]:
+        """Return the initial value of each key that the search moves."""
         names = ["step_size", *(name for name in SINGLE if self.base.algorithm.get(name) == "auto")]
         if self.base.published and not prepared.method.relaxed:
             names = [name for name in names if name != "relaxation"]
@@ -283,11 +277,6 @@ class Tuning:
         done = self.done()
         held = [one for one in done.values() if not one.get("lucky") and one["reached"] >= done.get(0, one)["reached"]]
         candidates = [one for one in held if one["cost"] < DIVERGED] or done.values()
-
-        def rank(trial: Trial) -> tuple[bool, bool, float]:
-            missed = not trial["reached"]
-            return missed, missed and _overshoots(trial), trial["cost"]
-
         return min(candidates, key=rank)
 
     @property
@@ -325,7 +314,11 @@ class Tuning:
         chosen = trial["set"] | trial["steps"] | {path: step * factor}
         if not self._allowed(chosen):
             return trial
-        return {"set": chosen}
+        return trial | {"set": chosen}
+
+    def _whole(self, trial: Trial) -> Experiment:
+        """The configuration of a trial that is not cut short."""
+        return self.configured(trial)
 
     def _beyond_target(self, trial: Trial) -> Experiment:
         e = self.configured({"set": trial["set"] | trial["steps"]})  # "auto" may have others without the target
@@ -336,7 +329,7 @@ class Tuning:
         return replace(e, **keys)
 
     def _with_other_seeds(self, trial: Trial) -> list[Experiment]:
-        return [replace(self.configured(trial), seed=self.base.seed + k) for k in OTHER_SEEDS]
+        return [replace(self._whole(trial), seed=self.base.seed + k) for k in OTHER_SEEDS]
 
     def confirm(self) -> None:
         """Validate the best trial, and then the next best, until one passes.
@@ -375,7 +368,7 @@ class Tuning:
                 cut = [n for n, one in known.items() if self._cut_short(one) and (one == best or best.get("lucky"))]
                 if cut:
                     n = min(cut, key=lambda n: known[n]["cost"])
-                    result = self._judged(ran(self.configured(known[n])))
+                    result = self._judged(ran(self._whole(known[n])))
                     self.study.set_user_attr(str(n), known[n] | result | {"whole": True})
                 elif "lucky" in best:
                     return
@@ -416,6 +409,11 @@ class Tuning:
         enough = max(2 * listed, self.trials + len(left))
         note = f"{len(left)} of {listed} combinations of --vary were not tried; --trials {enough} tries them"
         return note if left else ""
+
+    @property
+    def remarks(self) -> list[str]:
+        """Notes for the summary on how the trials ended."""
+        return []
 
     @property
     def values(self) -> dict[str, Any]:
@@ -466,7 +464,12 @@ class Tuning:
     @property
     def has_direction(self) -> bool:
         """Whether the pattern search has a trial to start from. Until then, each step of it waits for the one before."""
-        return not all(_overshoots(trial) for trial in self.done().values())
+        return not all(overshoots(trial) for trial in self.done().values())
+
+    @property
+    def is_parallel(self) -> bool:
+        """Whether the next trial can start before the earlier ones have ended."""
+        return self.has_direction
 
     def run(self, n: int) -> bool:
         """Run or resume trial n, or retry it if it failed. Return False if it must wait for another process."""
@@ -486,17 +489,15 @@ class Tuning:
                 return False
             if "cost" in trial and "failure" not in trial:  # another process has just finished it
                 return True
-            trial = {key: trial[key] for key in ("trial", "set", "rounds") if key in trial}
-            e = self.configured(trial)
-            if not self.runs_whole:
-                e = replace(e, rounds=trial["rounds"])
-            run = ran(e)
+            trial = {key: trial[key] for key in ("trial", "set", "rounds", "budget", "move") if key in trial}
+            run, result = self._execute(trial)
             if n == 0 and run.refused:  # a fault of the arguments, such as a goal that the task does not measure
                 raise ConfigError(run.run_record.why)
-            trial |= self._judged(run)
+            trial |= result
+            used = flat({"algorithm": run.run_record.parameters})
             # A run that failed in its set-up has recorded no parameters.
             trial["steps"] = {
-                path: run.run_record.parameters.get(path.partition(".")[2], trial["set"].get(path, initial))
+                path: used.get(path, trial["set"].get(path, initial))
                 for path, initial in self.study.user_attrs["start"]["steps"].items()
             }
             if "trial" in trial:
@@ -506,12 +507,25 @@ class Tuning:
         finally:
             lock.release()
 
-    def _propose(self, n: int) -> Trial | None:
-        """Choose the overrides and the limit of rounds of trial n, and store them. Trial 0 has no overrides.
+    def _execute(self, trial: Trial) -> tuple[Run, Trial]:
+        """Run a trial up to its limit. Return the run, and the fields of its result."""
+        e = self.configured(trial)
+        if not self.runs_whole:
+            e = replace(e, rounds=trial["rounds"])
+        run = ran(e)
+        return run, self._judged(run)
 
-        Return None if the choice needs the results of earlier trials that have not ended.
-        """
-        start, trial = self.study.user_attrs["start"], Trial()
+    def _propose(self, n: int) -> Trial | None:
+        """Choose trial n and store it. Return None if the choice needs the results of trials that have not ended."""
+        trial = self._new_trial(n)
+        if trial is not None:
+            self.study.set_user_attr(str(n), trial)
+        return trial
+
+    def _varied_values(self, n: int) -> Trial:
+        """Return trial n with its values of the keys in `vary`. It has no overrides if it is the first, or a step of the search."""
+        start = self.study.user_attrs["start"]
+        trial: Trial = {"set": {}}
         listed, left = self._combinations()
         # few combinations are enumerated: random draws would repeat some and miss others
         few = 0 < listed <= (self.trials / 2 if start["steps"] else self.trials)
@@ -528,17 +542,21 @@ class Tuning:
             trial = {"trial": asked.number, "set": asked.params}
         if n == 0:
             trial["set"] = {}
-        elif not trial.get("set"):
+        return trial
+
+    def _new_trial(self, n: int) -> Trial | None:
+        """Return the overrides and the limit of rounds of trial n, or None if it must wait."""
+        trial = self._varied_values(n)
+        if n > 0 and not trial["set"]:
             if not self.has_direction and not self.done().keys() >= set(range(n)):
                 return None
-            trial["set"] = self._next_step_sizes(start)
+            trial["set"] = self._next_step_sizes(self.study.user_attrs["start"])
         trial["rounds"] = self.base.rounds
         if not self.varied and self.goal in COST_GOALS:  # a trial that needs more rounds than the best cannot win
             needed = [other["rounds"] for other in self.done().values() if other["reached"]]
             if needed and not self.done().get(0, {}).get("reached", True):
                 needed = [2 * min(needed)]  # but it may replace a winner without a margin
             trial["rounds"] = min([*needed, self.base.rounds])
-        self.study.set_user_attr(str(n), trial)
         return trial
 
     def _combinations(self) -> tuple[int, list[dict[str, Any]]]:
@@ -557,7 +575,7 @@ class Tuning:
         tried = [trial["set"] for n, trial in self.study.user_attrs.items() if n.isdecimal()]
         if not self.has_direction:
             initial = self._capped(start["steps"])
-            for smaller in _retreats(initial):
+            for smaller in retreats(initial):
                 chosen = best["set"] | initial | smaller
                 is_new = not any((initial | smaller).items() <= one.items() for one in tried)
                 if is_new and self._allowed(chosen):
@@ -590,7 +608,22 @@ class Tuning:
             return False
 
 
-def _retreats(steps: Mapping[str, float]) -> Iterator[dict[str, float]]:
+def prepared_on_cpu(e: Experiment) -> Setup:
+    """Set a run up on the CPU. Workers are forked later, and CUDA fails in the fork of a process that has used it."""
+    on_cpu = replace(e, device="cpu")
+    try:
+        return setup(on_cpu, ranks=Ranks(), optimum=False)
+    except Exception:  # A user's method may fail in the search of "auto". Any other error occurs again.
+        return setup(on_cpu, ranks=Ranks(), optimum=False, formulas=True)
+
+
+def rank(trial: Trial) -> tuple[bool, bool, float]:
+    """The key that sorts trials from the best to the worst."""
+    missed = not trial["reached"]
+    return missed, missed and overshoots(trial), trial["cost"]
+
+
+def retreats(steps: Mapping[str, float]) -> Iterator[dict[str, float]]:
     """Yield ever smaller values: of each key alone, since any may be the unstable one, and then of all together."""
     for divisor in RETREATS:
         smaller = {path: float(f"{value / divisor:.4g}") for path, value in steps.items()}
@@ -669,7 +702,7 @@ def _has_grown(run: Run, metric: str) -> bool:
     return bool(values.size and values[-1] > values[0])
 
 
-def _overshoots(trial: Trial) -> bool:
+def overshoots(trial: Trial) -> bool:
     """Whether the step sizes of a trial may be far too long: it diverged, failed, or ended worse than it began."""
     return bool(trial["cost"] >= DIVERGED or trial.get("grew"))
 

@@ -28,6 +28,7 @@ from decentral.report.runs import TUNED, Run, cost_in_words, is_of_task
 from decentral.report.targets import direction_notes
 from decentral.report.tuned import COST_GOALS
 from decentral.storage.folder import write_text
+from decentral.study.complete_runs import CompleteRuns
 from decentral.study.grid import MOST_RUNS
 from decentral.study.trials import DIVERGED, VALIDATION_RUNS, Prices, Trial, Tuning, is_running, ran
 from decentral.study.workers import take_turn, warn_of_reuse, worker
@@ -73,6 +74,8 @@ def tune(
 ) -> list[Tuning]:
     """Run the unfinished trials of each method, to find the step sizes that are best for the goal.
 
+    With rounds = "auto", the trials also vary the batch and the local steps, and the goal must be a cost.
+
     Args:
         experiment: The configuration that all trials start from.
         methods: Names of methods, or "file.py:Class". The default is the method of the experiment.
@@ -110,7 +113,7 @@ def tune(
     if printer is None and not join:  # The command prints these notes below its table.
         with logs.listening(logs.to_warnings):
             for tuning in tunings:
-                for note in failure_notes(tuning):
+                for note in _failures(tuning):
                     log.warning(f"{tuning.name}: {note}")
     return tunings
 
@@ -129,11 +132,17 @@ def prepare(cases: list[tuple[Experiment, str]], search: Search, workers: int, j
     for name, given, least in (("trials", trials, 1), ("workers", workers, 0), ("samples_per_round", samples, 0)):
         if given < least:
             raise ConfigError(f"{name} = {given}: give an integer, at least {least}")
-    workers = workers or _default_workers(Tuning(*cases[0], trials, goal, True, search.prices))
+    workers = workers or _default_workers(_tuning(*cases[0], trials, goal, True, search.prices))
     alone = workers == 1 and not join and launched() <= 1
-    tunings = [Tuning(case, method, trials, goal, alone, search.prices) for case, method in cases]
+    tunings = [_tuning(case, method, trials, goal, alone, search.prices) for case, method in cases]
     _set_search_space(tunings, search.vary, samples)
     return tunings, workers
+
+
+def _tuning(e: Experiment, method: str, trials: int, goal: str, alone: bool, prices: Prices) -> Tuning:
+    if e.has_auto_rounds:
+        return CompleteRuns(e, method, trials, goal, alone, prices)
+    return Tuning(e, method, trials, goal, alone, prices)
 
 
 def run_trials(tunings: list[Tuning], workers: int, join: bool, printer: Progress | None) -> None:
@@ -181,6 +190,12 @@ def run_trials(tunings: list[Tuning], workers: int, join: bool, printer: Progres
 
 
 def failure_notes(tuning: Tuning) -> Iterator[str]:
+    """Yield the summary's notes on the trials that failed or were cut off."""
+    yield from _failures(tuning)
+    yield from tuning.remarks
+
+
+def _failures(tuning: Tuning) -> Iterator[str]:
     """Yield notes on the trials that raised an error, and on a search in which no trial was stable."""
     errors = list(tuning.failures.values())
     if errors:
@@ -236,7 +251,7 @@ def _work(tunings: list[Tuning], trials: int, join: bool, printer: Progress | No
         printer.count(done(), _total_runs(tunings), "run")
     while done() < trials * len(tunings):
         has_run = False
-        may_leave = join and all(tuning.has_direction or len(tuning.done()) == trials for tuning in tunings)
+        may_leave = join and all(tuning.is_parallel or len(tuning.done()) == trials for tuning in tunings)
         for n in range(trials):
             for tuning in tunings:
                 if join and os.getppid() != parent:  # the parent was killed

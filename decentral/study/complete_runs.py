@@ -1,0 +1,271 @@
+"""The trials that tune a method with rounds = "auto".
+
+The first trial is the configuration itself. Each further one makes one of the `moves` from the best trial so far. It has numbers
+for all step sizes, so it cannot restart with others, and `max_rounds` cuts it off once it has cost as much as that best trial.
+A trial waits for all earlier ones of its method, so the result does not depend on the number of processes.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import Any
+
+from msgspec.structs import replace
+
+from decentral.algorithms.base import local_steps_of
+from decentral.autotune.step_sizes import SINGLE
+from decentral.autotune.workload import MOST_COMPILED_STEPS
+from decentral.errors import ConfigError
+from decentral.experiment import Experiment
+from decentral.experiment.samples import local_steps_key
+from decentral.loop import Setup
+from decentral.problems.device_samples import needs_whole_batches
+from decentral.report.comparison import priced
+from decentral.report.runs import Run, flat
+from decentral.report.tuned import COST_GOALS
+from decentral.storage.run_record import Cause
+from decentral.study.moves import BATCH, LOCAL_STEPS, STEP_SIZE, Move, Moves
+from decentral.study.trials import BEYOND, Prices, Trial, Tuning, overshoots, prepared_on_cpu, ran, rank, retreats
+
+MOST_ROUNDS = 100_000
+"""The limit of a trial while none has reached the target, unless the configuration has `max_rounds`."""
+TIGHTER = 1e-4
+"""The run that validates a trial beyond its target ends early once it has reached this multiple of the target."""
+LEAST_EXTENSION = 1.05
+"""The least factor on the rounds of a trial that has used up its rounds but not its budget."""
+PER_ROUND_GOALS = ("rounds", "bytes")
+"""The goals that do not count the samples of a round."""
+
+
+class CompleteRuns(Tuning):
+    """The trials of one method with rounds = "auto".
+
+    Their entries in the journal have further fields. "budget" is the cost at which a trial is cut off, and "cut" says whether
+    it was. "move" has the number of the trial that it started from, the direction, and the logarithm of the factor.
+    "restarts" counts those of its run, which only the first trial can have.
+    """
+
+    def __init__(self, e: Experiment, method: str, trials: int, goal: str, alone: bool, prices: Prices = (None, None)):
+        if goal not in COST_GOALS:
+            raise ConfigError(
+                f'the goal "{goal}" is a value after the last round, and rounds = "auto" ends at the target: '
+                "tune for rounds, bytes, gradients or seconds, or give a number of rounds"
+            )
+        super().__init__(e, method, trials, goal, alone, prices)
+
+    def _start(self, prepared: Setup) -> dict[str, Any]:
+        start = super()._start(prepared)
+        start["algorithm"] = self.base.algorithm  # With its local steps as a number, a run would choose another batch.
+        if "compressor" in prepared.parameters:
+            start["algorithm"] = self.base.algorithm | {"compressor": prepared.parameters["compressor"]}
+        start["largest_batch"] = int(prepared.problem.sizes.max())
+        if needs_whole_batches(prepared.oracle.problem):
+            start["largest_batch"] = int(prepared.problem.sizes.min())
+        return start
+
+    def _searched_values(self, prepared: Setup) -> dict[str, Any]:
+        values = super()._searched_values(prepared)
+        if not prepared.method.relaxed:
+            values.pop("algorithm.relaxation", None)
+        used = flat({"algorithm": prepared.parameters})
+        steps_key = local_steps_key(self.base)
+        if steps_key == "algorithm.probability" or (steps_key and local_steps_of(prepared.method) > 1):
+            values[steps_key] = used[steps_key]
+        if isinstance(used.get(BATCH), int):
+            values[BATCH] = used[BATCH]
+        return {path: value for path, value in values.items() if path not in self.varied}
+
+    @property
+    def is_parallel(self) -> bool:
+        return False
+
+    @property
+    def values(self) -> dict[str, Any]:
+        searched = [*self.best["steps"], *self.varied]
+        return {path: value for path, value in super().values.items() if path in searched}
+
+    @property
+    def remarks(self) -> list[str]:
+        trials = self.done()
+        cut = sum(trial.get("cut", False) for trial in trials.values())
+        remarks = [f"{cut} of {self.trials} trials were cut off at the cost of the best one before them"]
+        if trials[0].get("restarts"):
+            remarks.append("the untuned run restarted with other step sizes, and its cost is that of one attempt")
+        return remarks
+
+    def configured(self, trial: Trial) -> Experiment:
+        """The configuration of a trial. Only the first leaves step sizes on "auto", which would allow restarts."""
+        if not trial["set"]:
+            return super().configured(trial)
+        unused = {}
+        if self.base.algorithm.get("relaxation") == "auto":  # If the method uses it, the trial has a value.
+            unused["algorithm.relaxation"] = 0.5
+        return super().configured({"set": unused | trial["set"]})
+
+    def _new_trial(self, n: int) -> Trial | None:
+        done = self.done()
+        if not done.keys() >= set(range(n)):
+            return None
+        trial = self._varied_values(n)
+        if n == 0:
+            return trial | {"rounds": self._most_rounds}
+        best = self.best
+        if trial["set"]:
+            trial["set"] = self._automatic(trial["set"]) | trial["set"]
+        elif overshoots(best):
+            trial["set"] = self._retreat(best)
+        else:
+            trial |= self._next_move(best)
+        if not best["reached"]:
+            return trial | {"rounds": self._most_rounds}
+        return trial | {"budget": best["cost"], "rounds": self._within_limit(self._affordable_rounds(trial, best))}
+
+    @property
+    def _most_rounds(self) -> int:
+        return self.base.max_rounds or MOST_ROUNDS
+
+    def _within_limit(self, rounds: float) -> int:
+        return max(1, math.ceil(min(rounds, self.base.max_rounds or math.inf)))
+
+    def _affordable_rounds(self, trial: Trial, best: Trial) -> float:
+        """Return the rounds in which a trial costs as much as the best. If they are too few, `_execute` adds more."""
+        rounds: int = best["rounds"]
+        if self.goal in PER_ROUND_GOALS:
+            return rounds
+        own = self.study.user_attrs["start"]["own"]
+        ratio = _samples(own | best["set"] | best["steps"]) / _samples(own | trial["set"])
+        if self.goal == "gradients":
+            return rounds * ratio
+        return rounds * min(ratio, 1)  # The messages take time too.
+
+    def _execute(self, trial: Trial) -> tuple[Run, Trial]:
+        rounds = trial["rounds"]
+        is_cut = False
+        while True:
+            run = ran(replace(self.configured(trial), max_rounds=rounds))
+            if "budget" not in trial or run.run_record.cause != Cause.ROUND_LIMIT:
+                break
+            spent = self._spent(run)
+            is_cut = spent >= trial["budget"]
+            if is_cut or not spent > 0 or rounds == self.base.max_rounds:
+                break
+            rounds = self._within_limit(rounds * max(trial["budget"] / spent, LEAST_EXTENSION))
+        restarts = max((attempt.restart for attempt in run.run_record.attempts), default=0)
+        return run, self._judged(run) | {"cut": is_cut, "restarts": restarts}
+
+    def _spent(self, run: Run) -> float:
+        cost = self.cost
+        if cost == "bytes":
+            cost = "bytes_per_agent"
+        return float(priced(run, *self.prices)[0].along(cost)[-1])
+
+    def _automatic(self, given: dict[str, Any]) -> dict[str, Any]:
+        """Return the values that a run with the given ones chooses for the searched keys."""
+        initial = self.study.user_attrs["start"]["steps"]
+        try:
+            parameters = prepared_on_cpu(super().configured({"set": given})).parameters
+        except Exception:  # The trial meets the same error, and records it.
+            return dict(initial)
+        chosen = flat({"algorithm": parameters})
+        return {path: chosen.get(path, value) for path, value in initial.items()}
+
+    def _is_new(self, chosen: dict[str, Any]) -> bool:
+        return all(chosen != trial["set"] | trial["steps"] for trial in self.done().values())
+
+    def _retreat(self, best: Trial) -> dict[str, Any]:
+        """Return the next values with smaller step sizes than the first trial, for the case that all trials overshoot."""
+        first = self.done()[0]["steps"]
+        step_sizes = {path: value for path, value in first.items() if path not in (LOCAL_STEPS, BATCH)}
+        for smaller in retreats(step_sizes):
+            chosen: dict[str, Any] = best["set"] | first | smaller
+            if self._is_new(chosen) and self._allowed(chosen):
+                return chosen
+        return dict(best["set"] | first)
+
+    def _next_move(self, best: Trial) -> Trial:
+        """Return the fields "set" and "move" of the next trial. If no move is left, the best trial is repeated."""
+        origin = next(n for n, trial in self.done().items() if trial == best)
+        values = best["set"] | best["steps"]
+        for move, chosen in self._neighbors(values):
+            if self._is_new(chosen) and self._allowed(chosen):
+                step = math.log(chosen[move.key] / values[move.key])
+                return {"set": chosen, "move": [origin, move.direction, step]}
+        return {"set": values}
+
+    def _neighbors(self, values: dict[str, Any]) -> Iterator[tuple[Move, dict[str, Any]]]:
+        """Yield the values after each move, the most promising first."""
+        for move, factor in self._moves().candidates():
+            moved = self._multiplied(values, move.key, factor)
+            if moved == values:
+                continue
+            if move.follower:
+                moved = self._multiplied(moved, move.follower, (moved[move.key] / values[move.key]) ** move.power)
+            yield move, self._adapted(values, moved)
+
+    def _moves(self) -> Moves:
+        """Return the moves with what the finished trials have shown."""
+        done = self.done()
+        moves = Moves(self.study.user_attrs["start"]["steps"], is_work_free=self.goal in PER_ROUND_GOALS)
+        for trial in done.values():
+            if "move" in trial:
+                origin, direction, step = trial["move"]
+                moves.learn(direction, step, _change(done[origin], trial))
+        return moves
+
+    def _multiplied(self, values: dict[str, Any], path: str, factor: float) -> dict[str, Any]:
+        """Return the values with one of them multiplied, as far as its range allows."""
+        value = values[path] * factor
+        if path == BATCH:
+            value = min(max(round(value), 1), self.study.user_attrs["start"]["largest_batch"])
+        elif path == LOCAL_STEPS:
+            value = min(max(round(value), 2), MOST_COMPILED_STEPS)
+        else:
+            value = float(f"{value:.4g}")
+        return self._capped(values | {path: value})
+
+    def _adapted(self, before: dict[str, Any], after: dict[str, Any]) -> dict[str, Any]:
+        """With local steps, let the other step sizes follow a new round as their automatic values do."""
+        others = [f"algorithm.{name}" for name in SINGLE]
+        others = [path for path in others if path in self.study.user_attrs["start"]["steps"]]
+        is_same_round = all(before.get(path) == after.get(path) for path in (STEP_SIZE, LOCAL_STEPS))
+        if is_same_round or not others or after.get(LOCAL_STEPS, 1) == 1:
+            return after
+        old = self._automatic({path: value for path, value in before.items() if path not in others})
+        new = self._automatic({path: value for path, value in after.items() if path not in others})
+        for path in others:
+            if old[path] and new[path] != old[path]:
+                after = self._multiplied(after, path, new[path] / old[path])
+        return after
+
+    def _whole(self, trial: Trial) -> Experiment:
+        """The configuration of a trial with several times the rounds that it has run."""
+        rounds = self._within_limit(BEYOND * trial["rounds"])
+        if trial.get("restarts") or not (trial.get("reached", True) or trial.get("cut")):
+            rounds = self._most_rounds
+        return replace(self.configured(trial), max_rounds=rounds)
+
+    def _beyond_target(self, trial: Trial) -> Experiment:
+        e = self._whole(trial | {"set": trial["set"] | trial["steps"], "restarts": 0})
+        record = replace(e.record, metrics=list(dict.fromkeys([*e.record.metrics, *e.target])))
+        return replace(e, target={metric: TIGHTER * level for metric, level in e.target.items()}, record=record)
+
+    def _cut_short(self, trial: Trial) -> bool:
+        return trial.get("cut", False) and "whole" not in trial
+
+
+def _samples(values: dict[str, Any]) -> float:
+    """The samples of a round, up to a factor that all trials share."""
+    return float(values.get(LOCAL_STEPS, 1) * values.get(BATCH, 1))
+
+
+def _change(origin: Trial, trial: Trial) -> float:
+    """Return the logarithm of the ratio of two trials' costs. That of a trial that was cut off is extrapolated."""
+    if overshoots(trial) or (origin["reached"] and not trial["reached"] and not trial["cut"]):
+        return math.inf
+    if not origin["cost"] or not trial["cost"]:
+        return 0.0
+    change = abs(math.log(trial["cost"] / origin["cost"]))
+    if rank(trial) < rank(origin):
+        return -change
+    return change
