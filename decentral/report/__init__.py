@@ -116,7 +116,8 @@ def report(
     images = []
     for picture in pictures:
         png = figures.render(picture.figure)
-        images.append((picture.name, picture.caption, figures.without_footnotes(picture.figure, png)))
+        caption = " ".join([picture.caption, *(note.line for note in picture.notes)])
+        images.append((picture.name, caption, figures.without_footnotes(picture.figure, png)))
         if not titles:
             picture.figure.suptitle("").set_in_layout(False)
             if picture.name.startswith("graph"):

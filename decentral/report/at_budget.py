@@ -11,10 +11,11 @@ from functools import cache, partial
 import numpy as np
 
 from decentral.errors import ConfigError, unknown
+from decentral.experiment.remedy import Remedy
 from decentral.logs import number
 from decentral.metrics.names import METRICS
 from decentral.report import columns
-from decentral.report.budget import END, FAILED, Budget
+from decentral.report.budget import END, FAILED, RECENT, Budget
 from decentral.report.columns import Cell, Column, Spread
 from decentral.report.groups import groups, listed
 from decentral.report.note import Kind, Note
@@ -23,11 +24,11 @@ from decentral.report.runs import COSTS, Run, cost_named
 from decentral.report.targets import check_recorded, costs_in, finite
 from decentral.report.tuned import how_tuned
 from decentral.report.unlearned import with_warning
+from decentral.report.unrecorded import how_to_record
 
 PREFERRED = ("test_error", "test_loss", "gap", "loss", "grad_norm_sq")
 """The built-in metrics that come first in a table, after those of the user."""
-STALE = 0.95
-"""The share of the budget before which a run's last record gets a note. A budget of rounds must be met exactly."""
+ONLY_START = "recorded only the start within the budget"
 
 
 def metrics_of(runs: Sequence[Run], named: Sequence[str]) -> list[str]:
@@ -175,7 +176,7 @@ def notes_at(rows: Sequence[Row], budget: Budget, metrics: Sequence[str]) -> Ite
     amounts: dict[tuple[str, str], list[float]] = {}
     for row in rows:
         for run in row.group.runs:
-            for event, amount in _events(run, budget, metrics):
+            for event, amount in _events(run, budget):
                 amounts.setdefault((row.group.label, event), []).append(amount)
     labels_by_finding: dict[str, list[str]] = {}
     for (label, event), own in amounts.items():
@@ -184,10 +185,49 @@ def notes_at(rows: Sequence[Row], budget: Budget, metrics: Sequence[str]) -> Ite
             finding += f", in {len(own)} of {totals[label]} runs"
         labels_by_finding.setdefault(finding, []).append(label)
     for finding, labels in labels_by_finding.items():
-        yield Note(listed(labels), finding, kind=Kind.OUTCOME)
+        remedy: tuple[Remedy, ...] = ()
+        if finding.startswith(ONLY_START):
+            remedy = (Remedy("", "record.every", 1),)
+        yield Note(listed(labels), finding, remedy, Kind.OUTCOME)
+    yield from _unrecorded_notes(rows, budget, metrics)
     if budget.cost == END and _lengths_differ(rows):
         finding = "the methods were given different numbers of rounds or epochs"
         yield Note("", finding, kind=Kind.UNEVEN, hint="compare them at one budget, with --at")
+
+
+def _unrecorded_notes(rows: Sequence[Row], budget: Budget, main_metrics: Sequence[str]) -> Iterator[Note]:
+    """Yield a note for each way in which runs that got to the budget lack a metric there, with its remedy."""
+    runs_by_finding: dict[tuple[str, str], list[tuple[str, Run]]] = {}
+    for row in rows:
+        for run in row.group.runs:
+            for metric in row.metrics:
+                if metric in main_metrics or finite(run, metric).size:
+                    finding = what_is_unrecorded(run, budget, metric)
+                    runs_by_finding.setdefault((metric, finding), []).append((row.group.label, run))
+    for (metric, finding), found in runs_by_finding.items():
+        if not finding:
+            continue
+        labels, runs = [label for label, _ in found], [run for _, run in found]
+        total = sum(len(row.group.runs) for row in rows if row.group.label in labels)
+        if len(runs) < total:
+            finding += f", in {len(runs)} of {total} runs"
+        remedy = how_to_record(runs, [metric])
+        if metric in main_metrics:
+            yield Note(listed(labels), finding, remedy, Kind.OUTCOME)
+        else:
+            yield Note(listed(labels), finding, remedy, Kind.ASIDE, for_paper=False)
+
+
+def what_is_unrecorded(run: Run, budget: Budget, metric: str) -> str:
+    """Say how a metric is missing from the run's last row within the budget, or return ""."""
+    last, used = budget.row_of(run), budget.row_with(run, metric)
+    if used == last or budget.has_only_start(run):
+        return ""
+    if used is not None:
+        return f"recorded {metric} up to {1 - RECENT:.0%} before the round shown"
+    if budget.rows_with(run, metric):
+        return f"did not record {metric} in or shortly before the round shown"
+    return f"did not record {metric}"
 
 
 def _lengths_differ(rows: Sequence[Row]) -> bool:
@@ -201,7 +241,9 @@ def _lengths_differ(rows: Sequence[Row]) -> bool:
 
 def why_short(run: Run, budget: Budget, metrics: Sequence[str]) -> str:
     """Return what `notes_at` says about one run, or ""."""
-    return "; ".join(_with_amounts(event, [amount], budget) for event, amount in _events(run, budget, metrics))
+    findings = [_with_amounts(event, [amount], budget) for event, amount in _events(run, budget)]
+    findings += [what_is_unrecorded(run, budget, metric) for metric in metrics]
+    return "; ".join(filter(None, findings))
 
 
 def _with_amounts(event: str, amounts: Sequence[float], budget: Budget) -> str:
@@ -210,27 +252,27 @@ def _with_amounts(event: str, amounts: Sequence[float], budget: Budget) -> str:
     return f"{event} after {budget.amount_text(*amounts)}"
 
 
-def _events(run: Run, budget: Budget, metrics: Sequence[str]) -> Iterator[tuple[str, float]]:
+def _events(run: Run, budget: Budget) -> Iterator[tuple[str, float]]:
     """Yield what kept a run from having a value at the budget, each with what it had spent by then, or NaN."""
     if run.refused:
         return
     spent = budget.spent_by(run)
     total = float(spent[-1]) if run.rows else 0.0
-    if budget.row_of(run) is None:
+    last = budget.row_of(run)
+    if last is None:
         yield f"did not get that far: {_ending(run)}", total
         return
     if budget.cost == END and (run.status == "target" or run.run_record.stopped_early):
         yield _ending(run), total
     if run.status in FAILED:
         yield f"got that far, but {_ending(run)}", total
-    if missing := [metric for metric in metrics if not budget.rows_with(run, metric)]:
-        yield f"did not record {listed(missing)}", np.nan
-    last = [float(spent[found[-1]]) for metric in metrics if (found := budget.rows_with(run, metric))]
-    recent = STALE * min(budget.amount, total)
+    recent = RECENT * min(budget.amount, total)
     if budget.cost == "rounds":
         recent = np.floor(budget.amount)
-    if last and min(last) < recent:
-        yield "had the last measurement", min(last)
+    if budget.has_only_start(run):
+        yield ONLY_START, np.nan
+    elif spent[last] < recent:
+        yield "had the last measurement", float(spent[last])
 
 
 def _ending(run: Run) -> str:

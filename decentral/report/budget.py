@@ -15,6 +15,8 @@ END = "end"
 AXES = ("rounds", "epochs", "gradients", "bytes", "bits", "seconds", "measured")  # the costs that a budget can limit
 FAILED = ("diverged", "failed")
 ROUNDING = 1e-9  # relative error of a cumulative cost
+RECENT = 0.95
+"""The share of a round or a budget from which on a record counts as recent."""
 
 
 def cost_along(run: Run, axis: str) -> FloatArray:
@@ -130,22 +132,39 @@ class Budget:
             return []
         return np.flatnonzero(~np.isnan(run.trace[metric][: last + 1])).tolist()
 
-    def value_of(self, run: Run, metric: str) -> float | None:
-        """Return the last value of a metric within the budget, or None. No value is interpolated or extrapolated."""
+    def has_only_start(self, run: Run) -> bool:
+        """Whether the first row is the only one within the budget, although the rounds after it were not recorded."""
+        return self.row_of(run) == 0 and run.rows > 1 and run.trace["round"][1] > run.trace["round"][0] + 1
+
+    def row_with(self, run: Run, metric: str) -> int | None:
+        """Return the row with the value of a metric at the budget: `row_of`, or a `RECENT` one before it, or None."""
         rows = self.rows_with(run, metric)
-        if not rows or np.isinf(run.trace[metric][rows[-1]]):
+        if not rows or self.has_only_start(run):
             return None
-        return float(run.trace[metric][rows[-1]])
+        rounds = run.trace["round"]
+        if rounds[rows[-1]] < RECENT * rounds[self.row_of(run)]:
+            return None
+        return rows[-1]
+
+    def value_of(self, run: Run, metric: str) -> float | None:
+        """Return the value of a metric in `row_with`, or None. No value is interpolated or extrapolated."""
+        row = self.row_with(run, metric)
+        if row is None or np.isinf(run.trace[metric][row]):
+            return None
+        return float(run.trace[metric][row])
 
     def best_of(self, run: Run, metric: str) -> float | None:
-        """Return the best value of a metric within the budget, or None."""
-        values = [float(run.trace[metric][row]) for row in self.rows_with(run, metric)]
+        """Return the best value of a metric within the budget, or None if there is none but the start's."""
+        rows = self.rows_with(run, metric)
+        if rows == [0] and self.row_with(run, metric) is None:
+            return None
+        values = [float(run.trace[metric][row]) for row in rows]
         return min(filter(math.isfinite, values), key=lambda value: run.sign(metric) * value, default=None)
 
     def ranked_value(self, run: Run, metric: str) -> float | None:
         """Return `value_of`, or an infinitely bad value if the run diverged or crashed before, or the metric overflowed."""
         value = self.value_of(run, metric)
         has_failed = run.status in FAILED and not run.refused and self.row_of(run) is None
-        if value is None and (has_failed or self.rows_with(run, metric)):
+        if value is None and (has_failed or self.row_with(run, metric) is not None):
             return run.sign(metric) * math.inf
         return value

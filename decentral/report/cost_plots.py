@@ -73,6 +73,11 @@ def numbers(rows: Sequence[Row]) -> dict[str, list[float | None]]:
     return chosen
 
 
+def drawable(rows: Sequence[Row]) -> list[Row]:
+    """Return the rows that have a place in these figures, which is a cost or the band "not reached"."""
+    return [row for row in rows if not row.refused and not row.has_unknown_costs]
+
+
 def caption(rows: Sequence[Row]) -> str:
     """Describe what a point represents, e.g. "medians of 5 seeds, bars: quartiles"."""
     seeds = medians([len(row.costs) for row in rows])

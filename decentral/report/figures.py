@@ -16,6 +16,7 @@ from decentral.errors import need
 from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
 from decentral.report.groups import Group, method_titles
 from decentral.report.modelled_time import in_words
+from decentral.report.note import Note
 from decentral.report.palette import PALETTE, hues_of
 from decentral.report.runs import COST_WORDS, COSTS, cost_in_words, networks_of
 from decentral.report.wording import metric_in_words
@@ -76,11 +77,12 @@ METRICS = {
 
 @dataclass(frozen=True)
 class Picture:
-    """A figure, the name of its file without suffix, and what it shows."""
+    """A figure, the name of its file without suffix, what it shows, and the notes that concern only this figure."""
 
     name: str
     figure: Figure
     caption: str
+    notes: Sequence[Note] = ()
 
 
 @dataclass(frozen=True)

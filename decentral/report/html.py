@@ -23,6 +23,7 @@ from decentral.report.plots import left_out
 from decentral.report.rows import without_costs
 from decentral.report.runs import COSTS, Run, find_runs, flat, maximized, networks_of
 from decentral.report.targets import looser
+from decentral.report.unrecorded import lacks_curve
 from decentral.report.verdict import opening, scope, summary
 from decentral.report.wording import aim_in_words
 
@@ -263,7 +264,8 @@ def _next_commands(comparison: Comparison) -> list[tuple[str, str]]:
 
 
 def _other_comparison(comparison: Comparison, folders: Sequence[Path]) -> tuple[str, str]:
-    if comparison.budget:
+    has_curves = not any(lacks_curve(run, metric) for run in comparison.runs for metric in comparison.to)
+    if comparison.budget or not has_curves:  # The costs of another target would be unknown.
         half = max(1, max(run.rounds for run in comparison.runs) // 2)
         return "compare after fewer rounds", shell.command("compare", *folders, "--at", f"rounds={half}")
     metric, level = next(iter(comparison.to.items()))

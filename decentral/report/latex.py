@@ -314,6 +314,8 @@ def _reading_aid(comparison: Comparison, sheet: Sheet) -> list[str]:
     bold, arrived, dash = "the best, and those within 5% of it", "reached the target", "the target was not reached"
     if comparison.budget:
         bold, arrived, dash = "the best", "got that far", "no value"
+    if any(row.has_unknown_costs for row in rows):
+        dash += ", or its cost is unknown"
     if any(column.bold for column in sheet.numbers):
         parts.append(f"Bold: {bold}.")
     if any(row.count for row in rows):

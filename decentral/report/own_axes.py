@@ -14,7 +14,7 @@ from decentral.report.comparison import priced
 from decentral.report.figures import Panel, words_above
 from decentral.report.rows import Row
 from decentral.report.runs import COST_WORDS, COSTS, Run, Source, cost_named, maximized, networks_of
-from decentral.report.targets import chosen, target_text
+from decentral.report.targets import chosen, target_text, unknown_cost_notes, with_curve
 from decentral.report.tuned import how_tuned
 
 if TYPE_CHECKING:
@@ -50,6 +50,7 @@ def draw(
             "graph" and "split" show the first run.
         ax: The axes. A figure with several panels, such as the curves on several graphs, needs one for each.
         to: The target, whose first metric the curves show. By default it is that of the runs.
+            If that of the worst agent was rarely recorded, they show that of the mean model.
         cost: The cost on the y-axis of "agents", "gap" and "properties".
         legend: Whether to add a legend to the last axes.
         metric: The recorded metric that the curves show.
@@ -86,12 +87,18 @@ def draw(
         panels = [Panel("", lambda panel: _draw_setting(figure, panel, found[0]))]
         notes = []
     elif figure in OF_COSTS:
-        panels = cost_panels(figure, [row for row in rows if not row.refused], cost, comparison.to)
+        if not cost_plots.drawable(rows) and (reasons := unknown_cost_notes(found, comparison.to)):
+            raise ConfigError(reasons[0].text)
+        panels = cost_panels(figure, cost_plots.drawable(rows), cost, comparison.to)
     else:
         plots.require_rounds(found)
         if not metric and at is None and not how_tuned(found[0]).metric:
-            metric = next(iter(chosen(found, to)))
-        panels = _curves(figure, rows, metric or comparison.curve_metric, comparison.to, scales)
+            metric = with_curve(found, next(iter(chosen(found, to))))
+        metric = metric or comparison.curve_metric
+        if figure == "consensus":
+            figure, metric = "rounds", "consensus"
+        panels = _curves(figure, rows, metric, comparison.to, scales)
+        notes += [f"{note.text}." for note in plots.notes_on_curves(plots.curves_of(rows), metric)]
     axes = list(np.ravel(np.array(ax, dtype=object)))
     if len(axes) != len(panels):
         titles = "; ".join(panel.title for panel in panels if panel.title)
@@ -115,8 +122,6 @@ def draw(
 def _curves(figure: str, rows: Sequence[Row], metric: str, to: Mapping[str, float], scales: Scales) -> list[Panel]:
     together = plots.curves_of(rows)
     one_place = len({group.where for group in together}) == 1
-    if figure == "consensus":
-        return plots.panels_of(together, "rounds", "consensus", to, scales)
     overview = plots.OVERVIEW if one_place else ("bytes_per_agent",)
     axes = overview if figure == "overview" else (figure,)
     return [panel for axis in axes for panel in plots.panels_of(together, axis, metric, to, scales)]

@@ -11,7 +11,8 @@ import numpy as np
 from decentral.report import cost_plots
 from decentral.report.figures import AXES, METRICS
 from decentral.report.groups import Group, value_in_words
-from decentral.report.plots import EXPECTED, thin
+from decentral.report.marked_points import arrival, is_scattered, recorded_points, target_metric
+from decentral.report.plots import EXPECTED, notes_on_curves, thin
 from decentral.report.rows import Row
 from decentral.report.runs import COSTS, FloatArray, cost_in_words, networks_of
 from decentral.report.targets import with_curve
@@ -30,7 +31,8 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
 
     Each entry of "groups" has the quartiles of its costs, its varied settings, and its curves. "x" has, for each cost, either its
     value at each of the "rounds" or a single cost per round. "y" has, for each metric, the three quartiles or the only curve, as
-    the integers nearest to 1000 log10 of the values.
+    the integers nearest to 1000 log10 of the values. A metric that is too sparse for a curve is under "points" instead, and
+    "arrivals" has the height of the point at which every agent met the target.
     """
     groups = [row.group for row in rows]
     metrics = [
@@ -44,13 +46,17 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
     width = sum(2 + len(metrics) * (3 if len(group.runs) > 1 else 1) for group in groups)
     points = int(np.clip(CELLS // max(width, 1), 16, POINTS))
     metric = with_curve([group.middle for group in groups], next(iter(to)))
-    to = {metric: None, **to}  # The page begins with the first.
+    target = {name: level for name, level in to.items() if level is not None}
+    levels = {name: to.get(target_metric(name, to)) for name in (metric, *metrics)}  # The page begins with the first.
     varied = cost_plots.numbers(rows)
     content = {
-        "target": {name: level if level and level > 0 else None for name, level in to.items()},  # on a logarithmic axis
+        "target": {
+            name: level if level and level > 0 else None for name, level in levels.items()
+        },  # on a logarithmic axis
         "axes": AXES | {"modelled": cost_in_words("modelled", networks_of(group.middle for group in groups))},
         "metrics": {name: LETTERS.get(name, name) for name in metrics},
         "expected": EXPECTED,
+        "notes": {name: " ".join(note.line for note in notes_on_curves(groups, name)) for name in metrics},
         "properties": sorted(varied, key=lambda name: (-len(set(varied[name])), name != "spectral gap")),
         "looks": {
             label: {
@@ -76,6 +82,8 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
                 "cost": row.spread,
                 "expected": row.group.expected,
                 **_curves(row.group, metrics, metric, points),
+                "points": {name: _points(row.group, name, points) for name in metrics if is_scattered(row.group, name)},
+                "arrivals": {name: at[1] for name in metrics if (at := arrival(row.group, "rounds", name, target))},
             }
             for k, row in enumerate(rows)
         ],
@@ -86,12 +94,16 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
 def _curves(group: Group, metrics: Sequence[str], metric: str, points: int) -> dict[str, Any]:
     """Rounds, x and y of a group at no more than `points` recorded rounds."""
     run = group.middle
-    found = {name: np.log10(group.quartiles(name)) for name in metrics}
+    found = {name: np.log10(group.quartiles(name)) for name in metrics if not is_scattered(group, name)}
     leading = found.get(metric, next(iter(found.values()), np.zeros((3, run.rows))))[1]
     recorded = np.flatnonzero(np.isfinite(leading))  # a costly metric is not in every row
     if not recorded.size:
         recorded = np.arange(run.rows)
     kept = recorded[thin(leading[recorded], points)]
+    for values in found.values():
+        own = np.flatnonzero(np.isfinite(values[1]))
+        if own.size < recorded.size:  # Thinning may have dropped most of its rows.
+            kept = np.union1d(kept, own[thin(values[1, own], points)])
     rounds = run.trace["round"]
     x: dict[str, Any] = {}
     for axis in COSTS:
@@ -104,6 +116,15 @@ def _curves(group: Group, metrics: Sequence[str], metric: str, points: int) -> d
         "x": x,
         "y": {name: [_integers(1000 * line[kept]) for line in values[lines]] for name, values in found.items()},
     }
+
+
+def _points(group: Group, metric: str, points: int) -> dict[str, Any]:
+    """The costs "x" and the values "y" of at most about `points` of the `recorded_points`."""
+    _, values = recorded_points(group, "rounds", metric)
+    kept = thin(values, points)
+    kept = kept[values[kept] > 0]  # The axis is logarithmic.
+    costs = {axis: _short(recorded_points(group, axis, metric)[0][kept]) for axis in COSTS}
+    return {"x": costs, "y": _short(values[kept])}
 
 
 def _short(values: FloatArray) -> list[float | None]:

@@ -44,7 +44,9 @@ def pictures(comparison: Comparison, width: str | float, chosen: Sequence[Plot],
     remarks = [*caption_notes(comparison), *plots.left_out(comparison)]
     if any(row.count for row in rows):
         remarks.insert(0, "(k/n): k of n runs reached the target.")
-    drawn = [replace(picture, caption=" ".join([picture.caption, *remarks])) for picture in drawn]
+    for k, picture in enumerate(drawn):
+        sentences = [picture.caption, *(note.in_paper for note in picture.notes), *remarks]
+        drawn[k] = replace(picture, caption=" ".join(sentences), notes=())
     if not chosen:
         for picture in plots.setting_pictures(comparison.runs):
             picture.figure.set_figwidth(inches)
@@ -57,7 +59,7 @@ def pictures(comparison: Comparison, width: str | float, chosen: Sequence[Plot],
 
 def _of_costs(rows: Sequence[Row], comparison: Comparison, inches: float) -> Iterator[Picture]:
     """Yield the bytes to reach the target against each setting that varies."""
-    started = [row for row in rows if not row.refused]
+    started = cost_plots.drawable(rows)
     for name, setting in OF_COSTS.items():
         with suppress(ConfigError):  # the runs do not have this figure
             caption = (

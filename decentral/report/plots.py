@@ -38,9 +38,12 @@ from decentral.report.figures import (
 )
 from decentral.report.folder import safe_name
 from decentral.report.groups import SMALLEST, Group, listed, medians
+from decentral.report.marked_points import arrival, is_scattered, recorded_points, target_metric
+from decentral.report.note import Note
 from decentral.report.rows import Row, without_costs
 from decentral.report.runs import COST_WORDS, FloatArray, Run, as_runs, cost_in_words, networks_of
 from decentral.report.targets import finite, first_row, is_linear
+from decentral.report.unrecorded import curve_notes
 from decentral.report.wording import aim_in_words, metric_as_subject
 
 if TYPE_CHECKING:
@@ -56,6 +59,8 @@ EXPECTED = (*WORST, *WORST.values())  # metrics for which the step-size search p
 RATES = ("error_rate", "test_error")  # how the metrics begin whose axis is linear and starts at 0
 POINTS = 4000  # of a curve; longer ones are thinned
 WIDE = 12.0  # an axis of cost is logarithmic where the methods' needs differ by more than this factor
+ARRIVED = "every agent at the target"
+STAR: dict[str, Any] = {"marker": "*", "s": 75, "edgecolors": "white", "linewidths": 0.4, "zorder": 3, "clip_on": False}
 
 
 def pictures(
@@ -83,8 +88,8 @@ def pictures(
     drawings = progress_pictures(comparison, chosen, scales, forecasts)
     if not chosen:
         drawings.insert(0, _overview_picture(comparison, scales))
-    if comparison.to and not chosen:
-        drawings += _cost_pictures(started, looks_of(curves_of(without_costs(started))), comparison)
+    if comparison.to and not chosen and (with_costs := cost_plots.drawable(rows)):
+        drawings += _cost_pictures(with_costs, looks_of(curves_of(without_costs(started))), comparison)
     all_groups = [row.group for row in comparison.rows]
     if comparison.to and _tuning_needs_remark(all_groups, [row.group for row in started]):
         _remark(
@@ -93,7 +98,7 @@ def pictures(
     if footnotes:
         settings = [note.in_paper for note in comparison.notes_of(Kind.SETTING)]
         for picture in drawings:
-            lines = [*caption_notes(comparison), *left_out(comparison)]
+            lines = [*(f"{note.text}." for note in picture.notes), *caption_notes(comparison), *left_out(comparison)]
             if picture.figure.get_suptitle():  # a title has these settings
                 lines = [line for line in lines if line not in settings]
             add_footnotes(picture.figure, lines)
@@ -156,13 +161,13 @@ def progress_pictures(
     by_name = {f"{safe_name(plot.metric)}-{plot.cost}": plot for plot in chosen}
     drawings = []
     for name, plot in (by_name or _usual_plots(curves, comparison.curve_metric)).items():
-        caption = _caption(curves, plot.metric, cost_in_words(plot.cost, networks_of(comparison.runs)))
+        caption = _caption(curves, plot.metric, comparison.to, cost_in_words(plot.cost, networks_of(comparison.runs)))
         if forecasts and _expects(curves, plot.cost, plot.metric):
             caption += " Thin dashed lines: rates predicted by the step-size search."
         figure = convergence(
             curves, plot.cost, plot.metric, to=comparison.to, forecasts=forecasts, width=width, scales=scales
         )
-        drawings.append(Picture(name, figure, caption))
+        drawings.append(Picture(name, figure, caption, notes_on_curves(curves, plot.metric)))
     if not chosen:
         drawings += training_plots.pictures(curves, width)
         drawings += _by_graph(comparison, scales, width)
@@ -195,10 +200,12 @@ def _by_graph(comparison: Comparison, scales: Scales, width: float | None) -> li
     for panel in panels:
         if panel is not widest:
             panel.sharex(widest)
-    caption = _caption(curves, metric, f"{cost_in_words(cost, networks_of(comparison.runs))}, by graph", "methods")
+    caption = _caption(
+        curves, metric, comparison.to, f"{cost_in_words(cost, networks_of(comparison.runs))}, by graph", "methods"
+    )
     if len(shown) < len(graphs):
         caption += f" {len(shown)} of {len(graphs)} graphs are shown, spread over their spectral gaps."
-    return [Picture("by-graph", figure, caption)]
+    return [Picture("by-graph", figure, caption, notes_on_curves(curves, metric))]
 
 
 def _of_own_models(comparison: Comparison) -> str:
@@ -217,14 +224,25 @@ def _overview_picture(comparison: Comparison, scales: Scales) -> Picture:
     if len({group.where for group in curves}) > 1:
         costs = COST_WORDS["bytes_per_agent"]
     figure = overview(curves, metric, to=comparison.to, scales=scales)
-    return Picture("overview", figure, _caption(curves, metric, costs))
+    return Picture("overview", figure, _caption(curves, metric, comparison.to, costs), notes_on_curves(curves, metric))
 
 
-def _caption(curves: Sequence[Group], metric: str, cost: str, panels: str = "graphs and problems") -> str:
+def notes_on_curves(curves: Sequence[Group], metric: str) -> list[Note]:
+    return curve_notes([run for group in curves for run in group.runs], metric)
+
+
+def _caption(
+    curves: Sequence[Group], metric: str, to: Mapping[str, float], cost: str, panels: str = "graphs and problems"
+) -> str:
     caption = f"{metric_as_subject(metric)} against {cost}."
-    if seeds := medians([len(group.runs) for group in curves]):
+    lines = [group for group in curves if not is_scattered(group, metric)]
+    if lines and (seeds := medians([len(group.runs) for group in lines])):
         caption += f" Lines are {seeds}, and bands are quartiles."
-    thinned = [group.middle for group in curves if group.middle.run_record.choice]
+    if target_metric(metric, to) != metric:
+        caption += " The curves show the mean model, but the target is for the worst agent."
+    if any(arrival(group, "rounds", metric, to) for group in curves):
+        caption += " Stars mark where every agent met the target."
+    thinned = [group.middle for group in lines if group.middle.run_record.choice]
     spacing = max((np.diff(run.trace["round"]).max(initial=0) for run in thinned), default=0)
     if spacing > 1:
         caption += f" Points are up to {spacing:,.0f} rounds apart."
@@ -341,7 +359,7 @@ def convergence(
         else:
             frame.supxlabel(cost_label(axis, drawn), fontsize=STYLE["axes.labelsize"])
             frame.supylabel(metric_label(metric), fontsize=STYLE["axes.labelsize"])
-        title = (_of_seeds(together) or "") + cost_plots.not_shown(omitted, width)
+        title = (_of_seeds(together, metric) or "") + cost_plots.not_shown(omitted, width)
         legend(figure, handles, width, title=title.strip() or None)
     return figure
 
@@ -396,7 +414,7 @@ def overview(
             panel.set_title(f"({letter})", loc="left", fontweight="bold", pad=3)
         for panel in panels[:, 0]:
             panel.set_ylabel(metric_label(metric))
-        legend(figure, handles, PAGE, title=_of_seeds(together))
+        legend(figure, handles, PAGE, title=_of_seeds(together, metric))
     return figure
 
 
@@ -418,8 +436,10 @@ def panels_of(
     return [Panel(place[0].where, partial(draw, k)) for k, place in enumerate(places)]
 
 
-def _of_seeds(together: Sequence[Group]) -> str | None:
+def _of_seeds(together: Sequence[Group], metric: str) -> str | None:
     """Return the title of a legend that explains lines and bands, or None if each group has one run."""
+    if all(is_scattered(group, metric) for group in together):
+        return None
     seeds = medians([len(group.runs) for group in together])
     return f"{seeds}, bands: quartiles" if seeds else None
 
@@ -453,7 +473,7 @@ def _scales(
     x, y = "linear", "log"
     if any(_extent(*pair, to, metric)[1] for pair in zip(places, curves, strict=True)):
         x = "log"
-    level = to.get(metric, 1.0)
+    level = to.get(target_metric(metric, to), 1.0)
     if _is_linear(metric, values) or any(is_linear(group.middle, metric, level) for place in places for group in place):
         y = "linear"
     if given.y == "log" and values.size and (values.min() < 0 or values.max() == 0 or level <= 0):
@@ -501,6 +521,10 @@ def _draw(
         if logarithmic:
             x, y = x[x > 0], y[:, x > 0]
         kept, look = thin(y[1]), looks[group.label]
+        if is_scattered(group, metric):
+            markers = {key: value for key, value in look.items() if key not in ("dashes", "markevery")}
+            handles += panel.plot(x, y[1], linestyle="none", **markers)
+            continue
         handles += panel.plot(
             x[kept], y[1, kept], **look | {"markevery": _marked(x[kept], right, logarithmic, *look["markevery"])}
         )
@@ -508,7 +532,16 @@ def _draw(
             panel.fill_between(
                 x[kept], y[0, kept], y[2, kept], color=look["color"], alpha=0.18, linewidth=0, zorder=1.5
             )
-    _format_y_axis(panel, shared, metric, to.get(metric), linear)
+    stars = []
+    for group in together:
+        if (point := arrival(group, axis, metric, to)) and (point[0] > 0 or not logarithmic):
+            stars.append(point)
+            panel.scatter(*point, color=looks[group.label]["color"], **STAR)
+    if stars:
+        handles.append(panel.scatter([], [], color="0.3", label=ARRIVED, **STAR))
+        right = max(right, 1.03 * max(cost for cost, _ in stars))
+        shared = [*shared, np.array([value for _, value in stars])]
+    _format_y_axis(panel, shared, metric, to, linear)
     _format_x_axis(panel, [x for x, _ in found], axis, right, logarithmic)
     panel.set_xlabel(cost_label(axis, together))
     return handles
@@ -526,8 +559,11 @@ def _is_linear(metric: str, values: FloatArray) -> bool:
     return bool(values.min() <= 0 or values.max() < 10 * values.min())
 
 
-def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], metric: str, level: float | None, linear: bool) -> None:
+def _format_y_axis(
+    panel: Axes, curves: Sequence[FloatArray], metric: str, to: Mapping[str, float], linear: bool
+) -> None:
     """Set the limits and ticks of the metric's axis, and draw the target's level."""
+    level = to.get(target_metric(metric, to))
     ticker = need("matplotlib.ticker", "a figure")
     if not linear:
         curves = [y[y > 0] for y in curves]
@@ -551,7 +587,8 @@ def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], metric: str, level
             bottom = min(bottom, level * min(level / start, 1e-2) ** share)
         panel.set_ylim(bottom, margin * max(top, level or 0.0, 2 * bottom))
     if level is not None and shown:
-        _draw_target(panel, level, is_above=any(y[0] > level and (y < level).sum() > 2 for y in shown))
+        is_above = any(y[0] > level and (y < level).sum() > 2 for y in shown)
+        _draw_target(panel, level, is_above, is_for_agents=target_metric(metric, to) in WORST.values())
     if not linear:
         decades = math.log10(panel.get_ylim()[1] / panel.get_ylim()[0])
         stride = max(1, 2 * round(decades / 14))
@@ -562,8 +599,14 @@ def _format_y_axis(panel: Axes, curves: Sequence[FloatArray], metric: str, level
             panel.yaxis.set_major_formatter("{x:.3g}")
 
 
-def _draw_target(panel: Axes, level: float, is_above: bool) -> None:
-    """Draw the level of the target, and name it inside the panel: below its line, or above if curves go on below it."""
+def _draw_target(panel: Axes, level: float, is_above: bool, is_for_agents: bool) -> None:
+    """Draw the level of the target, and name it inside the panel: below its line, or above if curves go on below it.
+
+    A target for all agents is named on the left and below, away from the stars.
+    """
+    side, corner, offset = "right", 1, (-1, -2.5)
+    if is_for_agents:
+        side, corner, offset, is_above = "left", 0, (3, -7), False
     box = need("matplotlib.transforms", "a figure").Bbox
 
     def up_to_the_words(renderer: object) -> Any:
@@ -575,8 +618,8 @@ def _draw_target(panel: Axes, level: float, is_above: bool) -> None:
         return box.from_extents(panel.bbox.x0, panel.bbox.y0, panel.bbox.x1, top)
 
     panel.axhline(level, color="0.35", linewidth=0.7, dashes=(4, 3), zorder=1)
-    panel.annotate(f"target {level:g}", (1, 1), (-1, -2.5), xycoords=up_to_the_words, in_layout=False,
-                   textcoords="offset points", ha="right", va="top", fontsize=7, color="0.35", zorder=1.9)  # fmt: skip
+    panel.annotate(f"target {level:g}", (corner, 1), offset, xycoords=up_to_the_words, in_layout=False,
+                   textcoords="offset points", ha=side, va="top", fontsize=7, color="0.35", zorder=1.9)  # fmt: skip
 
 
 def _format_x_axis(panel: Axes, costs: Sequence[FloatArray], axis: str, right: float, logarithmic: bool) -> None:
@@ -631,9 +674,14 @@ def _curve(group: Group, axis: str, metric: str) -> tuple[FloatArray, FloatArray
     """x (rows,) and the quartiles (3, rows) of a curve, where both are finite.
 
     Zeros at its start are left out: agents that start at one point have no consensus error yet.
+    If the group `is_scattered`, these are the recorded points of its runs.
     """
     is_exact = not _falls_by_decades(metric)
     x, y = group.along(axis), group.quartiles(metric, is_exact)
+    if is_scattered(group, metric):
+        costs, values = recorded_points(group, axis, metric)
+        order = np.argsort(costs, kind="stable")
+        x, y = costs[order], np.tile(values[order], (3, 1))
     finite = np.isfinite(x) & np.isfinite(y[1])
     x, y = x[finite], y[:, finite]
     if is_exact:
@@ -654,6 +702,8 @@ def _extent(
     curves, level = [(x, y[1]) for x, y in found], to.get(metric)
     lengths = [float(x[-1]) for x, _ in curves if len(x) and x[-1] > 0]
     last = max(lengths, default=0.0)
+    if any(is_scattered(group, metric) for group in together):
+        return 1.03 * last, last > WIDE * min(lengths, default=0.0)
     if level is None:
         return last, last > WIDE * min(lengths, default=0.0)
     ends = [

@@ -51,28 +51,55 @@ const positions = (group, axis) =>
   typeof group.x[axis] === "number" ? group.rounds.map(k => k * group.x[axis]) : group.x[axis];
 
 /** Interpolate a curve, stored as 1000 log10 of its values, at the points of a grid. It is null outside its range. */
-function along(x, line, grid) {
+function along(costs, values, grid) {
+  const x = costs.filter((_, k) => values[k] != null), line = values.filter(value => value != null);
   let k = 0;
   return grid.map(at => {
-    if (at < x[0] || at > x[x.length - 1]) return null;
+    if (!x.length || at < x[0] || at > x[x.length - 1]) return null;
     while (k < x.length - 2 && x[k + 1] < at) k++;
     const part = x[k + 1] > x[k] ? (at - x[k]) / (x[k + 1] - x[k]) : 0;
     const value = part ? line[k] + part * (line[k + 1] - line[k]) : line[k];
-    return line[k] == null || (part && line[k + 1] == null) ? null : 10 ** (value / 1000);
+    return 10 ** (value / 1000);
   });
+}
+
+/** The costs at which a group has a value of a metric. */
+function recorded(group, metric, axis) {
+  if (group.points[metric]) return group.points[metric].x[axis];
+  return positions(group, axis).filter((_, k) => group.y[metric][0][k] != null);
+}
+
+/** The lines of a group at the points of a grid. A metric that is too sparse for a curve is null between its values. */
+function linesOf(group, metric, axis, grid) {
+  const points = group.points[metric];
+  if (points) return [grid.map(at => points.y[points.x[axis].indexOf(at)] ?? null)];
+  return group.y[metric].map(line => along(positions(group, axis), line, grid));
+}
+
+function star(ctx, x, y, color) {
+  ctx.beginPath();
+  for (let k = 0; k < 10; k++) {
+    const radius = (k % 2 ? 4 : 10) * devicePixelRatio, angle = k * Math.PI / 5;
+    ctx.lineTo(x + radius * Math.sin(angle), y - radius * Math.cos(angle));
+  }
+  ctx.fillStyle = color;
+  ctx.fill();
 }
 
 function drawCurves() {
   const axis = find("axis").value, metric = find("metric").value, where = find("where").value, log = find("log").checked;
-  const shown = data.groups.filter(group => group.where === where && group.y[metric] && group.rounds.length > 1)
+  const shown = data.groups.filter(group => group.where === where && (group.y[metric] || group.points[metric]) && group.rounds.length > 1)
     .sort((a, b) => data.looks[a.label].order - data.looks[b.label].order); // later ones are thinner, so that earlier ones show
-  const all = [...new Set(shown.flatMap(group => positions(group, axis)))].filter(x => x > 0 || !log).sort((a, b) => a - b);
+  const all = [...new Set(shown.flatMap(group => recorded(group, metric, axis)))].filter(x => x > 0 || !log).sort((a, b) => a - b);
   const every = Math.ceil(all.length / 1500), last = all[all.length - 1];
-  const grid = all.filter((_, k) => k % every === 0 || k === all.length - 1);
-  const lines = shown.map(group => group.y[metric].map(line => along(positions(group, axis), line, grid)));
+  const scattered = shown.flatMap(group => group.points[metric]?.x[axis] ?? []);
+  const grid = all.filter((x, k) => k % every === 0 || k === all.length - 1 || scattered.includes(x));
+  const lines = shown.map(group => linesOf(group, metric, axis, grid));
+  const arrived = shown.filter(group => group.arrivals[metric] > 0 && group.cost[axis][1] > 0);
+  find("marks").textContent = `${arrived.length ? "Stars mark where every agent met the target." : ""} ${data.notes[metric]}`;
   const level = data.target[metric];
   const ends = shown.map(group => level && group.cost[axis][1]).filter(Boolean);
-  const right = ends.length ? Math.min(last, 1.25 * Math.max(...ends)) : last; // a method that stalls must not stretch the axis
+  const right = ends.length ? Math.min(1.03 * Math.max(last, ...ends), 1.25 * Math.max(...ends)) : last; // a method that stalls must not stretch the axis
   const start = Math.max(...lines.map(line => line[line.length >> 1].find(y => y != null) ?? 0));
 
   function path(u, x, y, more) {
@@ -95,9 +122,15 @@ function drawCurves() {
     }));
   const stroke = (color, dash) => ctx => Object.assign(ctx, {strokeStyle: color, lineWidth: devicePixelRatio}).setLineDash(dash) ?? ctx.stroke();
   const rates = u => {
-    if (level) path(u, [grid[0], last], [level, level], stroke("#666", [5, 4]));
+    if (level) path(u, [u.scales.x.min, u.scales.x.max], [level, level], ctx => {
+      stroke("#666", [5, 4])(ctx);
+      Object.assign(ctx, {font: `${12 * devicePixelRatio}px sans-serif`, fillStyle: "#666", textAlign: "left", textBaseline: "bottom"});
+      ctx.fillText(`target ${text(level)}`, u.bbox.left + 4 * devicePixelRatio, u.valToPos(level, "y", true) - 2);
+    });
+    for (const group of arrived.filter(group => seen(u, shown.indexOf(group)))) path(u, [], [], ctx =>
+      star(ctx, u.valToPos(group.cost[axis][1], "x", true), u.valToPos(group.arrivals[metric], "y", true), data.looks[group.label].color));
     if (find("expected").checked && data.expected.includes(metric)) shown.forEach((group, k) => {
-      if (!group.expected || !seen(u, k)) return;
+      if (!group.expected || !group.y[metric] || !seen(u, k)) return;
       const x = positions(group, axis), end = x.length - 1, each = x[end] / group.rounds[end], first = 10 ** (group.y[metric].at(group.y[metric].length >> 1)[0] / 1000);
       const parts = Array.from({length: 51}, (_, i) => i / 50).slice(log ? 1 : 0);
       path(u, parts.map(t => t * each * group.expected), parts.map(t => first * 10 ** (-10 * t)), stroke(data.looks[group.label].color, [9, 6]));
@@ -105,15 +138,23 @@ function drawCurves() {
   };
   const markers = (u, k) => { // five on each curve, and at other places than on a curve that coincides with it
     const drawn = u.data[k].flatMap((value, i) => value == null ? [] : [i]);
+    if (shown[k - 1].points[metric]) return drawn;
     return drawn.length ? [0, 1, 2, 3, 4].map(n => drawn[Math.floor((n + k / u.series.length) / 5 * drawn.length)]) : null;
+  };
+  const bottom = Math.min(level ?? Infinity, ...arrived.map(group => group.arrivals[metric])) / 2; // with room for the stars
+  const valueText = v => v == null ? "–" : v.toExponential(v === 10 ** Math.round(Math.log10(v)) ? 0 : 1);
+  const seriesOf = group => {
+    const look = data.looks[group.label], known = new Set(recorded(group, metric, axis));
+    return {label: group.label, stroke: look.color, dash: look.dash, width: look.width,
+      value: (u, v, k, i) => (v == null || known.has(grid[i]) ? "" : "≈ ") + valueText(v),
+      points: {show: false, filter: markers, size: 7, fill: look.color}, ...group.points[metric] && {paths: () => null}};
   };
   plot(find("curves"),
     {label: data.axes[axis], text: v => text(v, axis), log, range: (u, a, b) => b === grid[grid.length - 1] ? [a, right] : [a, b]},
-    {label: data.metrics[metric], text: v => v == null ? "–" : v.toExponential(v === 10 ** Math.round(Math.log10(v)) ? 0 : 1), log: true,
-      range: (u, a, b) => uPlot.rangeLog(a, Math.min(b, 1e4 * start), 10, true)},
+    {label: data.metrics[metric], text: valueText, log: true,
+      range: (u, a, b) => uPlot.rangeLog(Math.min(a, bottom), Math.min(b, 1e4 * start), 10, true)},
     [grid, ...lines.map(line => line[line.length >> 1])],
-    shown.map(({label}) => ({label, stroke: data.looks[label].color, dash: data.looks[label].dash, width: data.looks[label].width,
-      points: {show: false, filter: markers, size: 7, fill: data.looks[label].color}})),
+    shown.map(seriesOf),
     {drawAxes: [bands], draw: [rates]}, true);
 }
 

@@ -17,6 +17,7 @@ from decentral.errors import ConfigError, unknown
 from decentral.report.groups import Group, groups
 from decentral.report.runs import COSTS, Run, Source, as_runs, cost_named, networks_of
 from decentral.report.targets import chosen, finite, least_spent, median_best, spent
+from decentral.report.unrecorded import has_only_start
 
 SORTS = (*COSTS, "bytes", "measured", "best", "study")
 MORE = 1e200  # stands for the cost of a run that did not reach the target: more than that of any other
@@ -32,6 +33,7 @@ class Row:
     Attributes:
         group: The runs.
         costs: For each run, its costs by name, such as "rounds" and "bytes_per_agent". It is empty if the run missed the target.
+            A cost is None if the trace does not show it.
         best: The median over the runs of the best recorded value of the target's first metric, or None.
         ratio: The entry of `ratios` for the bytes per agent, or None.
         metrics: The metrics of the target.
@@ -60,6 +62,11 @@ class Row:
     def reached(self) -> int:
         """The number of runs that reached the target."""
         return sum(map(bool, self.costs))
+
+    @property
+    def has_unknown_costs(self) -> bool:
+        """Whether some run reached the target in an unknown round. The row then has no medians."""
+        return any(spent and spent["rounds"] is None for spent in self.costs)
 
     @property
     def refused(self) -> bool:
@@ -91,9 +98,14 @@ class Row:
 
     @property
     def told(self) -> list[tuple[Run, dict[str, Any]]]:
-        """The pairs of a run and its costs, without refused runs and unfinished ones short of the target."""
-        pairs = [pair for pair in zip(self.group.runs, self.costs, strict=True) if not pair[0].refused]
-        return [(run, spent) for run, spent in pairs if spent or run.status not in ("interrupted", "running")]
+        """The pairs of a run and its costs, without refused runs and unfinished ones short of the target.
+
+        There are none if the row `has_unknown_costs`, because the other runs would be a biased sample.
+        """
+        if self.has_unknown_costs:
+            return []
+        pairs = zip(self.group.runs, self.costs, strict=True)
+        return [(run, spent) for run, spent in pairs if spent or run.has_outcome]
 
     @cached_property
     def spread(self) -> dict[str, tuple[float | None, ...]]:
@@ -125,6 +137,8 @@ class Row:
             recorded = finite(run, metric)
             if run.status in ("diverged", "failed"):
                 values.append(run.sign(metric) * np.inf)
+            elif has_only_start(run, metric):
+                continue
             elif recorded.size and not (run.status == "target" and metric in (run.run_record.target or {})):
                 values.append(float(recorded[-1]))
         return values

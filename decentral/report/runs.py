@@ -266,6 +266,11 @@ class Run:
         return self.status == "failed" and not self.rows and self.run_record.refused
 
     @property
+    def has_outcome(self) -> bool:
+        """Whether the run has started and come to an end. Only then does a missed target count against it."""
+        return not self.refused and self.status not in ("interrupted", "running")
+
+    @property
     def own_metrics(self) -> list[str]:
         """The columns of the trace that a user's functions computed."""
         of_task = filter(is_of_task, self.trace)

@@ -7,11 +7,14 @@ from dataclasses import replace
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from decentral.errors import ConfigError, counted, unknown
 from decentral.metrics.names import METRICS, WORST
+from decentral.report.groups import listed
 from decentral.report.note import Kind, Note
 from decentral.report.runs import COSTS, FloatArray, Run, is_of_task, maximized
+from decentral.report.unrecorded import has_only_start, how_to_record, is_left_out, lacks_curve, recorded_rows
 
 DEFAULT_TARGET = {"grad_norm_sq": 1e-10}
 OTHER_METRICS = ("gap", "distance_sq", "test_error", "test_loss", "loss", "error_rate", *WORST.values(), "consensus")
@@ -57,11 +60,17 @@ def chosen(runs: Sequence[Run], to: Mapping[str, float] | None) -> dict[str, flo
 def check_recorded(runs: Sequence[Run], metrics: Collection[str]) -> None:
     """Raise ConfigError if no run recorded one of these metrics."""
     for metric in metrics:
-        if not any(metric in run.trace for run in runs):
+        if not any(_records(run, metric) for run in runs):
             if metric in METRICS:
                 raise ConfigError(f'metric "{metric}" was not recorded: add it to record.metrics, or choose another')
             known = [name for name in runs[0].trace if name != "round"]
             raise ConfigError(unknown("metric", metric, known, f"{runs[0].folder / 'trace.csv'}"))
+
+
+def _records(run: Run, metric: str) -> bool:
+    """Whether the run records a metric. A trace also has empty columns for some that were not asked for."""
+    is_empty = run.rows > 0 and not recorded_rows(run, metric).size
+    return metric in run.trace and not (is_empty and is_left_out(run, metric))
 
 
 def with_accuracy(runs: Sequence[Run]) -> list[Run]:
@@ -143,7 +152,28 @@ def first_row(run: Run, target: Mapping[str, float]) -> int | None:
 
 def spent(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
     """Return the `COSTS` of a run to reach the target, with None for unknown ones, or {} if it missed the target."""
+    if has_unknown_costs(run, target):
+        return dict.fromkeys(COSTS)
     return costs_in(run, first_row(run, target))
+
+
+def has_unknown_costs(run: Run, target: Mapping[str, float]) -> bool:
+    """Whether a run met the target, but recorded one of its metrics too rarely to tell when."""
+    if not any(lacks_curve(run, metric) for metric in target):
+        return False
+    row = first_row(run, target)
+    return row is not None and not _known_misses(run, target, row).all()
+
+
+def unknown_cost_notes(runs: Sequence[Run], target: Mapping[str, float]) -> list[Note]:
+    """Say which runs `has_unknown_costs`, and how to record what they lack."""
+    unknown_runs = [run for run in runs if has_unknown_costs(run, target)]
+    if not unknown_runs:
+        return []
+    metrics = [metric for metric in target if any(lacks_curve(run, metric) for run in unknown_runs)]
+    who = listed(run.label for run in unknown_runs)
+    finding = f"reached the target at an unknown cost, because most rounds have no record of {listed(metrics)}"
+    return [Note(who, finding, how_to_record(unknown_runs, metrics), Kind.DOUBT)]
 
 
 def costs_in(run: Run, row: int | None) -> dict[str, Any]:
@@ -184,18 +214,28 @@ def finite(run: Run, metric: str) -> FloatArray:
 
 
 def with_curve(runs: Sequence[Run], metric: str) -> str:
-    """Return the metric, or its counterpart for the mean model if some run evaluated all agents only at its end."""
+    """Return the metric, or its counterpart for the mean model if some run evaluated all agents too rarely."""
     for of_mean, of_worst in WORST.items():
-        if metric == of_worst and any(finite(run, metric).size <= 2 < finite(run, of_mean).size for run in runs):
-            return of_mean
+        if metric != of_worst:
+            continue
+        for run in runs:
+            is_sparse = lacks_curve(run, metric) or not finite(run, metric).size
+            if is_sparse and finite(run, of_mean).size > 2:
+                return of_mean
     return metric
 
 
 def resolution(run: Run, target: Mapping[str, float]) -> int:
     """Return the rounds between the first row at the target and the last row that is known to miss it, or 0."""
     row = first_row(run, target)
-    if not row:
+    if not row or has_unknown_costs(run, target):
         return 0
+    rounds = run.trace["round"]
+    return int(rounds[row] - rounds[:row][_known_misses(run, target, row)].max(initial=0))
+
+
+def _known_misses(run: Run, target: Mapping[str, float], row: int) -> NDArray[np.bool_]:
+    """Return for each row before `row` whether it is known to miss the target."""
     misses = np.zeros(row, dtype=bool)
     for metric, level in target.items():
         for bound in (metric, with_curve([run], metric)):
@@ -203,8 +243,7 @@ def resolution(run: Run, target: Mapping[str, float]) -> int:
     own = run.run_record.target
     if own and all(run.sign(metric) * (target.get(metric, np.nan) - own[metric]) <= 0 for metric in own):
         misses[:] = True  # The run would have stopped.
-    rounds = run.trace["round"]
-    return int(rounds[row] - rounds[:row][misses].max(initial=0))
+    return misses
 
 
 def least_spent(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
@@ -219,18 +258,19 @@ def least_spent(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
 
 
 def resolution_notes(runs: Sequence[Run], target: Mapping[str, float]) -> list[Note]:
-    """Say by how much the rows of the traces may overstate the costs."""
+    """Say by how much the rows of the traces may overstate the costs, and which costs they do not show."""
+    notes = unknown_cost_notes(runs, target)
     shares = [(gap - 1) / spent(run, target)["rounds"] for run in runs if (gap := resolution(run, target))]
     if max(shares, default=0) < 0.01:
-        return []
+        return notes
     finding = f"the target was checked only in some rounds, so the true costs may be up to {max(shares):.0%} lower"
-    return [Note("", finding, kind=Kind.ASIDE)]
+    return [*notes, Note("", finding, kind=Kind.ASIDE)]
 
 
 def best_value(run: Run, metric: str) -> float | None:
-    """Return the smallest finite value of a metric, or the largest if it is maximized. None if it has none."""
+    """Return the smallest finite value of a metric, or the largest if it is maximized. None if it has none but the start's."""
     values = finite(run, metric)
-    if not values.size:
+    if not values.size or has_only_start(run, metric):
         return None
     sign = run.sign(metric)
     return sign * float((sign * values).min())
@@ -289,17 +329,17 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
     worst = max(target, key=shortfall)
     values = finite(run, worst)
     named = f" of {worst}" if len(target) > 1 else ""
-    if run.status in ("running", "interrupted", "diverged") and with_curve([run], worst) != worst:
+    if run.status in ("running", "interrupted", "diverged", "failed") and with_curve([run], worst) != worst:
         worst = with_curve([run], worst)
         values = finite(run, worst)
         named = f" of {worst}"
-    missing = [metric for metric in target if with_curve([run], metric) not in run.trace]
+    missing = [metric for metric in target if not _records(run, with_curve([run], metric))]
     if not run.rows and run.status == "failed":
         return f"{'refused' if run.refused else 'failed'}: {run.run_record.why}"
     if missing:
         return f"{missing[0]} was not recorded"
-    if not values.size:
-        return "no round recorded" if not run.rows else f"{worst} was never finite"
+    if reason := _why_no_value(run, worst):
+        return reason
     # with several metrics the minimum misleads: consensus is best in round 0 if all agents start alike
     digits = 2
     if is_linear(run, worst):
@@ -333,6 +373,17 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
             return f"{AT_FLOOR} {np.median(floors):.2g}{named}"
         return f"not reached in {rounds}: {best}, still decreasing towards an error floor"
     return f"not reached in {rounds}: {best}"
+
+
+def _why_no_value(run: Run, metric: str) -> str:
+    """Say why a run has no value of a metric that shows its progress, or return ""."""
+    if not run.rows:
+        return "no round recorded"
+    if not finite(run, metric).size:
+        return f"{metric} was never finite"
+    if has_only_start(run, metric):
+        return f"{metric} was recorded only at the start"
+    return ""
 
 
 def grown(run: Run, metric: str) -> bool:

@@ -10,11 +10,13 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from decentral.errors import RunWarning, need
+from decentral.experiment.auto_rounds import ESTIMATOR_KEYS
+from decentral.report.at_budget import what_is_unrecorded
 from decentral.report.comparison import Comparison, Kind, compared, priced
 from decentral.report.escaping import for_spreadsheet
 from decentral.report.keys import varying
-from decentral.report.runs import Run, networks_of, other_versions, read_runs
-from decentral.report.targets import spent
+from decentral.report.runs import Run, flat, networks_of, other_versions, read_runs
+from decentral.report.targets import finite, spent, unknown_cost_notes
 
 __all__ = ["by_run", "frame_of", "results", "spent", "to_csv", "to_json"]
 
@@ -34,7 +36,8 @@ def by_run(comparison: Comparison) -> dict[str, list[Any]]:
     - status, why, reached: how the run ended, why it missed the target or the budget, and whether it got there.
     - The columns of the comparison: the costs, the best value of the main metric, and at a budget the metrics. On a network, its name.
     - expected_rounds: the predicted rounds for the error to fall by a factor of 1e10.
-    - chosen.FIELD: the value that "auto" chose for a field of the method, such as chosen.step_size.
+    - chosen.FIELD: the value that "auto" chose for a field of the method, such as chosen.step_size, chosen.local_steps
+      or chosen.estimator.batch.
     - Those of `GRAPH`: properties of the graph. Its "gap" is named spectral_gap.
     - folder, origin, variant, title: these attributes of `Run`.
     """
@@ -90,12 +93,20 @@ def _auto_columns(runs: Sequence[Run]) -> dict[str, list[Any]]:
 
 def _on_auto(run: Run) -> dict[str, Any]:
     """Return the values that "auto" chose for the fields of the method, except for the compressor."""
-    taken = run.run_record.parameters
-    return {
-        name: value
-        for name, value in taken.items()
-        if run.settings.get(f"algorithm.{name}") == "auto" and not isinstance(value, dict)
-    }
+    taken = flat(run.run_record.parameters)
+    open_keys = []  # With rounds = "auto", these are chosen unless the configuration has them.
+    if run.settings.get("rounds") == "auto":
+        open_keys = [
+            "local_steps",
+            *(f"estimator.{key}" for key in ESTIMATOR_KEYS.get(taken.get("estimator.name", ""), ())),
+        ]
+    chosen = {}
+    for name, value in taken.items():
+        given = run.settings.get(f"algorithm.{name}")
+        is_chosen = given == "auto" or (given is None and name in open_keys)
+        if is_chosen and not name.startswith("compressor."):
+            chosen[name] = value
+    return chosen
 
 
 def to_csv(table: Mapping[str, Sequence[Any]]) -> str:
@@ -135,7 +146,13 @@ def to_json(comparison: Comparison) -> dict[str, Any]:
 def _why(comparison: Comparison, run: Run, has_arrived: bool) -> str | None:
     """Why a run fell short, the cause and remedy of a failure, and what else befell it. None if there is nothing to say."""
     cause = f"the run {run.advice}" if run.advice else run.spoiled
-    events = [comparison.shortfall(run, has_arrived), cause, run.changed]
+    shortfall = comparison.shortfall(run, has_arrived)
+    events = [shortfall, *(note.finding for note in unknown_cost_notes([run], comparison.to))]
+    if comparison.budget:  # `shortfall` covers only the main metrics.
+        recorded = [metric for metric in comparison.metrics if finite(run, metric).size]
+        findings = [what_is_unrecorded(run, comparison.budget, metric) for metric in recorded]
+        events += [finding for finding in findings if finding not in shortfall]
+    events += [cause, run.changed]
     if run.began_again:
         events.append("restarted with other step sizes")
     if lost := run.run_record.lost_agents:

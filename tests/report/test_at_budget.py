@@ -51,7 +51,10 @@ def write(folder, method, seed, ending=("finished", 20), every=1, batch=5, sent=
 
 
 def value_by_pandas(folder, at, metric):
-    """The value at the budget: NaN if the run did not get that far, and very bad if it diverged before."""
+    """The value at the budget: NaN if the run did not get that far, and very bad if it diverged before.
+
+    It is also NaN if the last row lacks the metric, because in these short runs no earlier row is recent.
+    """
     trace = pd.read_csv(folder / "trace.csv")
     status = json.loads((folder / "run.json").read_text())["status"]
     arrived = status in ("finished", "target")
@@ -63,7 +66,7 @@ def value_by_pandas(folder, at, metric):
         arrived = spent.max() > float(amount) or (spent.max() == float(amount) and status != "diverged")
         trace = trace[spent <= float(amount)]
     if arrived:
-        return trace[metric].dropna().iloc[-1]
+        return trace[metric].iloc[-1]
     if status == "diverged":
         return SIGNS[metric] * 1e30
     return np.nan
@@ -85,10 +88,10 @@ def test_each_view_at_a_budget_equals_pandas(methods, at, metric):
                 write(place, method, seed, *run)
         frame = decentral.results(place, at=at)
         values = pd.Series([value_by_pandas(Path(folder), at, metric) for folder in frame["folder"]])
+        arrived = pd.Series([value_by_pandas(Path(folder), at, "test_loss") < 1e20 for folder in frame["folder"]])
         comparison = compared(place, at=at, metrics=[metric])
         page = page_of(comparison, [])
 
-    arrived = values.abs() < 1e20
     np.testing.assert_array_equal(frame[metric].astype(float), values.where(arrived))
     assert frame["reached"].equals(arrived)
     assert frame["why"].fillna("").str.contains("did not get that far").equals(~arrived)

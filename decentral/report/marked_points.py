@@ -1,0 +1,60 @@
+"""The points that figures show besides curves: where every agent met the target, and values too sparse for a line."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import numpy as np
+
+from decentral.metrics.names import WORST
+from decentral.report.budget import cost_along
+from decentral.report.groups import Group
+from decentral.report.rows import MORE, quartiles
+from decentral.report.runs import FloatArray
+from decentral.report.targets import first_row, has_unknown_costs
+from decentral.report.unrecorded import lacks_curve, recorded_rows
+
+
+def target_metric(metric: str, to: Mapping[str, object]) -> str:
+    """Return the metric whose level belongs in a figure of `metric`: itself, or else that of the worst agent."""
+    if metric in WORST and metric not in to and WORST[metric] in to:
+        return WORST[metric]
+    return metric
+
+
+def arrival(group: Group, axis: str, metric: str, to: Mapping[str, float]) -> tuple[float, float] | None:
+    """Return the point at which every agent met the target, in a figure of `metric` against the cost `axis`.
+
+    It has the medians of the cost, as in the table, and of the `target_metric`. The result is None unless the target is
+    for the worst agent, the figure shows its level, and the table has a cost.
+    """
+    metric = target_metric(metric, to)
+    if metric not in to or to.keys().isdisjoint(WORST.values()):
+        return None
+    costs, values = [], []
+    for run in group.runs:
+        if has_unknown_costs(run, to):
+            return None
+        row = first_row(run, to)
+        if row is not None:
+            costs.append(float(cost_along(run, axis)[row]))
+            values.append(run.trace[metric][row])
+        elif run.has_outcome:
+            costs.append(MORE)
+    _, cost, _ = quartiles(costs)
+    if cost is None:
+        return None
+    return cost, float(np.median(values))
+
+
+def is_scattered(group: Group, metric: str) -> bool:
+    """Whether a figure shows the `recorded_points` of a group. A median would need values between them."""
+    return any(lacks_curve(run, metric) for run in group.runs)
+
+
+def recorded_points(group: Group, axis: str, metric: str) -> tuple[FloatArray, FloatArray]:
+    """Return the cost and the value in each row that has the metric, run after run."""
+    runs = [run for run in group.runs if metric in run.trace]
+    costs = [cost_along(run, axis)[recorded_rows(run, metric)] for run in runs]
+    values = [run.trace[metric][recorded_rows(run, metric)] for run in runs]
+    return np.concatenate(costs), np.concatenate(values)
