@@ -516,7 +516,7 @@ def _draw(
     panel.set_yscale("linear" if linear else "log")
     if logarithmic:
         panel.set_xscale("log")
-    handles = []
+    handles: list[Any] = []
     for group, (x, y) in zip(together, found, strict=True):
         if logarithmic:
             x, y = x[x > 0], y[:, x > 0]
@@ -610,7 +610,7 @@ def _draw_target(panel: Axes, level: float, is_above: bool, is_for_agents: bool)
     box = need("matplotlib.transforms", "a figure").Bbox
 
     def up_to_the_words(renderer: object) -> Any:
-        height = 11 * panel.figure.dpi / 72  # of the words
+        height = (8.5 - offset[1]) * panel.figure.dpi / 72  # of the words and their distance from the line
         top = panel.transData.transform((1, level))[1]
         if is_above:
             top += height

@@ -39,6 +39,7 @@ class Row:
         metrics: The metrics of the target.
         ratios: For each cost, the median divided by the smallest median among the rows with the same `Group.place`.
             A cost is missing if the row has no median of it, or that median is 0, or the times are of several networks.
+            All are missing if a row of that place `has_unknown_costs`, since it may be the cheapest.
         least_costs: For each run, the lowest costs that it may have had, if the target was checked only in some rounds.
     """
 
@@ -210,8 +211,11 @@ def with_ratios(rows: Sequence[Row]) -> list[Row]:
             least[row.group.where, cost] = min(median, least.get((row.group.where, cost), median))
     found, networks = [], networks_of(run for row in rows for run in row.group.runs)
     ranked = [cost for cost in COSTS if cost != "modelled" or len(networks) == 1]
+    undecided = {row.group.where for row in rows if row.has_unknown_costs}
     for row in rows:
         ratios = {cost: median / least[row.group.where, cost] for cost in ranked if (median := row.median(cost))}
+        if row.group.where in undecided:
+            ratios = {}
         found.append(replace(row, ratios=ratios, ratio=ratios.get("bytes_per_agent")))
     return found
 
