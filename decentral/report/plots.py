@@ -538,7 +538,7 @@ def _draw(
             stars.append(point)
             panel.scatter(*point, color=looks[group.label]["color"], **STAR)
     if stars:
-        handles.append(panel.scatter([], [], color="0.3", label=ARRIVED, **STAR))
+        handles = [*handles, panel.scatter([], [], color="0.3", label=ARRIVED, **STAR)]
         right = max(right, 1.03 * max(cost for cost, _ in stars))
         shared = [*shared, np.array([value for _, value in stars])]
     _format_y_axis(panel, shared, metric, to, linear)
