@@ -1,4 +1,4 @@
-"""Solve each case with each method and with scikit-learn, and write runs.csv and grid.csv."""
+"""Solve each case with each method and with scikit-learn, and write runs.csv and compressors.csv."""
 
 # It takes 15 minutes on one core of an Intel Xeon.
 from __future__ import annotations
@@ -11,9 +11,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
+from msgspec.structs import replace
 
 import decentral
 from decentral import host
+from decentral.experiment import Experiment
 from decentral.preparation import cache
 from decentral.runner import Silent
 from decentral.storage.records import Row
@@ -30,9 +32,8 @@ METHODS: dict[str, dict[str, Any]] = {
     "form E": {"name": "lt-admm-cc", "form": "E"},
     "local LEAD": {"name": "lead", "local_steps": "auto"},
 }
-BASELINES = ("CEDAS", "COLD", "LEAD")
 VARIANTS = ("form E", "local LEAD")
-FACTORS = (0.5, 0.7, 1.0, 1.2, 1.5)
+COMPRESSORS = ("quantize:8", "quantize:4", "rand-k:40", "top-k:40")
 
 
 class Case(NamedTuple):
@@ -40,6 +41,7 @@ class Case(NamedTuple):
     l2: float
     graph: str = "ring:8"
     seed: int = 0
+    compressor: str = "quantize:8"
 
 
 CASES = [
@@ -48,7 +50,7 @@ CASES = [
     Case("covtype.binary", 1e-4),
     Case("fashion-mnist", 1e-2),
 ]
-GRID_CASE = Case("a9a", 1e-4)
+COMPRESSED_CASES = [Case("a9a", 1e-4, seed=seed, compressor=name) for name in COMPRESSORS for seed in range(3)]
 
 
 def job(case: Case, method: str, out: str) -> dict[str, Any]:
@@ -66,7 +68,7 @@ def job(case: Case, method: str, out: str) -> dict[str, Any]:
         "problem": {"name": loss, "l2": case.l2},
         "target": {"grad_norm_sq_worst": TARGET},
         "transport": {"threads": 1},
-        "algorithm": METHODS[method] | {"estimator": estimator, "compressor": "quantize:8"},
+        "algorithm": METHODS[method] | {"estimator": estimator, "compressor": case.compressor},
     }
 
 
@@ -87,19 +89,22 @@ class Stopwatch(Silent):
             raise TimeoutError
 
 
-def solved(case: Case, method: str, overrides: dict[str, Any]) -> dict[str, Any]:
+def solved(case: Case, method: str) -> dict[str, Any]:
+    experiment = decentral.parse(job(case, method, "unused"))
+    return case._asdict() | {"method": method} | costs_of(experiment)
+
+
+def costs_of(experiment: Experiment) -> dict[str, Any]:
     cache._last = cache.Cache()  # Every run pays for its own set-up.
     watch = Stopwatch()
     with tempfile.TemporaryDirectory() as out:
-        experiment = decentral.parse(job(case, method, out), overrides.items())
         try:
-            status = decentral.run(experiment, watch=watch, try_remedies=False).status
+            status = decentral.run(replace(experiment, out=out), watch=watch, try_remedies=False).status
         except TimeoutError:
             status = "cut off"
     agents = watch.record["graph"]["agents"]
     parameters = watch.record["parameters"]
-    return case._asdict() | {
-        "method": method,
+    return {
         "status": status,
         "rounds": int(watch.row["round"]),
         "kB": round(watch.row["wire_bytes"] / agents / 1e3, 1),
@@ -132,19 +137,6 @@ def pooled(case: Case) -> dict[str, Any]:
     raise RuntimeError(f"scikit-learn misses the target on {case}")
 
 
-def grid(method: str) -> list[dict[str, Any]]:
-    """Run multiples of a baseline's automatic step size, with four times its batch."""
-    automatic = solved(GRID_CASE, method, {})
-    rows = []
-    for factor in FACTORS:
-        overrides = {
-            "algorithm.step_size": factor * automatic["step_size"],
-            "algorithm.estimator.batch": 4 * automatic["batch"],
-        }
-        rows.append(solved(GRID_CASE, method, overrides) | {"factor": factor})
-    return rows
-
-
 def write(name: str, rows: list[dict[str, Any]]) -> None:
     with (HERE / name).open("w") as file:
         writer = csv.DictWriter(file, list(rows[0]), lineterminator="\n")
@@ -157,10 +149,14 @@ def main() -> None:
     rows = []
     for case in CASES:
         print(case, flush=True)
-        rows += [solved(case, method, {}) for method in METHODS]
+        rows += [solved(case, method) for method in METHODS]
         rows.append(pooled(case))
         write("runs.csv", rows)
-    write("grid.csv", [row for method in BASELINES for row in grid(method)])
+    rows = []
+    for case in COMPRESSED_CASES:
+        print(case, flush=True)
+        rows += [solved(case, method) for method in METHODS if method not in VARIANTS]
+        write("compressors.csv", rows)
 
 
 if __name__ == "__main__":
