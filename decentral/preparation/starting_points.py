@@ -24,7 +24,7 @@ from decentral.random import Key, Purpose
 from decentral.state import Agents, Array
 from decentral.storage.layout import Layout
 from decentral.storage.records import final_rows
-from decentral.transport import collectives
+from decentral.transport import collectives, overhead
 from decentral.transport.tags import Tag
 
 log = logs.Logger(__name__)
@@ -152,7 +152,9 @@ def _distributed(given: Any, width: int, setup: Setup, ranks: Ranks) -> Array:
         if rank == ranks.rank == 0:
             next(unfilled)[:] = given[agent]
         elif ranks.rank == 0:
-            ranks.comm.Ssend(np.ascontiguousarray(given[agent], np.float64), rank, Tag.LARGE_COLLECTIVE)
+            row = np.ascontiguousarray(given[agent], np.float64)
+            ranks.comm.Ssend(row, rank, Tag.LARGE_COLLECTIVE)
+            overhead.add(row.nbytes)
         elif ranks.rank == rank:
             ranks.comm.Recv(next(unfilled), 0, Tag.LARGE_COLLECTIVE)
     return rows

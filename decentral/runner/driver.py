@@ -53,6 +53,7 @@ from decentral.storage.folder import Lock
 from decentral.storage.recorder import write_record
 from decentral.storage.run_record import AttemptEntry
 from decentral.transport import watchdog
+from decentral.transport.overhead import SETUP, Overhead
 
 if TYPE_CHECKING:
     from decentral.transport.mpi import Comm
@@ -129,12 +130,15 @@ def run_as_requested(
         elif ranks.comm is not None:
             ranks.comm.watch.limit = experiment.transport.timeout
         hashed = None
-        while hashed is None:  # ranks can die here too
-            hashed = ranks.surviving(
-                partial(sites.agreed, experiment, ranks), experiment.transport.on_loss == "continue"
-            )
+        overhead = Overhead({})
+        with overhead.counting(SETUP):
+            while hashed is None:  # ranks can die here too
+                hashed = ranks.surviving(
+                    partial(sites.agreed, experiment, ranks), experiment.transport.on_loss == "continue"
+                )
         seconds = advice.allowed_seconds() if try_remedies else 0.0
         driver = Driver(hashed, ranks, watch or Silent(), request, seconds)
+        driver.overhead = overhead
         outcome = driver.run()
         if isinstance(hashed.data, SiteTable) and is_per_rank(hashed.data):
             outcome.own_x = own_model(outcome, hashed.data, ranks)
@@ -164,6 +168,7 @@ class Driver:
         left: The remaining agents with their models, if agents were lost since the last start.
         output: The run folder as the current attempt has opened it, or None during the set-up.
         attempt: The current attempt, or None during the set-up.
+        overhead: What this rank has sent to prepare the next attempt, whose `Output` then takes it over.
     """
 
     def __init__(
@@ -181,6 +186,7 @@ class Driver:
         self.left: Left | None = None
         self.output: Output | None = None
         self.attempt: Attempt | None = None
+        self.overhead = Overhead({})
         self._searches: dict[str, Any] = {}
         self._has_warned = False  # that the run takes far longer than expected
 
@@ -269,6 +275,22 @@ class Driver:
 
     def _attempt(self, cleanup: ExitStack) -> Outcome | Ending:
         """Make one attempt. Return the outcome of the run, or the ending that calls for another attempt. COLLECTIVE."""
+        with self.overhead.counting(SETUP):
+            attempt = self._prepare(cleanup)
+        if isinstance(attempt, Outcome):
+            return attempt
+        attempt.output.overhead.sent[SETUP] += self.overhead.sent[SETUP]
+        self.overhead = Overhead({})
+        with self.interrupts:  # during the set-up, a signal ends the process at once
+            ending = attempt.run()
+            self._has_warned = attempt.judge.has_warned
+            ending.note_in(attempt.output.attempts[-1])
+            result = ending if ending.reason is Reason.AGENTS_LOST else self._finish(attempt, ending)
+        attempt.setup.close()
+        return result
+
+    def _prepare(self, cleanup: ExitStack) -> Outcome | Attempt:
+        """Set the next attempt up, unless the folder already holds the outcome. COLLECTIVE."""
         e, ranks, left = self.experiment, self.ranks, self.left
         if e.record.log:
             ranks.share(self.user_log.load)  # After a loss of ranks, another process may be rank 0.
@@ -286,14 +308,7 @@ class Driver:
             Ending(Reason.AGENTS_LOST, start.round, loss).note_in(self.history[-1])
             log.info(loss)
             loaded = load_problem(left.experiment, ranks, start, self.reading)
-        attempt = self._begin(loaded, start, copies)
-        with self.interrupts:  # during the set-up, a signal ends the process at once
-            ending = attempt.run()
-            self._has_warned = attempt.judge.has_warned
-            ending.note_in(attempt.output.attempts[-1])
-            result = ending if ending.reason is Reason.AGENTS_LOST else self._finish(attempt, ending)
-        attempt.setup.close()
-        return result
+        return self._begin(loaded, start, copies)
 
     def _lock_copies(self, cleanup: ExitStack) -> Copies:
         """Lock the run folder on the other disks for one attempt, since the next may have other ranks. COLLECTIVE."""
@@ -352,11 +367,11 @@ class Driver:
     def _begin(self, loaded: Loaded, start: Checkpoint | None, copies: Copies) -> Attempt:
         """Complete the set-up of an attempt, and open the run folder for it. COLLECTIVE."""
         setup = self._setup(loaded, start)
-        if start is not None:
-            copies.disks.connect(start)
         entry = AttemptEntry(restart=self.restart, reason=None, round=None, detail=None, parameters=setup.parameters)
         metrics = metrics_of(loaded.experiment, setup, self.ranks)
         self.output = Output(self.experiment, setup, metrics, copies, self.lock, start, [*self.history, entry])
+        if start is not None:
+            copies.disks.connect(start, self.output.overhead)
         judge = Judge(loaded.experiment, self.output, self._has_warned)
         self.attempt = Attempt(judge, self.watch, self.interrupts, self.user_log)
         return self.attempt
@@ -392,6 +407,8 @@ class Driver:
             status, why = "failed", error
         elif ending.restarts and not number:
             return ending
+        if output.kept_row and not error:
+            self._count_later_attempts(output)
         record = output.recorder.record.content if output.recorder else {}
         folder = Path(self.ranks.share(lambda: str(self.experiment.folder)))
         row = output.kept_row or attempt.last_row
@@ -399,6 +416,19 @@ class Driver:
         outcome = Outcome(folder, status, why, rounds, row, output.x, record, False, number, expected)
         outcome.own_folder = self.experiment.folder.absolute()
         return outcome
+
+    def _count_later_attempts(self, output: Output) -> None:
+        """Add what the later attempts have sent to the set-up of an earlier one that gives the result. COLLECTIVE."""
+        traffic = output.traffic()
+        if self.ranks.rank > 0 or self.ranks.size == 1:
+            return
+        record = output.record
+        sent = traffic.transport_bytes + sum(traffic.overhead_bytes.values())
+        recorded = record.transport_bytes + sum(record.overhead_bytes.values())
+        setup_bytes = record.overhead_bytes.get(SETUP, 0) + max(sent - recorded, 0)
+        record.overhead_bytes = record.overhead_bytes | {SETUP: setup_bytes}
+        with suppress(OSError, ConfigError):  # the result stands, even if its folder has become unusable
+            write_record(self.experiment.folder, record)
 
     def _restart(self, ending: Ending) -> None:
         """Prepare an attempt from round 0, with all agents and the next step sizes."""
@@ -409,6 +439,8 @@ class Driver:
             self._searches = {}
         self.restart, self.history = self.restart + 1, self.attempt.output.attempts
         self.left, self.request = None, Request(force=True)
+        # The costs begin again at zero. The failed attempt has served to choose the step sizes.
+        self.overhead.sent[SETUP] += self.attempt.setup.hood.sent + sum(self.attempt.output.overhead.sent.values())
 
     def _continue_without_lost(self, ending: Ending | None) -> None:
         """Prepare an attempt of the remaining agents; `ending` is None if ranks died, and else caused by [[faults]]."""

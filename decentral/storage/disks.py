@@ -17,6 +17,7 @@ from decentral.state import Array, aligned_empty
 from decentral.storage import npz
 from decentral.storage.checkpoint import Checkpoint, Stored
 from decentral.storage.recorder import unwritable
+from decentral.transport.overhead import SETUP, Overhead
 from decentral.transport.tags import Tag
 
 
@@ -101,7 +102,7 @@ class Disks:
                 comm.Ssend(piece, route[position + 1], Tag.LARGE_COLLECTIVE)
             yield piece
 
-    def connect(self, checkpoint: Checkpoint) -> None:
+    def connect(self, checkpoint: Checkpoint, overhead: Overhead) -> None:
         """Let each rank read the rows of a verified checkpoint, on whichever disk they are. COLLECTIVE."""
         if self.is_shared or not checkpoint.parts:
             return
@@ -109,7 +110,7 @@ class Disks:
         sees = np.array(self.ranks.all_gather(visible))
         for name, stored in checkpoint.arrays.items():
             if isinstance(stored, Stored):
-                checkpoint.arrays[name] = Scattered(stored, self.ranks, sees)
+                checkpoint.arrays[name] = Scattered(stored, self.ranks, sees, overhead)
 
 
 def _claim(mark: Path) -> bool:
@@ -131,6 +132,7 @@ class Scattered:
     stored: Stored
     ranks: Ranks
     sees: Array
+    overhead: Overhead
 
     def __getitem__(self, numbers: Array) -> Array:
         """Return these rows. Only those of halo agents, and of agents that have moved, are sent. COLLECTIVE."""
@@ -143,12 +145,15 @@ class Scattered:
             out = aligned_empty((len(numbers), *rows.shape[1:]), rows.dtype)
             out[is_here] = rows
         wanted = [(holder, numbers[holders == holder]) for holder in np.unique(holders[~is_here]).tolist()]
+        with self.overhead.counting(SETUP):
+            wanted_by_rank = self.ranks.all_gather(wanted)
         # All ranks go through the transfers in one order, so no two wait for each other.
-        for asker, requests in enumerate(self.ranks.all_gather(wanted)):
+        for asker, requests in enumerate(wanted_by_rank):
             for holder, asked in requests:
                 if rank == holder:
                     for piece in npz.pieces_of(self.stored.read(asked)):
                         comm.Ssend(piece.view(np.uint8), asker, Tag.LARGE_COLLECTIVE)
+                        self.overhead.sent[SETUP] += piece.nbytes
                 elif rank == asker:
                     rows = np.empty((len(asked), *out.shape[1:]), out.dtype)
                     for piece in npz.pieces_of(rows):

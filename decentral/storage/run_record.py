@@ -303,7 +303,7 @@ class RunRecord(JsonObject):
     transport_bytes: int = 0
     down_bytes: int = 0  # from a server to its clients
     saturated: int = 0  # entries of messages that the quantizer clipped
-    overhead_bytes: dict[str, int] = {}  # for "metrics", "control" and "storage"
+    overhead_bytes: dict[str, int] = {}  # for "metrics", "control", "storage" and "setup"
 
     @property
     def version(self) -> str:

@@ -14,7 +14,7 @@ import numpy as np
 
 from decentral.launcher import is_on_one_host
 from decentral.state import Array
-from decentral.transport import serialization
+from decentral.transport import overhead, serialization
 from decentral.transport.tags import Tag
 
 LIMIT = 1 << 30
@@ -123,6 +123,8 @@ def scatter(comm: Any, rows: Array | None, counts: Array, shape: Sequence[int], 
     own = np.empty((int(counts[comm.rank]), *shape), dtype)
     sizes = np.asarray(counts, np.int64) * _row_bytes(own)
     whole = None if rows is None else np.ascontiguousarray(rows, dtype)
+    if comm.rank:  # `overhead.count` sees neither way of sending.
+        overhead.add(own.nbytes)
     if sizes.sum() <= LIMIT:
         comm.Scatterv(None if whole is None else [as_bytes(whole), sizes], as_bytes(own))
     elif whole is None:

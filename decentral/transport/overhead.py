@@ -7,7 +7,9 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-PURPOSES = ("metrics", "control", "storage")
+SETUP = "setup"
+"""The purpose of all that precedes the rounds of the last attempt, including trials and earlier attempts."""
+PURPOSES = ("metrics", "control", "storage", SETUP)
 _account: ContextVar[tuple[dict[str, float], str] | None] = ContextVar("account", default=None)
 
 
@@ -32,6 +34,14 @@ def add(sent_bytes: float) -> None:
     if account := _account.get():
         sent, purpose = account
         sent[purpose] += sent_bytes
+
+
+def add_trial(sent_bytes: float) -> None:
+    """Count a message of the method if it belongs to a trial of the set-up. Otherwise it is no overhead."""
+    if account := _account.get():
+        sent, purpose = account
+        if purpose == SETUP:
+            sent[purpose] += sent_bytes
 
 
 def count(comm: Any, call: str, buffer: Any) -> None:

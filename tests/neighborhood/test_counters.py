@@ -54,6 +54,14 @@ def test_a_mailbox_counts_bytes_and_complete_messages(comm):
     assert box.received == {comm.rank: 2}
 
 
+def test_messages_of_the_method_are_overhead_only_in_the_set_up():
+    account = overhead.Overhead({})
+    for purpose, count in (("setup", 5), ("metrics", 7)):
+        with account.counting(purpose):
+            overhead.add_trial(count)
+    assert account.sent == {"metrics": 0, "storage": 0, "control": 0, "setup": 5}
+
+
 def test_collective_calls_are_charged_to_the_innermost_purpose():
     comm = SimpleNamespace(size=4, rank=1)
     buffer = np.zeros(100, np.uint8)
@@ -64,4 +72,4 @@ def test_collective_calls_are_charged_to_the_innermost_purpose():
             overhead.count(comm, "Gatherv", buffer)
         overhead.count(comm, "Allgather", buffer)
     overhead.count(comm, "Allgather", buffer)
-    assert account.sent == {"metrics": 7 + 150 + 300, "storage": 100, "control": 0}
+    assert account.sent == {"metrics": 7 + 150 + 300, "storage": 100, "control": 0, "setup": 0}
