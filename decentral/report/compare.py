@@ -68,23 +68,25 @@ def print_comparison(
         for cells in values:
             grid.add_row(*map(text, cells))
         console.print(grid)
-    uneven = comparison.notes_of(Kind.UNEVEN)
+    on_the_verdict = [note for note in comparison.notes if note.command] + comparison.notes_of(Kind.UNEVEN)
     for note in comparison.notes:
-        if note not in uneven:
+        if note not in on_the_verdict:
             _print_note(console, note)
     for paragraph in graph_verdict(comparison):
         console.print(text(paragraph))
     if verdict := comparison.verdict(first):
         console.print(text(verdict))
-    for note in uneven:
+    for note in on_the_verdict:
         _print_note(console, note)
 
 
 def _print_note(console: Console, note: Note) -> None:
     emphasized, _ = note.parts
-    line = need("rich.text", "the table").Text(note.line)
+    line = need("rich.text", "the table").Text(note.line.removesuffix(note.command).rstrip())
     line.stylize("bold", 0, len(emphasized))
     console.print(line, soft_wrap=note.kind is Kind.ADVICE)  # its options are copied
+    if note.command:
+        console.print(need("rich.text", "the table").Text(f"  {note.command}"), soft_wrap=True)
 
 
 def _empty_grid(title: str, *headings: str) -> Any:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from decentral.errors import ConfigError, unknown
 from decentral.report import at_budget
 from decentral.report.budget import END, Budget
+from decentral.report.caveat import caveat_at, caveat_to
 from decentral.report.columns import MAIN, Column, columns_to
 from decentral.report.modelled_time import Network, on_network, timed
 from decentral.report.note import Kind, Note
 from decentral.report.notes import notes_on
+from decentral.report.order import Certainty, lead_by_setting, orders_to
 from decentral.report.rows import Row, table
 from decentral.report.runs import Run, Source, as_runs, cost_named, maximized, networks_of
 from decentral.report.targets import chosen, shared_target, target_text, why_not, with_accuracy, with_curve
@@ -147,13 +149,28 @@ def compared(
     rows = at_budget.rows_at(runs, budget, at_budget.metrics_of(runs, metrics), sort)
     columns = at_budget.columns_at(rows, budget, are_named=bool(metrics))
     notes = [*at_budget.notes_at(rows, budget, _main_metrics(columns)), *notes_on(rows, {})]
+    notes += caveat_at(rows, columns[0], budget)
     return Comparison(rows, columns, notes, runs, {}, budget)
 
 
 def of_rows(rows: Sequence[Row], to: Mapping[str, float], runs: Sequence[Run] = ()) -> Comparison:
     """Return the comparison of some rows of `table`. By default its runs are in the order of the rows."""
     runs = runs or [run for row in rows for run in row.group.runs]
-    return Comparison(rows, columns_to(rows, to, networks_of(runs)), notes_on(rows, to), runs, to)
+    columns = [_without_unranked(column, rows, to) for column in columns_to(rows, to, networks_of(runs))]
+    return Comparison(rows, columns, [*notes_on(rows, to), *caveat_to(rows, to)], runs, to)
+
+
+def _without_unranked(column: Column, rows: Sequence[Row], to: Mapping[str, float]) -> Column:
+    """Return a column that marks no cell as the best in the settings that the verdict cannot rank."""
+    cost = {"ratio": "bytes_per_agent", "time_ratio": "modelled"}.get(column.key, column.key)
+    if not any(cell.is_best for cell in column.cells):
+        return column
+    leads = lead_by_setting(orders_to(rows, to, cost))
+    cells = list(column.cells)
+    for k, row in enumerate(rows):
+        if leads.get(row.group.where) is Certainty.UNKNOWN:
+            cells[k] = replace(cells[k], is_best=False)
+    return replace(column, cells=cells)
 
 
 def _main_metrics(columns: Sequence[Column]) -> list[str]:

@@ -13,7 +13,8 @@ from decentral.report.choice import shown_rows
 from decentral.report.comparison import Comparison
 from decentral.report.cost_plots import by_method_and_graph
 from decentral.report.groups import listed, quoted
-from decentral.report.rows import TIE, Row, is_unresolved
+from decentral.report.order import is_unknown, tuned_for_other_target
+from decentral.report.rows import TIE, Row
 from decentral.report.runs import networks_of
 from decentral.report.verdict import NOUNS, TOO_RARELY, has_ended, stopped_early
 
@@ -44,6 +45,8 @@ class Series:
 
 def graph_verdict(comparison: Comparison) -> list[str]:
     """Return a paragraph on the graphs and one on the methods, or [] unless some method's result may depend on the graph."""
+    if tuned_for_other_target(comparison.rows, comparison.to):
+        return []
     if comparison.budget:
         quantities = {f"{comparison.metrics[0]} {comparison.aim}": comparison.columns[0].key}
     elif all(networks_of(comparison.runs)):
@@ -139,7 +142,7 @@ def _contenders(tied: list[str], scores: dict[str, tuple[float, float]], uncerta
         other_misses, other_distance = scores[other]
         if other in tied and misses == other_misses:
             ratio = math.exp(min(distance - other_distance, 100))  # A metric at a budget may overflow.
-            if is_unresolved(ratio, uncertainties[graph], uncertainties[other]):
+            if is_unknown(ratio, uncertainties[graph], uncertainties[other]):
                 unresolved |= {graph, *tied}
     return [graph for graph in scores if graph in unresolved]
 

@@ -17,6 +17,7 @@ from decentral.report.comparison import Comparison, priced
 from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
 from decentral.report.figures import PAGE, Picture, add_footnotes, blank, cost_label, metric_label, styled, words_above
 from decentral.report.groups import SETTING, medians
+from decentral.report.order import Certainty, lead_by_setting, orders_at, orders_to
 from decentral.report.rows import DIVERGED, OWN_TARGET, Row
 from decentral.report.runs import COSTS, Source, cost_in_words, cost_named, networks_of
 from decentral.report.targets import finite
@@ -32,6 +33,7 @@ LETTER = 0.057  # inches, at 7 pt
 NOT_RUN = "not run"
 MISS_COLORS = {DIVERGED: "#f0a58f", NOT_RUN: "white"}
 """The background of a cell without a number. Any other such cell is gray."""
+FRAME_KEYS = {Certainty.UNTUNED: "Dashed: may change with tuning.", Certainty.UNKNOWN: "No frame: cannot be ranked."}
 TICKS = (1, 1.5, 2, 3, 5, 10, 20, 30)
 WORST_RATIO = 30.0  # the darkest color; one outlier must not make all other cells look alike
 
@@ -45,6 +47,8 @@ class Cell:
     ratio: float = np.nan
     """How many times worse it is than the best of its graph."""
     wins: bool = False
+    certainty: Certainty = Certainty.ESTABLISHED
+    """How well the runs show which method is the best of its graph."""
 
 
 def heat_map(
@@ -61,7 +65,8 @@ def heat_map(
 ) -> Figure:
     """Draw methods against graphs, with the cost in each cell and a frame around the best method of each graph.
 
-    Costs within 5 % of the best are framed too. The color is the ratio to the best. `network` and `t_g` are those of `results`.
+    Costs within 5 % of the best are framed too. A frame is dashed if the lead may come from automatic step sizes, and
+    there is none if the methods cannot be ranked. The color is the ratio to the best. `network` and `t_g` are those of `results`.
     At a budget, without a target, or if no method reached it, a cell has the value of a metric, as in `decentral compare --at`.
 
     Args:
@@ -120,7 +125,14 @@ def picture(comparison: Comparison, cost: str = "", footnotes: bool = True, widt
     if footnotes:
         add_footnotes(figure, caption_notes(comparison))
     key = "The best of each row is framed, and colors compare within a row."
+    key += "".join(f" {line}" for line in _frame_keys(grid))
     return Picture("heatmap", figure, f"{in_caption} {aim}, by method and graph. {key}")
+
+
+def _frame_keys(grid: Sequence[Sequence[Cell]]) -> list[str]:
+    """Return the sentences that explain dashed and missing frames, if the map has any."""
+    shown = {cell.certainty for line in grid for cell in line}
+    return [sentence for certainty, sentence in FRAME_KEYS.items() if certainty in shown]
 
 
 def _figure(
@@ -167,6 +179,10 @@ def _cells(comparison: Comparison, rows: Sequence[Row], cost: str) -> dict[tuple
     column = next(column for column in comparison.columns if column.key == cost or not comparison.to)
     in_table = {row.group: cell for row, cell in zip(comparison.rows, column.cells, strict=True)}
     as_published = {row.group.label for row in rows if not row.group.middle.variant and not row.refused}
+    if comparison.budget:
+        leads = lead_by_setting(orders_at(comparison.rows, column, comparison.budget))
+    else:
+        leads = lead_by_setting(orders_to(rows, comparison.to, cost))
     cells = {}
     for row in rows:
         given = in_table[row.group]
@@ -176,6 +192,7 @@ def _cells(comparison: Comparison, rows: Sequence[Row], cost: str) -> dict[tuple
         cell = Cell(f"{text} {row.count}".rstrip(), given.value, wins=given.is_best)
         if comparison.to:
             cell = replace(cell, ratio=row.ratios.get(cost, np.nan), wins=row.wins(cost))
+        cell = replace(cell, certainty=leads.get(row.group.where, Certainty.ESTABLISHED))
         if cell.value is not None and row.group.middle.variant and row.group.label in as_published:
             cell = replace(cell, text=cell.text + marks.SYMBOLS[marks.VARIANT])
         cells[row.group.where, row.group.label] = cell
@@ -213,9 +230,12 @@ def _paint(panel: Axes, grid: Sequence[Sequence[Cell]]) -> None:
             if ratio > top**0.55:
                 font["color"] = "white"
         panel.add_patch(rectangle((x - 0.5, y - 0.5), 1, 1, facecolor=color, edgecolor="white", linewidth=1))
-        if cell.wins:
+        if cell.wins and cell.certainty is not Certainty.UNKNOWN:
             font["fontweight"] = "bold"
-            panel.add_patch(rectangle((x - 0.48, y - 0.44), 0.96, 0.88, fill=False, linewidth=0.9, zorder=2))
+            frame = rectangle((x - 0.48, y - 0.44), 0.96, 0.88, fill=False, linewidth=0.9, zorder=2)
+            if cell.certainty is Certainty.UNTUNED:
+                frame.set_linestyle("dashed")
+            panel.add_patch(frame)
         panel.text(x, y, cell.text, ha="center", va="center_baseline", **font)
     panel.set(xlim=(-0.5, len(grid[0]) - 0.5), ylim=(len(grid) - 0.5, -0.5), frame_on=False)
     panel.grid(visible=False)
@@ -227,7 +247,7 @@ def _paint(panel: Axes, grid: Sequence[Sequence[Cell]]) -> None:
         texts[-1] = f"≥ {texts[-1]}"
     bar.set_ticks(ticks, labels=texts)
     bar.minorticks_off()
-    bar.set_label("times worse than the best of the row (framed)", fontsize=7)
+    bar.set_label("\n".join(["times worse than the best of the row (framed)", *_frame_keys(grid)]), fontsize=7)
 
 
 def _title(subject: str, rows: Sequence[Row], to: Mapping[str, float], width: float) -> str:

@@ -52,6 +52,7 @@ class Note:
         hint: Words for the author that follow the remedy, or stand in its place. No paper has them.
         for_paper: Whether the readers of a paper need the note. Otherwise it is only for its author.
         paper_finding: The finding for a paper, if `finding` has words for the author, such as an error message.
+        command: A command line that settles the finding. It ends the `line`, and no paper has it.
     """
 
     who: str
@@ -61,6 +62,7 @@ class Note:
     hint: str = ""
     for_paper: bool = True
     paper_finding: str = ""
+    command: str = ""
 
     @property
     def text(self) -> str:
@@ -72,7 +74,10 @@ class Note:
         """The words that a view emphasizes, such as "Note:" or a method's name, and the rest of the `line`."""
         if self.kind in BESIDE_A_NAME:
             return self.who, self._finding_and_remedy
-        return PREFIXES.get(self.kind, ""), f"{self.text}."
+        sentence = f"{self.text}."
+        if self.command:
+            sentence += f" To settle this, run: {self.command}"
+        return PREFIXES.get(self.kind, ""), sentence
 
     @property
     def line(self) -> str:

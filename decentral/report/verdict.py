@@ -11,7 +11,8 @@ import numpy as np
 
 from decentral.logs import number
 from decentral.report.groups import listed, method_titles, problem_text, quoted
-from decentral.report.rows import MORE, TIE, Row, is_unresolved, with_ratios
+from decentral.report.order import is_unknown, tuned_for_other_target
+from decentral.report.rows import MORE, TIE, Row, with_ratios
 from decentral.report.runs import Run, networks_of
 from decentral.report.targets import finite, target_text
 from decentral.report.unlearned import with_warning
@@ -52,7 +53,7 @@ class Ranking:
         return _ratios(self.samples[label], self.samples[other])
 
     def is_unresolved(self, label: str, other: str) -> bool:
-        return is_unresolved(self.ratio(label, other), self.uncertainties[label], self.uncertainties[other])
+        return is_unknown(self.ratio(label, other), self.uncertainties[label], self.uncertainties[other])
 
     @property
     def contenders(self) -> list[str]:
@@ -148,11 +149,8 @@ def summary(rows: Sequence[Row], to: Mapping[str, float] | None = None, first: s
 def _summary(rows: Sequence[Row], to: Mapping[str, float] | None, first: str) -> str:
     # The rows may be a selection from a table, and their order must not break ties.
     rows = with_ratios(sorted(rows, key=lambda row: (row.group.label, row.group.where)))
-    tuned = [row for row in rows if row.group.is_tuned]
-    if to and (
-        other := [own for row in tuned for run in row.group.runs if (own := run.run_record.target) and own != to]
-    ):
-        target = target_text(other[0], tuned[0].group.middle.maximize)
+    if other := tuned_for_other_target(rows, to or {}):
+        target = target_text(other, rows[0].group.middle.maximize)
         return (
             f"Step sizes were tuned for {target}, so this table does not rank the methods: tune them for this target."
         )
@@ -172,16 +170,17 @@ def _summary(rows: Sequence[Row], to: Mapping[str, float] | None, first: str) ->
 def _fastest(rows: Sequence[Row]) -> Iterator[str]:
     """Name the method and graph that reach the target soonest on a network, if only the graph differs between settings."""
     times = {row.group: row.median("modelled") or MORE for row in rows if "modelled" in row.ratios}
-    if {key.partition(".")[0] for group in times for key in group.place} == {"graph"} and _is_ranked("modelled", rows):
+    if {key.partition(".")[0] for group in times for key in group.place} == {"graph"} and is_ranked("modelled", rows):
         least = min(times.values())
         names = [group.located for group, time in times.items() if time < (1 + TIE) * least]
         uncertainties = {row.group: row.uncertainty("modelled") for row in rows}
         fastest, *others = sorted(times, key=times.__getitem__)
-        if not any(is_unresolved(times[one] / least, uncertainties[one], uncertainties[fastest]) for one in others):
+        if not any(is_unknown(times[one] / least, uncertainties[one], uncertainties[fastest]) for one in others):
             yield f"Fastest of all, after {number(least)} modelled seconds: {listed(names)}"
 
 
-def _is_ranked(cost: str, rows: Sequence[Row]) -> bool:
+def is_ranked(cost: str, rows: Sequence[Row]) -> bool:
+    """Whether a verdict speaks of this cost."""
     return cost != "modelled" or all(networks_of(row.group.middle for row in rows))  # Arbitrary units are not.
 
 
@@ -202,7 +201,7 @@ def _claims(rows: Sequence[Row], first: str) -> list[tuple[Ranking, Claim]]:
         ranking = _ranked(noun, _at_their_best(rows, NOUNS[noun]))
         winner = claims[0][0].order[0] if claims else ""
         may_lead = winner in (ranking.contenders or ranking.leaders)
-        if _is_ranked(NOUNS[noun], rows) and len(ranking.order) > 1 and not may_lead:
+        if is_ranked(NOUNS[noun], rows) and len(ranking.order) > 1 and not may_lead:
             claims.append((ranking, _claim(ranking, _rivals(ranking, methods, winner), opening=not claims)))
     return claims
 
@@ -337,7 +336,7 @@ def in_the_verdict(rows: Sequence[Row]) -> list[Row]:
     kept = []
     for _, same in itertools.groupby(rows, lambda row: row.group.where):
         place = with_ratios(list(same))
-        costs = [cost for cost in NOUNS.values() if _is_ranked(cost, place)]
+        costs = [cost for cost in NOUNS.values() if is_ranked(cost, place)]
         used = {row.group: row for cost in costs for row in _at_their_best(place, cost)}
         decided = {group.method for group, row in used.items() if row.reached == len(row.costs)}
         kept += [row for row in place if row.group in used or row.group.method not in decided]

@@ -22,9 +22,9 @@ def made(method, graph, rounds, status="target", agents=8, metric="gap", last=1e
     """A run that ends with the value `last` after so many rounds of 100 bytes per agent."""
     config = f'seed = 0\n[algorithm]\nname = "{method}"\n[graph]\ntopology = "{graph}"\nagents = {agents}\n'
     facts = {"agents": agents, "edges": agents, "gap": 1 / (agents + sum(graph.encode()))}
-    ends = np.array([0.0, rounds])
-    trace = dict.fromkeys(("round", "gradients", "seconds", "modelled_seconds"), ends) | {"test_loss": np.ones(2)}
-    trace |= {"wire_bytes": 100 * agents * ends, metric: np.array([0.5, last])}
+    ends = np.array([0.0, rounds - 1, rounds])
+    trace = dict.fromkeys(("round", "gradients", "seconds", "modelled_seconds"), ends) | {"test_loss": np.ones(3)}
+    trace |= {"wire_bytes": 100 * agents * ends, metric: np.array([0.5, 0.5, last])}
     record |= {"label": method, "status": status, "graph": facts}
     return Run(Path(f"{method}-{graph}-{agents}"), config, record, trace)
 
