@@ -120,7 +120,9 @@ def tune(options: Namespace) -> int | None:
     from decentral.neighborhood.ranks import interruptible
 
     with logs.listening(mute=True):  # its warnings come when it is read again
-        is_study = "study" in read(options.config) and "study=" not in options.set
+        is_study = options.config.is_dir() or ("study" in read(options.config) and "study=" not in options.set)
+    if options.folders and not options.config.is_dir():
+        raise ConfigError(f"{options.config} is not a folder: give one file, or folders of runs")
     try:
         if is_study:
             return _tune_study(options)
@@ -161,12 +163,17 @@ def _tune_study(options: Namespace) -> int:
     from decentral.cli import studies
     from decentral.cli.printing import Printer
     from decentral.neighborhood.ranks import interruptible
+    from decentral.report.retuning import study_of
+    from decentral.report.runs import read_runs
     from decentral.study import grid
     from decentral.study.tuned_study import Search, tune_study
 
     if options.methods:
         raise ConfigError(f"{options.config} is a study, which names its methods: leave out --methods")
-    plan = grid.load(options.config, options.set)
+    if options.config.is_dir():
+        plan = grid.from_tables(study_of(read_runs(options.config, *options.folders), options.set), (), options.config)
+    else:
+        plan = grid.load(options.config, options.set)
     studies.print_dropped(plan)
     prices = (options.network, options.t_g)
     search = Search(options.trials, options.goal, options.vary, options.samples_per_round, prices)

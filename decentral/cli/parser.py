@@ -179,6 +179,7 @@ def _add_arguments(command: str, parser: argparse.ArgumentParser) -> None:
             add(
                 "config", type=Path, help=f"{config}, or a study, whose runs are tuned and then repeated with new seeds"
             )
+            add("folders", type=Path, nargs="*", help="if config is a folder of stored runs: further such folders")
             add("--methods", metavar="A,B,...", help='names or "file.py:Class" (default: the configured method)')
             add("--trials", type=int, default=30, help="trials per method; the first is untuned (default: 30)")
             text = "minimize rounds (default), gradients, bytes, seconds, measured or modelled time to the target, or a final metric"

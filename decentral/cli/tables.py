@@ -161,7 +161,7 @@ def print_tuned(tunings: Sequence[Tuning], command: str) -> None:
     if goal in maximize:
         verb = "maximize"
     print(f"Each method had {tunings[0].trials} trials to {verb} {goal} {until}.")
-    if not any(tuning.varied for tuning in tunings):
+    if not any(tuning.varied or tuning.base.has_auto_rounds for tuning in tunings):
         print("Only step sizes were tuned. To tune other keys, add e.g. --vary algorithm.local_steps=1,2,5")
     print("The best trial may be overfitted to its seed. Compare tuned and untuned runs on five other seeds:")
     options = [*tunings[0].options]

@@ -128,9 +128,15 @@ def footnotes(marked: Iterable[tuple[str, str]]) -> list[str]:
     lines = []
     for kind, symbol in SYMBOLS.items():
         if having := [(name, kinds[kind]) for name, kinds in found if kind in kinds]:
-            explained = dict.fromkeys(f"{name}: {detail}." for name, detail in having if detail)
+            unsaid = [(name, _not_in_name(name, detail)) for name, detail in having]
+            explained = dict.fromkeys(f"{name}: {detail}." for name, detail in unsaid if detail)
             lines.append(" ".join([symbol, MEANINGS[kind], *explained]))
     return lines
+
+
+def _not_in_name(name: str, detail: str) -> str:
+    """Return a detail without the part that ends the name, such as "form E" for "LT-ADMM-CC form E"."""
+    return ", ".join(part for part in detail.split(", ") if not name.endswith(f" {part}"))
 
 
 def _merged(variants: Sequence[str]) -> str:

@@ -189,7 +189,7 @@ class Exchanges(Traffic):
             transmissions = int(self.meter.send(arcs, nbytes, second_part).sum())
         self.wire_bytes += transmissions * nbytes
         self.ideal_bits += transmissions * exchange.ideal_bits
-        self.sent += exchange.sent
+        self._count_sent(exchange.sent)
         self.vectors += len(messages)
         return StartedExchange(messages, exchange)
 

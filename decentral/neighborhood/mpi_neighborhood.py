@@ -138,7 +138,7 @@ class MPINeighborhood(Neighborhood):
         ids = self.graph.ids
         arcs = {rank: f"{ids[partners[agents[0]]]}→{ids[agents[0]]}" for rank, agents in senders.items()}
         swap = Swap(self.endpoint, self, parts, arcs, k)
-        self.sent += swap.sent
+        self._count_sent(swap.sent)
 
         def finish() -> dict[int, Array]:
             received = {}
@@ -161,9 +161,6 @@ class MPINeighborhood(Neighborhood):
         counts = np.bincount(self.placement[ids], minlength=self.ranks)
         count_bytes = overhead.add if is_overhead else self._count_sent
         return mpi_means.Senders(counts, contiguous(np.argsort(ids)), range(self.ranks), count_bytes)
-
-    def _count_sent(self, nbytes: int) -> None:
-        self.sent += nbytes
 
     def everybody(self, rows: Array) -> Array:
         rows = self.take(self.awake_rows(rows))

@@ -8,6 +8,7 @@ import numpy as np
 
 from decentral.neighborhood.encoding import Encoding
 from decentral.state import Array
+from decentral.transport import overhead
 
 HEADER = 16
 """The header of one message between two neighbors has this many bytes. It is counted in `wire_bytes`."""
@@ -42,6 +43,11 @@ class Traffic(Encoding):
             attempts = self.meter.send(self.graph.arcs_between(senders, partners[senders]), HEADER + nbytes)
         self.wire_bytes += int((attempts * (HEADER + nbytes)).sum())
         self.ideal_bits += 8 * int((attempts * nbytes).sum())
+
+    def _count_sent(self, nbytes: int) -> None:
+        """Count bytes of the method that go to other ranks, outside of MPI's collective calls."""
+        self.sent += nbytes
+        overhead.add_trial(nbytes)
 
     def _count(self, nbytes: Any, bits: Any, down: bool = False) -> None:
         """Count one message from each participating local agent, or to each if `down`. Sizes are scalars or one per row."""

@@ -93,7 +93,7 @@ def _has_missed(row: Row, comparison: Comparison) -> bool:
     """Whether a row lacks a value because of the method. A crash or an unfinished run says nothing about the graph."""
     if comparison.budget:
         return any(run.status == "diverged" for run in row.group.runs)
-    return has_ended(row, comparison.to) and not stopped_early(row)
+    return has_ended(row, comparison.to) and not stopped_early(row) and not row.has_unknown_costs
 
 
 def _ranking(noun: str, series: list[Series], tie: float) -> str:

@@ -90,6 +90,8 @@ class Note:
         sentence = _joined(self.who, self.paper_finding or self.finding) + "."
         if self.kind is Kind.UNEVEN:
             return _joined(PREFIXES[self.kind], sentence)
+        if not self.who and sentence.split()[0].isalpha():  # A name or a key keeps its case.
+            return sentence[0].upper() + sentence[1:]
         return sentence
 
     @property

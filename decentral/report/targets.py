@@ -226,12 +226,21 @@ def with_curve(runs: Sequence[Run], metric: str) -> str:
 
 
 def resolution(run: Run, target: Mapping[str, float]) -> int:
-    """Return the rounds between the first row at the target and the last row that is known to miss it, or 0."""
+    """Return the rounds between the first row at the target and the last round that is known to miss it, or 0."""
     row = first_row(run, target)
     if not row or has_unknown_costs(run, target):
         return 0
     rounds = run.trace["round"]
-    return int(rounds[row] - rounds[:row][_known_misses(run, target, row)].max(initial=0))
+    last_miss = rounds[:row][_known_misses(run, target, row)].max(initial=0)
+    if _would_have_stopped(run, target):
+        last_miss = max(last_miss, run.run_record.last_miss or 0)
+    return int(rounds[row] - last_miss)
+
+
+def _would_have_stopped(run: Run, target: Mapping[str, float]) -> bool:
+    """Whether the run's own target is met whenever this one is."""
+    own = run.run_record.target or {}
+    return bool(own) and all(run.sign(metric) * (target.get(metric, np.nan) - own[metric]) <= 0 for metric in own)
 
 
 def _known_misses(run: Run, target: Mapping[str, float], row: int) -> NDArray[np.bool_]:
@@ -240,14 +249,13 @@ def _known_misses(run: Run, target: Mapping[str, float], row: int) -> NDArray[np
     for metric, level in target.items():
         for bound in (metric, with_curve([run], metric)):
             misses |= run.sign(metric) * (run.trace[bound][:row] - level) > 0
-    own = run.run_record.target
-    if own and all(run.sign(metric) * (target.get(metric, np.nan) - own[metric]) <= 0 for metric in own):
-        misses[:] = True  # The run would have stopped.
+    if _would_have_stopped(run, target):
+        misses[:] = True
     return misses
 
 
 def least_spent(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
-    """Return `spent` for the earliest round in which the run may have reached the target."""
+    """Return `spent` for the round after the last one that is known to miss the target."""
     costs = spent(run, target)
     unchecked = resolution(run, target) - 1
     if unchecked < 1:
@@ -258,12 +266,18 @@ def least_spent(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
 
 
 def resolution_notes(runs: Sequence[Run], target: Mapping[str, float]) -> list[Note]:
-    """Say by how much the rows of the traces may overstate the costs, and which costs they do not show."""
+    """Say how far apart the checks of the target were, and which costs the traces do not show.
+
+    That distance is no bound on the error of a cost, because a metric may have dipped to its level between earlier checks.
+    """
     notes = unknown_cost_notes(runs, target)
     shares = [(gap - 1) / spent(run, target)["rounds"] for run in runs if (gap := resolution(run, target))]
     if max(shares, default=0) < 0.01:
         return notes
-    finding = f"the target was checked only in some rounds, so the true costs may be up to {max(shares):.0%} lower"
+    finding = (
+        f"the target was checked only in some rounds, which were up to {max(shares):.0%} of a run apart when it was met. "
+        "The true costs may be lower, and record.every = 1 gives them"
+    )
     return [*notes, Note("", finding, kind=Kind.ASIDE)]
 
 

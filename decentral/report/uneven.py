@@ -20,6 +20,7 @@ from decentral.report.note import Kind, Note
 from decentral.report.remedies import DUAL_STEP, STEP, Remedies
 from decentral.report.runs import COMPRESSOR, Run
 from decentral.report.targets import first_row, resolution, with_curve
+from decentral.report.unrecorded import recorded_rows
 from decentral.roles import Role
 
 ALIKE = 1.05
@@ -154,6 +155,8 @@ def _samples(methods: Methods, started: Sequence[Run]) -> Iterator[tuple[str, No
         yield "rounds", _uneven(finding, who=listed(skipping), in_words="compare bytes, not rounds")
     if all(run.run_record.choice and "algorithm.estimator.batch" not in run.settings for run in started):
         return  # Each method has taken the samples that it needs.
+    if all(run.run_record.choice and run.is_tuned for run in started):
+        return  # The trials have chosen them.
     counts = {count for own in drawn.values() for count in own}
     if all(any(1 / ALIKE <= count / one <= ALIKE for one in own) for count in counts for own in drawn.values()):
         return
@@ -367,7 +370,7 @@ def _worst_over_level(run: Run, to: Mapping[str, float]) -> float | None:
     metric, row = next(metric for metric in to if metric in WORST), first_row(run, to)
     if row is None or not to[metric] > 0:
         return None
-    if WORST[metric] in run.trace:
+    if row in recorded_rows(run, WORST[metric]):
         return float(run.trace[WORST[metric]][row] / to[metric])
     if row == run.rows - 1 and (worst := run.run_record.worst_at_target.get(WORST[metric])):
         return float(worst / to[metric])

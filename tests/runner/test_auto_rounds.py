@@ -159,13 +159,16 @@ def test_many_agents_are_evaluated_only_to_confirm_the_target(tmp_path, monkeypa
     assert points.count(1) <= 3 * rows  # the mean model, a suspect, and a direction of the bound
 
 
-def test_comparisons_have_curves_and_state_their_resolution(tmp_path):
+def test_comparisons_have_curves_and_state_a_coarse_resolution(tmp_path):
     outcomes = [decentral.run(job(tmp_path, method)) for method in ({}, {"name": "lead", "local_steps": 20})]
     comparison = compared(outcomes)
     text = " ".join(note.line for note in comparison.notes)
-    assert comparison.curve_metric == "grad_norm_sq" and "checked only in some rounds" in text
+    assert comparison.curve_metric == "grad_norm_sq" and "checked only in some rounds" not in text
     assert "samples per round" not in text and "well before" not in text
-    assert "well before" in " ".join(note.line for note in compared(outcomes, {WORST: 1e-3}).notes)
+    assert "unknown cost" in " ".join(note.line for note in compared(outcomes, {WORST: 1e-3}).notes)
+    coarse = decentral.run(job(tmp_path, every=20))
+    (note,) = (note.line for note in compared([coarse]).notes if "checked only" in note.line)
+    assert f"up to {19 / coarse.rounds:.0%} of a run apart" in note
 
 
 class Stop(Silent):
