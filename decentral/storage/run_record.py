@@ -294,9 +294,7 @@ class RunRecord(JsonObject):
     final_losses: FinalLosses = optional(FinalLosses())
     training_losses: Sequence[float] = optional(())  # the first and the last, if the test loss did not fall
     agents_losses: Sequence[float] = optional(())  # the first and the last, if the agents have not learned
-    last_miss: int | None = optional(
-        None
-    )  # the last round that is known to miss the target, if checks lie between rows
+    last_miss: int | None = optional(None)  # the last round that a check has found to miss the target
     model_norm: float | None = optional(None)  # of the mean model, at the target
     worst_at_target: dict[str, float] = optional({})  # the metrics of the worst agent
     cost: Cost = Cost()

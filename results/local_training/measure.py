@@ -1,6 +1,6 @@
 """Solve each case with each method and with scikit-learn, and write runs.csv and compressors.csv."""
 
-# It takes 15 minutes on one core of an Intel Xeon.
+# It takes 25 minutes on one core of an Intel Xeon.
 from __future__ import annotations
 
 import csv
@@ -33,7 +33,7 @@ METHODS: dict[str, dict[str, Any]] = {
     "local LEAD": {"name": "lead", "local_steps": "auto"},
 }
 VARIANTS = ("form E", "local LEAD")
-COMPRESSORS = ("quantize:8", "quantize:4", "rand-k:40", "top-k:40")
+COMPRESSORS = ("quantize:8", "quantize:4", "rand-k:80", "rand-k:40", "top-k:40")
 
 
 class Case(NamedTuple):

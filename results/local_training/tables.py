@@ -1,4 +1,4 @@
-"""The tables of README.md, from the files that measure.py and latency.py write."""
+"""The tables of README.md, from the files that measure.py, tuned.py and latency.py write."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import csv
 from collections.abc import Sequence
 
 from results.build import band, markdown
-from results.local_training.measure import BASELINES, FACTORS, HERE, METHODS, VARIANTS
+from results.local_training.measure import COMPRESSORS, HERE, METHODS, VARIANTS
+from results.local_training.tuned import GOALS, L2, UNTUNED
 
 Rows = list[dict[str, str]]
 
@@ -29,6 +30,8 @@ def _cell(rows: Rows, cost: str, spec: str = ",.0f") -> str:
         return f"> {text}, cut off"
     if statuses:
         return "fails"
+    if any(int(row.get("restarts") or 0) for row in rows):
+        return f"{text}, restarted"
     return text
 
 
@@ -60,10 +63,47 @@ def seconds() -> str:
     return _by_case("seconds", [*METHODS, "scikit-learn"], ".1f")
 
 
-def grid() -> str:
-    rows = _read("grid.csv")
-    lines = [[method, *(_cell([row], "rounds") for row in rows if row["method"] == method)] for method in BASELINES]
-    return markdown(["step size", *(f"× {factor:g}" for factor in FACTORS)], lines)
+def _tuned(goal: str, cost: str, spec: str) -> str:
+    rows = _read("tuned.csv")
+    lines = []
+    for l2 in L2:
+        for state, name in ((UNTUNED, "automatic"), (goal, "tuned")):
+            own = [row for row in rows if float(row["l2"]) == l2 and row["goal"] == state]
+            cells = [_cell([row for row in own if row["method"] == method], cost, spec) for method in METHODS]
+            lines.append([f"l2 = {l2:g}, {name}", *cells])
+    return markdown(["", *map(_title, METHODS)], lines)
+
+
+def tuned_rounds() -> str:
+    return _tuned("rounds", "rounds", ",.0f")
+
+
+def tuned_passes() -> str:
+    return _tuned("gradients", "passes", ".1f")
+
+
+def winners() -> str:
+    first_seed = {}
+    for row in reversed(_read("tuned.csv")):
+        first_seed[float(row["l2"]), row["goal"], row["method"]] = row
+    lines = []
+    for l2 in L2:
+        for goal in GOALS:
+            rows = [first_seed[l2, goal, method] for method in METHODS]
+            cells = [f"{row['local_steps']} × {row['batch']} ({row['cut_off']})" for row in rows]
+            lines.append([f"l2 = {l2:g}, for {goal}", *cells])
+    return markdown(["", *map(_title, METHODS)], lines)
+
+
+def compressors() -> str:
+    methods = [method for method in METHODS if method not in VARIANTS]
+    lines = []
+    for compressor in COMPRESSORS:
+        rows = [row for row in _read("compressors.csv") if row["compressor"] == compressor]
+        for cost in ("rounds", "kB"):
+            cells = [_cell([row for row in rows if row["method"] == method], cost) for method in methods]
+            lines.append([f"{compressor}, {cost}", *cells])
+    return markdown(["", *methods], lines)
 
 
 def latency() -> str:
