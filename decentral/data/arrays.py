@@ -8,14 +8,17 @@ from typing import Any
 
 import numpy as np
 
-from decentral.data import byte_strings, masks, npz, sparse
+from decentral.data import byte_strings, lazy, masks, npz, sparse
 from decentral.data.dataset import Raw
 from decentral.errors import DataError
 from decentral.state import Array
 
 
-def checked_samples(objects: Mapping[str, Any]) -> Raw:
-    """Convert the objects "X" and "y", and optionally "agent" and "group". Raises DataError."""
+def checked_samples(objects: Mapping[str, Any], on_demand: bool = False) -> Raw:
+    """Convert the objects "X" and "y", and optionally "agent" and "group". Raises DataError.
+
+    With `on_demand`, a large dense X becomes `lazy.Rows`, which converts only the rows that are read.
+    """
     from decentral.data.files import checked  # loads all readers
 
     if not {"X", "y"} <= objects.keys():
@@ -33,25 +36,35 @@ def checked_samples(objects: Mapping[str, Any]) -> Raw:
     y = given["y"]
     if y.shape[1:] == (1,):
         y = y[:, 0]
-    raw = checked(Raw(as_array(X), y, owner=given.get("agent"), group=given.get("group")), "data")
+    X = as_array(X)
+    if on_demand:
+        X = lazy.of_array(X)
+    raw = checked(Raw(X, y, owner=given.get("agent"), group=given.get("group")), "data")
     if all(isinstance(name, str) for name in names) and len(set(names)) == len(names):
         raw.columns = tuple(names)
     return raw
 
 
 def by_name(raw: Raw) -> dict[str, Array]:
-    """Return the arrays of an .npz file with these samples."""
+    """Return the arrays of an .npz file with these samples. `lazy.Rows` stay unread."""
     found = {**npz.arrays_of(raw.X), "y": raw.labels, "agent": raw.owner, "group": raw.group}
     if raw.columns:
         found["columns"] = np.array(raw.columns)
-    return {name: np.asarray(array, order="C") for name, array in found.items() if array is not None}
+    return {name: _in_c_order(array) for name, array in found.items() if array is not None}
+
+
+def _in_c_order(array: Any) -> Any:
+    if isinstance(array, lazy.Rows):
+        return array
+    return np.asarray(array, order="C")
 
 
 def digest(arrays: Mapping[str, Array]) -> str:
     hashed = sha256()
     for name, array in arrays.items():
         hashed.update(f"{name} {array.dtype.str} {array.shape}".encode())
-        hashed.update(array.reshape(-1).view(np.uint8).data)
+        for block in lazy.blocks(array):
+            hashed.update(block.reshape(-1).view(np.uint8).data)
     return hashed.hexdigest()
 
 

@@ -87,8 +87,15 @@ def of_mapped(X: Array, origin: Origin = Origin.MAPPED) -> Any:
 
 def in_blocks(X: Any) -> Any:
     """Return a large matrix in C order as `Rows`, so that working on it takes no copy of it. Return anything else as it is."""
+    if isinstance(X, np.ndarray) and X.flags.c_contiguous:
+        return of_array(X)
+    return X
+
+
+def of_array(X: Any) -> Any:
+    """Like `in_blocks`, for a matrix in any order. Sums over its rows may then be rounded differently."""
     is_matrix = isinstance(X, np.ndarray) and X.ndim == 2 and X.shape[1] > 1
-    if is_matrix and X.flags.c_contiguous and 8 * X.size > SMALL:
+    if is_matrix and 8 * X.size > SMALL:
         return Rows(len(X), X.__getitem__, Origin.TEMPORARY)
     return X
 

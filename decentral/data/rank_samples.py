@@ -24,7 +24,7 @@ class RankSamples:
     y: Any
 
     def read(self, regression: bool = False) -> Raw:
-        raw = arrays.checked_samples({"X": self.X, "y": self.y})
+        raw = arrays.checked_samples({"X": self.X, "y": self.y}, on_demand=True)
         raw.regression = regression or raw.labels.dtype.kind == "f"
         if raw.regression and not np.issubdtype(raw.labels.dtype, np.number):
             raise DataError(f"data: regression needs numbers as labels, and found {raw.labels[0]!r}")

@@ -395,7 +395,10 @@ class Site:
             if not np.array_equal(target, np.arange(at)):
                 limits.require(8.0 * len(X) * at, f"{self.path}: {len(X):,} rows with the {at:,} features of all sites")
                 X = scratch.zeros((len(X), at), X.dtype)
-                X[:, target] = self.raw.X
+                row = 0
+                for block in lazy.blocks(self.raw.X):
+                    X[row : row + len(block), target] = block
+                    row += len(block)
         self.raw = stored(replace(self.raw, X=X), is_sparse, needs_dense, self.path)
 
     def choose(self, classes: tuple[Any, ...], seed: int) -> Summary:
