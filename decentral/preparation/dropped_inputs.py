@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,10 +13,8 @@ from decentral.errors import listed
 from decentral.experiment import Experiment, starts
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.common_data import stamp
-from decentral.registry.sources import code_files, is_reference
 
 log = logs.Logger(__name__)
-READS_THE_RANK = re.compile(rb"mpi4py|(\b|_)RANK['\"]|SLURM_PROCID")
 DATA_REMEDY = (
     f'To train on the samples of every rank, pass {rank_samples.EXAMPLE}, or set data.path = "clients/{{agent}}.csv"'
 )
@@ -35,9 +32,6 @@ def warn(e: Experiment, ranks: Ranks) -> None:
             f"x0 differs on rank {listed(others)}, and the run uses only that of rank 0. To start each agent at its "
             "own point, pass a row for each on all ranks: x0=numpy.array(comm.allgather(x))"
         )
-    function = str(e.data.get("name"))
-    if is_reference(function) and _may_read_the_rank(function):
-        log.warning(f'data.name = "{function}" seems to depend on the rank, but only rank 0 calls it. {DATA_REMEDY}')
 
 
 def _stamps(e: Experiment) -> dict[str, list[int]]:
@@ -62,8 +56,3 @@ def _differing(stamps: list[dict[str, list[int]]], keys: tuple[str, ...]) -> lis
         if any(own[key] != first[key] for key in keys if key in own and key in first):
             found.append(rank)
     return found
-
-
-def _may_read_the_rank(function: str) -> bool:
-    """Look at the text of a data function. Calling it on every rank would multiply its time and memory."""
-    return any(READS_THE_RANK.search(path.read_bytes()) for path in code_files(function) if path.is_file())

@@ -109,7 +109,6 @@ def dropped_inputs_get_a_warning():
         assert "per_rank" in warnings_of(data=shares(0)[world.rank])
     for data in (common, own()):
         assert "x0 differs on rank 2," in warnings_of(data=data, x0=np.full(4, world.rank // 2))
-    assert "only rank 0 calls it" in warnings_of(data="by_rank.py:load")
     assert "rank 0" not in warnings_of(data="common.py:load")
 
 

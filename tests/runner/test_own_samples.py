@@ -11,14 +11,15 @@ import decentral
 from decentral.errors import DecentralError
 from tests.support.mpirun import mpirun, pytestmark  # noqa: F401
 
-LOADER = "import numpy as np\ndef load():\n    return np.eye(6), np.linspace(0, 1, 6)"
+LOADER = (
+    "import numpy as np\nfrom mpi4py import MPI  # for logging\ndef load():\n    return np.eye(6), np.linspace(0, 1, 6)"
+)
 OWN = {"X": np.eye(2), "y": [0, 1], "per_rank": True}
 
 
 def test_every_rank_brings_its_samples(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("common.py").write_text(LOADER)
-    Path("by_rank.py").write_text(f"from mpi4py import MPI\n{LOADER} + MPI.COMM_WORLD.rank")
     status, _, err = mpirun(3, str(Path(__file__).with_name("own_samples.py")), seconds=240)
     assert status == 0, err
 

@@ -205,15 +205,12 @@ def test_keys_that_do_not_fit_the_method_are_named(capfd):
     assert 'patience has no effect with "d-psgd"' in said(capfd)
 
 
-def test_a_script_that_reads_an_unset_rank_is_told(tmp_path, monkeypatch, capfd):
-    (tmp_path / "train.py").write_text('rank = int(os.environ.get("RANK", -1))')
+def test_the_text_of_a_script_causes_no_warning(tmp_path, monkeypatch, capfd):
+    (tmp_path / "train.py").write_text('print("RANK", peers.rank)')
     monkeypatch.setattr(sys.modules["__main__"], "__file__", str(tmp_path / "train.py"))
-    monkeypatch.setenv("RANK", str(RANK))
+    monkeypatch.delenv("RANK", raising=False)
     joined(seeded())[1].close()
-    assert "reads RANK" not in said(capfd)
-    monkeypatch.delenv("RANK")
-    joined(seeded())[1].close()
-    assert "reads RANK" in said(capfd)
+    assert "RANK" not in said(capfd)
 
 
 def test_calls_and_states_of_release_0_9():

@@ -126,8 +126,6 @@ def join(
         joining.describe_agents(training, layout)
     elif agent is None and choice.has_parts:
         joining.advise_on_hosts(training)
-    if job.world.size > 1:
-        checks.warn_of_unset_rank(training.warn_once)
     return Peers(training)
 
 

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import linecache
-import os
-import re
-import sys
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -100,21 +96,6 @@ def same_arguments(own: dict[str, Any], ranks: Ranks) -> None:
                 raise ConfigError(
                     f"{key} = {other[key]} on rank {rank}, and {first} on rank 0: give all ranks the same"
                 )
-
-
-def warn_of_unset_rank(warn: Callable[[str], None]) -> None:
-    """Warn if the script reads a variable of torchrun that is not set.
-
-    Setting it here would be too late. Setting it at the import would make such scripts start a process group.
-    """
-    source = "".join(linecache.getlines(getattr(sys.modules["__main__"], "__file__", "")))
-    for name in re.findall(r"""["'](RANK|LOCAL_RANK|WORLD_SIZE)["']""", source):
-        if name not in os.environ:
-            warn(
-                f"the script reads {name}, which this launcher does not set, so each rank may believe that it runs alone. "
-                "Start it with `decentral launch`, which sets the variables of torchrun"
-            )
-            return
 
 
 class Outsiders:
