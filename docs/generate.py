@@ -277,7 +277,9 @@ Paths are relative to the working directory, except `study.base`. They may begin
 `$NAME` or `${NAME}`: `out = "$SCRATCH/runs"`. This holds for `out`, `x0`, `study.base`, the files of data, graphs, weights and
 `--network`, and every `"file.py:name"`. Labels and other text, such as a folder in the `params` of your function, are not expanded.
 
-- A variable that is not set is an error. So is an empty one at the start of a path.
+- As in a shell, `${NAME:-default}` gives the default if the variable is not set or is empty: `out = "${SCRATCH:-.}/runs"`.
+  The default may contain `~` and other variables, but not `{agent}` or a third level of braces. Other forms of `${...}` are refused.
+- Without a default, a variable that is not set is an error. So is an empty one at the start of a path.
 - A path that exists as written is not expanded.
 - The run folder stores the expanded paths.
 - Each rank uses its own environment. With a hostfile, [`-x NAME`](clusters.md#several-hosts) passes a variable to the other hosts.

@@ -11,7 +11,14 @@ from decentral.data import site_paths
 from decentral.errors import ConfigError
 from decentral.experiment.graphs import topologies
 
-VARIABLE = re.compile(r"\$(?:([A-Za-z_]\w*)|\{([^}]+)\})", re.ASCII)
+VARIABLE = re.compile(
+    r"""
+    \$ (?P<plain> [A-Za-z_]\w* )
+    | \$\{ (?P<braced> [A-Za-z_]\w* ) (?: :- (?P<default> (?: [^{}] | \$\{ [^{}]* \} )* ) )? \}
+    | \$\{ [^}]* \}?  # Any other form is refused.
+    """,
+    re.ASCII | re.VERBOSE,
+)
 REFERENCE = re.compile(r"(.+\.py)(:.+)")
 PATH_KEYS = {"out", "x0", "graph.weights", "graph.weights.matrix", *(f"data.{key}" for key in site_paths.FILE_KEYS)}
 CODE_TABLES = ("algorithm", "problem", "data", "record")
@@ -19,15 +26,14 @@ CODE_TABLES = ("algorithm", "problem", "data", "record")
 
 
 def expanded(path: str, key: str) -> str:
-    """Return a path with `~`, `$NAME` and `${NAME}` replaced, unless it exists as written.
+    """Return a path with `~`, `$NAME`, `${NAME}` and `${NAME:-default}` replaced, unless it exists as written.
 
     Raises:
-        ConfigError: If a variable is not set. The message names it and `key`.
+        ConfigError: If a variable is not set, or has another form. The message names it and `key`.
     """
     if not _has_marks(path) or _exists(path):
         return path
-    filled = VARIABLE.sub(lambda variable: _value_of(variable, key), path)
-    return os.path.expanduser(filled)
+    return _filled(path, key, 0, len(path), begins_path=True)
 
 
 def with_expanded_paths(value: Any, key: str = "") -> Any:
@@ -66,16 +72,41 @@ def _exists(path: str) -> bool:
     return any(glob.iglob(pattern))
 
 
-def _value_of(variable: re.Match[str], key: str) -> str:
+def _filled(path: str, key: str, start: int, end: int, begins_path: bool) -> str:
+    """Expand path[start:end], which is the whole path or the default of a variable."""
+    filled = ""
+    position = start
+    for variable in VARIABLE.finditer(path, start, end):
+        filled += path[position : variable.start()]
+        filled += _value_of(variable, key, begins_path and variable.start() == start)
+        position = variable.end()
+    return os.path.expanduser(filled + path[position:end])
+
+
+def _value_of(variable: re.Match[str], key: str, begins_path: bool) -> str:
     path = variable.string
-    name = variable[1] or variable[2]
+    name = variable["plain"] or variable["braced"]
+    if name is None:
+        if _is_on_disk(variable):
+            return variable[0]
+        raise ConfigError(
+            f'{key} = "{path}": cannot expand {variable[0]}: write a variable as $NAME, ${{NAME}} or ${{NAME:-default}}'
+        )
     value = os.environ.get(name)
-    if value == "" and variable.start() == 0:  # "$SCRATCH/runs" would be "/runs".
+    if not value and variable["default"] is not None:
+        return _filled(path, key, variable.start("default"), variable.end("default"), begins_path)
+    if value == "" and begins_path:  # "$SCRATCH/runs" would be "/runs".
         raise ConfigError(f'{key} = "{path}": the environment variable {name} is empty: set it, or write the path out')
     if value is not None:
         return value
-    rest_of_name = path[variable.end() :].partition("/")[0]
-    entry = path[: variable.end()] + rest_of_name
-    if variable.start() > 0 and _exists(os.path.expanduser(entry)):  # The "$" belongs to a name on the disk.
+    if _is_on_disk(variable):
         return variable[0]
     raise ConfigError(f'{key} = "{path}": the environment variable {name} is not set: export it, or write the path out')
+
+
+def _is_on_disk(variable: re.Match[str]) -> bool:
+    """Whether the "$" belongs to the name of an existing file or folder, and does not begin the path."""
+    path = variable.string
+    rest_of_name = path[variable.end() :].partition("/")[0]
+    entry = path[: variable.end()] + rest_of_name
+    return variable.start() > 0 and _exists(os.path.expanduser(entry))

@@ -1,5 +1,6 @@
 """`~` and environment variables in the paths of a configuration."""
 
+import subprocess
 from pathlib import Path
 
 import numpy as np
@@ -38,16 +39,37 @@ def home(tmp_path, monkeypatch):
 ])  # fmt: skip
 def test_a_path_is_expanded(key, value, home):
     expected = parse(BASE, [f"{key}={value.replace('@', str(home))}"])
-    for start in ("~", "$SCRATCH", "${SCRATCH}"):
+    for start in ("~", "$SCRATCH", "${SCRATCH}", "${SCRATCH:-.}", "${UNSET:-~}"):
         assert parse(BASE, [f"{key}={value.replace('@', start)}"]) == expected
 
 
 @pytest.mark.parametrize("name", ["UNSET", "EMPTY"])
 def test_a_variable_without_a_value_is_named_unless_its_key_is_overridden(name):
-    table = BASE | {"out": f"${name}/runs"}
-    with pytest.raises(ConfigError, match=f"out = .* variable {name} is"):
+    for path in (f"${name}/runs", f"${{UNSET:-${name}}}/runs"):
+        table = BASE | {"out": path}
+        with pytest.raises(ConfigError, match=f"out = .* variable {name} is"):
+            parse(table)
+        assert parse(table, ["out=here"]).out == "here"
+
+
+@pytest.mark.parametrize("path", [
+    "${SCRATCH:-$UNSET}/a", "${UNSET:-.}/a", "${EMPTY:-/b/c}/a", "${UNSET:-$SCRATCH}a", "${UNSET:-${SCRATCH}/b}/a",
+    "${UNSET:-${EMPTY:-~/b}}/a", "a${UNSET:-}/${EMPTY:-b:-c}", "${UNSET:-a$EMPTY}",
+])  # fmt: skip
+def test_a_default_is_used_as_in_a_shell(path):
+    expected = subprocess.check_output(["bash", "-c", f"printf %s {path}"], text=True)
+    assert parse(BASE | {"out": path}).out == expected
+
+
+@pytest.mark.parametrize(
+    "form", ["${SCRATCH-a}", "${UNSET:=a}", "${SCRATCH%/}", "${}", "${1}", "${SCRATCH", "${UNSET:-{agent}}"]
+)
+def test_other_forms_are_refused_unless_they_exist(form):
+    table = BASE | {"out": f"a/{form}/runs"}
+    with pytest.raises(ConfigError, match="out = .* cannot expand .*NAME:-default"):
         parse(table)
-    assert parse(table, ["out=here"]).out == "here"
+    Path(table["out"]).mkdir(parents=True)
+    assert parse(table).out == table["out"]
 
 
 def test_existing_paths_and_other_text_stay(home):
@@ -76,6 +98,7 @@ def test_a_study(home):
 def test_the_files_of_a_network(home):
     (home / "m.csv").write_text(",a,b,c\na,0,5,6\nb,5,0,7\nc,6,7,0\n")
     assert Network.parse("$SCRATCH/m.csv,1ms,bandwidths=$SCRATCH/m.csv:mbit").map is not None
+    assert Network.parse("${UNSET:-~}/m.csv,1ms,bandwidths=${SCRATCH:-.}/m.csv:mbit").map is not None
 
 
 def test_configure_saves_arrays_below_the_expanded_out(tmp_path, monkeypatch):
