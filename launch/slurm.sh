@@ -8,17 +8,18 @@
 # For each experiment. What stands before launch/slurm.sh is for Slurm, and overrides the #SBATCH lines below:
 #
 #   sbatch --ntasks=64 launch/slurm.sh config.toml --set graph.agents=64
-#   sbatch --array=1-10 launch/slurm.sh config.toml --set seed=%a      # ten runs; %a is the number of each
+#   sbatch --nodes=2 --ntasks-per-node=32 launch/slurm.sh config.toml --set graph.agents=64
+#   sbatch --array=1-10 --ntasks=8 launch/slurm.sh config.toml --set seed=%a    # ten runs; %a is the number of each
 #   sbatch --ntasks=64 launch/slurm.sh study study.toml                # many runs, of which each task does its share
 #   sbatch --array=1-16 --ntasks=1 launch/slurm.sh study study.toml --only %a/16
 #   sbatch --ntasks=8 --cpus-per-task=4 launch/slurm.sh train.py       # a training loop of your own, with peers.save and peers.resume
-#   sbatch launch/slurm.sh config.toml --set transport.on_loss=continue                # goes on without ranks that die (Open MPI 5)
-#   DRY_RUN=1 launch/slurm.sh config.toml                              # prints what a job would do
+#   sbatch --ntasks=8 launch/slurm.sh config.toml --set transport.on_loss=continue     # goes on without ranks that die (Open MPI 5)
+#   DRY_RUN=1 SLURM_NTASKS=8 launch/slurm.sh config.toml               # prints what a job with eight tasks would do
 #
+# Without a number of tasks, Slurm gives the job one task per node. On one node, a single rank then runs all agents.
 # A job that is near its time limit, or is cancelled, writes a checkpoint. --resume continues it, with any --ntasks.
 # When a node fails, Slurm starts the job again, with as many tasks, and the run continues from its last checkpoint. Not so with --no-kill.
 #SBATCH --job-name=decentral
-#SBATCH --ntasks=8
 #SBATCH --cpus-per-task=1
 #SBATCH --time=00:30:00
 #SBATCH --requeue
@@ -43,6 +44,5 @@ venv=${DECENTRAL_VENV:-.venv}
 # module load openmpi      # the MPI of the setup
 if [[ -n ${DRY_RUN:-} ]]; then
   echo "in $PWD, with $(command -v python):"
-  export SLURM_NTASKS=${SLURM_NTASKS:-8}
 fi
 exec python -c 'import sys; from decentral.cli.launch import slurm_script; sys.exit(slurm_script(*sys.argv[1:]))' "${command[@]}" "$@"

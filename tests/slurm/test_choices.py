@@ -13,9 +13,10 @@ from types import SimpleNamespace
 import pytest
 
 from decentral.cli import main
-from decentral.cli.launch import slurm, time_limit
+from decentral.cli.launch import families, slurm, time_limit
 from decentral.cli.launch.mpirun import Stop
 from decentral.cli.launch.python_command import WRAPPER
+from decentral.cli.launch.request import parse
 from decentral.errors import ConfigError
 
 SCRIPT = Path(__file__).parents[2] / "launch" / "slurm.sh"
@@ -99,6 +100,43 @@ def test_the_user_chooses(chosen) -> None:
     assert "--mpi=pmi2 " in chosen("run a.toml", SLURM_MPI_TYPE="pmi2")
     assert " -n 2 " in chosen("-n 2 run a.toml")
     assert "--oversubscribe" in chosen("-n 8 run a.toml")
+
+
+@pytest.mark.parametrize(
+    ("default", "variables", "expected"),
+    [
+        ("pmi2", {}, "pmix"),
+        ("none", {"PMI_JOBID": "7.0"}, "pmix"),
+        ("pmix", {"SLURM_MPI_TYPE": "none"}, "pmix"),
+        ("pmix", {"SLURM_PMIX_MAPPING_SERV": "(vector,(0,1,1))"}, "pmi2"),
+        ("pmi2", {"DECENTRAL_SRUN_MPI": "pmi2"}, "pmi2"),
+    ],
+    ids=["site's default", "srun --mpi=pmi2", "srun --mpi=none", "exported in the shell", "own variable"],
+)
+def test_the_protocol_of_a_shell_is_not_a_choice(chosen, default, variables, expected) -> None:
+    shell = {"SLURM_STEP_ID": "0", "SLURM_MPI_TYPE": "pmi2"}
+    assert f"--mpi={expected} " in chosen("run a.toml", default=default, **shell | variables)
+
+
+@pytest.mark.parametrize("typed", ["run a.toml", "--map-by node run a.toml"], ids=["srun", "mpirun"])
+@pytest.mark.parametrize(("kind", "mask"), [("CPU", "mask_cpu:"), ("MEM", "mask_mem:")])
+def test_only_the_users_binding_is_passed_on(chosen, typed, kind, mask) -> None:
+    name = f"SLURM_{kind}_BIND"
+    step = {name: f"quiet,{mask}0x1", f"{name}_VERBOSE": "quiet", f"{name}_TYPE": mask, f"{name}_LIST": "0x1"}
+    chosen(typed, **step)
+    assert not step.keys() & os.environ.keys()
+    for own in {name: step[name]}, step | {name: "none"}, step | {name: f"quiet,{mask}0x2"}:
+        chosen(typed, **own)
+        assert os.environ[name] == own[name]
+
+
+def test_ranks_share_the_cores_of_a_shell_but_not_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    shell = {"SLURM_STEP_ID": "0", "PMIX_NAMESPACE": "slurm.pmix.7.0", "PMI_FD": "9", "PMIX_MCA_gds": "hash"}
+    monkeypatch.setattr(os, "environ", shell)
+    hydra = families.Installation("mpirun", families.Family.HYDRA)
+    for launcher in families.srun("srun", "pmi2", ""), families.mpirun_in_slurm(hydra, parse(["true"], 2), ""):
+        assert launcher.variables["SLURM_OVERLAP"] == "1"
+        assert [name for name in launcher.variables if name.startswith("PMI")] == ["PMIX_MCA_gds"]
 
 
 def test_ranks_of_a_study_do_not_end_each_other(chosen) -> None:

@@ -185,7 +185,8 @@ def ranks_get_the_variables_of_a_job_that_exports_none(user: User) -> None:
 def short_job_uses_its_time(user: User) -> None:
     job = user.submit("--time=1", "job.sh", "sleep", "1000")
     assert job.wait() == "TIMEOUT", job.log()
-    assert all(int(left) <= 15 for left in re.findall(r"time limit in (\d+) s", job.log()))
+    (left,) = re.findall(r"time limit in (\d+) s", job.log())
+    assert int(left) <= 15, job.log()
 
 
 @case
@@ -232,10 +233,51 @@ def tasks_per_node_and_the_default(user: User) -> None:
     for arguments, ranks in (
         (("--nodes=2", "--ntasks-per-node=6", "job.sh"), 12),
         (("--ntasks=8", "--ntasks-per-node=5", SCRIPT), 8),
-        ((SCRIPT,), 8),
+        (("--nodes=2", "--ntasks-per-node=32", SCRIPT), 64),
+        (("--nodes=2", "--ntasks-per-node=2", SCRIPT), 4),
+        (("--nodes=2", SCRIPT), 2),
     ):
         job = user.submit(*arguments, "config.toml", "--set", "name=a b", DRY_RUN="1")
         assert job.wait() == "COMPLETED" and f" -n {ranks} " in job.log() and "'name=a b'" in job.log(), job.log()
+
+
+@case
+def script_without_options_runs_one_rank(user: User) -> None:
+    job = user.submit(SCRIPT, "config.toml", "--set", "rounds=5")
+    assert job.wait() == "COMPLETED" and "starts 1 rank with srun" in job.log(), job.log()
+    assert [record["rounds_run"] for record in user.records()] == [5]
+
+
+def submit_from_a_step(user: User, step: tuple[str, ...], *words: str) -> Job:
+    """Call sbatch in a step with one task, as in the shell of `srun --pty bash`."""
+    sbatch = ("sbatch", "--parsable", f"--output={user.folder}/slurm-%A.out")
+    number = user.cluster.output("srun", "--ntasks=1", *step, *sbatch, *words, cwd=user.folder, **user.variables)
+    return Job(user.cluster, number.strip(), user.folder)
+
+
+@case
+def binding_of_another_step_is_not_inherited(user: User) -> None:
+    show = ("sh", "-c", "echo binding $SLURM_CPU_BIND $SLURM_MEM_BIND.")
+    # This cluster binds nothing, but it reports the binding that a step asks for.
+    step = ("--cpu-bind=mask_cpu:0x1", "--mem-bind=local")
+    assert "mask_cpu" in user.cluster.output("srun", "--ntasks=1", *step, *show)
+    for options in (), ("--map-by", "node"):  # srun, and mpirun
+        job = submit_from_a_step(user, step, *TWO_NODES, "job.sh", *options, *show)
+        assert job.wait() == "COMPLETED", job.log()
+        bindings = re.findall(r"(?m)^binding.*", job.log())
+        assert len(bindings) == 2 and not re.search("mask_cpu|local", "".join(bindings)), job.log()
+    job = submit_from_a_step(user, (*step, "env", "SLURM_CPU_BIND=cores"), "job.sh", *show)
+    assert job.wait() == "COMPLETED" and re.search(r"(?m)^binding \S*cores", job.log()), job.log()
+
+
+@case
+def protocol_of_another_step_is_not_inherited(user: User) -> None:
+    run = ("job.sh", "config.toml", "--set", "rounds=5")
+    job = submit_from_a_step(user, ("--mpi=pmi2",), *TWO_NODES, *run)
+    assert job.wait() == "COMPLETED" and "--mpi=pmix" in job.log(), job.log()
+    assert "SLURM_MPI_TYPE=pmi2 is ignored" in job.log() and "export DECENTRAL_SRUN_MPI=pmi2" in job.log()
+    job = submit_from_a_step(user, ("--mpi=pmi2", "env", "DECENTRAL_SRUN_MPI=pmi2"), "job.sh", "true")
+    assert job.wait() == "COMPLETED" and "--mpi=pmi2" in job.log() and "ignored" not in job.log(), job.log()
 
 
 @case
@@ -273,6 +315,11 @@ def same_bits_with_srun(user: User) -> None:
     assert user.models() == [undisturbed(user.colleague())]
 
 
+def from_a_step_with_pmix(user: User) -> None:
+    job = submit_from_a_step(user, (), *TWO_NODES, "job.sh", "config.toml", "--set", "rounds=5")
+    assert job.wait() == "COMPLETED" and "--mpi=pmi2" in job.log() and "2 MPI ranks" in job.log(), job.log()
+
+
 def with_the_library_of_pmix(user: User) -> None:
     job = user.submit(*TWO_NODES, "job.sh", "check", I_MPI_PMI="pmix", I_MPI_PMI_LIBRARY=f"{pmix_folder()}/libpmix.so")
     assert job.wait() == "COMPLETED" and "--mpi=pmix" in job.log() and "node1, node2" in job.log(), job.log()
@@ -297,6 +344,7 @@ SITES: dict[str, Site] = {}
 for name, site, function in [
     ("mpich_by_default_none", Site("none", "mpich"), same_bits_with_srun),
     ("mpich_by_default_pmix", Site("pmix", "mpich"), same_bits_with_srun),
+    ("mpich_from_another_step", Site("pmix", "mpich"), from_a_step_with_pmix),
     ("intel_by_default_none", Site("none", "intel"), same_bits_with_srun),
     ("intel_by_default_pmix", Site("pmix", "intel"), same_bits_with_srun),
     ("intel_with_libpmix", Site("none", "intel"), with_the_library_of_pmix),

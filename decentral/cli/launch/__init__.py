@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from decentral.cli.launch import families, in_slurm, slurm
+from decentral.cli.launch import families, in_slurm, outer_step, slurm
 from decentral.cli.launch.mpirun import Mpirun, search_path
 from decentral.cli.launch.placement import check_hosts
 from decentral.cli.launch.program import complete, may_read_input, subcommand
@@ -37,6 +37,7 @@ def launch(arguments: Sequence[str], venv: Path | None = None, use_slurm: bool =
     Returns:
         The exit status.
     """
+    outer_step.forget_bindings()
     use_slurm |= venv is None and slurm.in_job()
     request = parse(arguments, slurm.tasks() if use_slurm else None)
     path = search_path(venv)

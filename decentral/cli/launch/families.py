@@ -23,8 +23,8 @@ from enum import Enum, auto
 from pathlib import Path
 
 from decentral import host
-from decentral.cli.launch import across_hosts, slurm
-from decentral.cli.launch.mpirun import SCHEDULERS, Mpirun, Stop, cannot_start, find, rank_variables
+from decentral.cli.launch import across_hosts, outer_step, slurm
+from decentral.cli.launch.mpirun import SCHEDULERS, Mpirun, Stop, cannot_start, find, rank_variables, say
 from decentral.cli.launch.parameters import given_parameters, name_of
 from decentral.cli.launch.program import continues_after_loss, may_send_gpu_memory, transport_timeout
 from decentral.cli.launch.request import Request
@@ -32,6 +32,7 @@ from decentral.errors import ConfigError, install_command
 
 SHIELD = Path(__file__).with_name("shield.py")
 AGENT = "PRTE_MCA_prte_launch_agent"
+PROTOCOL = "DECENTRAL_SRUN_MPI"
 NEED_INTEL_SCRIPT = ("PE_HOSTFILE", "LOADL_HOSTFILE", "QSUB_NODEINF", "NB_PARALLEL_JOB_HOSTS", "I_MPI_YARN")
 """Variables of the schedulers for which Intel's `mpirun` builds the list of hosts."""
 
@@ -200,16 +201,27 @@ def srun(file: str, protocol: str, path: str) -> Mpirun:
         flags += [f"--mpi={protocol}"]
     if slurm.cpus_per_task():  # srun does not inherit it
         flags += [f"--cpus-per-task={slurm.cpus_per_task()}"]
-    variables = rank_variables(path)
-    if "SLURM_STEP_ID" in os.environ:  # the shell of `srun --pty` holds the cores
-        variables["SLURM_OVERLAP"] = "1"
-    return Mpirun(file, flags, variables, stop=Stop.STEPS)
+    return Mpirun(file, flags, rank_variables(path), stop=Stop.STEPS)
 
 
 def srun_protocol(found: Installation | None) -> str | None:
     """Return the value for `srun --mpi`, "" to use srun's default, or None if srun cannot start this MPI."""
-    if given := os.environ.get("SLURM_MPI_TYPE"):
-        return given
+    if chosen := os.environ.get(PROTOCOL):
+        return chosen
+    inherited = os.environ.get("SLURM_MPI_TYPE")
+    if inherited and not outer_step.has_protocol(inherited):
+        return inherited
+    needed = _needed_protocol(found)
+    if inherited and inherited != needed:
+        say(
+            f"SLURM_MPI_TYPE={inherited} is ignored, because srun sets it for its own steps. "
+            f"To use this protocol, export {PROTOCOL}={inherited}"
+        )
+    return needed
+
+
+def _needed_protocol(found: Installation | None) -> str | None:
+    """Like `srun_protocol`, from the MPI library and the site's plugins alone."""
     listed, default = slurm.protocols(), slurm.default_protocol()
     if found is not None and found.family is Family.OPEN_MPI:
         if found.open_mpi_version < 5 and default in listed:

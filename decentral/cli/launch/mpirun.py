@@ -15,6 +15,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
+from decentral.cli.launch import outer_step
 from decentral.errors import ConfigError
 
 ONE_THREAD = dict.fromkeys(
@@ -102,7 +103,7 @@ def rank_variables(path: str) -> dict[str, str]:
     """The environment of ranks with this PATH."""
     variables = {**os.environ, **ONE_THREAD, "PATH": path}
     variables.pop("PYTHONDONTWRITEBYTECODE", None)  # set by container images; each rank would compile each module
-    return variables
+    return outer_step.for_new_step(variables)
 
 
 def search_path(venv: Path | None = None) -> str:
