@@ -210,7 +210,7 @@ def world() -> Watched:
         if by in (launcher.SRUN, launcher.PMI) and "SLURM_STEP_NUM_TASKS" in os.environ:
             why = (
                 f"srun does not use the protocol of mpi4py's MPI ({library()}). Open MPI needs pmix, and MPICH and Intel MPI "
-                "usually pmi2. Export SLURM_MPI_TYPE=PROTOCOL to choose another of srun --mpi=list"
+                "usually pmi2. Choose another of srun --mpi=list with --mpi, or for decentral launch with DECENTRAL_SRUN_MPI"
             )
         else:
             why = f"it belongs to another MPI than mpi4py's ({library()}). Use that library's mpirun"

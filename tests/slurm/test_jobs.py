@@ -114,6 +114,18 @@ def time_limit_then_resume(user: User) -> None:
 
 
 @case
+def time_limit_stops_every_fold_of_a_script(user: User) -> None:
+    words = ("--nodes=2", "--ntasks=4", "--time=5", SCRIPT, "folds.py")
+    job = user.hold(3, *words)
+    user.shorten(job)
+    assert job.wait() == "TIMEOUT", job.log()
+    assert sorted(record["status"] for record in user.records()) == 2 * ["finished"] + 2 * ["interrupted"], job.log()
+    user.release()
+    job = user.submit(*words)
+    assert job.wait() == "COMPLETED" and len(user.models()) == 5, job.log()
+
+
+@case
 def scancel_then_resume(user: User) -> None:
     job = user.hold(2, "--nodes=2", "--ntasks-per-node=1", "job.sh", "config.toml")
     user.cluster.output("scancel", job.id)
