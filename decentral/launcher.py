@@ -14,6 +14,10 @@ REPORT_SECONDS = 3.0
 LOOPBACK = "127.0.0.1"
 OWN_WORLD_SIZE = "DECENTRAL_WORLD_SIZE"
 """`decentral launch` repeats WORLD_SIZE in this variable, so that its processes are not taken for those of torchrun."""
+JOB = "OMPI_DECENTRAL_JOB"
+"""With this variable, `decentral launch` marks the ranks of a job. Open MPI passes names with that prefix on to all hosts."""
+SAVE_SECONDS = 300.0
+"""How long `decentral launch` lets the runs of a script save before it sends SIGTERM."""
 
 
 class Launcher(NamedTuple):

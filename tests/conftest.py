@@ -50,7 +50,7 @@ def without_earlier_sigterm():
     """SIGTERM in the run of one test must not end the next test."""
     yield
     if termination := sys.modules.get("decentral.runner.termination"):
-        termination.stopped = None
+        termination.stopped = termination.finalization.patience = None
 
 
 @pytest.fixture

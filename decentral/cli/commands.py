@@ -64,6 +64,7 @@ def run(options: Namespace) -> int:
             with suppress(DecentralError):  # reported below, once for all ranks
                 early = _load(options.config, options.set)
                 watchdog.watch.limit = early.transport.timeout
+        watchdog.watch.barrier_at_exit = True
         ranks = Ranks.start()
         while experiment is None:  # ranks can die here too
             experiment = ranks.surviving(lambda: ranks.together(lambda: early or _load(options.config, options.set)))

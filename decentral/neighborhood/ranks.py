@@ -150,6 +150,19 @@ class Ranks:
         ranks.is_part = comm.size < world.size
         return ranks
 
+    def meet(self) -> None:
+        """Wait without a time limit until all ranks have come from the user's own code. This call is COLLECTIVE.
+
+        Compiled code that keeps the GIL answers no heartbeat, so the watchdog must not know of this wait.
+        """
+        if self.comm is None or watch.barrier_at_exit:
+            return
+        try:
+            self.comm.comm.Barrier()
+        except RuntimeError:  # With fault tolerance, the next collective call deals with a dead rank.
+            if not survivable():
+                raise
+
     def share(self, make: Callable[[], T]) -> T:
         """Call `make` on rank 0, and broadcast its result, which `serialization` must support. This call is COLLECTIVE.
 

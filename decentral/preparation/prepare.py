@@ -7,8 +7,8 @@ ranks have the same bits.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -20,7 +20,7 @@ from decentral.algorithms.facts import Facts
 from decentral.autotune.resolve import COMPONENTS, kept_parameters, resolve
 from decentral.autotune.restarts import Searches
 from decentral.data import sparse
-from decentral.errors import ConfigError
+from decentral.errors import ConfigError, DecentralError
 from decentral.estimators import Oracle, site_batches
 from decentral.estimators.sampling import by_smoothness, tickets_of
 from decentral.estimators.scaled import gradient_factors
@@ -99,6 +99,7 @@ def setup(
         (4, True)
     """
     ranks = Ranks.of(ranks)
+    ranks.meet()
     with logs.listening(logs.to_callback(say), mute=ranks.rank > 0):
         return build(
             experiment, ranks, checkpoint, with_optimum=optimum, formulas=formulas, restart=again, losses=losses
@@ -123,7 +124,18 @@ def build(
     if checkpoint is not None:
         reading = Reading.of(e, checkpoint)
     loaded = load_problem(e, ranks, checkpoint, reading, with_optimum=with_optimum, losses=losses)
-    return complete(loaded, checkpoint, formulas=formulas, restart=restart, searches=searches)
+    with closed_on_error(loaded.setup):
+        return complete(loaded, checkpoint, formulas=formulas, restart=restart, searches=searches)
+
+
+@contextmanager
+def closed_on_error(resource: Neighborhood | Setup) -> Iterator[None]:
+    """Free a communicator after an error that all ranks raise, because a script may catch it and go on."""
+    try:
+        yield
+    except DecentralError:
+        resource.close()
+        raise
 
 
 @dataclass(frozen=True)
@@ -191,7 +203,7 @@ def load_problem(
     if warning := binding_warning(kernels.threads, ranks, workers):
         log.warning(warning)
 
-    with host.single_threaded():
+    with host.single_threaded(), ExitStack() as cleanup:
         # The graph, and the method on it.
         graph, weights = cache.once("graph", lambda: _graph_and_weights(e, ranks, cache, stored))
         communication.log_graph_file(e, graph)
@@ -204,12 +216,14 @@ def load_problem(
             source = e.kind.load(e, ranks)
             same_code.require(e, ranks)  # Loading may have extended the import path.
             hood = communication.neighborhood(e, ranks, graph, weights, device, e.kind.dtype(e, source))
+            cleanup.enter_context(closed_on_error(hood))
             if trouble := ranks.trouble():
                 log.warning(trouble)
             local = cache.once("losses", lambda: of_rank(e, source, ranks, hood, reading.first_reader))
         else:
             same_code.require(e, ranks)
             hood = communication.neighborhood(e, ranks, graph, weights, device, e.dtype)
+            cleanup.enter_context(closed_on_error(hood))
             local = Losses(None, losses)
         problem = local.problem
         unify_start(e, problem, ranks)

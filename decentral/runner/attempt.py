@@ -435,10 +435,6 @@ class Attempt:
         self.output.statistics = self.metrics.statistics.snapshot(-1)
         return ending
 
-    def agreed_signal(self) -> int:
-        """The number of a signal that any rank has received, or 0. COLLECTIVE."""
-        return int(self.hood.max(np.array([self.interrupts.signal], np.float64))[0])
-
     def _interrupted(self, number: int) -> Ending:
         return Ending(Reason.INTERRUPTED, self.k, f"stopped by {signal.Signals(number).name} after round {self.k}")
 

@@ -20,6 +20,7 @@ import numpy as np
 from decentral import formats, logs
 from decentral.algorithms.schedule import Schedule
 from decentral.autotune.resolve import kept_parameters
+from decentral.data.rank_samples import is_per_rank
 from decentral.errors import ConfigError, FormatError, InputsChangedError
 from decentral.experiment import Experiment
 from decentral.experiment.resolved import ResolvedRun
@@ -73,6 +74,11 @@ class Candidate:
         if keys:
             return all(key.startswith("problem.") for key in keys)
         return not self.stored.has_same_files(self.checkpoint)
+
+    @property
+    def is_other_fit(self) -> bool:
+        """Whether it had other samples of `per_rank`, as the folds of a cross-validation do."""
+        return is_per_rank(self.stored.e.data) and not self.stored.has_same_files(self.checkpoint)
 
     @property
     def has_other_schedule(self) -> bool:
@@ -185,10 +191,10 @@ class Choice:
             return is_own or self.request.resume
         if self.request.accept_changes or self._was_accepted(candidate):
             return True
-        if not is_own:
-            self._unaccepted.append(candidate)
-        elif not self.has_result:
+        if is_own and not self.has_result:
             raise _refusal(candidate)
+        if not is_own and not candidate.is_other_fit:
+            self._unaccepted.append(candidate)
         return False
 
     def _was_accepted(self, candidate: Candidate) -> bool:

@@ -29,7 +29,7 @@ from decentral.launcher import launched, survivable
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks, fail_together
 from decentral.preparation import sites
-from decentral.preparation.prepare import Loaded, complete, load_problem
+from decentral.preparation.prepare import Loaded, closed_on_error, complete, load_problem
 from decentral.preparation.reading import Reading
 from decentral.preparation.trace import metrics_of
 from decentral.runner import advice, recovery, site_tables, termination
@@ -129,6 +129,7 @@ def run_as_requested(
                 fail_together()
         elif ranks.comm is not None:
             ranks.comm.watch.limit = experiment.transport.timeout
+        ranks.meet()
         hashed = None
         overhead = Overhead({})
         with overhead.counting(SETUP):
@@ -136,17 +137,15 @@ def run_as_requested(
                 hashed = ranks.surviving(
                     partial(sites.agreed, experiment, ranks), experiment.transport.on_loss == "continue"
                 )
+        termination.exit_for_other_samples(hashed, request.accept_changes)
         seconds = advice.allowed_seconds() if try_remedies else 0.0
         driver = Driver(hashed, ranks, watch or Silent(), request, seconds)
         driver.overhead = overhead
         outcome = driver.run()
         if isinstance(hashed.data, SiteTable) and is_per_rank(hashed.data):
             outcome.own_x = own_model(outcome, hashed.data, ranks)
-        received = outcome.signal
-        if ranks.size == 1:  # Without ranks that must agree, a signal in the last round counts too.
-            received = driver.interrupts.signal
-        if received == signal.SIGTERM:
-            termination.stopped = experiment
+        if driver.interrupts.signal == signal.SIGTERM:  # A signal in the last round counts too.
+            termination.note(hashed, others_have_saved=ranks.is_part and driver.interrupts.is_announced)
         if watch is None and outcome.advice and ranks.rank == 0:
             log.warning(outcome.advice)
         return outcome
@@ -285,7 +284,10 @@ class Driver:
             ending = attempt.run()
             self._has_warned = attempt.judge.has_warned
             ending.note_in(attempt.output.attempts[-1])
-            result = ending if ending.reason is Reason.AGENTS_LOST else self._finish(attempt, ending)
+            result: Outcome | Ending = ending
+            if ending.reason is not Reason.AGENTS_LOST:
+                result = self._finish(attempt, ending)
+                self.interrupts.wait_for_announced()
         attempt.setup.close()
         return result
 
@@ -308,7 +310,8 @@ class Driver:
             Ending(Reason.AGENTS_LOST, start.round, loss).note_in(self.history[-1])
             log.info(loss)
             loaded = load_problem(left.experiment, ranks, start, self.reading)
-        return self._begin(loaded, start, copies)
+        with closed_on_error(loaded.setup):
+            return self._begin(loaded, start, copies)
 
     def _lock_copies(self, cleanup: ExitStack) -> Copies:
         """Lock the run folder on the other disks for one attempt, since the next may have other ranks. COLLECTIVE."""
@@ -344,7 +347,7 @@ class Driver:
                     loaded_for = reading, remaining.gone
                 if start is None or choice.takes(start, loaded):
                     break
-        except ConfigError:
+        except DecentralError:
             if start is not None:
                 start.arrays = {}  # closes its file
             if loaded is not None:
@@ -402,7 +405,9 @@ class Driver:
         if not error:
             attempt.save_later_state()
         output.close()
-        number = attempt.agreed_signal() if status == "interrupted" else 0
+        number = self.interrupts.agree(attempt.hood.max)
+        if status != "interrupted":
+            number = 0
         if error:
             status, why = "failed", error
         elif ending.restarts and not number:

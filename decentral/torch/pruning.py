@@ -292,6 +292,7 @@ def prune(
     ranks = Ranks.start()
     if ranks.size > 1:
         fail_together()
+    ranks.meet()
     ranks.together(lambda: check(method, sparsity))
     seen = look(model, loader, ranks, skip)
     return ranks.together(lambda: remove(model, seen, method, sparsity))

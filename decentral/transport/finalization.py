@@ -11,6 +11,8 @@ from decentral.errors import ConfigError
 _pending: list[Cleanup] = []
 is_explicit = False
 """Whether the script has called `MPI.Finalize()`, which may not have returned yet."""
+patience: float | None = None
+"""After SIGTERM, the seconds that this rank waits at its exit for others that may still save. 0 sets no limit."""
 
 
 class Cleanup:

@@ -27,8 +27,8 @@ class Group:
 
     def _close(self) -> None:
         self.watch.stop()
-        self.duplicate.Barrier()  # No watchdog may send to a communicator that is freed.
-        self.duplicate.Free()
+        if self.watch.collect_answers():  # A late message could reach the next communicator.
+            self.duplicate.Free()
 
 
 def _hosts(members: list[tuple[int, str]]) -> HostNames:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ctypes
+import math
 import os
+import signal
 import time
 import warnings
 from collections.abc import Callable, Iterator
@@ -12,6 +14,7 @@ from functools import cache
 from typing import Any
 
 import mpi4py
+import mpi4py.run
 import numpy as np
 
 from decentral import launcher
@@ -65,8 +68,22 @@ def may_use_tcp() -> bool:
 def watch_world() -> None:
     """Let the watchdog use MPI_COMM_WORLD, once all ranks are known to take part. The first call is COLLECTIVE."""
     watch.heartbeats = MPI.Query_thread() == MPI.THREAD_MULTIPLE
-    watch.barrier_at_exit = True
     call_roll(MPI.COMM_WORLD)
+
+
+def _leave() -> None:
+    """Stop the watchdog. A script that is known to have failed then aborts the job, as under `python -m mpi4py`."""
+    watch.stop()
+    if watch.barrier_at_exit or finalization.is_explicit or SURVIVES or MPI.COMM_WORLD.size == 1:
+        return
+    if finalization.patience is not None:  # MPI_Finalize waits for the others, and the alarm ends that.
+        mpi4py.run.set_abort_status(0)
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+        signal.alarm(math.ceil(finalization.patience))
+    elif status := launcher.exit_status():
+        mpi4py.run.set_abort_status(status)
+        if launcher.launched_rank():
+            time.sleep(1)  # If all ranks exit, rank 0 can still print why.
 
 
 def _begin() -> str:
@@ -89,14 +106,14 @@ def _begin() -> str:
         for comm in (MPI.COMM_WORLD, MPI.COMM_SELF):
             comm.Set_errhandler(MPI.ERRORS_RETURN)  # mpi4py then raises them as exceptions.
     granted = next(name for name, level in LEVELS.items() if level == MPI.Query_thread())
-    watch.heartbeats = watch.barrier_at_exit = False  # until `watch_world`
+    watch.heartbeats = False  # until `watch_world`
     watch.hosts = HostNames(MPI.COMM_WORLD.size, ctypes.CDLL(MPI.__file__))
     watch.use(MPI.COMM_WORLD)
     if starts_mpi:
         watch_world()
     # MPI_Finalize first deletes the attributes of MPI_COMM_SELF, while all of MPI still works.
     MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=finalization.on_finalize), True)
-    finalization.Cleanup(watch.stop)
+    finalization.Cleanup(_leave)
     if granted == "multiple":
         progress.start()
     return granted

@@ -55,6 +55,8 @@ class Watchdog(threading.Thread):
         comm: The communicator of all surviving ranks, or None before MPI has started.
         names: For each rank of `comm`, the rank that the launcher gave its process.
         heartbeats: Whether this thread may call MPI, which it needs to ask the other ranks whether they are alive.
+        barrier_at_exit: Whether the ranks watch each other until they exit. Our commands and `join` ask for that.
+            A user's script is watched only during its runs.
         setting: The name of the option that sets `limit`, for error messages.
         start_factor: MPI may take this many times `limit` to start.
         hosts: The hosts of the ranks.
@@ -69,7 +71,7 @@ class Watchdog(threading.Thread):
         self.waiting: tuple[float, str | int, Any] | None = None
         self.comm: Any = None
         self.heartbeats = True
-        self.barrier_at_exit = True
+        self.barrier_at_exit = False
         self.answers = Counter[int]()  # It counts heartbeats by the launcher's rank number.
         self.setting = "transport.timeout"
         self.names: Sequence[int] = range(1 << 31)
@@ -324,12 +326,18 @@ class Watchdog(threading.Thread):
     # --- shutting down ---
 
     def stop(self) -> None:
-        """Wait for all ranks and stop the thread, before MPI is finalized. This call is COLLECTIVE."""
-        with self("at the end"), suppress(RuntimeError):  # MPI raises it if a rank has died.
-            if self.barrier_at_exit:
+        """Stop the thread, before MPI is finalized. With `barrier_at_exit`, this call is COLLECTIVE."""
+        if self.barrier_at_exit:
+            with self("at the end"), suppress(RuntimeError):  # MPI raises it if a rank has died.
                 self.comm.Barrier()
         self._over.set()
         self.join()
+
+    def collect_answers(self) -> bool:
+        """Receive what has arrived since `stop`, and return whether all requests for a heartbeat are answered."""
+        if self.heartbeats:
+            self._listen()
+        return not self._liveness.asked
 
     def end(self, message: str, status: int = 1) -> None:
         """Print an error message and abort all ranks with this exit status."""

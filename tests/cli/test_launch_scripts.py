@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from decentral.cli import main
-from decentral.cli.launch.stopping import JOB, TERMINATE
+from decentral.cli.launch.stopping import TERMINATE
+from decentral.launcher import JOB
 from tests.support.hosts import NAME, SCRIPT, lab, start
 from tests.support.mpirun import pytestmark  # noqa: F401
 

@@ -115,7 +115,7 @@ def test_torchrun_gets_one_message(name: str, config: Path, command: Command, mo
     ("given", "message"),
     [
         ("WORLD_SIZE=2 RANK=0", "torchrun"),
-        (f"{STEP} SLURM_PROCID=0", "Export SLURM_MPI_TYPE"),
+        (f"{STEP} SLURM_PROCID=0", "DECENTRAL_SRUN_MPI"),
         (STEP, ""),
         ("PALS_RANKID=1", "several processes but each sees a world of size 1"),
     ],

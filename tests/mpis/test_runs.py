@@ -4,20 +4,14 @@ from __future__ import annotations
 
 import json
 import os
-import pty
-import shutil
 import signal
-import subprocess
-from contextlib import contextmanager, suppress
-from pathlib import Path
 
 import pytest
 
-from decentral.storage.records import read_final
 from tests.mpis import conda
+from tests.mpis.shell import Shell, is_running
 from tests.slurm.cluster import PATIENCE, wait_for
 
-FILES = Path(__file__).parents[1] / "slurm" / "files"
 RUN = ("config.toml", "--set", "rounds=40")
 LIBRARIES = {"mpich": "MPICH", "intel": "Intel"}
 FAILS_IN_A_ROUND = """
@@ -44,59 +38,6 @@ decentral.run(experiment, force=True)
 """
 
 
-class Shell:
-    """A working folder, with the environment of one MPI."""
-
-    def __init__(self, mpi, folder):
-        self.mpi, self.variables, self.folder = mpi, conda.activated(mpi), folder
-        shutil.copytree(FILES, folder, dirs_exist_ok=True)
-
-    def run(self, *command, **variables):
-        return subprocess.run(
-            command, cwd=self.folder, env=self.variables | variables, input="", capture_output=True, text=True, timeout=PATIENCE
-        )  # fmt: skip
-
-    def final_model(self, *words):
-        done = self.run("decentral", *words)
-        assert done.returncode == 0, done.stdout + done.stderr
-        [file] = self.folder.glob("results/*/final.npz")
-        return read_final(file).tobytes(), done.stdout
-
-    def ranks(self):
-        return [int(file.name.removeprefix("ready-")) for file in self.folder.glob("ready-*")]
-
-    @contextmanager
-    def held_run(self, *options):
-        """Start three ranks in a terminal, and yield the launcher and the terminal once they are in their rounds."""
-        (self.folder / "hold").touch()
-        terminal, inside = pty.openpty()
-        with (self.folder / "log").open("w") as log:
-            launcher = subprocess.Popen(
-                ["setsid", "--ctty", "decentral", "launch", *options, "-n", "3", *RUN],
-                cwd=self.folder, env=self.variables, stdin=inside, stdout=log, stderr=log,
-            )  # fmt: skip
-        try:
-            wait_for(lambda: len(self.ranks()) == 3 or launcher.poll() is not None, self.log)
-            assert launcher.poll() is None, self.log()
-            yield launcher, terminal
-        finally:
-            for process in filter(is_running, [launcher.pid, *self.ranks()]):
-                os.kill(process, signal.SIGKILL)
-            launcher.wait()
-            os.close(terminal)
-            os.close(inside)
-            (self.folder / "hold").unlink()
-
-    def log(self):
-        return (self.folder / "log").read_text()
-
-
-def is_running(process):
-    with suppress(OSError):
-        return Path(f"/proc/{process}/stat").read_text().rpartition(") ")[2][0] != "Z"
-    return False
-
-
 @pytest.fixture(scope="module", params=conda.ENVIRONMENTS)
 def mpi(request):
     return request.param
@@ -119,7 +60,7 @@ def test_three_ranks_have_the_bits_of_one_process(shell, one_process):
 
 @pytest.mark.parametrize(("event", "options"), [("SIGTERM", ()), ("Ctrl-C", ()), ("Ctrl-C", ("--restarts", "1"))])
 def test_a_stopped_run_resumes(event, options, shell, one_process):
-    with shell.held_run(*options) as (launcher, terminal):
+    with shell.held(3, *options, "-n", "3", *RUN) as (launcher, terminal):
         if event == "SIGTERM":
             launcher.terminate()
         else:
@@ -136,7 +77,7 @@ def test_a_stopped_run_resumes(event, options, shell, one_process):
 
 
 def test_a_second_ctrl_c_ends_the_ranks_at_once(shell):
-    with shell.held_run("--restarts", "1") as (launcher, terminal):
+    with shell.held(3, "--restarts", "1", "-n", "3", *RUN) as (launcher, terminal):
         for rank in shell.ranks():
             os.kill(rank, signal.SIGSTOP)  # they cannot answer the first
         wait_for(lambda: os.write(terminal, b"\x03") and launcher.poll() is not None, shell.log, pause=0.5)

@@ -39,6 +39,7 @@ def start(timeout: float) -> Ranks:
     """Start MPI and return the launched ranks. Waiting for a missing rank aborts after about `timeout` seconds. COLLECTIVE."""
     watch.limit, watch.setting = timeout / 2, "half of --timeout"
     watch.start_factor = 2
+    watch.barrier_at_exit = True
     with logs.listening(mute=True):  # the report has the thread level
         ranks = Ranks.start()
     watch.limit, watch.setting = timeout, "--timeout"

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from decentral.cli.launch import families, in_slurm, outer_step, slurm
-from decentral.cli.launch.mpirun import Mpirun, search_path
+from decentral.cli.launch.mpirun import Mpirun, Stop, search_path
 from decentral.cli.launch.placement import check_hosts
 from decentral.cli.launch.program import complete, may_read_input, subcommand
 from decentral.cli.launch.python_command import wrapped
@@ -76,7 +76,8 @@ def launch(arguments: Sequence[str], venv: Path | None = None, use_slurm: bool =
         return in_slurm.run(mpirun, request, shares_folder)
     if needs_supervision(mpirun, request):
         return supervise(mpirun, request, stop, shares_folder)
-    if venv is not None or not mpirun.kills_at_signals:
+    announces_sigterm = mpirun.stop is Stop.LAUNCHER and not subcommand(request.command)
+    if venv is not None or not (mpirun.kills_at_signals or announces_sigterm):
         mpirun.replace_process(request.words())
     with stop, stop.start(mpirun, request.words()) as child:
         status = exit_status(child)

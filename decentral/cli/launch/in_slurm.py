@@ -7,6 +7,7 @@ import shutil
 import signal
 
 from decentral.cli.launch import families, slurm
+from decentral.cli.launch.announcement import Announcement
 from decentral.cli.launch.mpirun import ONE_THREAD, Mpirun, say
 from decentral.cli.launch.program import subcommand
 from decentral.cli.launch.request import Request
@@ -61,7 +62,11 @@ def launcher(request: Request, path: str) -> Mpirun:
 
 def run(chosen: Mpirun, request: Request, shares_folder: bool) -> int:
     """Run the ranks until they end or the time limit is near. Returns the exit status."""
-    stop = JobSignals(chosen.stop)
+    announcement = None
+    if not subcommand(request.command):
+        announcement = Announcement()
+        chosen = announcement.marking(chosen)
+    stop = JobSignals(chosen.stop, announcement)
     say(f"job {slurm.job_id()} starts {counted(request.ranks, 'rank')} with {' '.join([chosen.name, *chosen.flags])}")
     # mpirun with ULFM reports 0 for stopped ranks, and a script may catch SIGTERM and exit with 0.
     hides_stop = chosen.survives or "--with-ft" in request.options or not subcommand(request.command)

@@ -93,6 +93,15 @@ def terminate(step: str) -> None:
     _call("scancel", "--interactive", "--signal=TERM", step, answers="y\nn\n")
 
 
+def on_each_node(*command: str) -> str:
+    """Run a short command beside the ranks on every node of the job, and return its output."""
+    options = ("--mpi=none", f"--nodes={nodes()}", f"--ntasks={nodes()}", "--ntasks-per-node=1", "--gres=none")
+    done = _call("srun", *options, "--cpu-bind=none", *command, SLURM_OVERLAP="1", **EXPORT_ALL)
+    if done is None:
+        return ""
+    return done.stdout
+
+
 def protocols() -> set[str]:
     """The values that `srun --mpi` lists. Versions differ in the stream, the separators and the prefixes of that list."""
     done = _call("srun", "--mpi=list")

@@ -11,15 +11,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from decentral.cli.launch.announcement import Announcement
 from decentral.cli.launch.host_list import HostList
 from decentral.cli.launch.hosts import ask_each
 from decentral.cli.launch.mpirun import Mpirun, Stop, say
 from decentral.cli.launch.program import subcommand
 from decentral.cli.launch.request import Request
-from decentral.launcher import RANK
+from decentral.launcher import RANK, SAVE_SECONDS
 
-JOB = "OMPI_DECENTRAL_JOB"
-"""This variable marks the ranks of a job on all hosts."""
 TERMINATE = """
 for file in $(grep -lsa {mark} /proc/[0-9]*/environ); do
   process=${{file%/environ}}
@@ -91,7 +90,8 @@ class RankSignals(StopSignals):
         super().__init__(mpirun.stop)
         self._mpirun = mpirun
         self._request = request
-        self._token = os.urandom(8).hex()
+        self._announcement = Announcement()
+        self._is_script = not subcommand(request.command)
         self._first_at = 0.0
         self._termination: threading.Thread | None = None
 
@@ -112,9 +112,8 @@ class RankSignals(StopSignals):
 
     def start(self, mpirun: Mpirun, words: list[str], **streams: Any) -> subprocess.Popen[bytes]:
         if mpirun.kills_at_signals:  # A terminal signals mpirun too.
-            mpirun = mpirun._replace(
-                blocked=(signal.SIGINT, signal.SIGTERM), variables=mpirun.variables | {JOB: self._token}
-            )
+            mpirun = mpirun._replace(blocked=(signal.SIGINT, signal.SIGTERM))
+        mpirun = self._announcement.marking(mpirun)
         self.child = mpirun._replace(ends_with_launcher=True).start(words, **streams)
         if self.received:
             end_job(self.child)
@@ -126,7 +125,8 @@ class RankSignals(StopSignals):
             self._first_at = time.monotonic()
         elif number != signal.SIGINT or time.monotonic() < self._first_at + SAME_SIGNAL_SECONDS:
             return
-        if not self._mpirun.kills_at_signals or self.child is None or self.child.returncode is not None:
+        needs_care = self._mpirun.kills_at_signals or (is_first and self._is_script and self._stop is Stop.LAUNCHER)
+        if not needs_care or self.child is None or self.child.returncode is not None:
             super()._pass_on(number, frame)
             return
         self.received = number
@@ -138,12 +138,18 @@ class RankSignals(StopSignals):
             end_job(self.child)
 
     def _terminate_ranks(self, child: subprocess.Popen[bytes]) -> None:
-        has_ranks = signal_local_ranks(child, signal.SIGTERM)
-        if has_ranks and self.received == signal.SIGINT:
+        if self.received == signal.SIGINT and signal_local_ranks(child, 0):
             say("waiting for the ranks to stop. Press Ctrl-C again to end them at once")
+        while self._is_script and time.monotonic() < self._first_at + SAVE_SECONDS:
+            if not self._announcement.on_hosts(self._mpirun, self._request):
+                break
+        if not self._mpirun.kills_at_signals:
+            child.terminate()
+            return
+        has_ranks = signal_local_ranks(child, signal.SIGTERM)
         if not (has_ranks and subcommand(self._request.command) == "run"):  # The ranks of a run tell each other.
             names = HostList.of(self._request).names
-            script = TERMINATE.format(mark=f"{JOB}={self._token}")
+            script = TERMINATE.format(mark=self._announcement.mark)
             answers, _ = ask_each(self._mpirun, self._request, names, os.uname().nodename, script)
             has_ranks |= bool(answers)
         if not has_ranks:  # They have not started yet.

@@ -6,6 +6,7 @@ clock, and sends the signal itself. Open MPI 4 signals only the first node, whic
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import subprocess
@@ -13,9 +14,11 @@ import time
 from typing import Any
 
 from decentral.cli.launch import slurm
+from decentral.cli.launch.announcement import Announcement
 from decentral.cli.launch.mpirun import Stop, say
 from decentral.cli.launch.stopping import StopSignals, descendants, signal_local_ranks
 from decentral.errors import ConfigError
+from decentral.launcher import SAVE_SECONDS
 
 MARGIN = "DECENTRAL_TIME_MARGIN"
 OVERTIME = 90
@@ -50,10 +53,13 @@ class JobSignals(StopSignals):
 
     Args:
         stop: Where the signal must go.
+        announcement: That of a script, whose runs save before the ranks get the signal.
     """
 
-    def __init__(self, stop: Stop) -> None:
+    def __init__(self, stop: Stop, announcement: Announcement | None = None) -> None:
         super().__init__(stop)
+        self._announcement = announcement
+        self._announced_at = math.inf
         left = slurm.seconds_left()
         self._margin = margin(left or 0)
         self._has_margin = left is not None or bool(os.environ.get(MARGIN))
@@ -102,13 +108,19 @@ class JobSignals(StopSignals):
                 signal.alarm(RETRY if left is None else min(max(self._margin, 15), left - self._margin))
         if self.received and not self._is_delivered:
             self._is_delivered = True  # the alarm may ring again meanwhile
-            if not (slurm.is_ending() or self._terminate_ranks()):  # they have not started yet
+            if not (slurm.is_ending() or self._terminate_ranks()):  # they save, or have not started yet
                 self._is_delivered = False
                 signal.alarm(2)
 
+    def _are_runs_saving(self) -> bool:
+        self._announced_at = min(self._announced_at, time.monotonic())
+        if self._announcement is None or time.monotonic() > self._announced_at + SAVE_SECONDS:
+            return False
+        return self._announcement.in_slurm()
+
     def _terminate_ranks(self) -> bool:
-        """Send SIGTERM to the ranks of the child, and say whether there are any."""
-        if self.child is None:
+        """Send SIGTERM to the ranks of the child, and return whether any have got it."""
+        if self.child is None or self._are_runs_saving():
             return False
         if self._stop is Stop.LAUNCHER:
             self.child.terminate()

@@ -113,6 +113,7 @@ class Job:
                 self.ranks.comm = self.ranks.comm.Dup()
             if layout is None:
                 fail_together()
+            watch.barrier_at_exit = True
             finalization.Cleanup(self._end)
             watch.hint_if_busy = (
                 " A rank that has skipped optimizer.step() must not wait in torch.distributed: use peers.mean there, "
