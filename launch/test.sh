@@ -16,6 +16,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 known="style format core core-ranks types manual ranks layout floors mpis slurm numerics serial gpu"
 numerics="algorithms autotune compressors graph invariants paper problems reductions report testing timing topologies" # folders of tests/
 records=.pytest_cache/stages # has a file for each stage that has not passed, with its failed tests
+times=.pytest_cache/times # has the seconds of each stage of the last run, and the processor time of each test
 refuse() { echo "test.sh: $1: give one or more of $known" >&2; exit 2; }
 
 mode=${1:-}
@@ -55,7 +56,9 @@ export OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1 VECLIB_MAXIMUM_THREADS=1 MPLBACK
 export DECENTRAL_DATA_SOURCE=${DECENTRAL_DATA_SOURCE:-index} # no test needs a publisher's server
 unset PYTHONDONTWRITEBYTECODE # else hundreds of processes compile the same modules
 cores=$(python -c 'from decentral.host import own_cores; print(len(own_cores()))')
-python -c 'import os, sys; os.makedirs(sys.argv[1], exist_ok=True)' $records
+python -c 'import os, sys
+for folder in sys.argv[1:]: os.makedirs(folder, exist_ok=True)' $records $times
+rm -f $times/*
 python -c 'from decentral.data import load
 for name in "breast-cancer", "digits", "wine", "iris", "diabetes": load(name)' # else some test is the first, and sees what that says
 scratch=$(mktemp -d)
@@ -68,7 +71,7 @@ exec_stage() { # a stage, then the arguments of this script; call it in a subshe
   [[ $stage != serial ]] || workers=$((cores < 4 ? cores + 1 : 4)) # some of these tests wait
   [[ ! -s $records/$stage ]] || workers=0 # a few failed tests are not worth their start
   local record=$record_option=$records/$stage
-  local pytest="python -m pytest -q --strict-skips $record --record-times=$scratch/tests"
+  local pytest="python -m pytest -q --strict-skips $record --record-times=$times/tests"
   local in_parallel="$pytest -n $workers --dist worksteal"
   local mpirun="python launch/support/time_limit.py 3600 bash launch/mpirun.sh"
   local on_ranks="$pytest --color=no --with-mpi"
@@ -86,12 +89,12 @@ exec_stage() { # a stage, then the arguments of this script; call it in a subshe
     slurm) exec $pytest -p no:cacheprovider tests/slurm -m slurm ;;
     numerics) exec $pytest -m "not mpi" $(printf 'tests/%s ' $numerics) ;;
     serial) exec $in_parallel -m "not mpi and not slurm" $(printf -- '--ignore=tests/%s ' $numerics) ;;
-    gpu) exec bash tests/gpu/stage.sh "$record" --record-times="$scratch/tests" ;;
+    gpu) exec bash tests/gpu/stage.sh "$record" --record-times=$times/tests ;;
     paths) exec $pytest -m "not mpi" "$@" ;;
   esac
 }
 
-note_time() { printf '%-10s %5d s\n' "$1" $SECONDS >>"$scratch/times"; }
+note_time() { printf '%-10s %5d s\n' "$1" $SECONDS >>$times/stages; }
 
 timed_stage() { # call it in the background
   local status=0
@@ -129,8 +132,8 @@ for job in $beside; do
   cat "$scratch/$stage.log"
 done
 
-echo; echo "Time of each stage:"; echo "$(<"$scratch/times")"; echo
-[[ ! -s $scratch/tests ]] || { python -m tests.times "$scratch/tests"; echo; }
+echo; echo "Time of each stage:"; echo "$(<$times/stages)"; echo
+[[ ! -s $times/tests ]] || { python -m tests.times $times/tests; echo; }
 if [[ -n $failed ]]; then
   echo "FAILED:$failed"
   echo "To repeat only the failures: bash launch/test.sh --failed"

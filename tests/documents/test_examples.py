@@ -13,6 +13,7 @@ from tests.documents import examples
 
 ROOT = examples.ROOT
 PAGES = [page for page in [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))] if examples.blocks(page)]
+PAGES.remove(ROOT / "docs/recipes.md")  # test_recipe_page.py runs it.
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())

@@ -69,7 +69,15 @@ def test_the_time_limit(seconds, code, status):
 @pytest.fixture
 def script(tmp_path):
     """Run launch/test.sh with stand-ins, and without GNU's own programs. Return its status and its stages."""
-    for folder in "launch", "tests/mpis", "tests/gpu", ".venv/bin", ".pytest_cache/stages", "bin":
+    for folder in (
+        "launch",
+        "tests/mpis",
+        "tests/gpu",
+        ".venv/bin",
+        ".pytest_cache/stages",
+        ".pytest_cache/times",
+        "bin",
+    ):
         (tmp_path / folder).mkdir(parents=True)
     shutil.copy(ROOT / "launch/test.sh", tmp_path / "launch")
     tools = [f".venv/bin/{name}" for name in ("python", "ruff", "mypy", "mkdocs")]
@@ -93,6 +101,13 @@ def test_stages_run_alone(script):
     for stage in script("--all")[1]:
         assert script("--stage", stage) == (0, [stage])
     assert script("--stage", "rank") == script("--stage") == (2, [])
+
+
+def test_the_times_of_the_last_run_are_kept(script, tmp_path):
+    script("--stage", "style")
+    script("--stage", "types", "manual")
+    lines = (tmp_path / ".pytest_cache/times/stages").read_text().splitlines()
+    assert [line.split()[0] for line in lines] == ["types", "manual"]
 
 
 def test_the_gpu_stage_runs_only_on_request(script):

@@ -1,4 +1,4 @@
-"""The README and the manual agree with the code: links, generated pages, and the tables of names."""
+"""The README and the manual agree with the code: generated pages, and the tables of names. MkDocs checks the links."""
 
 from __future__ import annotations
 
@@ -64,16 +64,6 @@ def test_generated_page_is_current(page: str) -> None:
     assert is_current, f"docs/{page} is out of date. Run: python docs/generate.py"
 
 
-def test_links_lead_somewhere() -> None:
-    broken = [
-        f"{document.relative_to(ROOT)}: {target}#{anchor}"
-        for document in DOCUMENTS
-        for target, anchor in links(document)
-        if not target.exists() or (anchor and anchor not in anchors(target))
-    ]
-    assert not broken, "\n".join(broken)
-
-
 def test_pages_named_in_the_source_exist() -> None:
     """Messages, docstrings and scripts name pages as docs/NAME.md or docs/NAME.md#anchor."""
     files = [path for folder in ("decentral", "topologies", "launch") for path in (ROOT / folder).rglob("*")]
@@ -107,15 +97,14 @@ def test_tables_of_methods_link_to_their_pages() -> None:
 
 @pytest.mark.parametrize("name", algorithms.NAMES)
 def test_page_of_a_method_has_its_equations_and_keys(name: str) -> None:
-    method, page = algorithms.load(name), generator()["render"](f"methods/{name}.md")
+    method, page = algorithms.load(name), read(f"docs/methods/{name}.md")
     equations = [line.strip() for line in method.__doc__.splitlines() if line.startswith("    ") and "->" in line]
     assert "```text" in page and all(equation in page for equation in equations)
     assert all(f"| `{field.name}` |" in page for field in dataclasses.fields(method) if field.init)
 
 
 def test_methods_of_one_module_have_their_own_text() -> None:
-    render = generator()["render"]
-    assert "(9)" in render("methods/lt-admm-cc-inner.md") and "(9)" not in render("methods/primal-dual.md")
+    assert "(9)" in read("docs/methods/lt-admm-cc-inner.md") and "(9)" not in read("docs/methods/primal-dual.md")
 
 
 def test_tables_of_methods_say_which_are_exact() -> None:

@@ -102,13 +102,12 @@ def test_without_memory_compression_stalls() -> None:
 
 
 def test_form_a_fails_where_form_e_does_not() -> None:
-    """Rand-10/20 kind of noise, ω = 3 and 9 here: A diverges, E with small relaxation converges."""
-    strong = compressor({"name": "rand-k", "k": 2})  # ω = 1.5 at d = 5
-    e = rounds("lt-admm-cc", 6000, form="E", compressor=strong, local_steps=5, step_size=0.1, dual_step=0.005)
-    assert e is not None
-    strongest = compressor({"name": "rand-k", "k": 1})  # ω = 4 > 1 + √5
+    """Both get the same parameters, and rand-1 of 5 entries (ω = 4). Form A ignores the relaxation."""
+    same = {"local_steps": 5, "step_size": 0.1, "dual_step": 0.002, "reference_step": 0.2, "relaxation": 0.15}
+    same["compressor"] = compressor({"name": "rand-k", "k": 1})
+    assert rounds("lt-admm-cc", 6000, form="E", **same) is not None
     with np.errstate(all="ignore"), pytest.raises(Exception, match="diverged|NaN"):
-        run(algorithms.load("lt-admm-cc")(form="A", compressor=strongest, **LT), 3000)
+        rounds("lt-admm-cc", 6000, form="A", **same)
 
 
 def test_a_lost_payload_spoils_lead_and_hardly_lt_admm_cc() -> None:
