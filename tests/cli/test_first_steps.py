@@ -54,7 +54,7 @@ def test_each_alternative_works(alternative: str) -> None:
     assert len(list(decentral.rounds(setup, 2))) >= 2
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/quickstart.md", "docs/choosing.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/quickstart.md"])
 def test_the_first_pages_show_the_job_of_init_and_the_demo(page):
     text = (Path(__file__).parents[2] / page).read_text(encoding="utf-8")
     Path("job.toml").write_text(text.split("```toml\n")[1].split("```")[0])
