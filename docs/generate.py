@@ -428,6 +428,9 @@ PROPERTIES = {
 }
 """The titles of those sections of a docstring that become items of one list."""
 SECTION = re.compile(rf"(?m)^(Symbols|Parameters|{'|'.join(PROPERTIES)}|References$)\s+")
+"""The start of a section in the compact style of docstring, in which the text follows on the same line."""
+HEADING = re.compile(rf"(?m)^(Args|State|Initialization|{'|'.join(PROPERTIES.values())}|References):\n")
+"""The heading of a section in the style that CONTRIBUTING.md shows."""
 CONTINUES_REFERENCE = re.compile(r"arXiv |[A-Za-z ]+ \d{4}\.")
 """The start of a line that has the venue of the paper in the line before."""
 
@@ -466,6 +469,57 @@ def reference_list(text: str) -> str:
     return re.sub(r"arXiv (\d{4}\.\d{5})", r"[\g<0>](https://arxiv.org/abs/\1)", bullets(entries))
 
 
+class Docstring(NamedTuple):
+    """The docstring of a method's module. `equations` and `references` are its own text, and the rest is Markdown."""
+
+    equations: str
+    variables: list[str]
+    properties: list[str]
+    references: str
+
+
+def split_sections(heading: re.Pattern[str], text: str) -> tuple[str, dict[str, str]]:
+    """Return the text before the first heading, and the text under each heading."""
+    introduction, *titled = heading.split(text)
+    return introduction, dict(zip(titled[::2], titled[1::2], strict=True))
+
+
+def definitions(text: str) -> str:
+    """Return the entries "name: text" of a section as a list. An entry continues on lines that are indented further."""
+    entries = re.split(r"\n(?=\S)", textwrap.dedent(text).strip())
+    return bullets(re.sub(r"^\w+", r"`\g<0>`", entry) for entry in entries)
+
+
+def parse_with_headings(text: str) -> Docstring:
+    """Parse a docstring whose sections have headings such as "Args:"."""
+    equations, sections = split_sections(HEADING, text)
+    variables = ["### Parameters", definitions(sections.pop("Args")), "### State", definitions(sections.pop("State"))]
+    references = sections.pop("References", "")
+    properties = []
+    for title, section in sections.items():
+        properties += [f"### {title}", *text_and_equations(textwrap.dedent(section))]
+    return Docstring(equations, variables, properties, references)
+
+
+def parse_compact(text: str) -> Docstring:
+    """Parse a docstring whose sections start with a word in the margin, such as "Symbols"."""
+    equations, sections = split_sections(SECTION, text)
+    symbols = bullets(re.split(r";\s{2,}|\n +(?=`)", sections["Symbols"]))
+    parameters = bullets(re.split(r"(?<=\.)\s{2,}", sections["Parameters"].strip()))
+    variables = ["### Symbols", symbols, "### Parameters", parameters]
+    items = [
+        f"- **{title}:** {formula_prose(sections[word])}" for word, title in PROPERTIES.items() if word in sections
+    ]
+    return Docstring(equations, variables, ["\n".join(items)], sections.get("References", ""))
+
+
+def parse_docstring(text: str) -> Docstring:
+    """Parse the docstring of a method's module, in either style."""
+    if HEADING.search(text):
+        return parse_with_headings(text)
+    return parse_compact(text)
+
+
 def description(name: str) -> str:
     """Return the line that describes a method, as in `decentral list`."""
     return formula_prose(algorithms.load(name).__doc__.partition("\n")[0])
@@ -500,8 +554,8 @@ def method(name: str) -> Iterator[str]:
     kind = algorithms.load(name)
     module_text = inspect.getmodule(kind).__doc__
     class_text = kind.__doc__.removesuffix(module_text)
-    equations, *titled = SECTION.split(module_text)
-    sections = dict(zip(titled[::2], titled[1::2], strict=True))
+    docstring = parse_docstring(module_text)
+    equations = docstring.equations
     if not class_text:
         equations = equations.partition("\n")[2]  # The first line is the description.
 
@@ -517,8 +571,7 @@ def method(name: str) -> Iterator[str]:
     yield "## Equations"
     yield from text_and_equations(equations)
     yield from text_and_equations(class_text.partition("\n")[2])
-    yield from ["### Symbols", bullets(re.split(r";\s{2,}|\n +(?=`)", sections["Symbols"]))]
-    yield from ["### Parameters", bullets(re.split(r"(?<=\.)\s{2,}", sections["Parameters"].strip()))]
+    yield from docstring.variables
 
     yield "## Keys"
     yield (
@@ -527,12 +580,9 @@ def method(name: str) -> Iterator[str]:
     )
     yield key_table(name)
 
-    yield "## Properties"
-    yield "\n".join(
-        f"- **{title}:** {formula_prose(sections[word])}" for word, title in PROPERTIES.items() if word in sections
-    )
-    if "References" in sections:
-        yield from ["## References", reference_list(sections["References"]), f"`decentral cite {name}` prints BibTeX."]
+    yield from ["## Properties", *docstring.properties]
+    if docstring.references:
+        yield from ["## References", reference_list(docstring.references), f"`decentral cite {name}` prints BibTeX."]
 
 
 def method_index() -> Iterator[str]:

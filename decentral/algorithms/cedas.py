@@ -1,26 +1,56 @@
 """CEDAS: compressed exact diffusion with adaptive step sizes.
 
+Each agent takes a gradient step, which its dual variable d_i corrects. It compresses the difference between the result y
+and a reference h_i that its neighbors also hold. Its disagreement t with the neighbors then updates both the dual
+variable and the model:
+
     y = x_i − η_k g_i(x_i) − d_i ;  q_i = C(y − h_i)                    -> N_i : q_i      (1)
     ŷ_j = h_j + q_j ;  h_j ← h_j + α q_j          for j = i and all neighbors             (2)
     t = (γ/2) Σ_j w_ij (ŷ_i − ŷ_j) ;  d_i ← d_i + t ;  x_i ← y − t                        (3)
 
-Our variant has τ local steps, heavy-ball momentum β and a dual step κ, as that of LEAD. With τ = κ = 1 and β = 0 it is (1) to (3).
+Like our variant of LEAD, our variant of CEDAS adds τ local steps, heavy-ball momentum β and a dual step size κ. With
+τ = κ = 1 and β = 0, it reduces to (1) to (3).
 
     φ⁰ = x_i ;  φᵗ⁺¹ = φᵗ − η_k g_i(φᵗ) − d_i ;  y = φ^τ + β v_i                          (4)
     d_i ← d_i + κ (1 − β) t/τ ;  v_i ← y − t − x_i ;  x_i ← y − t                         (5)
 
-Symbols    x (n, d) iterate;  dual (n, d) d_i, in units of step times gradient, Σ_i d_i = 0;  h (n + g, d) reference of y;
-           v (n, d) the last round's displacement, kept only with momentum
-Parameters step_size > 0: η.  decay ≥ 0: η_k = η/(1 + decay·k), the paper's θ/(μ(k + k₀)) with decay = 1/k₀.
-           mixing_step: γ, O(1/(1 + ω)).  reference_step: α.  warm_start: first x ← x − η g(x).  compressor: C, unbiased.
-           local_steps ≥ 1: τ.  momentum in [0, 1): β.  dual_step > 0: κ, with κβ < 1.
-Start      d_i = 0 and h_i = x_i, also with `published`: the method converges from any h.
-Per round  τ gradients, one compressed vector to all neighbors.
-Converges  constant step: linearly and exactly with full or variance-reduced gradients; decaying: the centralized SGD rate.
-Reduces    constant step: LEAD, d_CEDAS = η d_LEAD;  α = 1: COLD (tests/reductions).
-Differs    nothing in the recursion; one replica per neighbor and the difference form, as in `lead`.
+Args:
+    step_size: The initial step size η, which must be positive.
+    mixing_step: The mixing step size γ, of the order of 1/(1 + ω).
+    reference_step: The step size α of the references.
+    decay: The decay rate of the step size, at least 0. Round k uses η_k = η/(1 + decay·k), which is the paper's schedule
+        θ/(μ(k + k₀)) if decay = 1/k₀.
+    warm_start: Whether to take the step x ← x − η g(x) before the first round.
+    compressor: The compressor C, which should be unbiased.
+    local_steps: The number τ of local steps, at least 1.
+    momentum: The momentum β, in [0, 1).
+    dual_step: The dual step size κ. It must be positive, with κβ < 1.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    dual (n, d): The dual variables d_i. They have the units of a step size times a gradient, and sum to zero over all agents.
+    h (n + g, d): The references of y, for the local agents and their neighbors.
+    v (n, d): The displacement of each model in the last round. It is stored only with momentum.
+
+Initialization:
+    The method starts with d_i = 0 and h_i = x_i. `published = true` keeps this start, because CEDAS converges from any h.
+
+Cost of a round:
+    An agent computes τ gradients, and sends one compressed vector to all its neighbors.
+
+Convergence:
+    With a constant step size and full or variance-reduced gradients, CEDAS converges linearly to the optimum. With a
+    decaying step size, it converges at the rate of centralized SGD.
+
+Special cases:
+    With a constant step size, CEDAS is LEAD, and its dual variable is η times that of LEAD. If α = 1 as well, it is COLD.
+    `tests/reductions` checks these identities.
+
+Differences from the paper:
+    The recursion is the paper's. As in LEAD, we keep a copy of each neighbor's reference, and write (3) as a sum of
+    differences.
+
+References:
     Huang, Pu. CEDAS: a compressed decentralized stochastic gradient method with improved convergence. IEEE TAC. arXiv 2301.05872.
 """
 

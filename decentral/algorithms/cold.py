@@ -1,19 +1,43 @@
-"""COLD: compress the innovation; and Dyna-COLD, which scales it so that absolute quantizers work.
+"""COLD compresses the innovation, and Dyna-COLD also scales it so that absolute quantizers work.
+
+Each agent takes a gradient step, which its dual variable d_i corrects. The innovation is the difference between the
+result y and the estimate ŷ_i that its neighbors hold. The agent's disagreement t with them then updates both the dual
+variable and the model:
 
     y = x_i − η g_i(x_i) − d_i ;  q_i = C(y − ŷ_i)                      -> N_i : q_i      (1)
     ŷ_j ← ŷ_j + q_j                               for j = i and all neighbors             (2)
     t = (γ/2) Σ_j w_ij (ŷ_i − ŷ_j) ;  d_i ← d_i + t ;  x_i ← y − t                        (3)
 
-Symbols    x (n, d) iterate;  dual (n, d) d_i, Σ_i d_i = 0;  yh (n + g, d) estimates ŷ, own and neighbors'
-Parameters step_size > 0: η.  mixing_step in (0, 1]: γ.  compressor: C, contractive (unbiased with ω > 1 diverges).
-           Dyna-COLD: scale s₀ > 0, scale_decay ω₀ in (0, 1); the fewer levels Q has, the smaller γ must be.
-Start      d_i = 0 and ŷ_i = x_i, also with `published`: the paper's start is not known to us.
-Per round  one gradient, one compressed vector to all neighbors.
-Converges  linearly to the optimum with full or variance-reduced gradients.
-Reduces    CEDAS with constant step and α = 1, bitwise;  identity, γ = 1: NIDS (tests/reductions).
-Differs    reconstructed from the abstract and the reductions; difference form; s_k is kept from underflowing.
+Args:
+    step_size: The step size η, which must be positive.
+    mixing_step: The mixing step size γ, in (0, 1]. In Dyna-COLD, a quantizer with fewer levels needs a smaller γ.
+    compressor: The compressor C. COLD needs a contractive one, and diverges with an unbiased one that has ω > 1.
+    scale: The initial scale s₀ of Dyna-COLD, which must be positive.
+    scale_decay: The factor ω₀ by which the scale of Dyna-COLD shrinks in each round, in (0, 1).
 
-References
+State:
+    x (n, d): The models of the local agents.
+    dual (n, d): The dual variables d_i, which sum to zero over all agents.
+    yh (n + g, d): The estimates ŷ, for the local agents and their neighbors.
+
+Initialization:
+    The method starts with d_i = 0 and ŷ_i = x_i. `published = true` keeps this start, because we do not know the paper's.
+
+Cost of a round:
+    An agent computes one gradient, and sends one compressed vector to all its neighbors.
+
+Convergence:
+    With full or variance-reduced gradients, the method converges linearly to the optimum.
+
+Special cases:
+    COLD has bitwise the same iterates as CEDAS with a constant step size and α = 1. Without compression and with γ = 1,
+    it is NIDS. `tests/reductions` checks these identities.
+
+Differences from the paper:
+    We reconstructed the method from the paper's abstract and from these special cases. As in LEAD, we write (3) as a sum
+    of differences. In Dyna-COLD, we keep the scale s_k from underflowing.
+
+References:
     Zhang, You, Xie. Innovation compression for communication-efficient distributed optimization with linear convergence.
     IEEE TAC 2023. arXiv 2105.06697.
 """
@@ -29,7 +53,7 @@ from decentral.algorithms.base import AUTO, PLAIN, Algorithm, Codec, Number, aut
 from decentral.algorithms.checks import check_positive, check_scale, warn_contractive, warn_relative
 from decentral.algorithms.compression_error import kept_share, variance
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.stability import largest_mixing
+from decentral.algorithms.stability import USUAL_MIXING, largest_mixing
 from decentral.compressors import Absolute, Quantize
 from decentral.estimators import Memory, Oracle
 from decentral.estimators.steps import take_steps
@@ -74,8 +98,9 @@ class COLD(Algorithm):
         if isinstance(compressor, Quantize) and compressor.grid(facts.d).typical_error < 0.1:  # with any rounding
             omega = compressor.grid(facts.d).typical_error
         if 0 < omega < 1:
-            return min(1.0, largest_mixing(omega, 1.0, 1.0, 0.0, 1.8) / facts.beta_w)
-        uncompressed = min(1.0, 1.8 / facts.beta_w)
+            mixing = largest_mixing(omega, reference_step=1.0, dual_step=1.0, momentum=0.0, most=USUAL_MIXING)
+            return min(1.0, mixing / facts.beta_w)
+        uncompressed = min(1.0, USUAL_MIXING / facts.beta_w)
         delta = kept_share(compressor, facts)
         if delta > 0.9:
             return uncompressed
@@ -105,9 +130,10 @@ class COLD(Algorithm):
 class DynaCOLD(COLD):
     """Dyna-COLD: COLD with a quantizer whose grid shrinks in each round.
 
-    It replaces C(v) in (1) by s_k Q(v/s_k), s_k = s₀ ω₀ᵏ, with an absolute quantizer Q and ω₀ just above the linear rate.
-    Where s_k shrinks faster than the innovation, Q clips and the method stalls; a run reports the number of clipped entries.
-    Only the arXiv version of the paper has this method.
+    Dyna-COLD replaces C(v) in (1) by s_k Q(v/s_k), where Q is an absolute quantizer and s_k = s₀ ω₀ᵏ is its scale in
+    round k. The factor ω₀ should be just above the linear rate of convergence. If s_k shrinks faster than the innovation,
+    Q clips and the method stalls, so a run reports the number of clipped entries. Only the arXiv version of the paper has
+    this method.
     """
 
     scale: float = 1.0
@@ -121,7 +147,7 @@ class DynaCOLD(COLD):
         check_scale(self)
 
     def tuned(self, facts: Facts) -> DynaCOLD:
-        mixing = min(1.0, 1.8 / facts.beta_w)
+        mixing = min(1.0, USUAL_MIXING / facts.beta_w)
         if isinstance(self.compressor, Absolute):
             # an error of half a step comes back, times γ β_w, into the next innovation, whose grid has shrunk by ω₀
             room = 2 * self.compressor.reach / self.compressor.step * self.scale_decay - 1

@@ -1,35 +1,62 @@
 """LEAD: linearly convergent decentralized optimization with compression.
 
+Each agent takes a gradient step, which its dual variable d_i corrects. It compresses the difference between the result y
+and a reference h_i that its neighbors also hold. The dual variable then accumulates the disagreement with the neighbors:
+
     g = g_i(x_i) ;  y = x_i − η g − η d_i                                                 (1)
     q_i = C(y − h_i)                                                    -> N_i : q_i      (2)
     ŷ_j = h_j + q_j ;  h_j ← h_j + α q_j          for j = i and all neighbors             (3)
     d_i ← d_i + γ/(2η) Σ_j w_ij (ŷ_i − ŷ_j)                                               (4)
     x_i ← x_i − η g − η d_i                       (the same g)                            (5)
 
-Our variant has τ local steps, heavy-ball momentum β and a dual step κ, as LED has one. With τ = κ = 1 and β = 0 it is (1) to (5).
+Our variant adds τ local steps, heavy-ball momentum β and a dual step size κ like that of LED. With τ = κ = 1 and β = 0,
+it reduces to (1) to (5).
 
     φ⁰ = x_i ;  φᵗ⁺¹ = φᵗ − η g_i(φᵗ) − η d_i ;  y = φ^τ + β v_i ;  then (2), (3)         (6)
     t = (γ/2) Σ_j w_ij (ŷ_i − ŷ_j) ;  d_i ← d_i + κ (1 − β) t/(ητ)                        (7)
     v_i ← y − t − x_i ;  x_i ← y − t                                                      (8)
 
-With a nonsmooth term, (5) ends with its proximal operator, which is Prox-LEAD. Our variant applies it in each step of (6).
+If the problem has a nonsmooth term, (5) ends with its proximal operator, and the method is Prox-LEAD. Our variant applies
+that operator in each step of (6).
 
-Symbols    x (n, d) iterate;  dual (n, d) d_i, in gradient units, Σ_i d_i = 0;  h (n + g, d) reference of y, own and neighbors';
-           v (n, d) the last round's displacement, kept only with momentum
-Parameters step_size in (0, 2/(μ + L)]: η.  mixing_step: γ < 2/((3ω + 1) λ_max(I − W)) in the paper's proof.
-           reference_step in (0, 1]: α.
-           warm_start: first x ← x − η g(x), as the paper does.  compressor: C, unbiased.
-           local_steps ≥ 1: τ.  momentum in [0, 1): β.  dual_step > 0: κ, with κβ < 1.
-Start      d_i = 0 and h_i = x_i, also with `published`: the method converges from any h.
-Per round  τ gradients, one compressed vector to all neighbors.
-Converges  linearly to the optimum with full or variance-reduced gradients; to a neighborhood with SGD.
-Reduces    identity, no warm start: NIDS; d_i in other units: CEDAS with constant step;
-           identity, β = 0: LED (tests/reductions).
-Differs    one replica per neighbor and the difference form in (4), where the paper keeps the running sum Σ_j w_ij h_j:
-           that sum drifts in floating point and with it Σ d_i = 0.
-           `departure` names every γ > 1 as over-relaxed, although the bound on γ exceeds 1 on most graphs if ω is small.
+Args:
+    step_size: The step size η, in (0, 2/(μ + L)].
+    mixing_step: The mixing step size γ. The paper's proof requires γ < 2/((3ω + 1) λ_max(I − W)).
+    reference_step: The step size α of the references, in (0, 1].
+    warm_start: Whether to take the step x ← x − η g(x) before the first round, as the paper does.
+    compressor: The compressor C, which should be unbiased.
+    local_steps: The number τ of local steps, at least 1.
+    momentum: The momentum β, in [0, 1).
+    dual_step: The dual step size κ. It must be positive, with κβ < 1.
 
-References
+State:
+    x (n, d): The models of the local agents.
+    dual (n, d): The dual variables d_i. They have the units of a gradient, and sum to zero over all agents.
+    h (n + g, d): The references of y, for the local agents and their neighbors.
+    v (n, d): The displacement of each model in the last round. It is stored only with momentum.
+
+Initialization:
+    The method starts with d_i = 0 and h_i = x_i. `published = true` keeps this start, because LEAD converges from any h.
+
+Cost of a round:
+    An agent computes τ gradients, and sends one compressed vector to all its neighbors.
+
+Convergence:
+    With full or variance-reduced gradients, LEAD converges linearly to the optimum. With SGD, it converges to a
+    neighborhood of the optimum.
+
+Special cases:
+    Without compression and the warm start, LEAD is NIDS. With a constant step size, it is CEDAS with a rescaled dual
+    variable. Without compression and momentum, our variant is LED. `tests/reductions` checks these identities.
+
+Differences from the paper:
+    The paper keeps the running sum Σ_j w_ij h_j. That sum drifts in floating point, so that the dual variables no longer
+    sum to zero. We keep a copy of each neighbor's reference instead, and write (4) as a sum of differences.
+
+    Every γ > 1 is marked as an over-relaxed variant (see `departure`), although the paper's bound on γ exceeds 1 on most
+    graphs if ω is small.
+
+References:
     Liu, Li, Wang, Tang, Yan. Linear convergent decentralized optimization with compression. ICLR 2021. arXiv 2007.00232.
     Li, Liu, Tang, Yan, Yuan. Decentralized composite optimization with compression. arXiv 2108.04448.
 """
@@ -57,7 +84,7 @@ from decentral.algorithms.base import (
 from decentral.algorithms.checks import check_local_steps, check_momentum, check_positive, warn_unbiased
 from decentral.algorithms.compression_error import lag, late_share, variance
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.stability import largest_mixing
+from decentral.algorithms.stability import USUAL_MIXING, largest_mixing
 from decentral.estimators import Memory, Oracle
 from decentral.estimators.steps import take_steps
 from decentral.neighborhood import Neighborhood
@@ -87,8 +114,9 @@ def largest_mixing_step(
     """
     if reference_step is None:
         reference_step = min(0.5, 1 / (1 + omega))
-    uncompressed = min(1.8, 0.95 * 8 / (2 + kappa))
-    mixing_step = largest_mixing(omega, reference_step, kappa, momentum, uncompressed) / facts.beta_w
+    uncompressed = min(USUAL_MIXING, 0.95 * 8 / (2 + kappa))
+    mixing = largest_mixing(omega, reference_step=reference_step, dual_step=kappa, momentum=momentum, most=uncompressed)
+    mixing_step = mixing / facts.beta_w
     if kappa > 1:
         return mixing_step
     return min(1.0, mixing_step)
@@ -104,7 +132,8 @@ def formulas(method: Any, facts: Facts) -> dict[str, Any]:
     # Late messages make the agents oscillate, and a slow reference damps that. Both factors were fitted on small networks.
     delay = lag(method.compressor, facts)
     reference_step = auto(method.reference_step, min(0.5, 1 / (1 + omega)) / (1 + 10 * delay))
-    mixing_step = largest_mixing_step(omega, facts, kappa, reference_step, method.momentum) / (1 + delay / 4)
+    stable = largest_mixing_step(omega, facts, kappa=kappa, reference_step=reference_step, momentum=method.momentum)
+    mixing_step = stable / (1 + delay / 4)
     return {
         "step_size": step_size,
         "mixing_step": auto(method.mixing_step, mixing_step),
@@ -175,7 +204,9 @@ class LEAD(LeadFamily):
         warnings = warn_unbiased(self, facts.d)
         omega = variance(self.compressor, facts)
         limit = 2 / ((3 * omega + 1) * facts.beta_w)
-        stable = largest_mixing_step(omega, facts, self.dual_step, self.reference_step, self.momentum)
+        stable = largest_mixing_step(
+            omega, facts, kappa=self.dual_step, reference_step=self.reference_step, momentum=self.momentum
+        )
         if self.mixing_step >= limit and self.mixing_step > stable:
             warnings.append(
                 f"{self.label}: mixing_step {self.mixing_step:.3g} is not below {limit:.3g}, the paper's limit for this mixing "

@@ -1,4 +1,8 @@
-"""LT-ADMM-CC: local training, compressed communication with error feedback, variance-reduced gradients.
+"""LT-ADMM-CC: local training ADMM with compressed communication, error feedback and variance-reduced gradients.
+
+Agent i has d_i neighbors j, and an edge variable z_ij for each. From these it computes a correction c_i, and takes τ
+corrected gradient steps. It then compresses the differences of x_i and z_ij from their references u_i and s_ij, which its
+neighbors also hold. Sender and receiver both compute (4) and (5), so their references stay equal:
 
     c_i = ρ d_i x_i − Σ_j z_ij ;  φ⁰ = x_i                                                (1)
     φᵗ⁺¹ = φᵗ − γ g_i(φᵗ) − β c_i                 t = 0 … τ − 1 ;  x_i = φ^τ              (2)
@@ -7,46 +11,94 @@
     s ← s + η_s q^z ;  u ← u + η_x q^x            own, and replicas of the neighbors'     (5)
     z_ij = (ẑ_ij − ẑ_ji)/2 + ρ x̂_j + ρ (x_i − x̂_i)                                      (6)
 
-The last term of (6) makes the corrections c_i sum to zero, so that only gradients move the mean model. Forms A and E
-have it if the compressor is unbiased. Without it, x_i is pulled toward x̂_i, which a biased compressor needs to be stable.
+The last term of (6) makes the corrections c_i sum to zero, so that only gradients move the mean model. Forms A and E have
+this term if the compressor is unbiased. Without it, x_i is pulled toward x̂_i, and a biased compressor needs that pull to
+be stable.
 
-Forms, which differ in what is sent and how z is updated. All are exact; they differ under strong compression.
-    A   as above with η_s = 1, the paper as we read it
-    B   as A without that term, with η_s = η_x, and x̂_i in place of x_i in (1): the mean is free of any compression error
-    C   own z exact, relaxed: z_ij ← (1 − α) z_ij − α ẑ_ji + 2αρ x̂_j      any ω with α² < 1/(ω(1 + ω))
-    D   one payload per arc, C(z_ij − 2ρ x_i − s_ij) : z_ij ← (1 − α) z_ij − α m̂_ji ; half the bytes.
-        Where a message is lost, z, s and its replica stay: the form for unreliable networks and time-varying graphs.
-    E   q^x alone is sent; both ends run z_ij ← (1 − α) z_ij − α z_ji + 2αρ x̂_j for both directions ; half the bytes.
-        Our variant, and the default. "auto" often over-relaxes it to α = 1. Two sums stand for all z of an agent:
-            λ_i = Σ_j (z_ji − z_ij)/2 ← λ_i + αρ Σ_j (x̂_i − x̂_j)                        (7)
-            p_i = Σ_j (z_ij + z_ji)/2 ← (1 − 2α) p_i + αρ Σ_j (x̂_i + x̂_j)               (8)
-            c_i = ρ d_i x_i − p_i + λ_i                                                   (9)
-        With the last term of (6), p_i gains 2αρ d_i (x_i − x̂_i). If α ≤ 1/2, d_i x_i is then left out of (8) and (9).
-        A larger α keeps it, as a momentum of the mean model that is free of compression error.
+The method has five forms, which differ in what is sent and in how z is updated. All converge to the optimum, but they
+behave differently under strong compression.
 
-With a nonsmooth term h, each step (2) ends with the proximal operator of γ h. This is our variant, without a proof. At its
-fixed points 0 ∈ ∇f_i + ∂h + β c_i/γ and Σ c_i = 0, so they are optimal.
+Form A is our reconstruction of the paper's method. It is (1) to (6) with η_s = 1.
 
-Symbols    x (n, d) iterate;  z (m, d) z_ij;  u (n + g, d) references of x, own and neighbors';  s (m, d) reference of z_ij;
-           r (m, d) replica of the neighbor's s_ji;  xh (n, d) x̂_i, form B only;  dual, p (n, d) λ and p, form E only
-Parameters local_steps ≥ 1: τ.  step_size > 0: γ.  dual_step > 0: β.  penalty > 0: ρ.  reference_step in (0, 1]: η_x,
-           1/(1 + ω) on "auto".  edge_reference: "full" has η_s = 1 in form A, and "damped" η_s = η_x, as forms B to D always have.
-           edge_update: "zero-sum" has the last term of (6), and "plain" leaves it out.
-           form: A to E.  relaxation in (0, 1]: α of forms C, D, E.  compressor: C, unbiased.
-Start      z_ij = ρ x_i as in `lt_admm`, and each reference equals what it tracks. `published` keeps this start,
-           because the paper's is not known to us.
-Per round  τ gradient estimates; two compressed vectors on each arc (D, E: one). No form writes x in its exchange,
-           so that runs beside the next gradient.
-Converges  linearly to the optimum for strongly convex f_i with full or variance-reduced gradients; to a neighborhood with SGD.
-Reduces    identity compressor: LT-ADMM, any η, all forms at α = 1/2 (tests/reductions).
-Differs    of the paper we saw only the abstract. A machine-written review of it, a second-hand source, confirms (3), (4) and (5)
-           of form A, with η_s = 1 and the neighbors' replicas. We infer (1), (2) and (6) from LT-ADMM, whose corrections sum
-           to zero. The start and the ranges of the parameters are ours. B to E are named variants of ours.
+Form B leaves out the last term of (6), sets η_s = η_x, and uses x̂_i in place of x_i in (1). This keeps the error of any
+compressor out of the mean model.
 
-References
+In form C, each agent keeps its own z exactly, and relaxes the update by a factor α. This tolerates a compressor with any
+relative variance ω, provided that α² < 1/(ω(1 + ω)):
+
+    z_ij ← (1 − α) z_ij − α ẑ_ji + 2αρ x̂_j
+
+Form D halves the bytes by sending one message per arc, from which the neighbor obtains the estimate m̂_ij of
+z_ij − 2ρ x_i. If a message is lost, z, s and the neighbor's copy of s keep their values. This form therefore suits
+unreliable networks and time-varying graphs:
+
+    C(z_ij − 2ρ x_i − s_ij) -> j ;  z_ij ← (1 − α) z_ij − α m̂_ji
+
+Form E is our variant, and the default. It halves the bytes by sending only q^x. Both ends of an edge then compute the
+following update for both directions, which "auto" often over-relaxes to α = 1:
+
+    z_ij ← (1 − α) z_ij − α z_ji + 2αρ x̂_j
+
+An agent in form E does not store z, because two sums over its edges determine the correction:
+
+    λ_i = Σ_j (z_ji − z_ij)/2 ← λ_i + αρ Σ_j (x̂_i − x̂_j)                                (7)
+    p_i = Σ_j (z_ij + z_ji)/2 ← (1 − 2α) p_i + αρ Σ_j (x̂_i + x̂_j)                       (8)
+    c_i = ρ d_i x_i − p_i + λ_i                                                           (9)
+
+The last term of (6) adds 2αρ d_i (x_i − x̂_i) to p_i. With that term and α ≤ 1/2, we leave d_i x_i out of (8) and (9).
+A larger α keeps it, and it acts as a momentum of the mean model that is free of compression error.
+
+If the problem has a nonsmooth term h, each step of (2) ends with the proximal operator of γ h. This is our variant, and
+has no convergence proof. Its fixed points are optimal, because they satisfy 0 ∈ ∇f_i + ∂h + β c_i/γ and Σ c_i = 0.
+
+Args:
+    local_steps: The number τ of local steps, at least 1.
+    step_size: The step size γ of the gradient, which must be positive.
+    dual_step: The step size β of the correction, which must be positive.
+    penalty: The ADMM penalty ρ, which must be positive.
+    reference_step: The step size η_x of the references of x, in (0, 1]. The formula for "auto" is 1/(1 + ω).
+    form: The form, from "A" to "E".
+    relaxation: The relaxation α of forms C, D and E, in (0, 1].
+    compressor: The compressor C, which should be unbiased.
+    edge_reference: The step size η_s of form A, which is 1 with "full" and η_x with "damped". Forms B to D always use η_x.
+    edge_update: Whether (6) has its last term ("zero-sum") or not ("plain").
+
+State:
+    x (n, d): The models of the local agents.
+    z (m, d): The edge variables z_ij.
+    u (n + g, d): The references of x, for the local agents and their neighbors.
+    s (m, d): The references s_ij of the edge variables.
+    r (m, d): The copies of the neighbors' references s_ji.
+    xh (n, d): The estimates x̂_i, in form B only.
+    dual (n, d): The sums λ_i, in form E only.
+    p (n, d): The sums p_i, in form E only.
+
+Initialization:
+    The method starts with z_ij = ρ x_i, as LT-ADMM does, and each reference equals the variable that it tracks.
+    `published = true` keeps this start, because we do not know the paper's.
+
+Cost of a round:
+    An agent computes τ gradient estimates. It sends two compressed vectors along each arc, or one in forms D and E.
+    No form changes x during the exchange, so the exchange overlaps with the next gradient.
+
+Convergence:
+    For strongly convex f_i and full or variance-reduced gradients, the method converges linearly to the optimum. With SGD,
+    it converges to a neighborhood of the optimum.
+
+Special cases:
+    Without compression and with α = 1/2, every form is LT-ADMM, whatever the step sizes of the references.
+    `tests/reductions` checks this.
+
+Differences from the paper:
+    We have seen only the paper's abstract. A machine-written review, which is a second-hand source, confirms (3), (4) and
+    (5) of form A, including η_s = 1 and the copies of the neighbors' references. We infer (1), (2) and (6) from LT-ADMM,
+    whose corrections sum to zero. The initialization and the ranges of the parameters are our choice. Forms B to E are
+    our variants, and are marked as such.
+
+References:
     Ren, Bastianello, Johansson, Parisini. Jointly computation- and communication-efficient distributed learning.
     arXiv 2508.15509 (LT-ADMM-CC).
-    The review: themoonlight.io/zh/review/jointly-computation-and-communication-efficient-distributed-learning.
+    The review is at themoonlight.io/zh/review/jointly-computation-and-communication-efficient-distributed-learning.
 """
 
 from __future__ import annotations
@@ -184,12 +236,12 @@ class LTADMMCC(Algorithm):
         if self._has_last_term(facts.d):
             degree_share = (facts.degree_per_mass or facts.degree_max) / facts.l_u
             if self.form == "A":
-                return largest_coupling_a(omega, self.reference_step, degree_share, USUAL_C)
-            return largest_coupling_e(omega, self.reference_step, self.relaxation, degree_share, USUAL_C)
+                return largest_coupling_a(omega, self.reference_step, degree_share, most=USUAL_C)
+            return largest_coupling_e(omega, self.reference_step, self.relaxation, degree_share, most=USUAL_C)
         if self.form in ("A", "C"):
             # They compress two vectors. This line was fitted below their limits on a flat loss.
             return min(USUAL_C, max(1.1 - 1.3 * omega, cautious))
-        return largest_plain_coupling(omega, self.reference_step, self.relaxation, USUAL_C)
+        return largest_plain_coupling(omega, self.reference_step, self.relaxation, most=USUAL_C)
 
     def check(self, facts: Facts) -> list[str]:
         warnings = check_c(self, facts) + self._warn_biased(facts.d)

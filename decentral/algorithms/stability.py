@@ -24,6 +24,8 @@ DOUBLINGS = 40
 """`gain` follows an error for 2 to the power of this many rounds."""
 SMALLEST = 1e-6
 """The least fraction of a step size that `largest_stable` returns."""
+USUAL_MIXING = 1.8
+"""The default of γ λ_max(I − W) without compression, for LEAD, CEDAS and COLD. It is 0.9 of the bound in LEAD's paper."""
 SLOW = 0.005
 """The eigenvalue of a slow mode, as a share of the largest one."""
 
