@@ -1,10 +1,12 @@
 """The README, the manual and the examples give the same advice."""
 
+import dataclasses
 import re
 import tomllib
 
 import pytest
 
+from decentral import algorithms
 from tests.documents.examples import ROOT, blocks
 
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
@@ -30,8 +32,14 @@ def trains_a_neural_network(table):
     return "task" in problem or "model" in problem or RECIPE["name"] in str(table["algorithm"])
 
 
+def runs_the_papers_method(table):
+    return table.get("published", False) and table["algorithm"]["name"] == "lt-admm-cc"
+
+
 def test_neural_networks_have_one_recipe():
+    """The only other method that an example may use is LT-ADMM-CC as published."""
     tables = {place: table for place, table in configurations() if trains_a_neural_network(table)}
+    tables = {place: table for place, table in tables.items() if not runs_the_papers_method(table)}
     assert len(tables) >= 5
     for place, table in tables.items():
         assert RECIPE.items() <= table["algorithm"].items(), place
@@ -45,3 +53,11 @@ def test_pip_installs_this_project(paths):
     for path in paths:
         for arguments in re.findall(r"(?m)^[ $]*pip install (.*)", path.read_text(encoding="utf-8")):
             assert re.match(r'(-e )?"?\.|"decentral\S* @ git\+', arguments), f"{path.name}: pip install {arguments}"
+
+
+@pytest.mark.parametrize("name", ["lt-admm-cc", "cedas", "dyna-cold", "lead"])
+def test_page_of_a_method_lists_each_argument_of_its_docstring(name):
+    page = (ROOT / "docs" / "methods" / f"{name}.md").read_text(encoding="utf-8")
+    listed = re.findall(r"(?m)^- `(\w+)`: ", page)
+    keys = [field.name for field in dataclasses.fields(algorithms.load(name))]
+    assert sorted(listed) == sorted(keys)
