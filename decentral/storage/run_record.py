@@ -18,7 +18,7 @@ UNLIMITED = 10**9
 
 
 class Cause(StrEnum):
-    """Why a run or an attempt has a poor result. docs/troubleshooting.md explains the values to users."""
+    """Why a run or an attempt has a poor result. docs/internals/run-folder.md#causes explains the values to users."""
 
     DIVERGENCE = "divergence"
     """The error grows, or is not finite."""
