@@ -102,8 +102,8 @@ def test_without_memory_compression_stalls() -> None:
 
 
 def test_form_a_fails_where_form_e_does_not() -> None:
-    """Both get the same parameters, and rand-1 of 5 entries (ω = 4). Form A ignores the relaxation."""
-    same = {"local_steps": 5, "step_size": 0.1, "dual_step": 0.002, "reference_step": 0.2, "relaxation": 0.15}
+    """Both get the same parameters, and rand-1 of 5 entries, which has ω = 4."""
+    same = {"local_steps": 5, "step_size": 0.1, "dual_step": 0.005, "reference_step": 0.2, "relaxation": 0.5}
     same["compressor"] = compressor({"name": "rand-k", "k": 1})
     assert rounds("lt-admm-cc", 6000, form="E", **same) is not None
     with np.errstate(all="ignore"), pytest.raises(Exception, match="diverged|NaN"):
