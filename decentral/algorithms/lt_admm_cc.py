@@ -35,7 +35,7 @@ unreliable networks and time-varying graphs:
     C(z_ij − 2ρ x_i − s_ij) -> j ;  z_ij ← (1 − α) z_ij − α m̂_ji
 
 Form E is our variant, and the default. It halves the bytes by sending only q^x. Both ends of an edge then compute the
-following update for both directions, which "auto" often over-relaxes to α = 1:
+following update for both directions, which "auto" often over-relaxes to an α near 1:
 
     z_ij ← (1 − α) z_ij − α z_ji + 2αρ x̂_j
 
@@ -47,6 +47,8 @@ An agent in form E does not store z, because two sums over its edges determine t
 
 The last term of (6) adds 2αρ d_i (x_i − x̂_i) to p_i. With that term and α ≤ 1/2, we leave d_i x_i out of (8) and (9).
 A larger α keeps it, and it acts as a momentum of the mean model that is free of compression error.
+Above α = 0.9, form E leaves the term out: on a bipartite graph, it excites an oscillation of p that decays only by the
+factor 2α − 1 per round.
 
 If the problem has a nonsmooth term h, each step of (2) ends with the proximal operator of γ h. This is our variant, and
 has no convergence proof. Its fixed points are optimal, because they satisfy 0 ∈ ∇f_i + ∂h + β c_i/γ and Σ c_i = 0.
@@ -109,7 +111,18 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
-from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Codec, Count, Number, auto, departures
+from decentral.algorithms.base import (
+    AUTO,
+    LOCAL_STEPS,
+    PLAIN,
+    Algorithm,
+    Codec,
+    Count,
+    Number,
+    auto,
+    departures,
+    is_auto,
+)
 from decentral.algorithms.checks import check_local_steps, check_positive, warn_unbiased
 from decentral.algorithms.compression_error import lag, variance
 from decentral.algorithms.facts import Facts
@@ -129,6 +142,9 @@ from decentral.estimators import Memory, Oracle
 from decentral.kernels.columns import column_ranges
 from decentral.neighborhood import Neighborhood
 from decentral.state import Agents, Arcs, Known, blend
+
+ZERO_SUM_RELAXATION = 0.9
+"""The largest α with which form E has the last term of (6)."""
 
 
 @dataclass
@@ -206,10 +222,22 @@ class LTADMMCC(Algorithm):
         relaxation = departures(self, "relaxation") if self.relaxed else ""
         return ", ".join(filter(None, (form, relaxation)))
 
-    def _has_last_term(self, d: int) -> bool:
-        """Return whether (6) has its last term, for a model of d parameters. Without compression, that term is zero."""
+    def _asks_for_last_term(self, d: int) -> bool:
+        """Return whether the last term of (6) suits this form and compressor. Without compression, that term is zero."""
         is_lossy_and_unbiased = bool(self.compressor.omega(d))
         return self.edge_update == "zero-sum" and self.form in ("A", "E") and is_lossy_and_unbiased
+
+    def _has_last_term(self, d: int) -> bool:
+        """Return whether (6) has its last term, for a model of d parameters."""
+        if self.form == "E" and auto(self.relaxation, 0.5) > ZERO_SUM_RELAXATION:
+            return False
+        return self._asks_for_last_term(d)
+
+    def ceilings(self, facts: Facts) -> dict[str, float]:
+        """Return the upper limits of keys on "auto"."""
+        if self.form == "E" and is_auto(self, "relaxation") and self._asks_for_last_term(facts.d):
+            return {"relaxation": ZERO_SUM_RELAXATION}
+        return {}
 
     def tuned(self, facts: Facts) -> LTADMMCC:
         omega = variance(self.compressor, facts)
@@ -257,6 +285,12 @@ class LTADMMCC(Algorithm):
                 f"{self.label} form {self.form} needs relaxation² < 1/(ω(1 + ω)) = {1 / (omega * (1 + omega)):.3g}, "
                 f"where ω is the relative variance of the compressor, but relaxation² is {self.relaxation**2:.3g}: "
                 "reduce relaxation, or compress less"
+            )
+        if self._asks_for_last_term(facts.d) and not self._has_last_term(facts.d):
+            warnings.append(
+                f"with relaxation = {self.relaxation:g}, the compression error moves the mean model of {self.label} form E, "
+                "so the coefficients of one-hot or repeated columns can be off even at the target. If they matter, set "
+                f"relaxation to at most {ZERO_SUM_RELAXATION}"
             )
         return warnings
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from decentral.algorithms.base import is_auto
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.experiment.published import capped, ceilings
 
 
@@ -20,10 +21,13 @@ class Formulas:
 
     @cached_property
     def ceilings(self) -> dict[str, float]:
-        """The upper limits of those keys, if the method runs as published."""
+        """The upper limits of those keys: the method's own, and the lower ones of a method that runs as published."""
+        limits: dict[str, float] = {}
+        if isinstance(self.method, LTADMMCC):
+            limits = self.method.ceilings(self.facts)
         if self.facts.published:
-            return ceilings(self.method)
-        return {}
+            limits |= ceilings(self.method)
+        return limits
 
     def tuned(self, scale: float = 1.0) -> Any:
         """Return the method with their values, for gradient steps that are `scale` times as long as the usual ones."""

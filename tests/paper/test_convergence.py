@@ -8,6 +8,7 @@ import networkx as nx
 import numpy as np
 import pytest
 
+import decentral
 from decentral import algorithms
 from decentral.compressors import build as compressor
 from decentral.estimators import SAGA, SGD, SVRG, Full, LooplessSVRG, Oracle
@@ -108,6 +109,17 @@ def test_form_a_fails_where_form_e_does_not() -> None:
     assert rounds("lt-admm-cc", 6000, form="E", **same) is not None
     with np.errstate(all="ignore"), pytest.raises(Exception, match="diverged|NaN"):
         rounds("lt-admm-cc", 6000, form="A", **same)
+
+
+@pytest.mark.parametrize("relaxation", [0.9, 1.0])
+def test_over_relaxed_form_e_is_exact_on_a_bipartite_graph(relaxation: float) -> None:
+    assert rounds("lt-admm-cc", form="E", compressor=q(8), **LT | {"relaxation": relaxation}) is not None
+
+
+def test_auto_keeps_the_zero_sum_of_form_e() -> None:
+    keys = {"algorithm": "lt-admm-cc", "graph": "ring:10", "problem": "quadratic", "target": {"gap": 1e-10}}
+    assert decentral.setup(decentral.configure(**keys)).method.relaxation == 1
+    assert decentral.setup(decentral.configure(**keys, compressor="quantize:8")).method.relaxation == 0.9
 
 
 def test_a_lost_payload_spoils_lead_and_hardly_lt_admm_cc() -> None:
