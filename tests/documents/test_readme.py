@@ -1,4 +1,4 @@
-"""The README and the manual agree with the code: generated pages, and the tables of names. MkDocs checks the links."""
+"""The README and the manual agree with the code: generated pages, and the tables of names. MkDocs checks the manual's links."""
 
 from __future__ import annotations
 
@@ -62,6 +62,13 @@ def generator() -> dict[str, Any]:
 def test_generated_page_is_current(page: str) -> None:
     is_current = generator()["render"](page) == read(f"docs/{page}")
     assert is_current, f"docs/{page} is out of date. Run: python docs/generate.py"
+
+
+def test_links_of_the_readme_lead_somewhere() -> None:
+    """It is the only document that is not a page of the built manual."""
+    for target, anchor in links(ROOT / "README.md"):
+        assert target.exists(), target
+        assert not anchor or anchor in anchors(target), f"{target} has no heading #{anchor}."
 
 
 def test_pages_named_in_the_source_exist() -> None:
