@@ -151,7 +151,7 @@ def test_a_run_with_another_ending_is_returned_whole(name, entry):
     assert_whole(outcome.record, stored)
 
 
-@pytest.mark.parametrize(("release", "name"), [("0.12.0", "target"), ("0.13.0", "auto-rounds")])
+@pytest.mark.parametrize(("release", "name"), [("0.12.0", "target")])
 def test_a_stopped_run_reaches_its_target_in_the_round_of_the_release(name):
     reached = stored_folder("reached", name)
     watch = FirstRound()
@@ -159,6 +159,18 @@ def test_a_stopped_run_reaches_its_target_in_the_round_of_the_release(name):
     assert watch.first == 4 and outcome.status == stored_record(reached)["status"]
     assert_close(name, read_trace(outcome.folder), read_trace(reached))
     assert_close(name, read_final(outcome.folder), read_final(reached))
+
+
+@pytest.mark.parametrize(("release", "name"), [("0.13.0", "auto-rounds")])
+def test_a_stopped_run_has_the_rows_of_the_release_and_meets_its_target_between_the_last_two(name):
+    """That release checked the target only in its rows."""
+    released = read_trace(stored_folder("reached", name))
+    watch = FirstRound()
+    outcome = decentral.run(f"{name}.toml", resume=True, watch=watch)
+    assert watch.first == 4 and outcome.status == "target"
+    found = read_trace(outcome.folder)
+    assert_close(name, {key: found[key][:-1] for key in found}, {key: released[key][:-1] for key in released})
+    assert released["round"][-2] < outcome.rounds <= released["round"][-1]
 
 
 @OF_0_12

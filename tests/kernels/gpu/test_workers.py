@@ -59,7 +59,7 @@ def test_workers_of_a_tuning(used, tmp_path, monkeypatch):
     for name in ("_work", "_validate"):
         monkeypatch.setattr(tuning, name, lambda *arguments: devices.choose("cuda"))
     monkeypatch.setattr(tuning.Tuning, "validation_runs", lambda _: [])  # No trial has run.
-    monkeypatch.setattr(tuning, "failure_notes", lambda _: [])
+    monkeypatch.setattr(tuning, "_failures", lambda _: [])
     asked = experiment(tmp_path, device="cuda", algorithm=METHOD, rounds=2, target={"grad_norm_sq": 1e-3})
     decentral.tune(asked, ["d-psgd", "nids"], trials=2, workers=2)
     assert used() == ["2", "3"] and devices.worker == 0
