@@ -126,6 +126,14 @@ def time_limit_stops_every_fold_of_a_script(user: User) -> None:
 
 
 @case
+def signal_to_the_batch_script_stops_every_fold(user: User) -> None:
+    job = user.hold(3, "--nodes=2", "--ntasks=4", SCRIPT, "folds.py")
+    user.cluster.output("scancel", "--batch", "--signal=TERM", job.id)
+    assert job.wait() == "FAILED", job.log()
+    assert sorted(record["status"] for record in user.records()) == 2 * ["finished"] + 2 * ["interrupted"], job.log()
+
+
+@case
 def scancel_then_resume(user: User) -> None:
     job = user.hold(2, "--nodes=2", "--ntasks-per-node=1", "job.sh", "config.toml")
     user.cluster.output("scancel", job.id)
