@@ -25,6 +25,8 @@ INNER = 'algorithm.name = "lt-admm-cc-inner"\n'
 LEAD = 'algorithm.name = "lead"\n'
 EIGHT_BITS = 'algorithm.compressor = "quantize:8"\n'
 FOUR_BITS = 'algorithm.compressor = "quantize:4"\n'
+TOP_K = 'algorithm.compressor = "top-k:4"\n'
+RAND_K = 'algorithm.compressor = "rand-k:6"\n'
 TABLE = 'data = { path = "wards.csv", label = "ill", scale = "standard", intercept = true }\n'
 AUTO_ROUNDS = """rounds = "auto"
 graph.topology = "path:3"
@@ -42,10 +44,14 @@ METHODS = {
     "admm-saga": SHORT + IRIS + ADMM + EIGHT_BITS + 'algorithm.estimator = { name = "saga", batch = 2 }\n',
     "admm-form-a": SHORT + TABLE + ADMM + FOUR_BITS + 'algorithm.form = "A"\n',
     "admm-relaxed": SHORT + IRIS + ADMM + FOUR_BITS + "algorithm.relaxation = 0.8\n",
+    "admm-top-k": SHORT + IRIS + ADMM + TOP_K,
+    "admm-rand-k": SHORT + IRIS + ADMM + RAND_K + "algorithm.dual_step = 0.04\n",
+    "admm-free-intercept": SHORT + TABLE.replace("true", '"free"') + ADMM + EIGHT_BITS,
     "lead-svrg": SHORT + IRIS + LEAD + 'algorithm.estimator = { name = "svrg", batch = 2, every = 3 }\n',
 }
 OTHERS = {
     "auto-rounds": AUTO_ROUNDS + TABLE + ADMM + FOUR_BITS + "published = true\n",
+    "named-update": SHORT + IRIS + ADMM + FOUR_BITS + 'algorithm.edge_update = "zero-sum"\n',
     "patience": COMMON + TASK + LEAD + 'rounds = 40\nrecord.best = "test_size"\nrecord.early_stopping = 2\n',
     "repaired": SHORT + TASK + LEAD,
     "study": SHORT + IRIS + LEAD + '[study]\nvary.algorithm.name = ["lead", "nids"]\n',
@@ -116,6 +122,8 @@ def write_runs() -> None:
     write_inputs()
     for name in NETWORKS | METHODS:
         stop_after_checkpoint(decentral.load(f"{name}.toml"), LAST_ROUND)
+    with suppress(Stopped):
+        decentral.run("named-update.toml", watch=StopAfter(LAST_ROUND))
     for name in NETWORKS:
         finished = decentral.load(f"{name}.toml", ["out=straight"]).folder
         decentral.export(finished, best=name == "best")
@@ -123,5 +131,6 @@ def write_runs() -> None:
     write_repaired_run()
     write_auto_rounds()
     expected = {"study": write_study(), "trials": write_tuning()}
+    expected["named-update"] = decentral.run(decentral.load("named-update.toml", ["out=reached"])).x.tolist()
     Path("expected.json").write_text(json.dumps(expected) + "\n")
     remove_machine_names()

@@ -439,7 +439,8 @@ def python_items(modules):  # noqa: C901  it lists each kind of item in turn
         if inspect.isclass(value) and ours(value):
             pending.append(value)
             paths[value] = min(paths.get(value, path), path, key=len)
-            if not issubclass(value, Exception) and not getattr(value, "_is_protocol", False):
+            has_builtin_constructor = issubclass(value, Exception) or value.__new__ is str.__new__
+            if not has_builtin_constructor and not getattr(value, "_is_protocol", False):
                 yield f"call {path} {format_signature(signature_of(path))}"
             if issubclass(value, Exception):
                 yield from (f"subclass {path} {base.__module__}:{base.__name__}" for base in value.__bases__)

@@ -201,6 +201,10 @@ DEFAULT_CASES = {
 }
 """For a release without an entry in `CASES`. Like the other tables, it cannot change once an archive has its states."""
 CASES_0_13 = DEFAULT_CASES | {"gradients-form-A": Case((2,), "none", ADMM | {"form": "A"})}
+CASES_0_14 = CASES_0_13 | {
+    "zero-sum": Case((2,), "none", ADMM | {"edge_update": "zero-sum"}),
+    "published": Case((3,), "sgd", {"algorithm": "lt-admm-cc", "published": True, "compressor": "eden:2"}),
+}
 CASES = {
     "0.2.0": CASES_0_2,
     "0.3.0": CASES_0_3,
@@ -214,6 +218,7 @@ CASES = {
     "0.11.0": CASES_0_11,
     "0.12.0": CASES_0_12,
     "0.13.0": CASES_0_13,
+    "0.14.0": CASES_0_14,
 }
 RESIZED = {
     "0.2.0": {1: [("adamw", 2)], 2: [("adamw", 3), ("sgd", 1)], 3: [("adamw", 2), ("lead", 2)]},
