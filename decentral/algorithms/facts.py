@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from decentral.neighborhood import Neighborhood
 
 
 class MeasuredError(NamedTuple):
@@ -45,6 +48,7 @@ class Facts:
             the losses are then divided by the masses too.
         compression_error: The error that the run's compressor makes on its vectors, or None if it was not measured.
             Read it with the functions of `decentral.algorithms.compression_error`.
+        convex: Whether the losses are known to be convex.
     """
 
     L: float
@@ -64,6 +68,7 @@ class Facts:
     published: bool = False
     degree_per_mass: float | None = None
     compression_error: MeasuredError | None = None
+    convex: bool = False
 
     def with_smoothness(self, L: float) -> Facts:
         """Return the facts with which the formulas take steps of about 1/L on a loss of unknown curvature.
@@ -116,3 +121,22 @@ class Facts:
             where L is the smoothness constant of the losses.
         """
         return min(self.step, 1.0 / (local_steps * self.L))
+
+
+def graph_facts(hood: Neighborhood) -> dict[str, Any]:
+    """Return the fields of `Facts` that describe the graph and the mixing matrix."""
+    graph = hood.graph
+    l_l, l_u = hood.mixing.laplacian_extremes if graph.n_arcs else (1.0, 1.0)  # without arcs, any value does
+    degree_per_mass = None
+    if hood.mixing.masses is not None:
+        degree_per_mass = float((graph.degree / hood.mixing.masses).max())
+    return {
+        "agents": graph.n_agents,
+        "edges": graph.n_arcs // 2,
+        "degree_max": int(graph.degree.max()),
+        "degree_per_mass": degree_per_mass,
+        "l_l": l_l,
+        "l_u": l_u,
+        "lambda_2": hood.mixing.lambda_2,
+        "lambda_min": hood.mixing.lambda_min,
+    }

@@ -1,8 +1,9 @@
 """LT-ADMM-CC: local training ADMM with compressed communication, error feedback and variance-reduced gradients.
 
-Agent i has d_i neighbors j, and an edge variable z_ij for each. From these it computes a correction c_i, and takes τ
-corrected gradient steps. It then compresses the differences of x_i and z_ij from their references u_i and s_ij, which its
-neighbors also hold. Sender and receiver both compute (4) and (5), so their references stay equal:
+Form A is our reconstruction of the paper's method. Agent i has d_i neighbors j, and an edge variable z_ij for each. From
+these it computes a correction c_i, and takes τ corrected gradient steps. It then compresses the differences of x_i and
+z_ij from their references u_i and s_ij, which its neighbors also hold. Sender and receiver both compute (4) and (5), so
+their references stay equal. Form A has η_s = 1:
 
     c_i = ρ d_i x_i − Σ_j z_ij ;  φ⁰ = x_i                                                (1)
     φᵗ⁺¹ = φᵗ − γ g_i(φᵗ) − β c_i                 t = 0 … τ − 1 ;  x_i = φ^τ              (2)
@@ -11,14 +12,12 @@ neighbors also hold. Sender and receiver both compute (4) and (5), so their refe
     s ← s + η_s q^z ;  u ← u + η_x q^x            own, and replicas of the neighbors'     (5)
     z_ij = (ẑ_ij − ẑ_ji)/2 + ρ x̂_j + ρ (x_i − x̂_i)                                      (6)
 
-The last term of (6) makes the corrections c_i sum to zero, so that only gradients move the mean model. Forms A and E have
-this term if the compressor is unbiased. Without it, x_i is pulled toward x̂_i, and a biased compressor needs that pull to
-be stable.
+The last term of (6) makes the corrections c_i sum to zero, so that only gradients move the mean model. With this term,
+the edge update is called *zero-sum*. The *plain* update leaves it out, which pulls x_i toward x̂_i. A biased compressor
+needs that pull to be stable, and so does a large dual step under strong compression.
 
-The method has five forms, which differ in what is sent and in how z is updated. All converge to the optimum, but they
+Forms B to E are our variants. They differ in what is sent and in how z is updated. All converge to the optimum, but they
 behave differently under strong compression.
-
-Form A is our reconstruction of the paper's method. It is (1) to (6) with η_s = 1.
 
 Form B leaves out the last term of (6), sets η_s = η_x, and uses x̂_i in place of x_i in (1). This keeps the error of any
 compressor out of the mean model.
@@ -50,6 +49,14 @@ A larger α keeps it, and it acts as a momentum of the mean model that is free o
 Above α = 0.9, form E leaves the term out: on a bipartite graph, it excites an oscillation of p that decays only by the
 factor 2α − 1 per round.
 
+Top-k delays a change by about d/k rounds, and this delay makes λ_i of (7) oscillate. Form E therefore has a third edge
+update, *slow-dual*, whose corrections also sum to zero. It replaces (7) to (9), and needs no more state or bytes:
+
+    λ_i ← λ_i + αρ Σ_j (u_i − u_j)                                                        (10)
+    c_i = λ_i + (ρ/2) Σ_j (u_i − u_j)                                                     (11)
+
+The second term of (11) damps the oscillation, provided that a small α makes λ_i slow in comparison.
+
 If the problem has a nonsmooth term h, each step of (2) ends with the proximal operator of γ h. This is our variant, and
 has no convergence proof. Its fixed points are optimal, because they satisfy 0 ∈ ∇f_i + ∂h + β c_i/γ and Σ c_i = 0.
 
@@ -63,7 +70,8 @@ Args:
     relaxation: The relaxation α of forms C, D and E, in (0, 1].
     compressor: The compressor C, which should be unbiased.
     edge_reference: The step size η_s of form A, which is 1 with "full" and η_x with "damped". Forms B to D always use η_x.
-    edge_update: Whether (6) has its last term ("zero-sum") or not ("plain").
+    edge_update: The update of form A or E, which is "zero-sum", "plain", or in form E "slow-dual". The default "auto"
+        takes one whose corrections sum to zero if it is stable with the other values, and otherwise "plain".
 
 State:
     x (n, d): The models of the local agents.
@@ -73,7 +81,7 @@ State:
     r (m, d): The copies of the neighbors' references s_ji.
     xh (n, d): The estimates x̂_i, in form B only.
     dual (n, d): The sums λ_i, in form E only.
-    p (n, d): The sums p_i, in form E only.
+    p (n, d): The sums p_i, in form E only. With the slow dual update, p_i = λ_i − c_i.
 
 Initialization:
     The method starts with z_ij = ρ x_i, as LT-ADMM does, and each reference equals the variable that it tracks.
@@ -105,46 +113,20 @@ References:
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from math import sqrt
+from dataclasses import dataclass
 from typing import Any, ClassVar, Literal
 
-import numpy as np
-
-from decentral.algorithms.base import (
-    AUTO,
-    LOCAL_STEPS,
-    PLAIN,
-    Algorithm,
-    Codec,
-    Count,
-    Number,
-    auto,
-    departures,
-    is_auto,
-)
-from decentral.algorithms.checks import check_local_steps, check_positive, warn_unbiased
-from decentral.algorithms.compression_error import lag, variance
+from decentral.algorithms import lt_admm_cc_values as values
+from decentral.algorithms.base import AUTO, LOCAL_STEPS, PLAIN, Algorithm, Codec, Count, Number, departures
+from decentral.algorithms.checks import check_local_steps, check_positive
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lt_admm import (
-    USUAL_C,
-    check_c,
-    coupling,
-    edge_correction,
-    local_training,
-    relaxation_limit,
-    rescale_edges,
-    tune,
-)
-from decentral.algorithms.stability import largest_coupling_a, largest_coupling_e, largest_plain_coupling
+from decentral.algorithms.lt_admm import coupling, edge_correction, local_training, relaxation_limit, rescale_edges
+from decentral.algorithms.lt_admm_cc_edges import add_to_edges, has_last_term, take_estimate, update_edges
+from decentral.algorithms.lt_admm_cc_variants import FormB, FormC, FormD, FormE, SlowDual, Sums
 from decentral.errors import ConfigError
 from decentral.estimators import Memory, Oracle
-from decentral.kernels.columns import column_ranges
 from decentral.neighborhood import Neighborhood
-from decentral.state import Agents, Arcs, Known, blend
-
-ZERO_SUM_RELAXATION = 0.9
-"""The largest α with which form E has the last term of (6)."""
+from decentral.state import Agents, Arcs, Known
 
 
 @dataclass
@@ -158,15 +140,42 @@ class State:
     memory: Memory | None
 
 
-@dataclass
-class Sums:
-    """The state of form E."""
+@dataclass(frozen=True)
+class FormA:
+    """The recursion (1) to (6), with the parameters of `method`."""
 
-    x: Agents
-    u: Known
-    dual: Agents
-    p: Agents
-    memory: Memory | None
+    method: LTADMMCC
+
+    def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State:
+        rho = self.method.penalty
+        u = hood.starting_points(x)
+        z = hood.spread(rho * x)
+        return State(x, z, u, s=z.copy(), r=hood.heads(rho * u), xh=None, memory=oracle.init(x))
+
+    def round(self, s: State, k: int, hood: Neighborhood, oracle: Oracle) -> None:
+        method = self.method
+        C, rho = method.compressor, method.penalty
+        eta_x, eta_s = method.reference_step, self.edge_reference_step
+        local_training(method, s, lambda: edge_correction(rho, s.x, s.z, hood), k, hood, oracle)  # (1), (2)
+        qz = hood.along_arcs(C, s.z, k, minus=s.s, step=eta_s)  # (3), and the own part of (4) and (5)
+        qx = hood.to_neighbors(C, s.x, k, minus=s.u)  # (3)
+        sending = hood.start(qx, qz)
+        zh = take_estimate(qz, s)  # ẑ_ij
+
+        def receive() -> None:
+            xh, zh_in = hood.finish(sending, onto=(s.u, s.r), step=(eta_x, eta_s))  # x̂ and ẑ_ji: (4), (5)
+            update_edges(s.z, zh, zh_in, rho, xh, hood)  # (6)
+            if has_last_term(method, s.x.shape[1]):
+                add_to_edges(s.z, rho, s.x, hood.own(xh), hood)  # the last term of (6)
+
+        hood.later(receive)
+
+    @property
+    def edge_reference_step(self) -> float:
+        """The step size η_s. Without compression, it changes only the rounding."""
+        if self.method.edge_reference == "full" and self.method.compressor != PLAIN:
+            return 1.0
+        return self.method.reference_step
 
 
 @dataclass(frozen=True)
@@ -180,7 +189,7 @@ class LTADMMCC(Algorithm):
     relaxation: Number = AUTO
     compressor: Codec = PLAIN
     edge_reference: Literal["full", "damped"] = "full"
-    edge_update: Literal["zero-sum", "plain"] = "zero-sum"
+    edge_update: Literal["zero-sum", "plain", "slow-dual", "auto"] = "auto"
     name: ClassVar[str] = "lt-admm-cc"
     label: ClassVar[str] = "LT-ADMM-CC"
     origin: ClassVar[str] = "reading"
@@ -199,6 +208,11 @@ class LTADMMCC(Algorithm):
         check_positive(self, "step_size", "dual_step", "penalty", "relaxation")
         if self.reference_step != "auto" and not 0 <= self.reference_step <= 1:  # type: ignore[comparison-overlap]
             raise ConfigError(f'algorithm.reference_step = {self.reference_step}: give a number from 0 to 1, or "auto"')
+        if self.edge_update == "slow-dual" and self.form != "E":
+            raise ConfigError(
+                f'algorithm.edge_update = "slow-dual" needs form = "E", but the form is "{self.form}": '
+                "set that form, or leave edge_update out"
+            )
 
     @property
     def vectors(self) -> int:  # type: ignore[override]
@@ -222,87 +236,15 @@ class LTADMMCC(Algorithm):
         relaxation = departures(self, "relaxation") if self.relaxed else ""
         return ", ".join(filter(None, (form, relaxation)))
 
-    def _asks_for_last_term(self, d: int) -> bool:
-        """Return whether the last term of (6) suits this form and compressor. Without compression, that term is zero."""
-        is_lossy_and_unbiased = bool(self.compressor.omega(d))
-        return self.edge_update == "zero-sum" and self.form in ("A", "E") and is_lossy_and_unbiased
-
-    def _has_last_term(self, d: int) -> bool:
-        """Return whether (6) has its last term, for a model of d parameters."""
-        if self.form == "E" and auto(self.relaxation, 0.5) > ZERO_SUM_RELAXATION:
-            return False
-        return self._asks_for_last_term(d)
-
     def ceilings(self, facts: Facts) -> dict[str, float]:
         """Return the upper limits of keys on "auto"."""
-        if self.form == "E" and is_auto(self, "relaxation") and self._asks_for_last_term(facts.d):
-            return {"relaxation": ZERO_SUM_RELAXATION}
-        return {}
+        return values.ceilings(self, facts)
 
     def tuned(self, facts: Facts) -> LTADMMCC:
-        omega = variance(self.compressor, facts)
-        alpha = 0.5
-        if omega:
-            alpha = min(0.5, 0.7 / sqrt(omega * (1 + omega)))
-        eta = 1.0
-        if omega > 0.1:
-            eta = 1 / (1 + omega)
-        delay = lag(self.compressor, facts)  # See `lead.formulas`.
-        eta /= 1 + delay
-        method = replace(self, reference_step=auto(self.reference_step, eta), relaxation=auto(self.relaxation, alpha))
-        c = method._coupling(omega, facts) / (1 + delay / 4)
-        if self.local_steps == 1:  # The step size must then stay below (4 − 3c)/(2L), and the noise lowers that limit.
-            c = min(c, max(USUAL_C / (1 + 8 * omega), 0.6 / (1 + omega)))
-            facts = replace(facts, L=facts.L * (1 + omega))
-        return replace(method, **tune(method, facts, c))
-
-    def _coupling(self, omega: float, facts: Facts) -> float:
-        """Return the default of c = τ β ρ l_u/2, for a compressor with the relative variance ω."""
-        cautious = USUAL_C / (1 + 8 * omega)
-        if self.form == "B" or (self.relaxed and self.relaxation > 0.5):
-            return cautious
-        if self._has_last_term(facts.d):
-            degree_share = (facts.degree_per_mass or facts.degree_max) / facts.l_u
-            if self.form == "A":
-                return largest_coupling_a(omega, self.reference_step, degree_share, most=USUAL_C)
-            return largest_coupling_e(omega, self.reference_step, self.relaxation, degree_share, most=USUAL_C)
-        if self.form in ("A", "C"):
-            # They compress two vectors. This line was fitted below their limits on a flat loss.
-            return min(USUAL_C, max(1.1 - 1.3 * omega, cautious))
-        return largest_plain_coupling(omega, self.reference_step, self.relaxation, most=USUAL_C)
+        return values.formulas(self, facts)
 
     def check(self, facts: Facts) -> list[str]:
-        warnings = check_c(self, facts) + self._warn_biased(facts.d)
-        omega = variance(self.compressor, facts)
-        if self.form in "AB" and omega >= 1:
-            warnings.append(
-                f"{self.label} form {self.form} feeds the compression noise back into its edge variables, so it "
-                f"needs a very small dual_step, and may still diverge: {self.compressor.name} has a relative variance of "
-                f'ω = {omega:.3g}. Use a compressor with ω below 1, such as "quantize:8", or the variant form = "E"'
-            )
-        if self.form in "CD" and omega and self.relaxation**2 >= 1 / (omega * (1 + omega)):
-            warnings.append(
-                f"{self.label} form {self.form} needs relaxation² < 1/(ω(1 + ω)) = {1 / (omega * (1 + omega)):.3g}, "
-                f"where ω is the relative variance of the compressor, but relaxation² is {self.relaxation**2:.3g}: "
-                "reduce relaxation, or compress less"
-            )
-        if self._asks_for_last_term(facts.d) and not self._has_last_term(facts.d):
-            warnings.append(
-                f"with relaxation = {self.relaxation:g}, the compression error moves the mean model of {self.label} form E, "
-                "so the coefficients of one-hot or repeated columns can be off even at the target. If they matter, set "
-                f"relaxation to at most {ZERO_SUM_RELAXATION}"
-            )
-        return warnings
-
-    def _warn_biased(self, d: int) -> list[str]:
-        compressor = self.compressor
-        if self.form == "B" or not compressor.relative or compressor.omega(d) is not None:
-            return warn_unbiased(self, d)
-        return [
-            f"{compressor.name} is biased, so {self.label} has no convergence proof, and the compression error moves its mean "
-            "model. With one-hot or repeated columns, or more features than samples, the coefficients can be far from the "
-            'optimum even at the target. If they matter, use an unbiased compressor, such as "quantize:4"'
-        ]
+        return values.warnings(self, facts)
 
     def dual_step_excess(self, facts: Facts) -> float:
         """Return the ratio of `dual_step` to the largest one that the step-size search should try with this relaxation."""
@@ -313,22 +255,21 @@ class LTADMMCC(Algorithm):
         return Sums if self.form == "E" else State
 
     def init(self, x: Agents, hood: Neighborhood, oracle: Oracle) -> State | Sums:
-        rho = self.penalty
-        u = hood.starting_points(x)
-        memory = oracle.init(x)
         if self.form == "E":
-            dual = np.empty_like(x)
-            for columns in column_ranges(u):
-                dual[:, columns] = hood.laplacian(-rho / 2 * u[:, columns])
-            p = self._own_weight(x, hood) * x
-            p += dual
-            return Sums(x, u, dual, p, memory)
-        z = hood.spread(rho * x)
-        z_in = hood.heads(rho * u)  # z_ji
-        if self.form == "D":  # the references are those of z_ij − 2ρ x_i
-            return State(x, z, u=None, s=-z, r=-z_in, xh=None, memory=memory)
-        xh = x.copy() if self.form == "B" else None
-        return State(x, z, u, s=z.copy(), r=z_in, xh=xh, memory=memory)
+            return FormE(values.with_chosen_update(self, hood, x.shape[1])).init(x, hood, oracle)
+        s = FormA(self).init(x, hood, oracle)
+        if self.form == "B":
+            FormB(self).adapt_start(s)
+        if self.form == "D":
+            FormD(self).adapt_start(s)
+        return s
+
+    def round(self, s: Any, k: int, hood: Neighborhood, oracle: Oracle) -> State | Sums:
+        recursion = RECURSIONS[self.form]
+        if self.edge_update == "slow-dual":
+            recursion = SlowDual
+        recursion(values.with_chosen_update(self, hood, s.x.shape[1])).round(s, k, hood, oracle)
+        return s  # type: ignore[no-any-return]
 
     def rescale(self, s: Any, ratio: float, hood: Neighborhood) -> None:
         if self.form == "E":
@@ -340,93 +281,5 @@ class LTADMMCC(Algorithm):
         s.s += change
         s.r -= change
 
-    def round(self, s: Any, k: int, hood: Neighborhood, oracle: Oracle) -> State | Sums:
-        local_training(self, s, lambda: self._correction(s, hood), k, hood, oracle)  # (2)
-        if self.form == "E":
-            self._exchange_e(s, k, hood)
-        elif self.form == "D":
-            self._exchange_d(s, k, hood)
-        else:
-            self._exchange_abc(s, k, hood)
-        return s  # type: ignore[no-any-return]
 
-    def _correction(self, s: Any, hood: Neighborhood) -> Agents:
-        if self.form != "E":
-            return edge_correction(self.penalty, s.xh if self.form == "B" else s.x, s.z, hood)  # (1)
-        # With α = 1/2, (8) forgets p, so c can have its memory. But a user's loop may save the state within a round.
-        spare = None
-        if self.relaxation == 0.5 and not hood.in_user_loop:
-            spare = s.p
-        return blend(-1.0, s.p, 1.0, s.dual, self._own_weight(s.x, hood), s.x, out=spare)  # (9)
-
-    def _own_weight(self, x: Agents, hood: Neighborhood) -> Agents | float:
-        """Return the factor ρ d_i of an agent's own model in (8) and (9), or 0 where that model is left out."""
-        if self._has_last_term(x.shape[1]) and self.relaxation <= 0.5:
-            return 0.0
-        return self.penalty * hood.degree
-
-    def _exchange_abc(self, s: State, k: int, hood: Neighborhood) -> None:
-        C, eta, rho, alpha = self.compressor, self.reference_step, self.penalty, self.relaxation
-        assert s.u is not None and s.s is not None and s.r is not None
-        references = s.u, s.r
-        edge_eta = eta  # Without compression, it changes only the rounding.
-        if self.form == "A" and self.edge_reference == "full" and C != PLAIN:
-            edge_eta = 1.0
-        qz = hood.along_arcs(C, s.z, k, minus=s.s, step=edge_eta)
-        qx = hood.to_neighbors(C, s.x, k, minus=s.u)  # (3)
-        sending = hood.start(qx, qz)
-        zh = s.z
-        if self.form != "C":
-            zh = qz.estimate  # ẑ_ij (4)
-            if zh is not s.s:
-                s.z = zh  # (6) no longer needs z, so only one of the two stays in memory.
-        del qz.estimate
-
-        def receive() -> None:
-            xh, zh_in = hood.finish(sending, onto=references, step=(eta, edge_eta))  # x̂, ẑ_ji (4), (5)
-            if self.form == "C":
-                blend(1 - alpha, s.z, -alpha, zh_in, 2 * alpha * rho, xh, hood.head, out=s.z)
-            else:
-                blend(0.5, zh, -0.5, zh_in, rho, xh, hood.head, out=s.z)  # (6)
-            if self._has_last_term(s.x.shape[1]):
-                error = blend(1.0, s.x, -1.0, hood.own(xh))
-                blend(1.0, s.z, 0.0, s.z, rho, error, hood.tail, out=s.z)
-            if s.xh is not None:
-                s.xh[...] = hood.own(xh)
-
-        hood.later(receive)
-
-    def _exchange_d(self, s: State, k: int, hood: Neighborhood) -> None:
-        alpha, eta = self.relaxation, self.reference_step
-        assert s.s is not None and s.r is not None
-        replica = s.r
-        m_out = s.z - hood.spread(2 * self.penalty * s.x)
-        with hood.unless_lost(received=[], sent=[s.s]):
-            message = hood.along_arcs(self.compressor, m_out, k, minus=s.s, step=eta)
-        del m_out, message.estimate
-        sending = hood.start(message)
-
-        def receive() -> None:
-            with hood.unless_lost(received=[s.z, replica]):
-                m_in = hood.finish(sending, onto=replica, step=eta)
-                blend(1 - alpha, s.z, -alpha, m_in, out=s.z)
-
-        hood.later(receive)
-
-    def _exchange_e(self, s: Sums, k: int, hood: Neighborhood) -> None:
-        alpha, rho = self.relaxation, self.penalty
-        sending = hood.start(hood.to_neighbors(self.compressor, s.x, k, minus=s.u))  # (3)
-
-        def receive() -> None:
-            for columns, xh in hood.finish_in_pieces(sending, s.u, self.reference_step):  # (4), (5)
-                dual = s.dual[:, columns]
-                p = s.p[:, columns]
-                laplacian = hood.laplacian(xh)
-                blend(1.0, dual, alpha * rho, laplacian, out=dual)  # (7)
-                own = hood.own(xh)
-                if self._has_last_term(s.x.shape[1]):
-                    own = s.x[:, columns]
-                # (8): Σ_j (x̂_i + x̂_j) = 2 d_i x̂_i − Σ_j (x̂_i − x̂_j)
-                blend(1 - 2 * alpha, p, -alpha * rho, laplacian, 2 * alpha * self._own_weight(s.x, hood), own, out=p)
-
-        hood.later(receive)
+RECURSIONS: dict[str, Any] = {"A": FormA, "B": FormB, "C": FormC, "D": FormD, "E": FormE}

@@ -103,38 +103,45 @@ def largest_mixing(omega: float, reference_step: float, dual_step: float, moment
     return largest_stable(lambda mixing: gain(partial(one_round, mixing), 4), omega, most)
 
 
-@lru_cache(maxsize=256)
 def largest_coupling_e(
     omega: float, reference_step: float, relaxation: float, degree_share: float, most: float
 ) -> float:
-    """Return the largest c = τ β ρ l_u/2, up to `most`, for form E of LT-ADMM-CC with a relaxation α ≤ 1/2.
+    """Return the largest c = τ β ρ l_u/2, up to `most`, for form E of LT-ADMM-CC with the zero-sum update."""
+    return largest_stable(lambda c: gain_of_form_e(c, reference_step, relaxation, degree_share), omega, most)
 
-    `degree_share` is the largest degree divided by l_u.
-    """
+
+def largest_coupling_a(omega: float, reference_step: float, degree_share: float, most: float) -> float:
+    """Return the same for form A."""
+    return largest_stable(lambda c: gain_of_form_a(c, reference_step, degree_share), omega, most)
+
+
+@lru_cache(maxsize=4096)
+def gain_of_form_e(c: float, reference_step: float, relaxation: float, degree_share: float) -> float:
+    """Return the gain of form E with the zero-sum update. `degree_share` is the largest degree divided by l_u."""
+    degree = 0.0  # times τ β ρ, where an agent's own model enters its correction
+    if relaxation > 0.5:
+        degree = 2 * c * degree_share
 
     def one_round(eigenvalue: float, error: Any, x: Any, u: Any, dual: Any, p: Any) -> tuple[Sequence[Any], Any]:
-        x = x - (dual - p)
+        x = x - (dual - p) - degree * x
         estimate = x + error
         new_u = u + reference_step * (estimate - u)
         new_dual = dual + relaxation * eigenvalue * estimate
-        new_p = (1 - 2 * relaxation) * p - relaxation * eigenvalue * estimate
+        new_p = (1 - 2 * relaxation) * p - relaxation * eigenvalue * estimate + 2 * relaxation * degree * x
         return (x, new_u, new_dual, new_p), x - u
 
-    def gain_at(c: float) -> float:
-        return _graph_gain(lambda share: gain(partial(one_round, 2 * c * share), 4), degree_share)
-
-    return largest_stable(gain_at, omega, most)
+    return _graph_gain(lambda share: gain(partial(one_round, 2 * c * share), 4), degree_share)
 
 
-@lru_cache(maxsize=256)
-def largest_coupling_a(omega: float, reference_step: float, degree_share: float, most: float) -> float:
-    """Return the largest c = τ β ρ l_u/2, up to `most`, for form A of LT-ADMM-CC.
+@lru_cache(maxsize=4096)
+def gain_of_form_a(c: float, reference_step: float, degree_share: float) -> float:
+    """Return the gain of form A with the zero-sum update.
 
     An error in either message enlarges both, so the gain is the largest eigenvalue of a 2 × 2 matrix. The graph has the
     degree 2 here, because an error on an edge does the most harm if no short cycle passes through that edge.
     """
 
-    def one_round(source: Message, effect: Message, c: float, share: float, error: Any, *variables: Any) -> Any:
+    def one_round(source: Message, effect: Message, share: float, error: Any, *variables: Any) -> Any:
         x, u, z, across, step = variables  # z_ij has the part ρ z (x_i − x_j) of a mode x.
         per_degree = share / degree_share  # the eigenvalue divided by the degree
         new_x = x - 2 * c * share * (x / 2 - z)
@@ -151,17 +158,14 @@ def largest_coupling_a(omega: float, reference_step: float, degree_share: float,
         # z_ij − s_ij has one part that changes its sign with the arc's direction, and one that does not.
         return new_variables, (math.sqrt(2 * per_degree) * across, math.sqrt(max(1 - per_degree / 2, 0)) * step)
 
-    def gain_between(source: Message, effect: Message, c: float) -> float:
-        return _graph_gain(lambda share: gain(partial(one_round, source, effect, c, share), 5), degree_share)
+    def gain_between(source: Message, effect: Message) -> float:
+        return _graph_gain(lambda share: gain(partial(one_round, source, effect, share), 5), degree_share)
 
-    def gain_at(c: float) -> float:
-        gains = np.array([[gain_between(source, effect, c) for source in Message] for effect in Message])
-        if not np.isfinite(gains).all():
-            return math.inf
-        gains[1, 1] += 1 / 2  # (6) drops the mean of the errors of an edge's two arcs, so it is sent again.
-        return float(abs(np.linalg.eigvals(gains)).max())
-
-    return largest_stable(gain_at, omega, most)
+    gains = np.array([[gain_between(source, effect) for source in Message] for effect in Message])
+    if not np.isfinite(gains).all():
+        return math.inf
+    gains[1, 1] += 1 / 2  # (6) drops the mean of the errors of an edge's two arcs, so it is sent again.
+    return float(abs(np.linalg.eigvals(gains)).max())
 
 
 def _graph_gain(gain_of_mode: Callable[[float], float], degree_share: float) -> float:

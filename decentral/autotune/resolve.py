@@ -18,6 +18,7 @@ from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import compressor_of, is_auto, open_choices, with_defaults
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lt_admm_cc import LTADMMCC
+from decentral.algorithms.lt_admm_cc_values import warn_of_plain_update
 from decentral.autotune import climb, measured_error, modelled_choices, workload
 from decentral.autotune.formulas import Formulas
 from decentral.autotune.plan import REFERENCE, STEP, Goal, needs_slow_reference
@@ -289,7 +290,7 @@ def _apply_formulas(draft: Draft, stored: dict[str, Any] | None = None) -> None:
             choice.origins[name] = Origin(Source.PAPER)
     choice.plan = str(searches.plan)
     tuned = replace(method, **draft.formulas)
-    choice.warnings += _theory_warnings(tuned, searches.facts)  # Searched values are not checked.
+    choice.warnings += _theory_warnings(draft.method, tuned, searches.facts)  # Searched values are not checked.
     choice.warnings += warn_unused_weights(method, hood.mixing.name)
     choice.warnings += method.check_mixing(hood.mixing)
 
@@ -300,6 +301,8 @@ def _formula_name(key: str, searches: Searches) -> str:
         return "from the best learning rate of short trials"
     if key == STEP:
         return "from the largest curvature of the losses"
+    if key == "edge_update":
+        return "corrections that sum to zero, if that is stable"
     if compressor_of(searches.setup.method).name == "identity":
         return "the method's value for this graph"
     if key == REFERENCE and needs_slow_reference(searches.setup.method, searches.facts):
@@ -388,11 +391,11 @@ def by_formulas(method: Any, facts: Facts, ranks: Ranks, dtype: str) -> tuple[An
     defaults = open_choices(method)
     method = replace(method, **defaults)
     values = ranks.share(lambda: _formulas(method, measured_error.on_random_vector(method, facts, dtype), dtype))
-    method = replace(method, **values)
-    warnings = _theory_warnings(method, facts)
+    tuned = replace(method, **values)
+    warnings = _theory_warnings(method, tuned, facts)
     if defaults:
         warnings.append(_ignored_auto(defaults, "no trials can run on your own loop"))
-    return with_defaults(method), warnings
+    return with_defaults(tuned), warnings
 
 
 def _formulas(method: Any, facts: Facts, dtype: str) -> dict[str, Any]:
@@ -411,8 +414,11 @@ def _listed(values: dict[str, Any]) -> str:
     return ", ".join(f"{name} = {json.dumps(value)}" for name, value in values.items())
 
 
-def _theory_warnings(method: Any, facts: Facts) -> list[str]:
+def _theory_warnings(configured: Any, method: Any, facts: Facts) -> list[str]:
+    """`method` has values for the keys that `configured` has on "auto"."""
     warnings = [*method.check(facts), *reserved.warn_of_clashes(method)]
+    if isinstance(method, LTADMMCC):
+        warnings += warn_of_plain_update(configured, method, facts)
     if facts.estimator == "adamw" and facts.agents > 1 and method.floor is None:
         warnings.append(
             f"{method.label} corrects for differences between the agents' gradients, but AdamW scales each agent's "

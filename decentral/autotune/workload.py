@@ -30,6 +30,8 @@ from decentral.algorithms.abilities import uses_weights
 from decentral.algorithms.base import PLAIN, compressor_of, is_auto, local_steps_of
 from decentral.algorithms.facts import Facts
 from decentral.algorithms.lead import LeadFamily
+from decentral.algorithms.lt_admm_cc import LTADMMCC
+from decentral.algorithms.lt_admm_cc_values import dual_speed
 from decentral.autotune import step_sizes
 from decentral.autotune.constants import DIGITS, MAX_AGENTS, NEGLIGIBLE_VARIANCE
 from decentral.autotune.formulas import Formulas, open_values
@@ -281,7 +283,10 @@ def _effective_gap(searches: Searches) -> float:
     if mixing and compressor_of(method) != PLAIN:
         method = replace(method, local_steps=2)  # The ratio is the same for any number above one.
         uncompressed = replace(method, compressor=PLAIN).tuned(facts)
-        gap *= getattr(method.tuned(facts), mixing) / getattr(uncompressed, mixing)
+        compressed = method.tuned(facts)
+        gap *= getattr(compressed, mixing) / getattr(uncompressed, mixing)
+        if isinstance(compressed, LTADMMCC):
+            gap *= dual_speed(compressed)
     return gap
 
 

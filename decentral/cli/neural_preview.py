@@ -18,7 +18,7 @@ import numpy as np
 from decentral import compressors, logs
 from decentral.algorithms.base import compressor_of, local_steps_of
 from decentral.algorithms.delay import exchanges_in_flight
-from decentral.algorithms.facts import Facts
+from decentral.algorithms.facts import Facts, graph_facts
 from decentral.algorithms.parts import check_compressed_parts, mean_part_bytes, parts_of
 from decentral.data.sites import is_per_agent
 from decentral.errors import ConfigError, ProblemError
@@ -33,7 +33,7 @@ from decentral.loop import Setup
 from decentral.neighborhood import InProcess
 from decentral.neighborhood.ranks import Ranks
 from decentral.networks.task_shares import shares_of
-from decentral.preparation import communication, losses
+from decentral.preparation import losses
 from decentral.problems import Problem
 from decentral.registry import named
 from decentral.state import Agents, Array
@@ -166,7 +166,7 @@ def on_short_rows(method: Any, estimator: Any, problem: Any) -> Setup:
     pair = Graph(2, np.array([0, 1]), np.array([1, 0]), "path:2")
     hood = InProcess(pair, mixing(pair, "lazy"), dtype=dtype)
     constants = {"L": 1.0, "mu": 0.01, "L_max": 1.0, "samples": float(problem.sizes[0])}
-    facts = Facts(d=d, estimator=estimator.name, **constants | communication.graph_facts(hood))
+    facts = Facts(d=d, estimator=estimator.name, **constants | graph_facts(hood))
     return Setup(method, hood, Oracle(noise, estimator, hood.agents), facts=facts)
 
 

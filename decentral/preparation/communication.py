@@ -155,22 +155,3 @@ def _choose_gpu(name: str, local_rank: int, rank: int, cublas: bool) -> Device:
         raise ConfigError(f'device = "{name}": {error}. To run without a GPU, use device = "cpu"') from None
     assert device is not None  # only "cpu" gives None
     return device
-
-
-def graph_facts(hood: Neighborhood) -> dict[str, Any]:
-    """Return the fields of `Facts` that describe the graph and the mixing matrix."""
-    graph = hood.graph
-    l_l, l_u = hood.mixing.laplacian_extremes if graph.n_arcs else (1.0, 1.0)  # without arcs, any value does
-    degree_per_mass = None
-    if hood.mixing.masses is not None:
-        degree_per_mass = float((graph.degree / hood.mixing.masses).max())
-    return {
-        "agents": graph.n_agents,
-        "edges": graph.n_arcs // 2,
-        "degree_max": int(graph.degree.max()),
-        "degree_per_mass": degree_per_mass,
-        "l_l": l_l,
-        "l_u": l_u,
-        "lambda_2": hood.mixing.lambda_2,
-        "lambda_min": hood.mixing.lambda_min,
-    }

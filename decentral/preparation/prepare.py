@@ -16,7 +16,7 @@ import numpy as np
 
 from decentral import host, kernels, logs
 from decentral.algorithms.base import open_choices
-from decentral.algorithms.facts import Facts
+from decentral.algorithms.facts import Facts, graph_facts
 from decentral.autotune.resolve import COMPONENTS, kept_parameters, resolve
 from decentral.autotune.restarts import Searches
 from decentral.data import sparse
@@ -444,7 +444,8 @@ def _add_minimizer(setup: Setup, cache: Cache, facts: Facts) -> None:
 
 
 def _facts(setup: Setup) -> dict[str, Any]:
-    """Return the fields of `Facts` that describe the model's size, the graph and the estimator."""
+    """Return the fields of `Facts` that describe the model, the graph and the estimator."""
     estimator = setup.oracle.estimator
     batch = int(getattr(site_batches.with_largest_batch(estimator), "batch", 1))
-    return {"d": setup.problem.d, "estimator": estimator.name, "batch": batch} | communication.graph_facts(setup.hood)
+    facts = {"d": setup.problem.d, "convex": bool(setup.problem.convex), "estimator": estimator.name, "batch": batch}
+    return facts | graph_facts(setup.hood)

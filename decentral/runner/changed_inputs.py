@@ -20,6 +20,7 @@ from decentral.storage.records import read_run_record, read_settings
 from decentral.storage.run_record import RunRecord
 
 TASK = "problem.task"
+EDGE_UPDATE = "algorithm.edge_update"
 
 
 def origin(e: Experiment, other_values: Mapping[str, Any] | None = None) -> str:
@@ -82,6 +83,8 @@ class StoredRun:
         keys = [key for key in {**asked, **self.settings} if asked.get(key) != self.settings.get(key)]
         if self.has_other_object:
             keys.remove(TASK)
+        if self.has_named_update:
+            keys.remove(EDGE_UPDATE)
         return {key: role_of(self.e, key) for key in keys}
 
     @property
@@ -89,6 +92,13 @@ class StoredRun:
         """Whether both runs have a Task object, but with other names. These are digests of its code and data."""
         names = {self.e.problem.get("task", ""), self.settings.get(TASK, "")}
         return len(names) == 2 and all(isinstance(name, str) and is_object(name) for name in names)
+
+    @property
+    def has_named_update(self) -> bool:
+        """Whether this run had the edge update that `e` names, without naming it. Release 0.14 left "zero-sum" out."""
+        if EDGE_UPDATE in self.settings or self.e.settings.get(EDGE_UPDATE) != "zero-sum":
+            return False
+        return self.record.parameters.get("edge_update") == "zero-sum"
 
     def keys(self, role: Role) -> list[str]:
         """Return the keys of this role that have another value."""
@@ -103,7 +113,9 @@ class StoredRun:
 
     def has_same_files(self, checkpoint: Checkpoint) -> bool:
         """Whether the files that the configuration names had the same content, under whatever paths."""
-        stored_values = {}
+        stored_values: dict[str, Any] = {}
+        if self.has_named_update:
+            stored_values[EDGE_UPDATE] = None
         for key, role in self.differing.items():
             declaration = self.e.roles.get(key)
             if declaration and declaration.hashed is Hashed.IN_ORIGIN and role is not Role.FROM_THE_START:

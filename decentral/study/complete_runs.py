@@ -56,9 +56,10 @@ class CompleteRuns(Tuning):
 
     def _start(self, prepared: Setup) -> dict[str, Any]:
         start = super()._start(prepared)
-        start["algorithm"] = self.base.algorithm  # With its local steps as a number, a run would choose another batch.
+        # With its local steps as a number, a run would choose another batch.
+        start["algorithm"] = self.base.algorithm | self._held_update(prepared)
         if "compressor" in prepared.parameters:
-            start["algorithm"] = self.base.algorithm | {"compressor": prepared.parameters["compressor"]}
+            start["algorithm"]["compressor"] = prepared.parameters["compressor"]
         start["largest_batch"] = int(prepared.problem.sizes.max())
         if needs_whole_batches(prepared.oracle.problem):
             start["largest_batch"] = int(prepared.problem.sizes.min())

@@ -254,9 +254,16 @@ class Tuning:
             "factor": FAR if prepared.expected is None else NEAR,
             "own": {path: configured[path] for path in space if path in configured},
             "space": {path: self.optuna.distributions.distribution_to_json(kind) for path, kind in space.items()},
-            "algorithm": self.base.algorithm | chosen,
+            "algorithm": self.base.algorithm | chosen | self._held_update(prepared),
             "left": [path for path in floats if path not in steps | space],
         }
+
+    def _held_update(self, prepared: Setup) -> dict[str, str]:
+        """Return the edge update that the trials must name, because "auto" does not take it with a given dual step."""
+        varies_method = any(path.startswith(("algorithm.form", "algorithm.compressor")) for path in self.varied)
+        if prepared.parameters.get("edge_update") == "slow-dual" and not varies_method:
+            return {"edge_update": "slow-dual"}
+        return {}
 
     def _searched_values(self, prepared: Setup) -> dict[str, Any]:
         """Return the initial value of each key that the search moves."""

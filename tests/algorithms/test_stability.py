@@ -10,11 +10,10 @@ import pytest
 
 import decentral
 from decentral import algorithms, compressors, loop
-from decentral.algorithms.facts import Facts
+from decentral.algorithms.facts import Facts, graph_facts
 from decentral.algorithms.stability import typical_variance
 from decentral.autotune.surrogate import ExactOracle
 from decentral.errors import NonFiniteError
-from decentral.preparation.communication import graph_facts
 from decentral.random import Key, Purpose
 from tests.all_cases import covering
 from tests.cases import hood_of

@@ -35,8 +35,6 @@ KEYS_AFTER_0_11 = ()
 def summary(e, later_keys):
     """Return the method's name, and a digest of its keys, the graph and the timeout."""
     table = {key: value for key, value in e.algorithm.items() if key not in later_keys}
-    if table["name"] == "lt-admm-cc":
-        assert table.pop("edge_update") == "plain"  # These releases had no other.
     content = json.dumps([table, e.graph.topology, e.transport.timeout], sort_keys=True)
     return f"{table['name']} {crc32(content.encode()):08x}"
 

@@ -5,7 +5,7 @@ import pytest
 import decentral
 from tests.documents import examples
 from tests.gpu.jobs import check_against_cpu, job
-from tests.support.corrections import assert_corrections_sum_to_zero
+from tests.support.corrections import EXACT_CASES, assert_corrections_sum_to_zero
 
 each_method = pytest.mark.parametrize("method", ["lt-admm-cc", "cedas", "cold", "lead"])
 each_compressor = pytest.mark.parametrize("compressor", ["quantize:8", "top-k:10"])
@@ -41,9 +41,9 @@ def test_the_warning_about_a_penalized_intercept(tmp_path):
     assert any("shrinks the intercept" in warning for warning in outcome.record["warnings"])
 
 
-@pytest.mark.parametrize("form", "AE")
-def test_the_corrections_of_lt_admm_cc_sum_to_zero(form):
-    assert_corrections_sum_to_zero(form)
+@pytest.mark.parametrize(("form", "compressor"), EXACT_CASES)
+def test_the_corrections_of_lt_admm_cc_sum_to_zero(form, compressor):
+    assert_corrections_sum_to_zero(form, compressor)
 
 
 def test_the_example_compressor_of_the_manual(tmp_path):

@@ -141,6 +141,7 @@ EDITS = {
         {"algorithm.gains": "block"},
         {"algorithm.delay": 2},
         {"algorithm.edge_update": "plain"},
+        {"algorithm.edge_update": "slow-dual"},
         {"algorithm.estimator": {"name": "saga", "sampling": "smoothness"}},
         {"algorithm.exchange": "mean", "algorithm.outer_momentum": 0.5, "graph.topology": "complete"},
     ],

@@ -5,8 +5,11 @@ import numpy as np
 import decentral
 
 
-def assert_corrections_sum_to_zero(form):
-    method = {"name": "lt-admm-cc", "form": form, "compressor": "quantize:4", "local_steps": 2, "step_size": 0.01}
+EXACT_CASES = [("A", "quantize:4"), ("E", "quantize:4"), ("E", "top-k:10")]
+
+
+def assert_corrections_sum_to_zero(form, compressor):
+    method = {"name": "lt-admm-cc", "form": form, "compressor": compressor, "local_steps": 2, "step_size": 0.01}
     table = {"graph": "star:4", "data": {"name": "breast-cancer", "split": "sorted"}, "algorithm": method}
     setup = decentral.setup(decentral.parse(table | {"device": "cuda"}), formulas=True)
     hood = setup.hood

@@ -66,8 +66,6 @@ def pull(model: Any, rank: int, step: int) -> None:
 def test_the_trajectory_is_that_of_a_configured_run(name: str) -> None:
     """With the same minibatches, all points at which the method asks for a gradient agree to rounding."""
     graph, method = {"topology": "path", "agents": RANKS}, table(name)
-    if name == "lt-admm-cc":
-        method["edge_update"] = "zero-sum"  # The default of `join` is "plain".
     experiment = decentral.configure(
         graph=graph, algorithm={**method, "estimator": {"name": "sgd", "batch": 4}}, data={"name": "iris", "split": "sorted"},
         problem={"name": "torch", "model": f"{Path(__file__)}:net"}, seed=5,

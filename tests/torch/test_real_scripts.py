@@ -219,10 +219,23 @@ def test_calls_and_states_of_release_0_9():
     with joined(seeded(), algorithm="lt-admm-cc", form="A", compressor="eden:2")[1] as peers:
         state = peers.state_dict()
         assert peers._training.engine.method.edge_reference == "full"
-        assert peers._training.engine.method.edge_update == "plain"
+        assert peers._training.engine.method.edge_update == "zero-sum"
         del state["entry_gains"]  # Release 0.10.0 has added it.
         peers.load_state_dict(state)
         assert peers._training.engine.method.edge_reference == "damped"
+
+
+@pytest.mark.parametrize("update", ["plain", "zero-sum"])
+def test_a_state_resumes_with_its_edge_update(update):
+    keys = {"algorithm": "lt-admm-cc", "form": "A", "compressor": "eden:2"}
+    with joined(seeded(), **keys, edge_update=update)[1] as peers:
+        state = peers.state_dict()
+    with joined(seeded(), **keys)[1] as peers:
+        peers.load_state_dict(state)
+        assert peers._training.engine.method.edge_update == update
+        del state["engine"]["edge_update"]  # Release 0.15.0 has added it.
+        peers.load_state_dict(state)
+        assert peers._training.engine.method.edge_update == "plain"
 
 
 def test_the_timeout_covers_the_ranks_of_one_host_and_their_process_group(monkeypatch):

@@ -28,7 +28,7 @@ from tests.all_cases import covering
 from tests.cases import ANYWHERE, hood_of, logistic_data, p100
 from tests.kernels.gpu import strict
 from tests.runner import in_flight
-from tests.support.corrections import assert_corrections_sum_to_zero
+from tests.support.corrections import EXACT_CASES, assert_corrections_sum_to_zero
 from tests.support.device import COMPRESSORS, advance, arrays, both, experiment, on_device, quadratic, start
 
 OTHERS = (
@@ -99,9 +99,9 @@ def test_gains_of_several_blocks_stay_on_the_device(cuda, name, optimizer):
     np.testing.assert_allclose(arrays(other)["x"], one.state.x, rtol=1e-9)
 
 
-@pytest.mark.parametrize("form", "AE")
-def test_the_corrections_of_lt_admm_cc_sum_to_zero(cuda, form):
-    assert_corrections_sum_to_zero(form)
+@pytest.mark.parametrize(("form", "compressor"), EXACT_CASES)
+def test_the_corrections_of_lt_admm_cc_sum_to_zero(cuda, form, compressor):
+    assert_corrections_sum_to_zero(form, compressor)
 
 
 @pytest.mark.parametrize("delay", [False, True])

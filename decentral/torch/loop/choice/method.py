@@ -163,9 +163,6 @@ def _with_defaults(choice: Choice) -> dict[str, Any]:
                 method[key] = value
     if method.get("step_size") == "auto":  # The formulas need a smoothness constant, which is unknown.
         method["step_size"] = 1.0 if options.has_optimizer else own_step or STEP
-    is_admm = issubclass(algorithms.load(method["name"]), algorithms.load("lt-admm-cc"))
-    if is_admm and "edge_update" not in options.given:
-        method["edge_update"] = "plain"  # A saved state does not record this key, and fits only its own recursion.
     if method.get("delay") and not options.has_optimizer and choice.traits.engine is not EngineKind.FLAT:
         log.warning(
             "without an optimizer, each step waits for its exchange in spite of delay=True. To overlap them, call "

@@ -8,9 +8,10 @@ from functools import partial
 from math import sqrt
 from typing import Any
 
-from decentral import logs
+from decentral import algorithms, logs
 from decentral.algorithms.base import compressor_of, contraction
 from decentral.algorithms.facts import Facts
+from decentral.algorithms.lt_admm_cc import LTADMMCC
 from decentral.algorithms.lt_admm_cc_adamw import LTADMMCCInner
 from decentral.algorithms.replicas import suits
 from decentral.errors import ConfigError
@@ -159,6 +160,20 @@ def _with_declared_errors(method: Any, table: dict[str, Any], facts: Facts) -> A
     if facts.published:
         tuned = capped(tuned, ceilings(unresolved))
     return replace(method, **{name: getattr(tuned, name) for name in automatic})
+
+
+def keys_to_save(method: Any) -> dict[str, str]:
+    """Return the keys that a state of a `FlatEngine` records, because its arrays fit only the recursion that they select."""
+    if isinstance(method, LTADMMCC):
+        return {"edge_update": method.edge_update}
+    return {}
+
+
+def saved_keys(saved: dict[str, Any] | None, table: dict[str, Any]) -> dict[str, str]:
+    """Return the `keys_to_save` of a state. Up to release 0.14, the edge update was plain unless the `table` named another."""
+    if not saved or not issubclass(algorithms.load(table["name"]), LTADMMCC):
+        return {}
+    return {"edge_update": saved.get("edge_update", table.get("edge_update", "plain"))}
 
 
 def formula_marks(saved: dict[str, Any] | None) -> dict[str, bool]:

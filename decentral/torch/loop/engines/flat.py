@@ -75,7 +75,7 @@ class FlatEngine(Engine):
         self._marks = releases.formula_marks(saved)
         with gpus.using(self._gpu):
             device = "cpu" if on_gpu is None else f"cuda:{on_gpu.gpu}"
-            setup = _connect(team, parameters, device, self._marks)
+            setup = _connect(team, parameters, device, saved)
         self.parameters = parameters
         self.has_optimizer = team.has_optimizer
         self.method: Any = setup.method
@@ -184,18 +184,20 @@ class FlatEngine(Engine):
             "given": [torch.from_numpy(g) for g in saved["given"]],
             "origin": self.origin,
             **self._marks,
+            **releases.keys_to_save(self.method),
         }
 
     def close(self) -> None:
         self._release()
 
 
-def _connect(team: Team, parameters: dict[str, Exchanged], device: str, marks: dict[str, bool]) -> Setup:
+def _connect(team: Team, parameters: dict[str, Exchanged], device: str, saved: dict[str, Any] | None) -> Setup:
     """Connect the ranks that train the model, and return the method and this rank's neighborhood as a `Setup`.
 
     On a GPU, the kernels are checked first. The result has no gradient oracle yet, because `Rounds` takes that role.
     """
-    connection = team.connect(parameters, device)
+    connection = team.connect(parameters, device, releases.saved_keys(saved, team.experiment.algorithm))
+    marks = releases.formula_marks(saved)
     shapes: Any = ParameterShapes(parameters)
     method = releases.with_formulas(marks, connection.method, team.experiment.algorithm, connection.facts)
     setup = Setup(method, connection.hood, oracle=None, problem=shapes)  # type: ignore[arg-type]

@@ -38,9 +38,11 @@ class ElasticTeam(Team):
 
     _connection: Connection | None = None
 
-    def connect(self, parameters: dict[str, Exchanged], device: str = "cpu") -> Connection:
+    def connect(
+        self, parameters: dict[str, Exchanged], device: str = "cpu", saved_keys: dict[str, Any] | None = None
+    ) -> Connection:
         if self._connection is None:
-            self._connection = super().connect(parameters, device)
+            self._connection = super().connect(parameters, device, saved_keys)
             self.ranks = Ranks()
         return self._connection
 

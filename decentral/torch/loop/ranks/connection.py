@@ -11,7 +11,7 @@ from typing import Any
 
 from decentral import host, kernels, logs
 from decentral.algorithms.abilities import warn_unused_weights
-from decentral.algorithms.facts import Facts
+from decentral.algorithms.facts import Facts, graph_facts
 from decentral.autotune.resolve import by_formulas
 from decentral.errors import ConfigError
 from decentral.experiment import Experiment, memory
@@ -57,10 +57,10 @@ def connect(experiment: Experiment, ranks: Ranks, d: int) -> Connection:
             raise ConfigError(f'join does not support graph.weights = "{weights.name}": leave it out, or use a task')
         device = communication.choose_device(experiment, ranks, for_problem=False)
         hood = communication.neighborhood(experiment, ranks, graph, weights, device, experiment.dtype)
-        graph_facts = ranks.share(lambda: communication.graph_facts(hood))
+        of_graph = ranks.share(lambda: graph_facts(hood))
         # Nothing is known of the script's loss, and the script draws the samples.
         facts = Facts(
-            L=math.nan, mu=math.nan, L_max=math.nan, d=d, samples=1.0, published=experiment.published, **graph_facts
+            L=math.nan, mu=math.nan, L_max=math.nan, d=d, samples=1.0, published=experiment.published, **of_graph
         )
         method, warnings = by_formulas(method, facts, ranks, experiment.dtype)
         warnings += warn_unused_weights(method, hood.mixing.name)

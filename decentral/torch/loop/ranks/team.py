@@ -139,11 +139,17 @@ class Team:
         if former is not self._job.ranks and former.comm is not None and not survivable():
             former.comm.Free()
 
-    def connect(self, parameters: dict[str, Exchanged], device: str = "cpu") -> Connection:
-        """Build the graph and the method for the active ranks, all of which must call it."""
+    def connect(
+        self, parameters: dict[str, Exchanged], device: str = "cpu", saved_keys: dict[str, Any] | None = None
+    ) -> Connection:
+        """Build the graph and the method for the active ranks, all of which must call it.
+
+        `saved_keys` are keys of the method that a saved state has fixed.
+        """
         dtype: Any = str(tensors.working_type(one.tensor for one in parameters.values())).removeprefix("torch.")
         d = sum(one.size for one in parameters.values())
-        experiment = replace(self._for_members(), dtype=dtype, device=device, algorithm=self._method_for(d))
+        algorithm = self._method_for(d) | (saved_keys or {})
+        experiment = replace(self._for_members(), dtype=dtype, device=device, algorithm=algorithm)
         first = not self._rank_of_agent
         with logs.listening(logs.to_stderr, mute=not first or self._job.world.rank > 0):
             connection = connect(experiment, self.ranks, d)
