@@ -1,11 +1,14 @@
-"""The tables of README.md, from the files that measure.py, tuned.py and latency.py write."""
+"""The tables and the figure of README.md, from the files that measure.py, graphs.py, tuned.py and latency.py write."""
 
 from __future__ import annotations
 
 import csv
 from collections.abc import Sequence
+from typing import Any
 
-from results.build import band, markdown
+from decentral.report.figures import COLORS, MARKERS, PAGE, blank, styled
+from results.build import band, markdown, save
+from results.local_training import graphs
 from results.local_training.measure import COMPRESSORS, HERE, METHODS, VARIANTS
 from results.local_training.tuned import GOALS, L2, UNTUNED
 
@@ -112,3 +115,31 @@ def latency() -> str:
         for row in _read("latency.csv")
     ]
     return markdown(["", "rounds", "seconds in the rounds", "seconds in all"], lines)
+
+
+def figures() -> None:
+    rows = _read("graphs.csv")
+    assert all(row["status"] == "target" for row in rows), "the figure cannot show a missed target"
+    with styled():
+        figure = blank(PAGE, 3.8)
+        panels = figure.subplots(1, 2)
+        for panel, cost, label in zip(panels, ("rounds", "kB"), ("rounds", "kB sent per agent"), strict=True):
+            for method, color, marker in zip(graphs.METHODS, COLORS, MARKERS, strict=False):
+                own = [row for row in rows if row["method"] == method]
+                gaps = [float(row["gap"]) for row in own]
+                costs = [float(row[cost]) for row in own]
+                panel.loglog(gaps, costs, color=color, marker=marker, markersize=4, label=_title(method))
+            panel.set(xlabel="spectral gap", ylabel=f"{label} to the target")
+            _name_graphs(panel, rows)
+        figure.legend(*panels[0].get_legend_handles_labels(), loc="outside lower center", ncols=3)
+        save(figure, "local_training/gap.png")
+
+
+def _name_graphs(panel: Any, rows: Rows) -> None:
+    names: dict[float, list[str]] = {}
+    for row in rows:
+        if row["method"] == graphs.METHODS[0]:
+            names.setdefault(float(row["gap"]), []).append(row["graph"])
+    top = panel.secondary_xaxis("top")
+    top.set_xticks(list(names), [", ".join(same) for same in names.values()], rotation=90, fontsize=6)
+    top.minorticks_off()
