@@ -4,7 +4,6 @@ import numpy as np
 
 import decentral
 
-
 EXACT_CASES = [("A", "quantize:4"), ("E", "quantize:4"), ("E", "top-k:10")]
 
 
