@@ -93,7 +93,7 @@ def test_the_corrections_of_lt_admm_cc_sum_to_zero(form: str, relaxation: float,
     problem, hood = p100(), hood_of(GRAPHS["random"])
     gamma, beta, rho = 0.1, 0.004, 1.5
     keys = {"form": form, "relaxation": relaxation, "compressor": codec, "reference_step": 0.4, "penalty": rho}
-    m = algorithms.load("lt-admm-cc")(step_size=gamma, dual_step=beta, local_steps=1, **keys)
+    m = algorithms.load("lt-admm-cc")(step_size=gamma, dual_step=beta, local_steps=1, edge_update="zero-sum", **keys)
     oracle = Oracle(problem, Full(), hood.agents)
     s = m.init(np.random.default_rng(0).normal(size=(10, 5)), hood, oracle)
     expected = np.zeros(5)
