@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 from decentral.errors import ConfigError, unknown
 from decentral.report import at_budget
 from decentral.report.budget import END, Budget
-from decentral.report.caveat import caveat_at, caveat_to
 from decentral.report.columns import MAIN, Column, columns_to
 from decentral.report.modelled_time import Network, on_network, timed
 from decentral.report.note import Kind, Note
@@ -149,7 +148,6 @@ def compared(
     rows = at_budget.rows_at(runs, budget, at_budget.metrics_of(runs, metrics), sort)
     columns = at_budget.columns_at(rows, budget, are_named=bool(metrics))
     notes = [*at_budget.notes_at(rows, budget, _main_metrics(columns)), *notes_on(rows, {})]
-    notes += caveat_at(rows, columns[0], budget)
     return Comparison(rows, columns, notes, runs, {}, budget)
 
 
@@ -157,7 +155,7 @@ def of_rows(rows: Sequence[Row], to: Mapping[str, float], runs: Sequence[Run] = 
     """Return the comparison of some rows of `table`. By default its runs are in the order of the rows."""
     runs = runs or [run for row in rows for run in row.group.runs]
     columns = [_without_unranked(column, rows, to) for column in columns_to(rows, to, networks_of(runs))]
-    return Comparison(rows, columns, [*notes_on(rows, to), *caveat_to(rows, to)], runs, to)
+    return Comparison(rows, columns, notes_on(rows, to), runs, to)
 
 
 def _without_unranked(column: Column, rows: Sequence[Row], to: Mapping[str, float]) -> Column:
