@@ -283,3 +283,15 @@ class LTADMMCC(Algorithm):
 
 
 RECURSIONS: dict[str, Any] = {"A": FormA, "B": FormB, "C": FormC, "D": FormD, "E": FormE}
+
+
+def unused_keys(method: Any) -> list[str]:
+    """Return the keys that only other forms of LT-ADMM-CC use. For another method, there are none."""
+    if not isinstance(method, LTADMMCC) or method.form == "auto":
+        return []
+    is_used = {
+        "relaxation": method.relaxed,
+        "edge_reference": method.form == "A",
+        "edge_update": method.form in ("A", "E"),
+    }
+    return [key for key in is_used if not is_used[key]]

@@ -17,17 +17,17 @@ from decentral.algorithms import reserved
 from decentral.algorithms.abilities import warn_unused_weights
 from decentral.algorithms.base import compressor_of, is_auto, open_choices, with_defaults
 from decentral.algorithms.facts import Facts
-from decentral.algorithms.lt_admm_cc import LTADMMCC
+from decentral.algorithms.lt_admm_cc import LTADMMCC, unused_keys
 from decentral.algorithms.lt_admm_cc_values import warn_of_plain_update
 from decentral.autotune import climb, measured_error, modelled_choices, workload
 from decentral.autotune.formulas import Formulas
-from decentral.autotune.plan import REFERENCE, STEP, Goal, needs_slow_reference
+from decentral.autotune.plan import STEP, Goal
 from decentral.autotune.restarts import FORMULAS, Candidate, Searches, candidates, describe
 from decentral.errors import DivergedError, ProblemError
 from decentral.estimators import LOCAL
 from decentral.experiment import Experiment, auto_rounds
 from decentral.experiment.choice import Choice, Origin, Source
-from decentral.experiment.published import paper_values
+from decentral.experiment.written import origin_of
 from decentral.loop import Setup
 from decentral.metrics.names import WORST
 from decentral.neighborhood.ranks import Ranks
@@ -118,23 +118,18 @@ def _choose(draft: Draft, checkpoint: Checkpoint | None, only_formulas: bool, re
                 _search(draft)
         if restart:
             _restart(draft, restart)
-    _note_unused_relaxation(draft)
+    _drop_unused_keys(draft)
     _allow_restart(draft, checkpoint, restart)
 
 
 def _take_configuration(draft: Draft) -> None:
-    """Note what the user gave and what the paper fixes. Keys such as local_steps on "auto" begin at their defaults."""
+    """Take the origins that the configuration has recorded. Keys such as local_steps on "auto" begin at their defaults."""
     e = draft.searches.experiment
     choice = draft.choice
     configured, estimator = e.method()
-    paper = {}
-    if e.published:
-        paper = paper_values(configured, {}, e.network.delivers_all(configured))
-    choice.origins = _origins(configured, "", paper)
-    choice.origins["estimator"] = Origin(Source.GIVEN)
-    if estimator.name == "full":
-        choice.origins["estimator"] = Origin(Source.DEFAULT)
-    choice.origins |= _origins(estimator, "estimator.", {})
+    keys = [field.name for field in fields(configured) if field.init]
+    keys += ["estimator", *(f"estimator.{field.name}" for field in fields(estimator) if field.init)]
+    choice.origins = {key: origin_of(e, key) for key in keys}
     if isinstance(configured, LTADMMCC) and configured.form != "D" and draft.method.form == "D":
         choice.origins["form"] = Origin(Source.FORMULA, "the only form that tolerates lost messages and changing edges")
     if e.schedule.a:
@@ -142,22 +137,6 @@ def _take_configuration(draft: Draft) -> None:
     draft.settle(open_choices(draft.method), Source.DEFAULT)
     if draft.facts.estimator in LOCAL and is_auto(draft.method, STEP):
         draft.settle({STEP: 1.0}, Source.DEFAULT, "the local optimizer has its own step size")
-
-
-def _origins(component: Any, prefix: str, paper: dict[str, Any]) -> dict[str, Origin]:
-    """A configuration lists all defaults, so a given value that equals its default counts as the default."""
-    origins = {}
-    for field in fields(component):
-        if not field.init:
-            continue
-        value = getattr(component, field.name)
-        source = Source.GIVEN
-        if field.name in paper and value == paper[field.name]:
-            source = Source.PAPER
-        elif value == field.default:
-            source = Source.DEFAULT
-        origins[prefix + field.name] = Origin(source)
-    return origins
 
 
 def _take_checkpoint(
@@ -284,32 +263,16 @@ def _apply_formulas(draft: Draft, stored: dict[str, Any] | None = None) -> None:
         name: table for name, table in choice.parameters.items() if name in COMPONENTS
     }
     for name, value in draft.formulas.items():
-        if is_auto(method, name):
-            choice.origins[name] = Origin(Source.FORMULA, _formula_name(name, searches))
-        elif value != getattr(method, name):  # The method itself follows `published`.
+        is_replaced = value != getattr(method, name)
+        if is_auto(method, name) or (is_replaced and not searches.facts.published):
+            choice.origins[name] = Origin(Source.FORMULA)
+        elif is_replaced:  # The method itself follows `published`.
             choice.origins[name] = Origin(Source.PAPER)
     choice.plan = str(searches.plan)
     tuned = replace(method, **draft.formulas)
     choice.warnings += _theory_warnings(draft.method, tuned, searches.facts)  # Searched values are not checked.
     choice.warnings += warn_unused_weights(method, hood.mixing.name)
     choice.warnings += method.check_mixing(hood.mixing)
-
-
-def _formula_name(key: str, searches: Searches) -> str:
-    """Say what the formula of a key depends on."""
-    if key == STEP and searches.has_tried_smoothness:
-        return "from the best learning rate of short trials"
-    if key == STEP:
-        return "from the largest curvature of the losses"
-    if key == "edge_update":
-        return "corrections that sum to zero, if that is stable"
-    if compressor_of(searches.setup.method).name == "identity":
-        return "the method's value for this graph"
-    if key == REFERENCE and needs_slow_reference(searches.setup.method, searches.facts):
-        return "below the damping of the graph's slowest mode"
-    if key in ("mixing_step", "dual_step"):
-        return "stable mixing for this graph and compressor"
-    return "from the error of the compressor"
 
 
 def _search(draft: Draft) -> None:
@@ -347,16 +310,14 @@ def _restart(draft: Draft, restart: int) -> None:
     draft.choice.warnings.append(describe(failed, draft.choice.parameters))
 
 
-def _note_unused_relaxation(draft: Draft) -> None:
-    """Forms A and B of LT-ADMM-CC have this key, but no use for it."""
+def _drop_unused_keys(draft: Draft) -> None:
+    """A key that the method's form does not use has no origin, and so is not shown."""
     choice = draft.choice
-    if "relaxation" not in choice.parameters or draft.method.relaxed:
-        return
-    source = choice.origins["relaxation"].source
-    choice.origins["relaxation"] = Origin(source, "this form does not use it")
-    if source is Source.GIVEN and choice.parameters["relaxation"] != 0.5:
-        value = choice.parameters["relaxation"]
-        choice.warnings.append(f"relaxation = {value:g} has no effect, because this form does not use it")
+    for key in unused_keys(draft.method):
+        source, _ = choice.origins.pop(key)
+        value = choice.parameters[key]
+        if key == "relaxation" and source is Source.GIVEN and value != 0.5:
+            choice.warnings.append(f"relaxation = {value:g} has no effect, because this form does not use it")
 
 
 def _allow_restart(draft: Draft, checkpoint: Checkpoint | None, restart: int) -> None:

@@ -60,21 +60,13 @@ COMPILED_BATCH = 4
 MOST_COMPILED_STEPS, MOST_LOOPED_STEPS = 1 << 14, 100
 UNKNOWN_CONDITION = 1e4
 """Without a surrogate, L/μ is assumed to be at most this."""
-RULES = {
-    "local_steps": "the length of a round, divided by the longest stable step",
-    "batch": "enough samples for stable steps, and to renew the old gradients",
-    "sampling": "by smoothness if that allows steps twice as long",
-    "every": "one snapshot for each pass over the samples",
-    "probability": "one snapshot for each pass over the samples",
-}
-"""The formula of each open key, in words."""
 
 
 @dataclass(frozen=True)
 class Workload:
     """`steps` has the method's local steps if they were open, and `estimator` is the whole table [algorithm.estimator].
 
-    `origins` are those of the open keys among these, and `step_origins` those of the `step_sizes`.
+    `origins` are those of the estimator's open keys, and `step_origins` those of the `step_sizes`.
     """
 
     steps: dict[str, int]
@@ -93,6 +85,13 @@ class Round(NamedTuple):
     rounds: float
     plan: str
     origins: dict[str, Origin]
+
+
+class StepLimits(NamedTuple):
+    """The longest stable step size, and the fewest steps in which a round takes the samples (2)."""
+
+    step_size: float
+    steps: int
 
 
 def choose(searches: Searches) -> Workload:
@@ -122,11 +121,10 @@ def choose(searches: Searches) -> Workload:
         table["every"] = rounds_per_pass
     if "probability" in open_keys:
         table["probability"] = 1 / rounds_per_pass
-    origins = {f"estimator.{key}": Origin(Source.FORMULA, RULES[key]) for key in open_keys}
+    origins = {f"estimator.{key}": Origin(Source.FORMULA) for key in open_keys}
     steps = {}
     if auto_rounds.chooses_local_steps(e):
         steps["local_steps"] = chosen.method.local_steps
-        origins["local_steps"] = Origin(Source.FORMULA, RULES["local_steps"])
     numbers = open_values(method, chosen.method)
     steps, table, numbers, rounds = searches.ranks.share(lambda: (steps, table, numbers, chosen.rounds))
     step_sizes = Candidate({}, is_rough=True)
@@ -148,46 +146,23 @@ def with_estimator(searches: Searches, table: dict[str, Any]) -> Searches:
 
 def _local_round(searches: Searches, has_open_batch: bool) -> Round:
     """Divide a round of the length (1) into steps. COLLECTIVE."""
-    setup = searches.setup
     facts = searches.facts
-    method: Any = setup.method
+    method: Any = searches.setup.method
     curvature = _curvature(searches)
     balanced = math.sqrt(_effective_gap(searches) / (curvature.L * curvature.mu))
     length = STRETCH * balanced
-    step_size = 1 / math.sqrt(facts.L * curvature.L)  # The curvature falls from the first to the second.
+    exact_step = 1 / math.sqrt(facts.L * curvature.L)  # The curvature falls from the first to the second.
 
-    batch = facts.batch
+    batch: int | None = facts.batch
     if has_open_batch:
-        batch = COMPILED_BATCH
-    _, most_samples = _size_range(searches)
-    allows_all_samples = _largest_batch(searches) == most_samples
-    if has_open_batch and allows_all_samples and _stable_batch(searches, step_size) >= most_samples:
-        batch = most_samples  # Smaller batches would need so many more steps that they save nothing.
-        has_open_batch = False
-    samples = 0.0
-    if facts.stochastic and (has_open_batch or batch < most_samples):  # Otherwise the gradients are exact.
-        noisy_step = min(step_size, _stable_step(facts, batch))
-        samples = _samples(searches, length / noisy_step, noisy_step, balanced * curvature.mu)
-        if not has_open_batch:
-            step_size = noisy_step
-    is_free = is_auto(method, "step_size")
-    if not is_free:
-        step_size = getattr(method, "step_size", step_size)
-    steps = method.local_steps
-    if auto_rounds.chooses_local_steps(searches.experiment):
-        steps = math.ceil(length / step_size)
-        most = MOST_LOOPED_STEPS
-        if has_kernel(setup.oracle.problem, setup.oracle.estimator):
-            most = MOST_COMPILED_STEPS
-            if is_free and has_open_batch:
-                steps = max(steps, math.ceil(samples / COMPILED_BATCH))
-        if is_free and not has_open_batch:
-            steps = max(steps, math.ceil(samples / batch))
-        steps = min(max(steps, 2), most)
-    if is_free:
-        step_size = min(step_size, length / steps)
+        batch = _batch_of_all_samples(searches, exact_step)
+    limits = _step_limits(searches, batch, exact_step, length, rate=balanced * curvature.mu)
+    steps = _local_steps(searches, length, limits)
+    step_size = getattr(method, "step_size", limits.step_size)
+    if is_auto(method, "step_size"):
+        step_size = min(limits.step_size, length / steps)
     rate = min(balanced, steps * step_size) * curvature.mu
-    if has_open_batch:
+    if batch is None:
         batch = math.ceil(_samples(searches, steps, step_size, rate) / steps)
 
     # With exact gradients, a method's formulas make a round of the length 1/L.
@@ -196,8 +171,52 @@ def _local_round(searches: Searches, has_open_batch: bool) -> Round:
     tuned = formulas.tuned(scale=steps * step_size * facts.L)
     rounds = DIGITS * math.log(10) / (2 * rate)
     origins = dict.fromkeys(over_relaxed, Origin(Source.FORMULA, "over-relaxed, because the messages are nearly exact"))
-    origins["step_size"] = Origin(Source.FORMULA, "the length of a round, which balances the curvature and the graph")
     return Round(tuned, batch, rounds, str(searches.plan), origins)
+
+
+def _batch_of_all_samples(searches: Searches, step_size: float) -> int | None:
+    """Return the batch of all samples if smaller ones would need so many more steps that they save nothing. COLLECTIVE."""
+    _, most_samples = _size_range(searches)
+    if _largest_batch(searches) == most_samples and _stable_batch(searches, step_size) >= most_samples:
+        return most_samples
+    return None
+
+
+def _step_limits(searches: Searches, batch: int | None, exact_step: float, length: float, rate: float) -> StepLimits:
+    """Return what the noise of the samples demands of a round. `batch` is None if it will follow the steps. COLLECTIVE."""
+    facts = searches.facts
+    _, most_samples = _size_range(searches)
+    if not facts.stochastic or (batch is not None and batch >= most_samples):
+        return StepLimits(exact_step, steps=0)
+
+    step_batch = batch or COMPILED_BATCH
+    noisy_step = min(exact_step, _stable_step(facts, step_batch))
+    steps = math.ceil(_samples(searches, length / noisy_step, noisy_step, rate) / step_batch)
+    if batch is not None:
+        return StepLimits(noisy_step, steps)
+    if _has_compiled_steps(searches):  # They are cheap, so many small batches are best.
+        return StepLimits(exact_step, steps)
+    return StepLimits(exact_step, steps=0)
+
+
+def _local_steps(searches: Searches, length: float, limits: StepLimits) -> int:
+    """Return the steps of a round of this length, unless the configuration fixes them."""
+    method: Any = searches.setup.method
+    if not auto_rounds.chooses_local_steps(searches.experiment):
+        return int(method.local_steps)
+    if is_auto(method, "step_size"):
+        steps = max(math.ceil(length / limits.step_size), limits.steps)
+    else:
+        steps = math.ceil(length / getattr(method, "step_size", limits.step_size))
+    most = MOST_LOOPED_STEPS
+    if _has_compiled_steps(searches):
+        most = MOST_COMPILED_STEPS
+    return min(max(steps, 2), most)
+
+
+def _has_compiled_steps(searches: Searches) -> bool:
+    oracle = searches.setup.oracle
+    return has_kernel(oracle.problem, oracle.estimator)
 
 
 def _over_relaxation(method: Any, facts: Facts) -> dict[str, float]:

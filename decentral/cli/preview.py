@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from decentral import data, logs
 from decentral.algorithms.cohorts import vector_price
+from decentral.algorithms.lt_admm_cc import unused_keys
 from decentral.cli import neural_preview
 from decentral.cli.preview_time import Timing
 from decentral.cli.printing import applying, parameters, title, value_text
@@ -263,6 +264,7 @@ def _neural_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) -> 
     batch_lines = []
     if site_batches.has_site_batches(estimator):
         batch_lines.append(f"batches    {', '.join(map(str, estimator.batch))}")
+    used = {key: value for key, value in e.algorithm.items() if key not in unused_keys(method)}
     holder = "the first agent"
     if not e.names_data and problem.shares[0].agent != graph.ids[0]:
         holder = f"agent {problem.shares[0].agent}; the task fails on this host for the agents before it"
@@ -284,7 +286,7 @@ def _neural_preview(e: Experiment, problem: Any, ranks: int, timing: Timing) -> 
         f"problem    {describe(e)}; d = {problem.d}",
         f"data       {problem.sizes[0]} samples on {holder}",
         *batch_lines,
-        f"method     {', '.join(parameters(e.algorithm))}",
+        f"method     {', '.join(parameters(used))}",
         f"folder     {e.folder}",
     ]
     problem.close()

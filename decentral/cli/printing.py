@@ -201,6 +201,8 @@ def header(record: RunRecord, experiment: Experiment | None = None) -> list[str]
     if record.holdings[0].batch is not None:
         lines.append(f"batches   {', '.join(str(holding.batch) for holding in record.holdings)}")
     table = record.parameters
+    if record.sources:  # A key that the method's form does not use has no source.
+        table = {key: value for key, value in table.items() if key in record.sources}
     if experiment:
         method, estimator = experiment.method()
         table = _without_defaults(table, method)

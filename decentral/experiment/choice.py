@@ -17,10 +17,11 @@ class Source(StrEnum):
     SEARCH = "search"
     RESTART = "restart"
     CHECKPOINT = "checkpoint"
+    TUNED = "tuned"
 
 
 class Origin(NamedTuple):
-    """`detail` names the formula or the search, or says why a default applies."""
+    """`detail` is an explanation by the code that computed the value, or ""."""
 
     source: Source
     detail: str = ""
@@ -32,7 +33,7 @@ class Choice:
 
     Attributes:
         parameters: The method's scalar parameters, and the table of its compressor or estimator if that was chosen.
-        origins: The origin of each key of [algorithm]. A key of the estimator is dotted, as in "estimator.batch".
+        origins: The origin of each key of [algorithm] that the method uses. The estimator's are dotted: "estimator.batch".
     """
 
     parameters: dict[str, Any] = field(default_factory=dict)

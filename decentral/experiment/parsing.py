@@ -21,9 +21,19 @@ from msgspec.structs import replace
 from decentral import algorithms, compressors, data, estimators, logs, problems
 from decentral.algorithms.abilities import exchanges_mean
 from decentral.data import decoding
-from decentral.errors import MAX_DIGITS, ConfigError, DataError, integer_of, listed, nearest, unknown_key
+from decentral.errors import (
+    MAX_DIGITS,
+    ConfigError,
+    DataError,
+    DecentralError,
+    integer_of,
+    listed,
+    nearest,
+    unknown_key,
+)
 from decentral.estimators.base import has_replacement
-from decentral.experiment import auto_rounds
+from decentral.experiment import auto_rounds, written
+from decentral.experiment.choice import Origin, Source
 from decentral.experiment.graphs import topologies
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.published import paper_values
@@ -33,6 +43,7 @@ from decentral.kernels import devices
 from decentral.networks import task_loading
 from decentral.networks.task import Task
 from decentral.registry import construct
+from decentral.storage.records import read_run_record
 
 log = logs.Logger(__name__)
 
@@ -62,7 +73,45 @@ def load(path: str | Path, overrides: Iterable[Override] = (), say: logs.Say | N
         >>> decentral.load("ring.toml", ["graph=ring:16"]).graph.agents
         16
     """
-    return parse(read(path), overrides, Path(path).stem, say)
+    table = read(path)
+    overrides = list(overrides)
+    experiment = parse(table, overrides, Path(path).stem, say)
+    if Path(path).name == "config.toml" and Path(path).with_name("run.json").is_file():
+        return _with_recorded_origins(experiment, table, overrides, Path(path).parent)
+    return experiment
+
+
+def _with_recorded_origins(e: Experiment, table: dict[str, Any], overrides: list[Override], folder: Path) -> Experiment:
+    """The config.toml of a run folder lists all defaults. Its run.json says which keys the user wrote."""
+    try:
+        record = read_run_record(folder)
+    except DecentralError:  # The configuration of a damaged run is still valid.
+        return e
+    if not isinstance(table.get("algorithm"), dict):
+        return e
+    sources = {key: origin[0] for key, origin in record.sources.items()}
+    values, recorded = written.dotted(e.algorithm), written.dotted(record.parameters)
+    tuned = [key for key, source in sources.items() if source == Source.TUNED and values.get(key) == recorded.get(key)]
+    shorter = _equal_experiment(e, written.without_defaults(table, sources), overrides)
+    return written.as_tuned(shorter or e, tuned)
+
+
+def written_table(e: Experiment) -> dict[str, Any]:
+    """Return `e.table()` without the defaults of [algorithm], so that they do not count as given when it is parsed."""
+    sources = {key: written.origin_of(e, key).source for key in written.dotted(e.algorithm)}
+    shorter = written.without_defaults(e.table(), sources)
+    if _equal_experiment(e, shorter, []):
+        return shorter
+    return e.table()
+
+
+def _equal_experiment(e: Experiment, table: dict[str, Any], overrides: list[Override]) -> Experiment | None:
+    """Parse a shorter form of `e`. Return None if it means something else, as it does after a default has changed."""
+    with suppress(ConfigError), logs.listening(mute=True):
+        other = parse(table, overrides, e.name)
+        if other == e:
+            return other
+    return None
 
 
 def read(path: str | Path) -> dict[str, Any]:
@@ -303,13 +352,15 @@ def _warn_of_fixed_keys(method: Any, fixed: dict[str, Any]) -> None:
 
 
 def _with_defaults(experiment: Experiment) -> Experiment:
-    """Validate the algorithm, estimator and compressor, and write out their defaults."""
+    """Validate the algorithm, estimator and compressor, and write out their defaults. Record which keys were given."""
     table = experiment.algorithm
     if not isinstance(table.get("name"), str):
         raise ConfigError('[algorithm] requires a name, e.g. name = "d-psgd". See: decentral list algorithms')
     algorithm, estimator = experiment.method()
+    origins = {}
     if experiment.published and (fixed := paper_values(algorithm, table, experiment.network.delivers_all(algorithm))):
         algorithm = dataclasses.replace(algorithm, **fixed)
+        origins = dict.fromkeys(fixed, Origin(Source.PAPER))
         _warn_of_fixed_keys(algorithm, {key: value for key, value in fixed.items() if key in table})
     if experiment.epochs:
         estimator = _in_epochs(estimator, table.get("estimator"))
@@ -333,7 +384,7 @@ def _with_defaults(experiment: Experiment) -> Experiment:
         experiment = replace(experiment, max_rounds=0)
     if experiment.device != "cpu":
         devices.check(experiment.device)
-    return replace(experiment, algorithm=toml_values(filled))
+    return written.with_table(experiment, toml_values(filled), origins)
 
 
 def _in_epochs(estimator: Any, given: Any) -> Any:

@@ -9,13 +9,13 @@ import math
 from dataclasses import fields
 from typing import Any
 
-from msgspec.structs import replace
-
 from decentral.algorithms.base import UNRELAXED, freedoms, is_auto, local_steps_of
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
+from decentral.experiment.choice import Origin, Source
 from decentral.experiment.published import is_bound
 from decentral.experiment.schema import Experiment
+from decentral.experiment.written import with_table
 
 
 def _has(component: Any, name: str) -> bool:
@@ -102,4 +102,6 @@ def with_samples(experiment: Experiment, samples: int, option: str) -> Experimen
             "give a multiple, or change the local steps"
         )
     table = experiment.algorithm
-    return replace(experiment, algorithm=table | {"estimator": table["estimator"] | {"batch": batch}})
+    table = table | {"estimator": table["estimator"] | {"batch": batch}}
+    origin = Origin(Source.FORMULA, f"{samples} samples per round, divided by {steps:.4g} local steps")
+    return with_table(experiment, table, {"estimator.batch": origin})

@@ -1,0 +1,80 @@
+"""Who set the keys of the table [algorithm]. A parsed table lists all defaults, so its values do not tell."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from decentral.experiment.choice import Origin, Source
+from decentral.experiment.schema import Experiment
+from decentral.registry import named
+
+ESTIMATOR = "estimator."
+"""The prefix of the estimator's keys, as in "estimator.batch"."""
+
+
+class AlgorithmTable(dict[str, Any]):
+    """The table [algorithm] with the `origins` of its values, which copies of an `Experiment` keep.
+
+    A key without an origin has its default. The origins have no part in the digest, or in a comparison with `==`.
+    """
+
+    origins: dict[str, Origin]
+
+
+def dotted(table: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values of a table [algorithm] by the keys that have an origin. That of "estimator" is its name."""
+    values = {key: value for key, value in table.items() if key != "name"}
+    if "estimator" in table:
+        estimator = named(table["estimator"], "algorithm.estimator")
+        values["estimator"] = estimator.pop("name", "full")
+        values |= {ESTIMATOR + key: value for key, value in estimator.items()}
+    return values
+
+
+def origin_of(e: Experiment, key: str) -> Origin:
+    """Return who set a key of [algorithm] in a configuration. If its value is "auto", the run records who replaces that."""
+    return _origins(e).get(key, Origin(Source.DEFAULT))
+
+
+def _origins(e: Experiment) -> dict[str, Origin]:
+    if isinstance(e.algorithm, AlgorithmTable):
+        return e.algorithm.origins
+    return dict.fromkeys(dotted(e.algorithm), Origin(Source.GIVEN))  # A plain table is as the user wrote it.
+
+
+def with_table(e: Experiment, table: Mapping[str, Any], origins: Mapping[str, Origin]) -> Experiment:
+    """Return an experiment with another table [algorithm]. The keys that are not in `origins` keep theirs."""
+    algorithm = AlgorithmTable(table)
+    algorithm.origins = {**_origins(e), **origins}
+    return replace(e, algorithm=algorithm)
+
+
+def as_tuned(e: Experiment, keys: Iterable[str]) -> Experiment:
+    """Record that `decentral tune` chose the values of these keys of [algorithm]."""
+    return with_table(e, e.algorithm, dict.fromkeys(keys, Origin(Source.TUNED)))
+
+
+def derived(e: Experiment, parent: Experiment) -> Experiment:
+    """Return `e`, which `tune` has parsed from the `table` of `parent`, with the origins of the values that it has kept."""
+    before = dotted(parent.algorithm)
+    origins = {}
+    for key, value in dotted(e.algorithm).items():
+        if origin_of(e, key).source is not Source.GIVEN:
+            continue
+        origins[key] = Origin(Source.TUNED)
+        if key in before and before[key] == value:
+            origins[key] = origin_of(parent, key)
+    return with_table(e, e.algorithm, origins)
+
+
+def without_defaults(table: Mapping[str, Any], sources: Mapping[str, str]) -> dict[str, Any]:
+    """Return a whole configuration without those keys of [algorithm] that `parse` has filled in, according to `sources`."""
+    filled = {key for key, source in sources.items() if source in (Source.DEFAULT, Source.PAPER)}
+    algorithm = {key: value for key, value in table["algorithm"].items() if key not in filled}
+    if isinstance(algorithm.get("estimator"), dict):
+        estimator = algorithm["estimator"]
+        algorithm["estimator"] = {key: value for key, value in estimator.items() if ESTIMATOR + key not in filled}
+    return {**table, "algorithm": algorithm}
