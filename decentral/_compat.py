@@ -63,8 +63,10 @@ MOVED = {
     "report.clock": "report.modelled_time",
     "report.extras": "errors",
     "report.holdings": "report.setting_plots",
+    "report.ignored": "report.notes",
     "report.live": "report.page_data",
     "report.properties": "report.cost_plots",
+    "report.twins": "report.notes",
     "runner": "runner.driver runner.outcome runner.progress runner.signals runner.resume "
     "runner.attempt runner.output runner.health runner.course runner.final_checks preparation.prepare",
     "runner.network": "preparation.communication",

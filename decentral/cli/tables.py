@@ -32,8 +32,6 @@ from decentral.study.tuning import failure_notes, spent, write_results
 if TYPE_CHECKING:
     from decentral.torch.pruning import Pruned
 
-NOTES = 12
-"""Maximum number of notes below the outcome of a study."""
 COLUMNS = 6
 """Maximum number of varied keys that get a column each in the plan of a study."""
 
@@ -114,13 +112,9 @@ def print_study(study: Study, ended: Counter[str], runs: int, comparison: Compar
 
 
 def _study_notes(study: Study, comparison: Comparison) -> list[str]:
-    """Return the first `NOTES` notes of the comparison, beginning with the gravest, and the runs that are to be repeated."""
-    kinds = (Kind.DOUBT, Kind.CAUTION, Kind.ASIDE, Kind.ADVICE, Kind.MISS, Kind.OUTCOME, Kind.UNEVEN)
-    notes = [note for kind in kinds for note in comparison.notes_of(kind)]
-    notes = [note for note in notes if f"{note.text}." not in study.dropped]  # these were printed at the start
-    lines = [note.line for note in notes[:NOTES]]
-    if len(notes) > NOTES:
-        lines.append(f"and {len(notes) - NOTES} more notes, which compare prints")
+    """Return the notes on what became of the runs, and the runs that are to be repeated."""
+    notes = [note for note in comparison.notes if note.kind not in (Kind.MARK, Kind.SETTING, Kind.ADVICE)]
+    lines = [note.line for note in notes if f"{note.text}." not in study.dropped]  # these were printed at the start
     if any(symbol in line for line in lines for symbol in marks.SYMBOLS.values()):
         lines += [note.line for note in comparison.notes_of(Kind.MARK)]
     return lines + [f"{count} x {note}" for note, count in unsettled(comparison.runs).most_common()]

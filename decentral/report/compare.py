@@ -10,8 +10,9 @@ from decentral.errors import need
 from decentral.logs import byte_text, number
 from decentral.report.columns import TERMINAL, WIDE_ONLY, Column
 from decentral.report.comparison import Comparison, Kind, Note, of_rows
+from decentral.report.differences import tuned_values
 from decentral.report.graph_verdict import graph_verdict
-from decentral.report.notes import tuned_values
+from decentral.report.notes import UNTUNED
 from decentral.report.rows import SORTS, Row, table
 from decentral.report.verdict import summary
 
@@ -56,37 +57,54 @@ def print_comparison(
 ) -> None:
     """Print a comparison at a target or at a budget. The other arguments are those of `show`."""
     text = need("rich.text", "the table").Text
-    if console is None:
-        console = need("rich.console", "the table").Console()
-        if not console.is_terminal:
-            console.width = WIDTH
+    console = console or standard_console()
     console.print(_grid(comparison, console.width, comparison.columns_named(columns), first))
     if not remarks:
         return
+    for note in comparison.notes_of(Kind.MARK):
+        _print_note(console, note)
+    print_differences(comparison, console)
     if values := tuned_values(comparison.rows):
-        grid = _empty_grid("values chosen for each setting", *TUNED_HEADINGS)
-        for cells in values:
-            grid.add_row(*map(text, cells))
-        console.print(grid)
-    on_the_verdict = [note for note in comparison.notes if note.command] + comparison.notes_of(Kind.UNEVEN)
-    for note in comparison.notes:
-        if note not in on_the_verdict:
-            _print_note(console, note)
+        _print_texts(console, "values chosen for each setting", TUNED_HEADINGS, values)
     for paragraph in graph_verdict(comparison):
         console.print(text(paragraph))
     if verdict := comparison.verdict(first):
         console.print(text(verdict))
-    for note in on_the_verdict:
-        _print_note(console, note)
+    if UNTUNED in comparison.notes:
+        _print_note(console, UNTUNED)
+    for note in comparison.notes:
+        if note.kind not in (Kind.MARK, Kind.SETTING) and note != UNTUNED:
+            _print_note(console, note)
+
+
+def standard_console() -> Console:
+    """Return a console for standard output, with 80 columns unless that is a terminal."""
+    console: Console = need("rich.console", "the table").Console()
+    if not console.is_terminal:
+        console.width = WIDTH
+    return console
+
+
+def print_differences(comparison: Comparison, console: Console) -> None:
+    """Print the table of the settings in which the rows differ, if there are any."""
+    table = comparison.differences
+    if table.lines:
+        lines = [(name, *cells) for name, cells in table.lines.items()]
+        _print_texts(console, "settings that differ", ("method", *table.headings), lines)
+
+
+def _print_texts(console: Console, title: str, headings: Sequence[str], lines: Sequence[Sequence[str]]) -> None:
+    grid = _empty_grid(title, *headings)
+    for cells in lines:
+        grid.add_row(*map(need("rich.text", "the table").Text, cells))
+    console.print(grid)
 
 
 def _print_note(console: Console, note: Note) -> None:
     emphasized, _ = note.parts
-    line = need("rich.text", "the table").Text(note.line.removesuffix(note.command).rstrip())
+    line = need("rich.text", "the table").Text(note.line)
     line.stylize("bold", 0, len(emphasized))
-    console.print(line, soft_wrap=note.kind is Kind.ADVICE)  # its options are copied
-    if note.command:
-        console.print(need("rich.text", "the table").Text(f"  {note.command}"), soft_wrap=True)
+    console.print(line, soft_wrap=True)  # A warning may have options to copy.
 
 
 def _empty_grid(title: str, *headings: str) -> Any:

@@ -10,6 +10,7 @@ from decentral.errors import ConfigError, unknown
 from decentral.report import at_budget
 from decentral.report.budget import END, Budget
 from decentral.report.columns import MAIN, Column, columns_to
+from decentral.report.differences import Differences, differences
 from decentral.report.modelled_time import Network, on_network, timed
 from decentral.report.note import Kind, Note
 from decentral.report.notes import notes_on
@@ -58,6 +59,11 @@ class Comparison:
         if self.budget:
             return self.budget.in_words
         return f"to reach {target_text(self.to, maximized(self.runs))}"
+
+    @property
+    def differences(self) -> Differences:
+        """The settings in which the rows differ."""
+        return differences([row.group for row in self.rows])
 
     def verdict(self, first: str = "") -> str:
         """Return who wins, in at most two sentences. For a target, they begin with the cost `first`."""

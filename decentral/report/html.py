@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +14,11 @@ from decentral.logs import number
 from decentral.report import notes, page_data
 from decentral.report.columns import MAIN
 from decentral.report.comparison import Comparison
+from decentral.report.differences import tuned_values
 from decentral.report.figures import COLORS, MARK, looks_of
 from decentral.report.graph_verdict import graph_verdict
 from decentral.report.groups import Group, listed, method_titles, problem_text, quoted, value_in_words
+from decentral.report.note import Kind
 from decentral.report.plots import left_out
 from decentral.report.rows import without_costs
 from decentral.report.runs import COSTS, Run, find_runs, flat, maximized, networks_of
@@ -50,7 +50,7 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         levels = dict.fromkeys(comparison.metrics[:1])
     said = [text for text in (opening(rows, comparison.to), *_verdicts(comparison)) if text]
     footnotes = notes.footnotes(together)
-    cautions = [replace(note, remedy=(), hint="") for note in comparison.notes if note.kind.changes_verdict]
+    below_table = [note for note in comparison.notes if note.kind is not Kind.SETTING and note.line not in footnotes]
     names = list(dict.fromkeys(group.label for group in together))
     if len(names) > len(COLORS):
         names = list(method_titles(together).values())
@@ -69,7 +69,8 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         said=said,
         of_graphs=graph_verdict(comparison),
         scope=scope(runs),
-        cautions=cautions,
+        notes=below_table,
+        differences=comparison.differences,
         summary=_summary(runs, names),
         facts=_facts(runs),
         heading=heading,
@@ -82,18 +83,16 @@ def page_of(comparison: Comparison, images: Sequence[tuple[str, str, bytes]]) ->
         order=comparison.best_first(),
         footnotes=footnotes,
         left_out=left_out(comparison),
-        has_result=any(row.reached for row in rows),
         columns=comparison.columns,
         phone=MAIN,
-        tuned=notes.tuned_values(rows),
-        folded_notes=[note for note in comparison.notes if note not in cautions and note.line not in footnotes],
+        tuned=tuned_values(rows),
         times=_times(runs),
         leading=[figure for name in ("by-graph", "heatmap") for figure in figures if figure["name"] == name],
         figures=[figure for figure in figures if figure["name"] not in (*COSTS, "by-graph", "heatmap")],
         folded=[figure for figure in figures if figure["name"] in COSTS],  # the overview shows most of them
         methods=[_method(group) for group in together[:SHOWN]],
         more=len(together[SHOWN:]),
-        remarks=_remarks(together),
+        remarks=_distinct(str(text) for run in runs for text in run.run_record.notes)[:SHOWN],
         cite=_distinct(entry.strip() for run in runs for entry in run.run_record.cite),
         made=_distinct(run.run_record.command for run in runs),
         next=_next_commands(comparison),
@@ -225,25 +224,6 @@ def _method(group: Group) -> dict[str, Any]:
         "parameters": [(key, _text(value)) for key, value in parameters.items()],
         "cost": [(key, number(float(value))) for key, value in cost.items() if value is not None],
     }
-
-
-def _remarks(together: Sequence[Group]) -> list[tuple[str, str, str]]:
-    """Return (label, kind, text) for each distinct warning or note. The text counts the runs if there are several."""
-    found: Counter[tuple[str, str, str]] = Counter()
-    for group in together:
-        for run in group.runs:
-            remarks = [("warning", text) for text in run.run_record.warnings]
-            if run.status in ("failed", "diverged", "interrupted"):
-                why = run.run_record.why or "no reason was recorded"
-                remarks.insert(0, ("refused" if run.refused else run.status, why))
-            if run.run_record.exact is False and run.run_record.floor_reason:
-                remarks.append(("floor", run.run_record.floor_reason))
-            remarks += [("note", str(text)) for text in run.run_record.notes]
-            found.update((group.label, *remark) for remark in dict.fromkeys(remarks))
-    shown = [
-        (label, kind, text + (f" ({count} runs)" if count > 1 else "")) for (label, kind, text), count in found.items()
-    ]
-    return shown[:SHOWN]
 
 
 def _next_commands(comparison: Comparison) -> list[tuple[str, str]]:

@@ -13,8 +13,8 @@ from decentral.report import columns as priorities
 from decentral.report.columns import Cell
 from decentral.report.compare import TUNED_HEADINGS
 from decentral.report.comparison import Column, Comparison, Kind
+from decentral.report.differences import Differences, tuned_values
 from decentral.report.escaping import FORMULA, as_typeset, check_labels, for_latex, words_of
-from decentral.report.notes import tuned_values
 from decentral.report.rows import Row
 from decentral.report.wording import metric_in_words
 
@@ -89,18 +89,32 @@ def latex_table(
         comments.append("This table is taller than a page: choose fewer --columns or runs, or --width page.")
     elif len(_parts(sheet, limit)) > 1:
         comments.append("This table is too wide for one part: choose fewer --columns or runs, or a larger --width.")
-    # The captions of the figures state the settings and what is uneven.
-    printed = [note for note in comparison.notes if note.for_paper and note.kind not in (Kind.SETTING, Kind.UNEVEN)]
-    comments += [note.line for note in comparison.notes if note not in printed or note.in_paper != f"{note.text}."]
+    notes = [note for note in comparison.notes if note.kind is not Kind.SETTING]  # These have their own table.
+    printed = [note for note in notes if note.for_paper]
+    comments += [note.line for note in notes if note not in printed or note.in_paper != f"{note.text}."]
     comments += [": ".join(filter(None, line)) for line in tuned_values(rows)]
     lines = ["% " + " ".join(comment.splitlines()) for comment in comments]  # a line break would end the comment
     lines += [r"\noindent\begin{minipage}{\linewidth}", STYLE]
     for part in _parts(sheet, limit):
         lines += [*_tabular(sheet, part), r"\par\smallskip"]
+    lines += _settings_table(comparison.differences, limit)
     lines.append(r"\raggedright")
-    notes = (*_reading_aid(comparison, sheet), *(note.in_paper for note in printed))
-    lines += [for_latex(note) + r"\par" for note in notes]
+    sentences = (*_reading_aid(comparison, sheet), *(note.in_paper for note in printed))
+    lines += [for_latex(sentence) + r"\par" for sentence in sentences]
     return "\n".join([*lines, r"\end{minipage}"])
+
+
+def _settings_table(table: Differences, limit: float) -> Iterator[str]:
+    """Yield the lines of the table of the settings in which the rows differ, in parts that fit."""
+    names = Strip("method", [_wrapped(name, 0.38 * limit) for name in table.lines])
+    columns = []
+    for k, heading in enumerate(table.headings):
+        cells = [_wrapped(values[k], 0.3 * limit) for values in table.lines.values()]
+        columns.append(Strip(heading.replace(" ", "\n"), cells))
+    sheet = Sheet([names], columns, {0: r"\midrule"}, quartiles=False)
+    for part in _parts(sheet, limit):
+        yield from _tabular(sheet, part)
+        yield r"\par\smallskip"
 
 
 def tuned_latex(rows: Sequence[Row], width: str | float = "column") -> str:
@@ -187,8 +201,10 @@ def _wrapped(text: str, points: float) -> str:
 
 
 def _number(row: Row, cell: Cell, with_quartiles: bool) -> str:
-    if cell.value is None:
-        return "n/a" if row.refused else "–"
+    if cell.value is None and row.refused:
+        return "n/a"
+    if cell.text == "-":
+        return "–"
     if cell.quartiles and with_quartiles:
         return f"{cell.text}\n({cell.quartiles})"
     return cell.text

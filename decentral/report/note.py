@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum
 
-from decentral.experiment.remedy import Remedy, as_options, as_sentence
+from decentral.experiment.remedy import Remedy, as_sentence
 
 
 class Kind(Enum):
@@ -14,30 +14,37 @@ class Kind(Enum):
     MARK = "mark"
     """The meaning of a symbol in the labels."""
     SETTING = "setting"
-    """A setting of a method that no label shows."""
+    """A line of the table of differing settings, for a view that has no such table."""
     OUTCOME = "outcome"
     """What happened in some runs that their numbers hide, such as a restart or lost agents."""
     MISS = "miss"
     """Why some runs missed the target. The table shows that they did."""
     ADVICE = "advice"
-    """Why some runs failed, and what helps."""
+    """What the reader can do next."""
+    WARNING = "warning"
+    """A warning that some runs recorded."""
     CAUTION = "caution"
     """What could mislead a reader of the table."""
     ASIDE = "aside"
-    """What explains the table and leaves its ranking as it is, such as two methods that coincide."""
+    """What explains the table and leaves its ranking as it is, such as a key that a study dropped."""
     DOUBT = "doubt"
     """Why the numbers may not be what they seem. A frame warns of these."""
     UNEVEN = "uneven"
-    """An advantage that only some methods had."""
+    """Why the rows were not measured alike, such as runs of different lengths."""
 
     @property
     def changes_verdict(self) -> bool:
-        """Whether a reader who skips such a note may believe in the wrong winner. A page folds all others away."""
-        return self in (Kind.OUTCOME, Kind.CAUTION, Kind.DOUBT, Kind.UNEVEN)
+        """Whether a reader who skips such a note may believe in the wrong winner."""
+        return self in (Kind.OUTCOME, Kind.WARNING, Kind.CAUTION, Kind.DOUBT, Kind.UNEVEN)
+
+    @property
+    def is_caution(self) -> bool:
+        """Whether such a note is among the `cautions`, and the "notes" of JSON."""
+        return self in (Kind.WARNING, Kind.CAUTION, Kind.ASIDE, Kind.DOUBT)
 
 
-PREFIXES = {Kind.CAUTION: "Note:", Kind.ASIDE: "Note:", Kind.DOUBT: "Note:", Kind.UNEVEN: "Uneven:"}
-BESIDE_A_NAME = (Kind.SETTING, Kind.OUTCOME, Kind.MISS, Kind.ADVICE)  # after the name in bold, without a period
+PREFIXES = {Kind.MARK: "", Kind.ADVICE: "", Kind.WARNING: "Warning:"}
+BESIDE_A_NAME = (Kind.SETTING, Kind.OUTCOME, Kind.MISS)  # after the name in bold, without a period
 
 
 @dataclass(frozen=True)
@@ -52,7 +59,7 @@ class Note:
         hint: Words for the author that follow the remedy, or stand in its place. No paper has them.
         for_paper: Whether the readers of a paper need the note. Otherwise it is only for its author.
         paper_finding: The finding for a paper, if `finding` has words for the author, such as an error message.
-        command: A command line that settles the finding. It ends the `line`, and no paper has it.
+        command: A command line that ends the `line`, and no paper has it.
     """
 
     who: str
@@ -75,9 +82,7 @@ class Note:
         if self.kind in BESIDE_A_NAME:
             return self.who, self._finding_and_remedy
         sentence = f"{self.text}."
-        if self.command:
-            sentence += f" To settle this, run: {self.command}"
-        return PREFIXES.get(self.kind, ""), sentence
+        return PREFIXES.get(self.kind, "Note:"), _joined(sentence, self.command)
 
     @property
     def line(self) -> str:
@@ -88,16 +93,12 @@ class Note:
     def in_paper(self) -> str:
         """The sentence for a caption or a printed table. It has no remedy."""
         sentence = _joined(self.who, self.paper_finding or self.finding) + "."
-        if self.kind is Kind.UNEVEN:
-            return _joined(PREFIXES[self.kind], sentence)
         if not self.who and sentence.split()[0].isalpha():  # A name or a key keeps its case.
             return sentence[0].upper() + sentence[1:]
         return sentence
 
     @property
     def _finding_and_remedy(self) -> str:
-        if self.kind is Kind.ADVICE:  # as after a single run
-            return _joined(self.finding, as_options(self.remedy))
         instruction = ", ".join(filter(None, (as_sentence(self.remedy), self.hint)))
         if instruction:
             return f"{self.finding}: {instruction}"

@@ -18,9 +18,6 @@ from decentral.report.unrecorded import has_only_start, how_to_record, is_left_o
 
 DEFAULT_TARGET = {"grad_norm_sq": 1e-10}
 OTHER_METRICS = ("gap", "distance_sq", "test_error", "test_loss", "loss", "error_rate", *WORST.values(), "consensus")
-AT_FLOOR = "not reached: error floor"
-GROWN = 100.0
-"""Growth of a metric that indicates an instability. Noise around an error floor stays below it."""
 
 
 def parse_target(text: str) -> dict[str, float]:
@@ -274,10 +271,7 @@ def resolution_notes(runs: Sequence[Run], target: Mapping[str, float]) -> list[N
     shares = [(gap - 1) / spent(run, target)["rounds"] for run in runs if (gap := resolution(run, target))]
     if max(shares, default=0) < 0.01:
         return notes
-    finding = (
-        f"the target was checked only in some rounds, which were up to {max(shares):.0%} of a run apart when it was met. "
-        "The true costs may be lower, and record.every = 1 gives them"
-    )
+    finding = f"checks of the target were up to {max(shares):.0%} of a run apart, so the true costs may be lower"
     return [*notes, Note("", finding, kind=Kind.ASIDE)]
 
 
@@ -330,7 +324,7 @@ def median_best(runs: Sequence[Run], metric: str) -> float | None:
 
 
 def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> str:
-    """Explain why a run did not reach the target. Of several metrics, it names the one that ends farthest from its level.
+    """Say how a run that missed the target ended. Of several metrics, it names the one that ends farthest from its level.
 
     If the run stands for all `runs` of its row, the numbers are medians, as in the table.
     """
@@ -341,11 +335,9 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
         return float(excess.min(initial=np.inf)) / max(abs(target[metric]), 1e-200)
 
     worst = max(target, key=shortfall)
-    values = finite(run, worst)
     named = f" of {worst}" if len(target) > 1 else ""
     if run.status in ("running", "interrupted", "diverged", "failed") and with_curve([run], worst) != worst:
         worst = with_curve([run], worst)
-        values = finite(run, worst)
         named = f" of {worst}"
     missing = [metric for metric in target if not _records(run, with_curve([run], metric))]
     if not run.rows and run.status == "failed":
@@ -377,15 +369,6 @@ def why_not(run: Run, target: Mapping[str, float], runs: Sequence[Run] = ()) -> 
             return f"not reached: stopped after {rounds} at its own target, {own}"
     if run.run_record.stopped_early:
         return f"not reached: stopped early after {rounds}: {best}"
-    if grown(run, worst):
-        return f"not reached in {rounds}: {worst} rose again to {last:.2g}"
-    may_be_floor = values[-1] <= values[0] or worst == "consensus"  # which is 0 if all agents start alike
-    if run.run_record.exact is False and not is_linear(run, worst) and may_be_floor:
-        floor, before = _last_tenths(values)
-        if floor > 0.95 * before:  # the error has stopped falling
-            floors = [_last_tenths(finite(other, worst))[0] for other in alike]
-            return f"{AT_FLOOR} {np.median(floors):.2g}{named}"
-        return f"not reached in {rounds}: {best}, still decreasing towards an error floor"
     return f"not reached in {rounds}: {best}"
 
 
@@ -398,22 +381,3 @@ def _why_no_value(run: Run, metric: str) -> str:
     if has_only_start(run, metric):
         return f"{metric} was recorded only at the start"
     return ""
-
-
-def grown(run: Run, metric: str) -> bool:
-    """Whether the median of a metric over the last tenth of the trace exceeds `GROWN` times that of an earlier tenth.
-
-    Medians are used because a metric dips briefly when the average model passes the optimum.
-    """
-    if is_linear(run, metric):
-        return False
-    values = finite(run, metric)
-    tenths = [float(np.median(part)) for part in np.array_split(values, 10)] if len(values) >= 30 else [0.0]
-    return tenths[-1] > GROWN * max(min(tenths), 1e-12 * float(values[0] if len(values) else 0.0))
-
-
-def _last_tenths(values: FloatArray) -> tuple[float, float]:
-    """Medians of the last tenth of the rows and of the tenth before it."""
-    tenth = max(1, len(values) // 10)
-    last, before = values[-tenth:], values[-2 * tenth : -tenth]
-    return float(np.median(last)), float(np.median(before)) if before.size else float("inf")

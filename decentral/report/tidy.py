@@ -15,8 +15,10 @@ from decentral.report.at_budget import what_is_unrecorded
 from decentral.report.comparison import Comparison, Kind, compared, priced
 from decentral.report.escaping import for_spreadsheet
 from decentral.report.keys import varying
+from decentral.report.recorded import recorded_cause
 from decentral.report.runs import Run, flat, networks_of, other_versions, read_runs
 from decentral.report.targets import finite, spent, unknown_cost_notes
+from decentral.report.uneven import uneven
 
 __all__ = ["by_run", "frame_of", "results", "spent", "to_csv", "to_json"]
 
@@ -120,16 +122,18 @@ def to_csv(table: Mapping[str, Sequence[Any]]) -> str:
 def to_json(comparison: Comparison) -> dict[str, Any]:
     """Return the comparison with an entry for each run.
 
-    "remarks" has all notes as data. "uneven" and "notes" have the text of those on fairness and on what could mislead.
+    "remarks" has all notes as data. "uneven" has the settings in which the methods differ, and "notes" what could mislead.
     """
     table = by_run(comparison)
     content: dict[str, Any] = {"target": dict(comparison.to)}
     if comparison.budget:
         content["at"] = str(comparison.budget)
     content["rows"] = [dict(zip(table, row, strict=True)) for row in zip(*table.values(), strict=True)]
-    content["uneven"] = [note.text for note in comparison.notes_of(Kind.UNEVEN)]
-    content["notes"] = [f"{note.text}." for note in comparison.notes_of(Kind.CAUTION, Kind.ASIDE, Kind.DOUBT)]
-    broader_kinds = {Kind.MISS: Kind.OUTCOME, Kind.ASIDE: Kind.CAUTION}  # the values that programs know
+    content["uneven"] = uneven([row.group for row in comparison.rows], comparison.to)
+    content["uneven"] += [note.text for note in comparison.notes_of(Kind.UNEVEN)]
+    content["notes"] = [f"{note.text}." for note in comparison.notes if note.kind.is_caution]
+    # Programs know only the broader kinds.
+    broader_kinds = {Kind.MISS: Kind.OUTCOME, Kind.ASIDE: Kind.CAUTION, Kind.WARNING: Kind.CAUTION}
     content["remarks"] = [
         {
             "kind": broader_kinds.get(note.kind, note.kind).value,
@@ -144,8 +148,10 @@ def to_json(comparison: Comparison) -> dict[str, Any]:
 
 
 def _why(comparison: Comparison, run: Run, has_arrived: bool) -> str | None:
-    """Why a run fell short, the cause and remedy of a failure, and what else befell it. None if there is nothing to say."""
-    cause = f"the run {run.advice}" if run.advice else run.spoiled
+    """Why a run fell short, the recorded cause of a failure, and what else befell it. None if there is nothing to say."""
+    cause = run.spoiled
+    if recorded_cause(run) and not cause:
+        cause = f"the run {recorded_cause(run)}"
     shortfall = comparison.shortfall(run, has_arrived)
     events = [shortfall, *(note.finding for note in unknown_cost_notes([run], comparison.to))]
     if comparison.budget:  # `shortfall` covers only the main metrics.
