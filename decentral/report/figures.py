@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from decentral.errors import need
+from decentral.errors import listed, need
 from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
 from decentral.report.groups import Group, method_titles
 from decentral.report.modelled_time import in_words
@@ -51,6 +51,7 @@ MARKERS = "os^DvP><X"
 USUAL = ("LT-ADMM-CC", "LEAD", "NIDS", "D-PSGD", "CHOCO-SGD", "ATC tracking", "CEDAS", "COLD", "DPDC")
 """The methods whose colors are `COLORS`."""
 MANY = 36  # most labels in a legend; beyond that it names only the methods
+LEFT_OUT = 12  # most things that a caption names as left out
 AXES = {cost: COST_WORDS[cost] for cost in COSTS} | {"rounds": "rounds"}
 METRICS = {
     "grad_norm_sq": r"$\Vert\nabla F(\bar x)\Vert^2$",
@@ -210,6 +211,14 @@ def without_footnotes(figure: Figure, png: bytes) -> bytes:
             image.crop((0, 0, image.width, image.height - top)).save(out, format="png")
             return out.getvalue()
     return png
+
+
+def not_shown(names: Iterable[str]) -> str:
+    """Return a sentence for the end of a caption that names what a figure leaves out, or ""."""
+    distinct = list(dict.fromkeys(names))
+    if not distinct:
+        return ""
+    return f" Not shown: {listed(distinct, LEFT_OUT, '; ')}."
 
 
 def legend_rows(looks: Mapping[str, dict[str, Any]], width: float) -> int:
