@@ -10,7 +10,7 @@ import logging
 import math
 import sys
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
@@ -25,6 +25,7 @@ BYTE_UNITS = ("B", "kB", "MB", "GB", "TB")
 
 _listener: ContextVar[Listener | None] = ContextVar("listener", default=None)
 _muted: ContextVar[bool] = ContextVar("muted", default=False)
+_collections: ContextVar[tuple[list[str], ...]] = ContextVar("collections", default=())
 
 
 class Logger(logging.LoggerAdapter):  # type: ignore[type-arg]
@@ -42,9 +43,11 @@ class Logger(logging.LoggerAdapter):  # type: ignore[type-arg]
         self.stderr = stderr
 
     def log(self, level: int, msg: object, *args: Any, **kwargs: Any) -> None:
+        text, configured = str(msg) % args if args else str(msg), bool(logging.getLogger("decentral").handlers)
+        if level == logging.WARNING:
+            collect([text])
         if _muted.get():
             return
-        text, configured = str(msg) % args if args else str(msg), bool(logging.getLogger("decentral").handlers)
         listener = _listener.get() or (to_stderr if self.stderr else None)
         if listener is to_stderr and configured:
             listener = None
@@ -65,6 +68,23 @@ def listening(listener: Listener | None = None, mute: bool = False) -> Iterator[
     finally:
         _listener.reset(tokens[0])
         _muted.reset(tokens[1])
+
+
+@contextmanager
+def collecting_warnings() -> Iterator[list[str]]:
+    """Yield a list that receives the warnings of this thread, even muted ones. The listener gets them as usual."""
+    found: list[str] = []
+    token = _collections.set((*_collections.get(), found))
+    try:
+        yield found
+    finally:
+        _collections.reset(token)
+
+
+def collect(texts: Sequence[str]) -> None:
+    """Add warnings to the open lists of `collecting_warnings`, without showing them."""
+    for found in _collections.get():
+        found.extend(texts)
 
 
 def current_listener() -> Listener | None:

@@ -89,21 +89,20 @@ def demo(options: Namespace) -> int:
 
 
 def _print_result(folders: list[Path], plot: str) -> None:
-    """Print what was shown, the line on the plot, the table, and a few remarks. The report has all of them."""
-    from decentral.report.compare import print_comparison
-    from decentral.report.comparison import compared
-    from decentral.report.verdict import opening, scope
+    """Print the verdict, the line on the plot, the tables, and what the runs recorded."""
+    from decentral.report.compare import print_comparison, print_differences, standard_console
+    from decentral.report.comparison import Kind, compared
+    from decentral.report.verdict import opening
 
     comparison = compared(folders)
-    print(opening(comparison.rows, comparison.to) or comparison.verdict() or "No method reached a target.")
+    print(f"{opening(comparison.rows, comparison.to)} {comparison.verdict()}".strip() or "No method reached a target.")
     print(f"\n{plot}\n")
     print_comparison(comparison, columns=COLUMNS, remarks=False)
+    print_differences(comparison, standard_console())
     print("* variant of a published method; † reconstructed without its paper's full text")
-    if line := scope(comparison.runs):
-        print(line)
     for note in comparison.notes:
-        if note.kind.changes_verdict:
-            print(note.in_paper)
+        if note.kind not in (Kind.MARK, Kind.SETTING):
+            print(note.line)
 
 
 def _show_progress(text: str) -> None:

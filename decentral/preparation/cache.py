@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from decentral import problems
+from decentral import logs, problems
 from decentral.data import sparse
 from decentral.experiment import Experiment
 from decentral.experiment.assembly import has_free_intercept
@@ -25,14 +25,19 @@ class Cache(dict[str, Any]):
 
     Attributes:
         previous: The cache of the previous setting, until `inherit` has taken over what still applies.
+        warnings: What the making of each part has logged. Every run that uses the part records it.
     """
 
     def __init__(self, setting: str = "", problem: object = None, previous: Cache | None = None):
         self.setting, self.problem, self.previous = setting, problem, previous
+        self.warnings: dict[str, list[str]] = {}
 
     def once(self, name: str, make: Callable[[], T]) -> T:
-        if name not in self:
-            self[name] = make()
+        if name in self:
+            logs.collect(self.warnings.get(name, []))
+        else:
+            with logs.collecting_warnings() as self.warnings[name]:
+                self[name] = make()
         part: T = self[name]
         return part
 
@@ -58,6 +63,7 @@ class Cache(dict[str, Any]):
             if self["graph"][0] is previous["graph"][0]:  # the same graph
                 names.append("searches")
             self.update({name: previous[name] for name in names if name in previous})
+            self.warnings |= {name: previous.warnings[name] for name in names if name in previous.warnings}
 
 
 _last = Cache()

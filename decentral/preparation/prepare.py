@@ -203,7 +203,7 @@ def load_problem(
     if warning := binding_warning(kernels.threads, ranks, workers):
         log.warning(warning)
 
-    with host.single_threaded(), ExitStack() as cleanup:
+    with host.single_threaded(), logs.collecting_warnings() as logged, ExitStack() as cleanup:
         # The graph, and the method on it.
         graph, weights = cache.once("graph", lambda: _graph_and_weights(e, ranks, cache, stored))
         communication.log_graph_file(e, graph)
@@ -256,7 +256,7 @@ def load_problem(
         if not e.schedule.is_constant:
             setup.schedule = e.schedule
         facts = Facts(**ranks.share(lambda: constants | _facts(setup)))
-        return Loaded(e, ranks, setup, facts, sizes, cache, with_optimum, warnings)
+        return Loaded(e, ranks, setup, facts, sizes, cache, with_optimum, list(dict.fromkeys(warnings + logged)))
 
 
 @np.errstate(over="ignore", invalid="ignore")

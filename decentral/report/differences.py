@@ -43,7 +43,8 @@ PLAIN_VALUES = {
 """The keys that only some methods have, with the value at which they do nothing."""
 FREEDOMS = {"over-relaxation": "over-relaxation", "a longer dual step": "long dual step"}
 """The entries of `Run.freedoms` that no single key shows, with their names in the table."""
-NOT_COMPARED = ("algorithm.name", "algorithm.label", "algorithm.file", *SIZES)
+NOT_COMPARED = ("algorithm.name", "algorithm.label", "algorithm.file", "algorithm.form", "published", *SIZES)
+"""The names, the marks or the column of the compressor show these."""
 
 
 @dataclass(frozen=True)

@@ -7,6 +7,7 @@ from typing import Any
 
 from decentral.errors import ConfigError
 from decentral.experiment import load
+from decentral.experiment.parsing import written_table
 from decentral.report.groups import groups
 from decentral.report.runs import LISTED, Run
 
@@ -24,7 +25,7 @@ def study_of(runs: Sequence[Run], overrides: Sequence[str] = ()) -> dict[str, An
         file = group.runs[0].folder / "config.toml"
         if not file.is_file():
             raise ConfigError(f"{file} is missing, so this run cannot be tuned: give the other runs")
-        table = load(file, overrides).table()
+        table = written_table(load(file, overrides))
         cases.append({key: value for key, value in table.items() if key not in ("name", "out", "seed")})
     name, out = runs[0].name, runs[0].folder.parent
     if (out / LISTED).is_file():
