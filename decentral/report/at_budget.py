@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -19,12 +20,13 @@ from decentral.report.budget import END, FAILED, RECENT, Budget
 from decentral.report.columns import Cell, Column, Spread
 from decentral.report.groups import groups, listed
 from decentral.report.note import Kind, Note
+from decentral.report.order import Bounds, standing
 from decentral.report.rows import SORTS, Row, quartiles, with_ratios
 from decentral.report.runs import COSTS, Run, cost_named
 from decentral.report.targets import check_recorded, costs_in, finite
 from decentral.report.tuned import how_tuned
-from decentral.report.unlearned import with_warning
 from decentral.report.unrecorded import how_to_record
+from decentral.report.verdict import by_setting, lead_in, share_of_settings
 
 PREFERRED = ("test_error", "test_loss", "gap", "loss", "grad_norm_sq")
 """The built-in metrics that come first in a table, after those of the user."""
@@ -118,7 +120,9 @@ def _metric_column(rows: Sequence[Row], budget: Budget, metric: str, priority: i
     runs = [run for row in rows for run in row.group.runs]
     # A run that stops at a level of the metric shows only by how much its last round overshot.
     if not any(_stopped_at_target(run, budget) and metric in (run.run_record.target or {}) for run in runs):
-        cells = _with_winners(rows, cells, runs[0].sign(metric))
+        cells = _with_winners(
+            rows, [_with_bounds(row, cell, budget, metric) for row, cell in zip(rows, cells, strict=True)]
+        )
     key = metric
     if metric in (*COSTS, "ratio", "best"):
         key = f"metric.{metric}"
@@ -126,21 +130,25 @@ def _metric_column(rows: Sequence[Row], budget: Budget, metric: str, priority: i
     return Column(key, metric, metric, priority, cells, of_run, keeps_quartiles=True, metric=metric)
 
 
-def _with_winners(rows: Sequence[Row], cells: Sequence[Cell], sign: int) -> list[Cell]:
-    """Mark the best cell of each setting that can be ranked, and those that print the same."""
+def _with_bounds(row: Row, cell: Cell, budget: Budget, metric: str) -> Cell:
+    """Return the cell with the bounds by which it is ranked. Values that print the same tie, and a divergence is last."""
+    if row.refused:
+        return cell
+    if cell.value is not None:
+        value = row.group.middle.sign(metric) * float(cell.text.replace(",", ""))
+        return replace(cell, bounds=Bounds(value, value))
+    if any(run.status == "diverged" and budget.row_of(run) is None for run in row.group.runs):
+        return replace(cell, bounds=Bounds(math.inf, math.inf))
+    return replace(cell, bounds=Bounds(-math.inf, math.inf))
+
+
+def _with_winners(rows: Sequence[Row], cells: Sequence[Cell]) -> list[Cell]:
+    """Mark the best cells of each setting that has several."""
     marked = []
     for _, (*place,) in itertools.groupby(zip(rows, cells, strict=True), lambda pair: pair[0].group.place):
-        ranked = sorted((sign * cell.value, cell.text) for _, cell in place if cell.value is not None)
-        is_open = any(cell.value is None and not _has_failed(row) for row, cell in place)
-        best = None
-        if ranked and len(place) > 1 and not is_open:
-            best = ranked[0][1]
-        marked += [replace(cell, is_best=cell.text == best) for _, cell in place]
+        best = standing({row.group.label: cell.bounds for row, cell in place if cell.bounds}, tie=0).best
+        marked += [replace(cell, is_best=len(place) > 1 and row.group.label in best) for row, cell in place]
     return marked
-
-
-def _has_failed(row: Row) -> bool:
-    return any(run.status in FAILED and not spent for run, spent in zip(row.group.runs, row.costs, strict=True))
 
 
 def _metric_cell(row: Row, spread: Spread) -> Cell:
@@ -283,19 +291,16 @@ def _ending(run: Run) -> str:
 
 
 def verdict_at(rows: Sequence[Row], column: Column, budget: Budget) -> str:
-    """Return a sentence such as "LEAD has the lowest test_loss at the end", or "" if some rows cannot be ranked."""
-    for row, cell in zip(rows, column.cells, strict=True):
-        if cell.value is None and not _has_failed(row):
-            return ""
-    wins = Counter(row.group.label for row, cell in zip(rows, column.cells, strict=True) if cell.is_best)
-    if not wins:
+    """Return a sentence such as "LEAD has the lowest test_loss at the end", or "" if no setting has a winner."""
+    contests = by_setting(rows, [cell.bounds for cell in column.cells])
+    lead = lead_in([standing(contest, tie=0) for contest in contests])
+    if not lead.wins:
         return ""
-    most = max(wins.values())
-    leaders = sorted(label for label, count in wins.items() if count == most)
-    verb = "have" if leaders[1:] else "has"
-    extreme = "highest" if column.metric in rows[0].group.middle.maximize else "lowest"
-    sentence = f"{listed(leaders)} {verb} the {extreme} {column.metric} {budget.in_words}"
-    settings = len({row.group.where for row in rows})
-    if settings > 1:
-        sentence += f" in {most} of {settings} settings"
-    return with_warning(f"{sentence}.", rows)
+    verb, extreme = "has", "lowest"
+    if len(lead.names) > 1:
+        verb = "have"
+    if column.metric in rows[0].group.middle.maximize:
+        extreme = "highest"
+    return (
+        f"{listed(lead.names)} {verb} the {extreme} {column.metric} {budget.in_words}{share_of_settings(lead, rows)}."
+    )

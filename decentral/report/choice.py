@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -13,7 +14,7 @@ from decentral.report.groups import Group
 from decentral.report.rows import Row, without_costs
 from decentral.report.runs import COST_WORDS, Networks, Run, cost_named
 from decentral.report.targets import check_recorded, finite, shared_target, with_accuracy
-from decentral.report.verdict import in_the_verdict
+from decentral.report.verdict import ranked_costs
 
 SCALES = ("linear", "log")
 
@@ -77,8 +78,30 @@ def compared_for_figures(
 def shown_rows(comparison: Comparison) -> list[Row]:
     """Return the rows that figures show. At a budget their curves end there, and their labels have no counts."""
     if comparison.budget is None:
-        return in_the_verdict(comparison.rows)
+        return at_their_best(comparison.rows)
     return [replace(row, group=_up_to(comparison.budget, row.group)) for row in without_costs(comparison.rows)]
+
+
+def at_their_best(rows: Sequence[Row]) -> list[Row]:
+    """If several methods were tuned, leave out each row that its counterpart with or without tuning beats."""
+    tuned_methods = {row.group.method for row in rows if row.group.is_tuned}
+    if len(tuned_methods) < 2:
+        return list(rows)
+    costs = ranked_costs(rows)
+    return [row for row in rows if not any(_replaces(other, row, costs) for other in rows)]
+
+
+def _replaces(other: Row, row: Row, costs: Sequence[str]) -> bool:
+    """Whether `other` is the row's counterpart with or without tuning, reaches the target, and needs no more of any cost."""
+    is_alike = (other.group.method, other.group.where) == (row.group.method, row.group.where)
+    if not is_alike or other.group.is_tuned == row.group.is_tuned or other.reached < len(other.costs):
+        return False
+    if set(other.group.seeds) != set(row.group.seeds):
+        return False
+    medians = [(other.median(cost) or math.inf, row.median(cost) or math.inf) for cost in costs]
+    if all(theirs == own for theirs, own in medians):
+        return other.group.is_tuned
+    return all(theirs <= own for theirs, own in medians)
 
 
 def _up_to(budget: Budget, group: Group) -> Group:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -11,7 +12,8 @@ from typing import Any
 import numpy as np
 
 from decentral.logs import byte_text, number, short_number
-from decentral.report.rows import Row, marked_best
+from decentral.report.order import Bounds
+from decentral.report.rows import Row, is_timed, marked_best
 from decentral.report.runs import Networks, Run, cost_in_words
 from decentral.report.targets import best_value, spent
 
@@ -37,15 +39,17 @@ class Cell:
 
     Attributes:
         value: The median over the runs, or None.
-        text: That value as the views print it.
+        text: That value as the views print it. Without one, it may be a lower bound such as "> 15.2 kB".
         quartiles: The range of the quartiles as text, or "" if the runs agree.
         is_best: Whether the row wins in its setting.
+        bounds: What the runs show about the result, by which it is ranked. None if the row does not compete.
     """
 
     value: float | None
     text: str
     quartiles: str = ""
     is_best: bool = False
+    bounds: Bounds | None = None
 
 
 @dataclass(frozen=True)
@@ -78,14 +82,14 @@ def columns_to(rows: Sequence[Row], to: Mapping[str, float], networks: Networks)
     costs_of = cache(lambda run: spent(run, to))
 
     def cost(key: str, priority: int) -> Column:
-        cells = [replace(cost_cell(row, key, row.spread[key]), is_best=marked_best(rows, row, key)) for row in rows]
+        cells = [replace(_cell_to_target(row, key), is_best=marked_best(rows, row, key)) for row in rows]
         return cost_column(key, priority, cells, costs_of, networks)
 
     best_priority = TERMINAL
     if any(not row.reached and not row.refused for row in rows):
         best_priority = IMPORTANT
     times = [cost("modelled", TERMINAL)]
-    if all(networks):
+    if all(networks) or is_timed(run for row in rows for run in row.group.runs):
         times = [cost("modelled", ESSENTIAL), ratio_column(rows, TERMINAL, "modelled")]
     return [
         replace(cost("rounds", MAIN), keeps_quartiles=True),
@@ -97,6 +101,25 @@ def columns_to(rows: Sequence[Row], to: Mapping[str, float], networks: Networks)
         cost("seconds", SPARER),
         best_column(rows, best_priority, lambda run: best_value(run, next(iter(to)))),
     ]
+
+
+def _cell_to_target(row: Row, cost: str) -> Cell:
+    """Return the median cost to reach the target, or a bound on it if the median depends on runs that were cut off."""
+    bounds = row.bounds(cost)
+    cell = replace(cost_cell(row, cost, row.spread[cost]), bounds=bounds)
+    if bounds is None or row.has_unknown_costs:
+        return cell
+    if not bounds.has_value and 0 < bounds.low < math.inf:
+        return replace(cell, text=f"> {_cost_text(cost, bounds.low)}")
+    if bounds.has_value and bounds.low < bounds.high and row.reached < len(row.costs):
+        return replace(cell, text=f"≤ {cell.text}")
+    return cell
+
+
+def _cost_text(cost: str, amount: float) -> str:
+    if cost.startswith("bytes"):
+        return byte_text(amount)
+    return number(amount)
 
 
 def cost_column(key: str, priority: int, cells: Sequence[Cell], costs_of: CostsOf, networks: Networks) -> Column:
@@ -113,10 +136,9 @@ def cost_cell(row: Row, cost: str, spread: Spread) -> Cell:
         high = np.inf
     if low is None:
         low = median
+    text, quartiles = _cost_text(cost, median), f"{short_number(low)}–{short_number(high)}"
     if cost.startswith("bytes"):
-        text, quartiles = byte_text(median), byte_text(low, high, like=median)
-    else:
-        text, quartiles = number(median), f"{short_number(low)}–{short_number(high)}"
+        quartiles = byte_text(low, high, like=median)
     if low == high:
         return Cell(median, text)
     return Cell(median, text, quartiles)

@@ -12,16 +12,15 @@ import numpy as np
 from decentral.errors import ConfigError, need, unknown
 from decentral.experiment import marks
 from decentral.report import cost_plots
-from decentral.report.choice import caption_notes, compared_for_figures
+from decentral.report.choice import at_their_best, compared_for_figures
 from decentral.report.comparison import Comparison, priced
 from decentral.report.escaping import as_typeset, for_matplotlib, from_matplotlib, wrapped
-from decentral.report.figures import PAGE, Picture, add_footnotes, blank, cost_label, metric_label, styled, words_above
+from decentral.report.figures import PAGE, Picture, blank, cost_label, metric_label, not_shown, styled, words_above
 from decentral.report.groups import SETTING, medians
-from decentral.report.order import Certainty, lead_by_setting, orders_at, orders_to
-from decentral.report.rows import DIVERGED, OWN_TARGET, Row
+from decentral.report.rows import DIVERGED, Row
 from decentral.report.runs import COSTS, Source, cost_in_words, cost_named, networks_of
 from decentral.report.targets import finite
-from decentral.report.verdict import in_the_verdict
+from decentral.report.verdict import ranked_costs
 from decentral.report.wording import aim_in_words, metric_as_subject
 
 if TYPE_CHECKING:
@@ -33,7 +32,6 @@ LETTER = 0.057  # inches, at 7 pt
 NOT_RUN = "not run"
 MISS_COLORS = {DIVERGED: "#f0a58f", NOT_RUN: "white"}
 """The background of a cell without a number. Any other such cell is gray."""
-FRAME_KEYS = {Certainty.UNTUNED: "Dashed: may change with tuning.", Certainty.UNKNOWN: "No frame: cannot be ranked."}
 TICKS = (1, 1.5, 2, 3, 5, 10, 20, 30)
 WORST_RATIO = 30.0  # the darkest color; one outlier must not make all other cells look alike
 
@@ -47,8 +45,6 @@ class Cell:
     ratio: float = np.nan
     """How many times worse it is than the best of its graph."""
     wins: bool = False
-    certainty: Certainty = Certainty.ESTABLISHED
-    """How well the runs show which method is the best of its graph."""
 
 
 def heat_map(
@@ -65,17 +61,18 @@ def heat_map(
 ) -> Figure:
     """Draw methods against graphs, with the cost in each cell and a frame around the best method of each graph.
 
-    Costs within 5 % of the best are framed too. A frame is dashed if the lead may come from automatic step sizes, and
-    there is none if the methods cannot be ranked. The color is the ratio to the best. `network` and `t_g` are those of `results`.
+    Costs within 5 % of the best are framed too. A run that missed the target shows what it had spent, as in "> 15.2 kB".
+    No cell is framed if such a run may still need the least. The color is the ratio to the least cost that was reached.
+    `network` and `t_g` are those of `results`.
     At a budget, without a target, or if no method reached it, a cell has the value of a metric, as in `decentral compare --at`.
 
     Args:
         runs: Folders or glob patterns, or results of `decentral.run` or `read_runs`.
-        cost: The cost to reach the target, such as "rounds". By default it is the seconds on a network, or else the bytes.
+        cost: The cost to reach the target, such as "rounds". By default it is the time if that was described, or else the bytes.
         to: The target. By default it is that of the runs.
         metric: A recorded metric whose value replaces the cost.
-        footnotes: Whether the figure has notes below it.
-        width: The width in inches of a figure for a paper, whose title is short. By default the width follows the methods.
+        footnotes: Has no effect. The notes belong to the caption.
+        width: The width in inches of a figure for a paper. By default the width follows the methods.
         at: A budget in place of the target, such as "end" or "rounds=500".
 
     Raises:
@@ -91,15 +88,15 @@ def heat_map(
         comparison = compared_for_figures(runs, to, at)
     if not compares_graphs(comparison.rows):
         raise ConfigError("a heat map needs several methods on the same graphs: vary algorithm.name and graph")
-    return picture(comparison, cost, footnotes, width).figure
+    return picture(comparison, cost, width).figure
 
 
-def picture(comparison: Comparison, cost: str = "", footnotes: bool = True, width: float | None = None) -> Picture:
+def picture(comparison: Comparison, cost: str = "", width: float | None = None, footnotes: bool = False) -> Picture:
     """Draw the heat map of a comparison. The arguments are those of `heat_map`."""
     rows, networks = comparison.rows, networks_of(comparison.runs)
-    cost = cost or ("modelled" if all(networks) else "bytes_per_agent")
+    cost = cost or ranked_costs(rows)[0]
     if comparison.to:
-        rows = in_the_verdict(rows)
+        rows = at_their_best(rows)
     if comparison.to and all(row.median(cost) is None for row in rows):
         recorded = [metric for metric in comparison.to if any(finite(run, metric).size for run in comparison.runs)]
         comparison = compared_for_figures(comparison.runs, None, "end", recorded)
@@ -113,26 +110,33 @@ def picture(comparison: Comparison, cost: str = "", footnotes: bool = True, widt
     grid = [[cells.get((place, label), Cell(NOT_RUN)) for label in labels] for place in places]
     aim = aim_in_words(comparison)
     subject, in_caption = cost_label(cost, (row.group for row in rows)), cost_in_words(cost, networks).capitalize()
+    if comparison.to:
+        subject += f" {cost_plots.aim(rows, comparison.to)}"
     if comparison.budget:
         metric = comparison.metrics[0]
         grid = [_with_ratios(line, is_maximized=metric in comparison.runs[0].maximize) for line in grid]
         subject, in_caption = f"{metric_label(metric)} {aim}", metric_as_subject(metric)
     figure = _figure(grid, labels, places, width)
-    inches = figure.get_figwidth()
-    if width is None:
-        subject = _title(subject, rows, comparison.to, inches)
-    figure.suptitle(subject + cost_plots.not_shown(left_out, inches), fontsize=7)
-    if footnotes:
-        add_footnotes(figure, caption_notes(comparison))
-    key = "The best of each row is framed, and colors compare within a row."
-    key += "".join(f" {line}" for line in _frame_keys(grid))
-    return Picture("heatmap", figure, f"{in_caption} {aim}, by method and graph. {key}")
+    figure.suptitle(subject, fontsize=7)
+    caption = [f"{in_caption} {aim}, by method and graph.", *_key(rows, grid, comparison.to)]
+    return Picture("heatmap", figure, " ".join(caption) + not_shown(left_out))
 
 
-def _frame_keys(grid: Sequence[Sequence[Cell]]) -> list[str]:
-    """Return the sentences that explain dashed and missing frames, if the map has any."""
-    shown = {cell.certainty for line in grid for cell in line}
-    return [sentence for certainty, sentence in FRAME_KEYS.items() if certainty in shown]
+def _key(rows: Sequence[Row], grid: Sequence[Sequence[Cell]], to: Mapping[str, float]) -> list[str]:
+    """Return the sentences of the caption that explain the cells."""
+    sentences = ["The best of each row is framed, and colors compare within a row."]
+    if not all(any(cell.wins for cell in line) for line in grid):
+        sentences.append("In a row without a frame, the runs do not decide.")
+    if any(cell.text.startswith(">") for line in grid for cell in line):
+        sentences.append("A lower bound is what a run had spent when it ended short of the target.")
+    if repeated := medians([len(row.costs) for row in rows]):
+        sentences.append(f"Cells are {repeated}.")
+    if any(row.count for row in rows):
+        counted = "got that far"
+        if to:
+            counted = "reached the target"
+        sentences.append(f"(k/n): k of n runs {counted}.")
+    return sentences
 
 
 def _figure(
@@ -152,7 +156,7 @@ def _figure(
     texts = [*names, *(cell.text for line in grid for cell in line)]
     row_height = 0.09 + 0.11 * max(len(text.splitlines()) for text in texts)
     with styled():
-        figure = blank(inches, (0.85 if width else 1.35) + top + row_height * len(places))
+        figure = blank(inches, 0.85 + top + row_height * len(places))
         panel = figure.add_subplot()
         _paint(panel, grid)
         panel.set_xticks(range(len(labels)), map(for_matplotlib, headings), rotation=90 if is_slanted else 0)
@@ -179,20 +183,15 @@ def _cells(comparison: Comparison, rows: Sequence[Row], cost: str) -> dict[tuple
     column = next(column for column in comparison.columns if column.key == cost or not comparison.to)
     in_table = {row.group: cell for row, cell in zip(comparison.rows, column.cells, strict=True)}
     as_published = {row.group.label for row in rows if not row.group.middle.variant and not row.refused}
-    if comparison.budget:
-        leads = lead_by_setting(orders_at(comparison.rows, column, comparison.budget))
-    else:
-        leads = lead_by_setting(orders_to(rows, comparison.to, cost))
     cells = {}
     for row in rows:
         given = in_table[row.group]
         text = given.text
-        if given.value is None:
+        if given.value is None and not text.startswith(">"):
             text = row.miss
         cell = Cell(f"{text} {row.count}".rstrip(), given.value, wins=given.is_best)
         if comparison.to:
             cell = replace(cell, ratio=row.ratios.get(cost, np.nan), wins=row.wins(cost))
-        cell = replace(cell, certainty=leads.get(row.group.where, Certainty.ESTABLISHED))
         if cell.value is not None and row.group.middle.variant and row.group.label in as_published:
             cell = replace(cell, text=cell.text + marks.SYMBOLS[marks.VARIANT])
         cells[row.group.where, row.group.label] = cell
@@ -230,12 +229,9 @@ def _paint(panel: Axes, grid: Sequence[Sequence[Cell]]) -> None:
             if ratio > top**0.55:
                 font["color"] = "white"
         panel.add_patch(rectangle((x - 0.5, y - 0.5), 1, 1, facecolor=color, edgecolor="white", linewidth=1))
-        if cell.wins and cell.certainty is not Certainty.UNKNOWN:
+        if cell.wins:
             font["fontweight"] = "bold"
-            frame = rectangle((x - 0.48, y - 0.44), 0.96, 0.88, fill=False, linewidth=0.9, zorder=2)
-            if cell.certainty is Certainty.UNTUNED:
-                frame.set_linestyle("dashed")
-            panel.add_patch(frame)
+            panel.add_patch(rectangle((x - 0.48, y - 0.44), 0.96, 0.88, fill=False, linewidth=0.9, zorder=2))
         panel.text(x, y, cell.text, ha="center", va="center_baseline", **font)
     panel.set(xlim=(-0.5, len(grid[0]) - 0.5), ylim=(len(grid) - 0.5, -0.5), frame_on=False)
     panel.grid(visible=False)
@@ -247,17 +243,4 @@ def _paint(panel: Axes, grid: Sequence[Sequence[Cell]]) -> None:
         texts[-1] = f"≥ {texts[-1]}"
     bar.set_ticks(ticks, labels=texts)
     bar.minorticks_off()
-    bar.set_label("\n".join(["times worse than the best of the row (framed)", *_frame_keys(grid)]), fontsize=7)
-
-
-def _title(subject: str, rows: Sequence[Row], to: Mapping[str, float], width: float) -> str:
-    counted = "got that far"
-    if to:
-        subject += f" {cost_plots.aim(rows, to)}"
-        counted = "reached the target"
-    if any(row.miss == OWN_TARGET and not row.reached for row in rows):
-        subject += f"; {OWN_TARGET}: the runs stopped at their own target"
-    seeds = "one run each"
-    if repeated := medians([len(row.costs) for row in rows]):
-        seeds = f"{repeated}; (k/n): k of n runs {counted}"
-    return f"{subject}\n{seeds}{cost_plots.setting_lines(rows, width)}"
+    bar.set_label("times worse than the best value of the row", fontsize=7)

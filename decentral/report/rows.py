@@ -6,6 +6,7 @@ The terminal, LaTeX, the page and the figures all read these rows, and aggregate
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -15,14 +16,14 @@ import numpy as np
 
 from decentral.errors import ConfigError, unknown
 from decentral.report.groups import Group, groups
+from decentral.report.modelled_time import DEFAULT_T_C, DEFAULT_T_G
+from decentral.report.order import Bounds, standing
 from decentral.report.runs import COSTS, Run, Source, as_runs, cost_named, networks_of
-from decentral.report.targets import chosen, finite, least_spent, median_best, spent
+from decentral.report.targets import chosen, costs_in, finite, least_spent, median_best, spent
 from decentral.report.unrecorded import has_only_start
 
 SORTS = (*COSTS, "bytes", "measured", "best", "study")
 MORE = 1e200  # stands for the cost of a run that did not reach the target: more than that of any other
-TIE = 0.05
-"""The relative difference below which two costs count as equal."""
 DIVERGED, NOT_REACHED, OWN_TARGET = "diverged", "not reached", "own target"
 
 
@@ -40,7 +41,9 @@ class Row:
         ratios: For each cost, the median divided by the smallest median among the rows with the same `Group.place`.
             A cost is missing if the row has no median of it, or that median is 0, or the times are of several networks.
             All are missing if a row of that place `has_unknown_costs`, since it may be the cheapest.
-        least_costs: For each run, the lowest costs that it may have had, if the target was checked only in some rounds.
+        least_costs: For each run, the lowest costs that it may need. They are below `costs` if the target was checked
+            only in some rounds. For a run that missed the target, they are what it had spent.
+        won: The costs in which the row is sure to be the cheapest of its place, or to tie with the cheapest.
     """
 
     group: Group
@@ -50,10 +53,11 @@ class Row:
     metrics: tuple[str, ...] = ()
     ratios: dict[str, float] = field(default_factory=dict)
     least_costs: Mapping[Run, dict[str, Any]] = field(default_factory=dict)
+    won: frozenset[str] = frozenset()
 
     def wins(self, cost: str) -> bool:
-        """Return whether this row is the cheapest in its setting, or ties with the cheapest."""
-        return self.ratios.get(cost, np.inf) < 1 + TIE
+        """Return whether this row is sure to be the cheapest in its setting, or to tie with the cheapest."""
+        return cost in self.won
 
     @property
     def best_is_largest(self) -> bool:
@@ -108,25 +112,50 @@ class Row:
         pairs = zip(self.group.runs, self.costs, strict=True)
         return [(run, spent) for run, spent in pairs if spent or run.has_outcome]
 
+    @property
+    def _started(self) -> list[tuple[Run, dict[str, Any]]]:
+        return [(run, spent) for run, spent in zip(self.group.runs, self.costs, strict=True) if not run.refused]
+
     @cached_property
     def spread(self) -> dict[str, tuple[float | None, ...]]:
-        """The first quartile, median and third quartile of each cost over the runs in `told`.
+        """The first quartile, median and third quartile of each cost. All are None if the row `has_unknown_costs`.
 
-        A run that missed the target counts as more costly than any other. A quartile that depends on such a run is None.
+        A run that has not reached the target counts as more costly than any other. A quartile that depends on one is None.
         """
-        return {cost: quartiles(spent.get(cost) if spent else MORE for _, spent in self.told) for cost in COSTS}
+        if self.has_unknown_costs:
+            return dict.fromkeys(COSTS, (None, None, None))
+        return {cost: quartiles(spent.get(cost) if spent else MORE for _, spent in self._started) for cost in COSTS}
 
     def median(self, cost: str) -> float | None:
         """Return the median of a cost in `spread`."""
         return self.spread[cost][1]
 
-    def uncertainty(self, cost: str) -> float:
-        """Return the factor by which the `median` may be too high. It is 1 if the target was checked in every round."""
-        _, least, _ = quartiles(self.least_costs.get(run, spent).get(cost, MORE) for run, spent in self.told)
-        median = self.median(cost)
-        if not (least and median):
-            return 1.0
-        return median / least
+    def lower_bound(self, cost: str) -> float:
+        """Return the least that the median of a cost can be once all runs have reached the target.
+
+        It is 0 if nothing is known, and infinite if at least half of the runs diverged.
+        """
+        lowest = []
+        for run, costs in self._started:
+            if run.status == "diverged" and not costs:
+                lowest.append(math.inf)
+            else:
+                lowest.append(self.least_costs.get(run, costs).get(cost) or 0.0)
+        return float(np.median(lowest or [0.0]))
+
+    def bounds(self, cost: str) -> Bounds | None:
+        """Return what the runs show about the median of a cost.
+
+        Return None for a row that does not compete: it was refused, or it spends nothing, as one agent sends no bytes.
+        """
+        low, high = self.lower_bound(cost), self.median(cost)
+        if self.refused or high == 0:
+            return None
+        if high is not None:
+            return Bounds(low, high)
+        if low == 0 and self.lower_bound("rounds") > 0:
+            return None
+        return Bounds(low, math.inf)
 
     def final_values(self, metric: str) -> list[float]:
         """Return the last value of a metric in each run that has one. It is infinitely bad after a divergence or a crash.
@@ -145,15 +174,19 @@ class Row:
         return values
 
 
-def is_unresolved(ratio: float, uncertainty: float, other_uncertainty: float) -> bool:
-    """Whether the traces show neither a tie nor an order, for a cost that is `ratio` times another.
+def is_timed(runs: Iterable[Run]) -> bool:
+    """Whether the user has described time, by a network or by t_g and t_c, and in one unit for all runs."""
+    runs = [run for run in runs if run.rows]
+    networks = networks_of(runs)
+    if any(networks):
+        return len(networks) == 1
+    return bool(runs) and all(map(_has_own_times, runs))
 
-    The other arguments are the `Row.uncertainty` of each.
-    """
-    is_coarse = max(uncertainty, other_uncertainty) > 1 + TIE
-    is_higher = ratio / uncertainty >= 1 + TIE
-    is_lower = ratio * other_uncertainty <= 1 / (1 + TIE)
-    return is_coarse and not is_higher and not is_lower
+
+def _has_own_times(run: Run) -> bool:
+    cost = run.run_record.cost
+    is_default = cost.t_g in (None, DEFAULT_T_G) and cost.t_c in (None, DEFAULT_T_C) and not cost.t_server
+    return cost.per_agent or not is_default
 
 
 def quartiles(values: Iterable[float | None]) -> tuple[float | None, ...]:
@@ -187,7 +220,7 @@ def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None
     rows = []
     for group in groups(runs):
         spendings = tuple(spent(run, target) for run in group.runs)
-        least = {run: least_spent(run, target) for run in group.runs}
+        least = {run: least_spent(run, target) or _spent_in_vain(run, target) for run in group.runs}
         rows.append(Row(group, spendings, median_best(group.runs, metric), metrics=tuple(target), least_costs=least))
 
     def order(row: Row) -> tuple[bool, float, float]:
@@ -198,25 +231,47 @@ def table(runs: Source | Iterable[Source], to: Mapping[str, float] | None = None
         return needed is None, best if value is None else value, best
 
     places = [sorted(place, key=order) for _, place in itertools.groupby(rows, lambda row: row.group.place)]
-    if cost == "modelled" and all(networks_of(runs)):
+    if cost == "modelled" and is_timed(runs):
         places.sort(key=lambda place: order(place[0]))
     return with_ratios([row for place in places for row in place])
 
 
+def _spent_in_vain(run: Run, target: Mapping[str, float]) -> dict[str, Any]:
+    """Return the costs of a run up to the last round that is known to miss the target, or {} if there is none."""
+    misses = np.zeros(run.rows, dtype=bool)
+    for metric, level in target.items():
+        if metric in run.trace:
+            misses |= run.sign(metric) * (run.trace[metric] - level) > 0
+    if not misses.any():
+        return {}
+    return costs_in(run, int(np.flatnonzero(misses)[-1]))
+
+
 def with_ratios(rows: Sequence[Row]) -> list[Row]:
-    """Return the rows with their `ratios` among each other. A row that spent nothing, such as one agent alone, cannot win."""
-    least: dict[tuple[str, str], float] = {}
-    for row, cost in itertools.product(rows, COSTS):
-        if median := row.median(cost):
-            least[row.group.where, cost] = min(median, least.get((row.group.where, cost), median))
-    found, networks = [], networks_of(run for row in rows for run in row.group.runs)
-    ranked = [cost for cost in COSTS if cost != "modelled" or len(networks) == 1]
-    undecided = {row.group.where for row in rows if row.has_unknown_costs}
+    """Return the rows with their `ratios` among each other, and the costs that each has `won`."""
+    costs = list(COSTS)
+    if len(networks_of(run for row in rows for run in row.group.runs)) > 1:
+        costs.remove("modelled")
+    places: dict[str, list[Row]] = {}
     for row in rows:
-        ratios = {cost: median / least[row.group.where, cost] for cost in ranked if (median := row.median(cost))}
-        if row.group.where in undecided:
+        places.setdefault(row.group.where, []).append(row)
+    ranked = {row.group: row for place in places.values() for row in _ranked(place, costs)}
+    return [ranked[row.group] for row in rows]
+
+
+def _ranked(place: Sequence[Row], costs: Sequence[str]) -> list[Row]:
+    least, winners = {}, {}
+    for cost in costs:
+        results = {row.group.label: bounds for row in place if (bounds := row.bounds(cost))}
+        least[cost] = min((bounds.high for bounds in results.values()), default=math.inf)
+        winners[cost] = standing(results).best
+    found = []
+    for row in place:
+        ratios = {cost: median / least[cost] for cost in costs if (median := row.median(cost))}
+        if any(other.has_unknown_costs for other in place):
             ratios = {}
-        found.append(replace(row, ratios=ratios, ratio=ratios.get("bytes_per_agent")))
+        won = frozenset(cost for cost in costs if row.group.label in winners[cost])
+        found.append(replace(row, ratios=ratios, ratio=ratios.get("bytes_per_agent"), won=won))
     return found
 
 
@@ -227,4 +282,4 @@ def marked_best(rows: Sequence[Row], row: Row, cost: str) -> bool:
 
 def without_costs(rows: Sequence[Row]) -> list[Row]:
     """The rows for figures without a target, whose labels and notes must not speak of reaching one."""
-    return [replace(row, costs=tuple({} for _ in row.costs), ratios={}) for row in rows]
+    return [replace(row, costs=tuple({} for _ in row.costs), ratios={}, won=frozenset()) for row in rows]

@@ -49,7 +49,7 @@ def mixed():
 
 def test_cells_have_costs_and_tell_the_misses_apart(mixed):
     figure = heat_map(mixed, "rounds", to=TO)
-    assert cells(figure) == [["40", "[20]", "diverged"], ["[400]", "not reached", "not run"], ["400", "[200]", "[200]"]]
+    assert cells(figure) == [["40", "[20]", "diverged"], ["[400]", "> 500", "not run"], ["400", "[200]", "[200]"]]
     colors = [patch.get_facecolor() for patch in figure.axes[0].patches if patch.get_fill()]
     assert colors[0] == colors[6] and colors[1] == colors[3]  # the same ratio to the best of the row
     assert len({colors[k] for k in (0, 1, 2, 4, 5)}) == 5
