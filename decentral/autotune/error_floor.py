@@ -104,9 +104,8 @@ def _drift(search: Search, scale: float, horizon: int) -> list[Point]:
     """Run a trial from the optimum until its error levels off."""
     trace: list[Point] = []
     for point in search.trials.run(search.tuned(scale, search.factors), horizon, start=search.trials.optimum):
-        rising = not trace or point.error >= trace[-1].error
         trace.append(point)
-        if flat(trace, 1.15 if rising else 1.01):
+        if flat(trace):
             break
     return trace
 

@@ -9,6 +9,8 @@ from typing import NamedTuple
 import numpy as np
 
 from decentral.autotune.constants import GROWTH, WARM_UP
+from decentral.metrics import trend
+from decentral.metrics.trend import Trend
 from decentral.state import Array
 
 
@@ -87,8 +89,11 @@ def grows(trace: list[Point]) -> bool:
     return not last.error + last.disagreement < GROWTH * max(1e-20, *before)
 
 
-def flat(trace: list[Point], within: float = 1.05) -> bool:
-    """Return whether the error has left its initial value and varied by less than a factor `within` in the second half."""
-    errors = [point.error for point in trace if 2 * point.k >= trace[-1].k]
-    moved = not 0.5 * trace[0].error < errors[-1] < 2 * trace[0].error
-    return trace[-1].k >= WARM_UP and moved and len(errors) > 1 and max(errors) < within * min(errors)
+def flat(trace: list[Point]) -> bool:
+    """Return whether the error has left its initial value, and has then levelled off. Its first quarter does not count."""
+    last = trace[-1]
+    if last.k < WARM_UP or 0.5 * trace[0].error < last.error < 2 * trace[0].error:
+        return False
+    later = [point for point in trace if 4 * point.k >= last.k]
+    found = trend.read([point.k for point in later], [point.error for point in later])
+    return found in (Trend.FLOOR, Trend.CREEPS)

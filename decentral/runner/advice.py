@@ -33,6 +33,8 @@ log = logs.Logger(__name__)
 SECONDS = "DECENTRAL_ADVICE_SECONDS"
 """The environment variable that limits the processor time of the trials after one run."""
 DEFAULT_SECONDS = 20.0
+LEAST_TRIAL_ROUNDS = 100
+"""No trials begin unless the time suffices for so many rounds, or for all rounds of a run without a target."""
 ADVISED_FALL = 1e6
 """In place of a target that was too loose, the advice is the first error divided by this."""
 SEARCHED = (
@@ -75,7 +77,7 @@ def _direct(e: Experiment, outcome: Outcome) -> Advice:
                 f"{what}. To continue it (decentral run needs --resume), use", {"max_rounds": 10 * e.max_rounds}
             )
         case Cause.OUT_OF_ROUNDS:
-            return _setting(f"{what}. To run until it is reached, use", {"rounds": "auto"})
+            return _setting(f"{what}. To let it decide when to stop, use", {"rounds": "auto"})
         case Cause.SOLVED:
             return _setting(f"{what}. Change the model or the data, or use", _met_levels(e, outcome.row, 1.001))
         case Cause.ROUNDING if record.dtype != "float64":
@@ -122,7 +124,7 @@ def _against_drift(e: Experiment, record: RunRecord, trials: Trials | None) -> A
     cure = trials.test(changes)
     if cure and cure.agents_loss < record.final_losses.agents:
         result = f"A trial lowered the average to {cure.agents_loss:.3g} with"
-        return _entry(f"{what} because of {changes[0].cause}. {result}", changes, tried=True)
+        return _entry(f"{what}. {result}", changes, tried=True)
     if trials.expired:
         return _guess(what, changes)
     return _entry(f"{what}, and more exchanges did not help: use the mean model", [], tried=True)
@@ -136,22 +138,12 @@ def _options(e: Experiment, record: RunRecord) -> list[list[Change]]:
     return options
 
 
-def _opening(e: Experiment, record: RunRecord) -> str:
-    """Return the finding, and say if the search for step sizes gave up while no given value is suspected instead."""
-    has_search_failed = record.search_failed or record.began_again
-    if record.did_not_learn or not has_search_failed:
-        return record.finding
-    if all(change.key == "algorithm.compressor" for change in first_guess(e, record)):
-        return f"{record.finding} (the search for step sizes failed; others may work)"
-    return record.finding
-
-
 def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> Advice | None:
     """Return the entry "advice" of run.json as trials establish it, or None if none apply or fit into `seconds`."""
     record = outcome.run_record
     least_rounds = record.rounds
     if e.target:
-        least_rounds = min(least_rounds, findings.ROUNDS_TO_STALL)
+        least_rounds = min(least_rounds, LEAST_TRIAL_ROUNDS)
     if record.seconds / max(outcome.rounds, 1) * least_rounds >= seconds:
         return None
     trials = Trials(e, run, time.process_time() + seconds, math.inf)
@@ -174,11 +166,10 @@ def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> Advic
                 break
         if not trials.expired:
             options.pop(0)
-    what = _opening(e, record)
+    what = record.finding
     if cures:
         cure = trials.smallest(max(cures, key=lambda cure: cure.digits))
-        causes = " and ".join(dict.fromkeys(change.cause for change in cure.changes))
-        return _entry(f"{what} because of {causes}. A trial {cure.result} with", cure.changes, tried=True)
+        return _entry(f"{what}. A trial {cure.result} with", cure.changes, tried=True)
     if options:
         return _untested(e, record, options)
     text = "neither the defaults nor other step sizes helped: check the data and the target, or change the method"
@@ -187,22 +178,21 @@ def tried(e: Experiment, outcome: Outcome, run: Runner, seconds: float) -> Advic
 
 def _untested(e: Experiment, record: RunRecord, options: list[list[Change]]) -> Advice:
     """Advise the first of these sets that the configuration speaks for without a trial, if there is one."""
-    what = _opening(e, record)
+    what = record.finding
     for changes in options:
         if changes in (first_guess(e, record), against_drift(e, record)):
             return _guess(what, changes)
     if record.cause == Cause.SLOW:
         return _setting(f"{what}: loosen the target, or raise problem.l2", {})
-    return _setting(f"{what}, and no trial has found the cause", {})
+    return _setting(what, {})
 
 
 def _setting(text: str, values: dict[str, object]) -> Advice:
-    return _entry(text, [Change(key, value, "") for key, value in values.items()], tried=False)
+    return _entry(text, [Change(key, value) for key, value in values.items()], tried=False)
 
 
 def _guess(what: str, changes: list[Change]) -> Advice:
-    causes = " or ".join(dict.fromkeys(change.cause for change in changes))
-    return _entry(f"{what}, probably because of {causes}. Untested remedy:", changes, tried=False)
+    return _entry(f"{what}. Untested remedy:", changes, tried=False)
 
 
 def _entry(text: str, changes: list[Change], tried: bool) -> Advice:

@@ -1,14 +1,9 @@
-"""The course of an attempt's error, as the judge's rules see it. It is the same on all ranks.
-
-The rounds are divided into *spans* from k to 2k. Comparing whole spans hides the noise and the oscillations of the error.
-"""
+"""The course of an attempt's error, as the judge's rules see it. It is the same on all ranks."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from enum import Enum, auto
-from typing import NamedTuple
 
 import numpy as np
 
@@ -17,6 +12,7 @@ from decentral.experiment.schema import Experiment
 from decentral.loop import Setup
 from decentral.metrics.names import VANISHING, WORST
 from decentral.metrics.rows import Metrics
+from decentral.metrics.trend import Spans, Trend
 from decentral.storage.checkpoint import Checkpoint
 from decentral.storage.records import Row
 
@@ -27,12 +23,6 @@ No step of a convergent method is much longer than its first, so it would need a
 """
 LARGEST_SCALE = 1e20
 """The upper bound of `Course.scale`, so that its product with `GROWTH` fits into float32."""
-FALLEN = 0.9
-"""A quantity has fallen in a span if it has at most this share of its least value in the span before."""
-REGROWN = 100.0
-"""The error has grown again when it is this many times an earlier value."""
-DEEP = 1e-6
-"""Below this share of the first error, a method is nearly linear. Its error can then grow or creep, but has no cycle."""
 STALL_WARM_UP, MIXING_TIMES, SETTLING_PASSES = 512, 50, 16
 """A run has settled after so many rounds, multiples of 1 / the spectral gap, and passes over its samples."""
 REFERENCE_TIMES = 10
@@ -41,59 +31,13 @@ SLOW_ROUNDS = 1 << 15
 """An error that creeps gets this many rounds to leave its plateau."""
 
 
-class Span(NamedTuple):
-    least: float
-    most: float
-
-
-class Spans(dict[int, Span]):
-    """For each b, the range of a quantity in the rounds k with `k.bit_length() == b`."""
-
-    @classmethod
-    def of(cls, stored: Iterable[tuple[int, float, float]]) -> Spans:
-        return cls({b: Span(least, most) for b, least, most in stored})
-
-    def stored(self) -> list[tuple[int, float, float]]:
-        return [(b, *span) for b, span in self.items()]
-
-    def note(self, k: int, value: float) -> bool:
-        """Add the value of round k, and return whether it begins a span."""
-        b = k.bit_length()
-        is_new = b not in self
-        least, most = self.get(b, (value, value))
-        self[b] = Span(min(least, value), max(most, value))
-        return is_new
-
-    def ago(self, count: int) -> Span:
-        """Return the span that lies so many before the current one."""
-        return self[sorted(self)[-1 - count]]
-
-    @property
-    def first(self) -> float:
-        return self[min(self)].least
-
-    @property
-    def least(self) -> float:
-        return min(span.least for span in self.values())
-
-
-class Trend(Enum):
-    """What the error has done in the last two complete spans."""
-
-    FALLS = auto()
-    CREEPS = auto()
-    """It falls too slowly to count as `FALLS`. Smaller steps would be slower still."""
-    FLUCTUATES = auto()
-    GROWS = auto()
-
-
 class Course:
     """Follows the rows of one attempt.
 
     Attributes:
         scale: The largest entry of a model after the first round, and at least 1.
-        watched: With a number of rounds, the metric that is the `error`.
-        error: That of the latest row. With rounds = "auto", it includes the agents' disagreement.
+        counts_disagreement: Whether the `error` is ‖∇F(x̄)‖² + L² · consensus. Otherwise it is the metric `watched`.
+        error: That of the latest row.
         age: The rounds of that row since the method began.
         begins_span: Whether that row is the first of its span.
         misses: The spans of `miss`, for the metrics of the target that need not vanish at the optimum.
@@ -103,6 +47,7 @@ class Course:
         self.experiment = experiment
         self.setup = setup
         self.metrics = metrics
+        self.counts_disagreement = experiment.has_auto_rounds
         self.watched = _watched(experiment)
         self.other_targets = [name for name in experiment.target if name not in VANISHING]
         self.error = math.nan
@@ -129,7 +74,7 @@ class Course:
     def note(self, row: Row) -> bool:
         """Take the next row, and return whether it has the error."""
         self.age = int(row["round"])
-        if self.experiment.has_auto_rounds:
+        if self.counts_disagreement:
             assert self.setup.facts is not None
             self.age -= self.setup.first
             self.error = row["grad_norm_sq"] + self.setup.facts.L**2 * row["consensus"]
@@ -155,22 +100,14 @@ class Course:
 
     @property
     def trend(self) -> Trend:
-        recent = self.errors.ago(1)
-        before = self.errors.ago(2)
-        if recent.least < FALLEN * before.least:
-            return Trend.FALLS
-        if self.falls_steadily:
-            return Trend.CREEPS
-        if recent.least > before.most or self.error > REGROWN * self.errors.least:
-            return Trend.GROWS
-        if recent.most < DEEP * self.errors.first:
-            return Trend.CREEPS
-        return Trend.FLUCTUATES
+        return self.errors.trend(self.error)
 
     @property
-    def falls_steadily(self) -> bool:
-        recent = self.errors.ago(1)
-        return self.error < recent.least and recent.most < self.errors.ago(2).least
+    def is_unstable(self) -> bool:
+        """Whether the error grows, or has stopped falling far from the optimum. One that creeps needs no smaller steps."""
+        if self.trend is Trend.FLOOR:
+            return not self.errors.is_deep
+        return self.trend in (Trend.GROWS, Trend.CYCLES)
 
     @property
     def has_settled(self) -> bool:
@@ -182,6 +119,26 @@ class Course:
         has_mixed = (self.age * facts.gap >= MIXING_TIMES and has_caught_up) or self.age >= SLOW_ROUNDS
         return self.age >= STALL_WARM_UP and has_mixed and samples >= SETTLING_PASSES * facts.samples
 
+    def forecast(self, row: Row, suspected: Row) -> float:
+        """Return the rounds from the latest row to the target, at the measured rate, or infinity if they are unknown.
+
+        `suspected` has the metrics of the agent that was last found above the target.
+        """
+        if self.miss(row, self.other_targets):
+            return math.inf
+        target = self.experiment.target
+        factors = [self._estimate(name, suspected | row) / level for name, level in target.items() if name in VANISHING]
+        return self.rounds_to_fall(max(factors, default=1.0))
+
+    def _estimate(self, name: str, row: Row) -> float:
+        """Return a metric of the target. Most rows lack the worst agent, so it is scaled from what they have."""
+        if name in row or name not in WORST.values():
+            return row.get(name, math.inf)
+        (of_mean,) = (mean for mean, worst in WORST.items() if worst == name)
+        if not row.get("grad_norm_sq"):
+            return row.get(of_mean, math.inf)
+        return row.get(of_mean, math.inf) * self.error / row["grad_norm_sq"]
+
     def rounds_to_fall(self, factor: float) -> float:
         """Return the rounds in which the error falls by this factor, at its rate since the end of the span before last."""
         if len(self.errors) < 4:
@@ -190,7 +147,7 @@ class Course:
         latest = min(self.errors.ago(1).least, self.errors.ago(0).least)
         if latest <= 0 or self.error >= earlier:
             return math.inf
-        rounds = self.age - (1 << sorted(self.errors)[-3])
+        rounds = self.age - self.errors.end_of(2)
         return rounds * math.log(max(factor, 1.0)) / math.log(earlier / latest)
 
 

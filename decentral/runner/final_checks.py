@@ -21,6 +21,7 @@ from decentral.metrics.mean_model import Travel
 from decentral.metrics.names import METRICS, WORST
 from decentral.metrics.rows import Metrics, spread_agents
 from decentral.metrics.shared_models import SharedModels
+from decentral.metrics.trend import is_untrained
 from decentral.problems.consensus import Consensus
 from decentral.runner import task_faults
 from decentral.runner.best import Best
@@ -33,8 +34,6 @@ from decentral.storage.run_record import Cause, FinalLosses, RunRecord
 
 WORSE = 1e3
 """A run has diverged if its metric ends this many times larger than it began."""
-UNCHANGED = 0.98
-"""A metric that keeps this share of its first value has not fallen."""
 ROUNDS_TO_LEARN = 20
 CHECKED_AGENTS = 3
 """The agents whose models are evaluated on the training samples of all agents, if no test losses are at hand."""
@@ -103,7 +102,7 @@ def collapse(course: Course, end: End) -> Ending | None:
     if end.round < REFINING_ROUNDS or end.index < 0:
         return None
     first, last, _ = _training_losses(course.setup, course.metrics, end.index)
-    if first <= 0 or last <= UNCHANGED * first:
+    if first <= 0 or not is_untrained(first, last):
         return None
     return Ending(Reason.STALLED, end.round, f"the training loss went from {first:.3g} to {last:.3g}", Cause.DIVERGENCE)
 
@@ -145,10 +144,8 @@ def warnings(course: Course, ending: Ending, end: End, best: Best) -> list[str]:
         found += task_faults.buffer_warnings(course.setup, course.metrics, end.statistics, mean_of)
     found += _wrong_directions(course, ending, end, best)
     metric, ratio = _growth(course, end)
-    if ending.reason is Reason.FINISHED and ratio >= 1.05:
-        found.append(f"{metric} ended {ratio:.2g} times as large as it began")
-    elif ending.reason is Reason.FINISHED and ratio > 1:
-        found.append(f"{metric} did not fall")
+    if ending.reason is Reason.FINISHED and ratio > 1:
+        found.append(f"{metric} did not fall: it went from {end.first_row[metric]:.3g} to {end.last_row[metric]:.3g}")
     return found
 
 
@@ -170,7 +167,7 @@ def _training_losses_if_test_stays(course: Course, end: End) -> list[float]:
     """Return the first and the last training loss of a network whose test loss has not fallen, and otherwise []."""
     first = end.first_row.get("test_loss", math.nan)
     last = end.last_row.get("test_loss", math.nan)
-    if course.experiment.kind.seeks_exact_optimum or "loss" in end.last_row or not last > UNCHANGED * first:
+    if course.experiment.kind.seeks_exact_optimum or "loss" in end.last_row or not is_untrained(first, last):
         return []
     assert end.x is not None
     metrics = course.metrics

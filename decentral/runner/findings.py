@@ -16,7 +16,8 @@ from decentral.algorithms.abilities import evaluates_common, is_isolated
 from decentral.algorithms.base import whose_step_sizes
 from decentral.experiment import Experiment, auto_rounds
 from decentral.metrics.names import ERRORS, METRICS, VANISHING, WORST
-from decentral.runner.final_checks import ROUNDS_TO_LEARN, UNCHANGED
+from decentral.metrics.trend import is_untrained
+from decentral.runner.final_checks import ROUNDS_TO_LEARN
 from decentral.runner.outcome import Ending, Reason, recorded_columns
 from decentral.state import Array
 from decentral.storage.run_record import Cause, FinalLosses, RunRecord
@@ -26,7 +27,6 @@ OTHER_SIGNS = ("test_loss_agents", "test_error_agents", "test_error", "error_rat
 """The metrics that show progress if a run records no error and no loss."""
 EARLY_GROWTH = 2.0
 """The factor by which a metric may grow in fewer than `ROUNDS_TO_LEARN` rounds."""
-ROUNDS_TO_STALL = 100
 AVERAGE_FAR_WORSE, WORST_FAR_WORSE = 0.4, 1.0
 """The shares of the mean model's test loss by which the agents' average loss, and the worst agent's, may exceed it."""
 SUSPECT = 0.5
@@ -63,6 +63,13 @@ class Result:
     def metric(self) -> str:
         return progress_metric(self.experiment, self.trace)
 
+    @property
+    def should_have_converged(self) -> bool:
+        """Whether an exact method has made a number of rounds with all its agents."""
+        if self.ending.reason is not Reason.FINISHED or self.ending.cause or not self.record.exact or self.record.lost:
+            return False
+        return self.experiment.kind.seeks_exact_optimum and not is_isolated(self.experiment.method()[0])
+
 
 def enter(result: Result) -> None:
     """Enter the first finding in the record."""
@@ -82,7 +89,7 @@ def _rules_for(result: Result) -> list[Callable[[Result], Finding | None]]:
         return [agents_unlearned, loose_target, drift]
     if is_isolated(result.experiment.method()[0]):
         return [agents_unlearned, overfitting, drift]
-    return [agents_unlearned, mean_unlearned, stall, overfitting, out_of_rounds, drift]
+    return [agents_unlearned, mean_unlearned, overfitting, out_of_rounds, drift]
 
 
 def progress_metric(e: Experiment, trace: Mapping[str, Array]) -> str:
@@ -106,13 +113,14 @@ def first_value(trace: Mapping[str, Array], name: str) -> float:
 
 
 def cause_of_ending(result: Result) -> Finding:
-    """The rule that ended the attempt has already found the cause."""
+    """A rule of `health` or `final_checks` has already found the cause."""
     cause = result.ending.cause or Cause.DIVERGENCE
     if result.ending.reason.status == "diverged":
         return Finding(cause, "diverged")
     texts = {
         Cause.DIVERGENCE: "became unstable",
         Cause.OSCILLATION: "stalled",
+        Cause.STALL: "stalled",
         Cause.SLOW: "converged too slowly",
         Cause.ROUNDING: f"came as near to the optimum as {result.record.dtype} allows",
         Cause.SOLVED: "solved its problem, but the optimum does not meet the target",
@@ -160,10 +168,8 @@ def mean_unlearned(result: Result) -> Finding | None:
     if not result.metric or _has_fitted(result.record):
         return None
     values = result.trace[result.metric]
-    allowed = EARLY_GROWTH
-    if result.ending.round >= ROUNDS_TO_LEARN:
-        allowed = UNCHANGED
-    if values[-1] > allowed * values[0]:
+    has_grown = values[-1] > EARLY_GROWTH * values[0]
+    if has_grown or (result.ending.round >= ROUNDS_TO_LEARN and is_untrained(values[0], values[-1])):
         return _not_learned(result, "")
     return None
 
@@ -174,24 +180,6 @@ def _not_learned(result: Result, evidence: str) -> Finding:
     if apart := _how_far_apart(result, SUSPECT):
         return Finding(Cause.NOT_LEARNED_APART, f"{text} and {apart}")
     return Finding(Cause.NOT_LEARNED, text + evidence)
-
-
-def stall(result: Result) -> Finding | None:
-    """The error of an exact method has hardly fallen in the later half of its rounds."""
-    record = result.record
-    if result.metric not in ERRORS or not record.exact or record.lost or result.ending.round < ROUNDS_TO_STALL:
-        return None
-    values = result.trace[result.metric]
-    if len(values) < 4:
-        return None
-    enough = result.experiment.target.get(result.metric, 100 * np.finfo(record.dtype).eps * max(values[0], 1.0))
-    _, second, _, last = (np.median(quarter) for quarter in np.array_split(values, 4))
-    share = UNCHANGED
-    if np.mean(np.diff(values[len(values) // 2 :]) > 0) > 1 / 3:  # An error that fluctuates may fall by chance.
-        share = 0.5
-    if last > max(share * second, enough):
-        return Finding(Cause.STALL, "stalled")
-    return None
 
 
 def overfitting(result: Result) -> Finding | None:
@@ -217,13 +205,13 @@ def _has_fitted(record: RunRecord) -> bool:
 
 
 def out_of_rounds(result: Result) -> Finding | None:
-    """The run has ended on its way to the target, and rounds = "auto" applies to it."""
+    """The run has ended before its target, and rounds = "auto" applies to it."""
     e = result.experiment
     if result.ending.reason is not Reason.FINISHED or e.epochs or not result.record.problem.L:
         return None
     if result.record.search_failed or auto_rounds.why_not(e) or not e.target.keys() <= set(VANISHING):
         return None
-    return Finding(Cause.OUT_OF_ROUNDS, "ran out of rounds on its way to the target")
+    return Finding(Cause.OUT_OF_ROUNDS, "ran out of rounds before it reached the target")
 
 
 def drift(result: Result) -> Finding | None:

@@ -14,9 +14,9 @@ import numpy as np
 
 from decentral.metrics.names import WORST
 from decentral.metrics.rows import largest
-from decentral.runner.course import DEEP, FALLEN, REGROWN, SLOW_ROUNDS, STALL_WARM_UP, Course, Trend
+from decentral.metrics.trend import DEEP, REGROWN, Trend, has_fallen
+from decentral.runner.course import SLOW_ROUNDS, STALL_WARM_UP, Course
 from decentral.runner.outcome import Ending, Reason
-from decentral.storage import final
 from decentral.storage.records import Row
 from decentral.storage.run_record import Cause
 
@@ -26,8 +26,12 @@ ROUNDING = 300.0
 """Rounding errors keep the gradient within this multiple of eps · L ‖x‖. Up to 10 is usual."""
 NEAR = 16
 """A run that creeps goes on if its target is at most this multiple of its rounds away."""
+FAST_FALL = 100.0
+"""An error that falls by this factor in a span gains its next digits in few rounds."""
 DIVERGED = ": the method diverged"
-CAUSES = {Trend.GROWS: Cause.DIVERGENCE, Trend.FLUCTUATES: Cause.OSCILLATION}
+CAUSES = {Trend.GROWS: Cause.DIVERGENCE, Trend.CYCLES: Cause.OSCILLATION, Trend.FLOOR: Cause.OSCILLATION}
+"""The causes of an unstable course. A cycle looks level if the rows are a multiple of its period apart."""
+MOTIONS = {Trend.GROWS: "grows", Trend.CYCLES: "fluctuates", Trend.FLOOR: "has stopped falling"}
 
 
 class Rule(Protocol):
@@ -94,7 +98,7 @@ class Cycle:
     def check(self, index: int, row: Row) -> Ending | None:
         course = self.course
         setup = course.setup
-        if not course.begins_span or not _has_three_spans(course) or course.trend not in CAUSES:
+        if not course.begins_span or not _has_three_spans(course) or not course.is_unstable:
             return None
         expected = setup.expected or setup.resolved.rounds / 4
         is_late = course.age > expected or (setup.may_restart and course.has_settled)
@@ -114,9 +118,9 @@ class Solved:
         course = self.course
         if not _is_due(course) or len(course.misses) < 4 or course.error > DEEP * course.errors.first:
             return None
-        if course.errors.ago(1).least < course.errors.ago(2).least / REGROWN:  # More digits cost little.
-            return None
-        if course.misses.ago(1).least < FALLEN * course.misses.ago(3).least:
+        falls_fast = course.errors.ago(1).least < course.errors.ago(2).least / FAST_FALL
+        approaches_target = has_fallen(course.misses.ago(3).least, course.misses.ago(1).least)
+        if falls_fast or approaches_target:
             return None
         target = course.experiment.target
         missed = [name for name in course.other_targets if course.miss(row, [name])]
@@ -131,9 +135,10 @@ class Solved:
 
 @dataclass
 class Rounding:
-    """The error has stopped falling at the level of the rounding errors."""
+    """The error has stopped falling at the level of the rounding errors. `norm` returns ‖x̄‖ for the index of a row."""
 
     course: Course
+    norm: Callable[[int], float]
 
     def check(self, index: int, row: Row) -> Ending | None:
         course = self.course
@@ -141,9 +146,8 @@ class Rounding:
         assert setup.facts is not None
         if not _is_due(course) or course.trend is Trend.FALLS:
             return None
-        norm = final.norm_of_mean(course.metrics.snapshots.models(index), setup.hood)
         dtype = setup.resolved.dtype
-        squared_size = (setup.facts.L * norm) ** 2 + course.errors.first
+        squared_size = (setup.facts.L * self.norm(index)) ** 2 + course.errors.first
         if course.error > (ROUNDING * float(np.finfo(dtype).eps)) ** 2 * squared_size:
             return None
         return _stall(
@@ -153,36 +157,45 @@ class Rounding:
 
 @dataclass
 class Creep:
-    """The error falls so slowly that the target is out of reach. `forecast` returns the rounds that are left."""
+    """The error is stable, but so slow that the target is out of reach. `forecast` returns the rounds that are left."""
 
     course: Course
     forecast: Callable[[Row], float]
 
     def check(self, index: int, row: Row) -> Ending | None:
         course = self.course
-        if not _is_due(course) or course.trend is not Trend.CREEPS or course.age < SLOW_ROUNDS:
+        if not _is_due(course) or course.age < SLOW_ROUNDS or course.trend is Trend.FALLS or course.is_unstable:
             return None
         if self.forecast(row) <= NEAR * course.age:
             return None
-        what = "the error is stable, but falls too slowly in a direction of little curvature"
-        return _stall(Reason.OUT_OF_REACH, Cause.SLOW, row, what)
+        if course.trend is Trend.FLOOR:
+            return _stall(Reason.OUT_OF_REACH, Cause.STALL, row, f"the error {MOTIONS[Trend.FLOOR]}")
+        return _stall(Reason.OUT_OF_REACH, Cause.SLOW, row, "the error falls too slowly to reach the target")
 
 
 @dataclass
 class Instability:
-    """The error grows, or fluctuates far from the optimum."""
+    """The error grows, or has stopped falling far from the optimum."""
 
     course: Course
 
     def check(self, index: int, row: Row) -> Ending | None:
         course = self.course
-        if not _is_due(course) or course.trend not in CAUSES or not course.has_settled:
+        if not _is_due(course) or not course.is_unstable or not course.has_settled:
             return None
-        motion = "fluctuates"
-        if course.trend is Trend.GROWS:
-            motion = "grows"
-        what = f"the error {motion}, so the step sizes are too large for this batch or compressor"
-        return _stall(Reason.STALLED, CAUSES[course.trend], row, what)
+        return _stall(Reason.STALLED, CAUSES[course.trend], row, f"the error {MOTIONS[course.trend]}")
+
+
+def out_of_reach_rules(course: Course, forecast: Callable[[Row], float], norm: Callable[[int], float]) -> list[Rule]:
+    """Return the rules that end a run with rounds = "auto". `hindsight` applies them to a number of rounds."""
+    return [Solved(course), Rounding(course, norm), Creep(course, forecast), Instability(course)]
+
+
+def first_ending(rules: list[Rule], index: int, row: Row) -> Ending | None:
+    for rule in rules:
+        if ending := rule.check(index, row):
+            return ending
+    return None
 
 
 def finite(row: Row) -> bool:
@@ -202,7 +215,7 @@ def _negligible(course: Course) -> float:
 
 
 def _is_due(course: Course) -> bool:
-    """Whether a run with rounds = "auto" has completed a span, and has made enough rounds to be judged."""
+    """Whether a run has completed a span, and has made enough rounds to be judged."""
     return course.begins_span and course.age >= STALL_WARM_UP and len(course.errors) >= 4
 
 

@@ -5,9 +5,9 @@ It applies rules at three times. They are chosen once, for the kind of run:
     at each row of the trace       `stopping` for the target, and `health` for a failure
     between the rows               `target_checks`, with rounds = "auto"
     after the last round           `final_checks`, which may still fail the attempt
-    once the ending is certain     `findings`, which name the cause of a poor result
+    once the ending is certain     `hindsight` and `findings`, which name the cause of a poor result
 
-All ranks reach the same ending. Only rank 0 has the whole trace, so only it applies the findings.
+All ranks reach the same ending. Only rank 0 has the whole trace, so only it applies the last two.
 """
 
 from __future__ import annotations
@@ -16,18 +16,17 @@ import math
 from contextlib import suppress
 
 from decentral import logs
-from decentral.autotune.plan import is_strong
 from decentral.errors import ConfigError
 from decentral.estimators import LOCAL
 from decentral.experiment.schema import Experiment
-from decentral.metrics.names import VANISHING, WORST
-from decentral.runner import final_checks, findings, health, task_faults
+from decentral.runner import final_checks, findings, health, hindsight, task_faults
 from decentral.runner.course import STALL_WARM_UP, Course
 from decentral.runner.final_checks import WORSE, End
 from decentral.runner.outcome import Ending, Reason
 from decentral.runner.output import Output
 from decentral.runner.stopping import Stopping
 from decentral.runner.target_checks import OF_WORST, TargetChecks
+from decentral.storage import final
 from decentral.storage.records import Row
 from decentral.storage.run_record import Cause
 
@@ -61,18 +60,20 @@ class Judge:
         course = self.course
         setup = course.setup
         if self.experiment.has_auto_rounds:
-            creep = health.Creep(course, self.forecast)
-            return [health.Solved(course), health.Rounding(course), creep, health.Instability(course)]
+            return health.out_of_reach_rules(course, self.forecast, self._norm_of_mean)
         is_searched = setup.expected is not None or setup.may_restart
         has_floor = setup.method.floor or setup.oracle.estimator.name in ("sgd", *LOCAL)
         if is_searched and setup.problem.convex and setup.schedule is None and not has_floor:
             return [health.Regrowth(course), health.Cycle(course)]
         return []
 
+    def _norm_of_mean(self, index: int) -> float:
+        return final.norm_of_mean(self.output.metrics.snapshots.models(index), self.output.setup.hood)
+
     def examine(self, index: int, row: Row) -> Ending | None:
         """Return the ending at row `index` of the last evaluation, if any. The row may gain its worst agent."""
         with self.output.overhead.counting("metrics"):
-            if ending := _first_ending(self._divergence_rules, index, row):
+            if ending := health.first_ending(self._divergence_rules, index, row):
                 return ending
             if self.stopping.lacking(row):
                 row |= self._worst_at_target(index, row)
@@ -103,7 +104,7 @@ class Judge:
             return None  # Only max_rounds has made this row, and a run with a higher limit must end alike.
         if not self._progress_rules or not self.course.note(row):
             return None
-        ending = _first_ending(self._progress_rules, index, row)
+        ending = health.first_ending(self._progress_rules, index, row)
         if ending is None and self.experiment.has_auto_rounds:
             self._warn_if_late(row)
         return ending
@@ -123,22 +124,9 @@ class Judge:
 
     def forecast(self, row: Row) -> float:
         """Return the rounds from the latest row to the target, at the measured rate, or infinity if they are unknown."""
-        e = self.experiment
-        if not e.has_auto_rounds or not row or self.course.miss(row, self.course.other_targets):
+        if not self.experiment.has_auto_rounds or not row:
             return math.inf
-        factors = [self._estimate(name, row) / level for name, level in e.target.items() if name in VANISHING]
-        return self.course.rounds_to_fall(max(factors, default=1.0))
-
-    def _estimate(self, name: str, row: Row) -> float:
-        """Return a metric of the target. Most rows lack the worst agent, so it is scaled from what they have."""
-        if name in row or name not in WORST.values():
-            return row.get(name, math.inf)
-        if name in self.stopping.suspected:
-            return self.stopping.suspected[name]
-        (of_mean,) = (mean for mean, worst in WORST.items() if worst == name)
-        if not row["grad_norm_sq"]:
-            return row.get(of_mean, math.inf)
-        return row.get(of_mean, math.inf) * self.course.error / row["grad_norm_sq"]
+        return self.course.forecast(row, self.stopping.suspected)
 
     def _warn_if_late(self, row: Row) -> None:
         course = self.course
@@ -156,8 +144,6 @@ class Judge:
             return
         self.has_warned = True
         warning = f"the run expected about {setup.expected:,.0f} rounds, but {needs}"
-        if is_strong(setup.method, setup.problem.d):
-            warning += '. Strong compression can cause this, and algorithm.compressor = "quantize:8" avoids it'
         if not self.experiment.max_rounds:
             warning += ". max_rounds sets a limit"
         log.warning(warning)
@@ -206,7 +192,10 @@ class Judge:
             output.warnings += final_checks.warnings(self.course, ending, end, output.best)
         if output.recorder and not ending.restarts:
             with suppress(OSError, ConfigError):  # The result stands, even if its trace cannot be read.
-                findings.enter(findings.Result(output.experiment, output.record, ending, self._began_untrained()))
+                result = findings.Result(output.experiment, output.record, ending, self._began_untrained())
+                if result.should_have_converged:
+                    result.ending = ending._replace(cause=hindsight.cause(self.course, end, result.trace))
+                findings.enter(result)
         return ending
 
     def _with_consequence(self, ending: Ending, end: End) -> Ending:
@@ -240,10 +229,3 @@ class Judge:
         if self.output.start is not None or x0 == "model":
             return False
         return x0 == "random" or isinstance(x0, float) or not self.output.setup.start.any()
-
-
-def _first_ending(rules: list[health.Rule], index: int, row: Row) -> Ending | None:
-    for rule in rules:
-        if ending := rule.check(index, row):
-            return ending
-    return None

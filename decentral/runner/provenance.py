@@ -37,8 +37,12 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
     each = int(setup.problem.sizes.max())  # without data: 1, or 0 where there are no losses
     floor = None
     if each:
-        has_random_snapshots = bool(setup.oracle.mode or getattr(estimator, "snapshot_samples", None))
-        floor = floor_reason(method, estimator, graph.n_agents, has_random_snapshots)
+        has_sampled_snapshots = bool(getattr(estimator, "snapshot_samples", None))
+        is_random = bool(setup.oracle.mode) and not e.kind.is_task
+        floor = floor_reason(method, estimator, graph.n_agents, has_sampled_snapshots or is_random)
+    exact: bool | None = floor is None
+    if exact and e.kind.is_task:  # Nothing has measured whether its loss is random.
+        exact = None
     owners = len(data.shares.agents) if data and data.shares else graph.n_agents + len(experiment.gone)
     kind = kind_of(setup.problem)
     described = DataFacts.of(kind.data_entry(setup.problem) or {})
@@ -115,7 +119,7 @@ def provenance(experiment: Experiment, setup: Setup, ranks: Ranks, hosts: list[s
         command=command(), graph=GraphFacts.of(summary.facts(graph, setup.weights)), problem=problem, data=described,
         parameters=e.algorithm | setup.parameters, cost=cost,
         sources={key: list(origin) for key, origin in setup.choice.origins.items()},
-        exact=floor is None, floor_reason=floor, cite=bibtex(k for k in dict.fromkeys(keys) if k in known),
+        exact=exact, floor_reason=floor, cite=bibtex(k for k in dict.fromkeys(keys) if k in known),
         notes=list(data.dataset.notes) if data else [], target=e.target or None, rounds=setup.resolved.rounds,
         every=setup.resolved.every, dtype=setup.resolved.dtype, rounds_per_epoch=plan.rounds_per_epoch,
         schedule=plan.schedule, early_stopping=plan.early_stopping, choice=recipe.choice(e, setup),

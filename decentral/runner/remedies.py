@@ -5,7 +5,6 @@ They follow from the fields of the method and from its compressor, so they cover
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
@@ -35,13 +34,11 @@ class Change:
     Attributes:
         key: The dotted key.
         value: The value that is most likely to work.
-        cause: What is wrong if the change is needed, as a noun phrase.
         preferred: Values that are better if they work too, the best first.
     """
 
     key: str
     value: object
-    cause: str
     preferred: tuple[object, ...] = ()
 
     @property
@@ -49,9 +46,9 @@ class Change:
         return Remedy("", self.key, self.value)
 
 
-LAZY_WEIGHTS = {"graph.weights": "the negative eigenvalues of the mixing matrix"}
-SCALED_DATA = dict.fromkeys(("data.scale", "data.intercept"), "badly scaled features")
-"""The keys that a warning of the set-up may advise, each with the fault that it cures."""
+LAZY_WEIGHTS = ("graph.weights",)
+SCALED_DATA = ("data.scale", "data.intercept")
+"""The keys that a warning of the set-up may advise."""
 
 
 def remedies(e: Experiment, record: RunRecord) -> list[list[Change]]:
@@ -77,7 +74,7 @@ def _less_mixing(e: Experiment, record: RunRecord) -> Iterator[Change]:
     if name and is_strong(method, record.problem.d) and not record.began_again and record.cause != Cause.SLOW:
         value = record.parameters[name]
         for divisor in (10, 100):
-            yield Change(f"algorithm.{name}", float(f"{value / divisor:.2g}"), f"the automatic {name} = {value:.3g}")
+            yield Change(f"algorithm.{name}", float(f"{value / divisor:.2g}"))
 
 
 def first_guess(e: Experiment, record: RunRecord) -> list[Change]:
@@ -101,8 +98,8 @@ def _suspects(e: Experiment, record: RunRecord) -> tuple[list[Change], list[Chan
             likely.append(change)
         else:
             unlikely.append(change)
-    if (name := compressor_of(method).name) != "identity":
-        unlikely.append(Change("algorithm.compressor", "identity", f"the error of the compressor {name}"))
+    if compressor_of(method).name != "identity":
+        unlikely.append(Change("algorithm.compressor", "identity"))
     return likely, unlikely
 
 
@@ -112,13 +109,13 @@ def against_drift(e: Experiment, record: RunRecord) -> list[Change]:
     table, optimizer = _optimizer(record)
     if optimizer is not method and optimizer["steps"] > 1:
         factor = optimizer["steps"]
-        change = Change(f"{table}.steps", 1, f"steps = {factor}")
+        change = Change(f"{table}.steps", 1)
     elif method.get("local_steps", 1) > 1:
         factor = method["local_steps"]
-        change = Change("algorithm.local_steps", 1, f"local_steps = {factor}")
+        change = Change("algorithm.local_steps", 1)
     elif isinstance(step := optimizer.get("step_size"), float) and not e.schedule.a:
         factor = SHORTER_STEPS
-        change = Change(f"{table}.step_size", float(f"{step / factor:.2g}"), f"step_size = {step:.3g}")
+        change = Change(f"{table}.step_size", float(f"{step / factor:.2g}"))
     else:
         return []
     durations: dict[str, Any] = {}
@@ -133,7 +130,7 @@ def against_drift(e: Experiment, record: RunRecord) -> list[Change]:
     stretched = {key: _stretched(length, factor) for key, length in durations.items() if length}
     if e.schedule.milestones:
         stretched["schedule.milestones"] = [_stretched(k, factor) for k in e.schedule.milestones]
-    return [change, *(Change(key, value, change.cause) for key, value in stretched.items())]
+    return [change, *(Change(key, value) for key, value in stretched.items())]
 
 
 def _stretched(length: Any, factor: float) -> Any:
@@ -154,7 +151,7 @@ def _defaults(component: Any, table: str, published: Mapping[str, Any]) -> Itera
             continue
         given = getattr(component, field.name)
         if given not in (default, "auto"):
-            yield Change(f"{table}.{field.name}", default, f"{field.name} = {json.dumps(given)}")
+            yield Change(f"{table}.{field.name}", default)
 
 
 def _other_compressor(method: Any, d: int) -> Iterator[Change]:
@@ -163,29 +160,20 @@ def _other_compressor(method: Any, d: int) -> Iterator[Change]:
     if compressor.name == "auto" or compressor == compressor_of(type(method)):
         return
     omega = compressor.omega(d)
-    if not compressor.relative:
-        cause = f"the compressor {compressor.name}, whose error does not shrink with the messages"
-    elif omega is None:
-        cause = f"the bias of the compressor {compressor.name}"
-    elif omega > HARMLESS_VARIANCE:
-        cause = f"the noise of the compressor {compressor.name} (relative variance ω ≤ {omega:.3g})"
-    else:
-        return
-    if compressor.relative and mixing_field(method):
-        cause = f"automatic step sizes that do not suit {cause}"
-    yield Change("algorithm.compressor", COMPRESSORS[-1], cause, COMPRESSORS[:-1])
+    if not compressor.relative or omega is None or omega > HARMLESS_VARIANCE:
+        yield Change("algorithm.compressor", COMPRESSORS[-1], COMPRESSORS[:-1])
 
 
-def _if_warned(causes: Mapping[str, str], record: RunRecord) -> list[Change]:
+def _if_warned(keys: tuple[str, ...], record: RunRecord) -> list[Change]:
     """Return the changes of these keys that a warning of the run asks for."""
-    return [Change(key, record.advised[key], cause) for key, cause in causes.items() if key in record.advised]
+    return [Change(key, record.advised[key]) for key in keys if key in record.advised]
 
 
 def _easier_setting(e: Experiment) -> Iterator[Change]:
     if not e.network.delivers_all(e.method()[0]):
-        yield Change("network", {}, "the lost messages or sleeping agents of [network]")
+        yield Change("network", {})
     if e.dtype != "float64" and e.kind.seeks_exact_optimum:
-        yield Change("dtype", "float64", f"the rounding errors of {e.dtype}")
+        yield Change("dtype", "float64")
 
 
 def _optimizer(record: RunRecord) -> tuple[str, Mapping[str, Any]]:
@@ -204,4 +192,4 @@ def _other_step_sizes(record: RunRecord) -> Iterator[Change]:
         for factor in STEP_FACTORS:
             if factor < 1 and record.cause == Cause.SLOW:
                 continue
-            yield Change(f"{table}.step_size", float(f"{factor * step:.2g}"), f"step_size = {step:.3g}")
+            yield Change(f"{table}.step_size", float(f"{factor * step:.2g}"))

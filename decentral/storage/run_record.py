@@ -23,7 +23,7 @@ class Cause(StrEnum):
     DIVERGENCE = "divergence"
     """The error grows, or is not finite."""
     OSCILLATION = "oscillation"
-    """The error fluctuates far from the optimum."""
+    """The error fluctuates, or stays level, far from the optimum."""
     SLOW = "slow"
     """The error is stable, but falls too slowly to reach the target."""
     ROUNDING = "rounding"
@@ -34,7 +34,7 @@ class Cause(StrEnum):
     OUT_OF_ROUNDS = "out_of_rounds"
     """A number of rounds was too small for the target."""
     STALL = "stall"
-    """The error of a run that made all its rounds has stopped falling."""
+    """The error has stopped falling near the optimum, but above the rounding errors."""
     NOT_LEARNED = "not_learned"
     NOT_LEARNED_APART = "not_learned_apart"
     """The run has not learned, and its agents have drifted apart."""
@@ -254,7 +254,7 @@ class RunRecord(JsonObject):
     retransmits: bool = optional(False)
     freedoms: Sequence[str] | None = None  # which of local steps, momentum and over-relaxation it used
     open_freedoms: Sequence[str] | None = None  # which of them the search could choose
-    exact: bool | None = None  # whether it converges to the optimum
+    exact: bool | None = None  # whether it converges to the optimum; None if that is unknown
     floor_reason: str | None = None  # why it does not
     expected_rounds: float | None = None  # the prediction of the step-size search
     search_failed: bool = False

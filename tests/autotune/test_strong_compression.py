@@ -72,7 +72,7 @@ def test_tune_retreats_along_every_key_and_stays_in_the_ranges_of_the_paper(unse
     assert not tuning._allowed({"algorithm.reference_step": 1.5})
 
 
-def test_a_failure_is_that_of_the_search():
+def test_a_failure_is_not_blamed_on_the_step_sizes():
     _, outcome = against_grid.cost_of_auto(TALL | {"algorithm": {"name": "lt-admm-cc", "compressor": "rand-k:6"}})
-    assert outcome.status == "diverged" and "the search for step sizes failed; others may work" in outcome.advice
+    assert outcome.status == "diverged" and outcome.advice.startswith("the run diverged. ")
     assert not any("every step size" in warning for warning in outcome.record["warnings"])

@@ -44,30 +44,26 @@ def advised(e, outcome, final_losses):
 
 
 def remedy_in(text):
-    (options,) = re.findall(r"because of .*? (--set [^<\n\",;]*)", text)
+    (options,) = re.findall(r"(?:A trial|Untested remedy|Loosen).*? (--set [^<\n\",;]*)", text)
     return shlex.split(options)[1::2]
 
 
 @pytest.mark.parametrize(
-    "settings, cause, keys",
+    "settings, finding, keys",
     [
-        ("published=true algorithm.compressor=rand-k:8", "noise of the compressor rand-k", ["compressor"]),
-        ("algorithm=lead algorithm.compressor=absolute", "compressor absolute", ["compressor"]),
-        ("algorithm.dual_step=5 algorithm.step_size=0.05 network.loss=0.2", "dual_step = 5", ["dual_step"]),
-        ("algorithm=extra algorithm.mixing_step=50 algorithm.step_size=99", "= 50", ["step_size", "mixing_step"]),
-        (
-            "algorithm=nids algorithm.step_size=1e-7",
-            "did not learn (with the given step sizes) because of step_size",
-            ["step_size"],
-        ),
-        ("algorithm=d2 graph=torus:16", "mixing matrix", ["weights"]),
-        ("dtype=float32 target.grad_norm_sq_worst=1e-22", "stalled because of the rounding", ["dtype"]),
+        ("published=true algorithm.compressor=rand-k:8", "diverged. A trial", ["compressor"]),
+        ("algorithm=lead algorithm.compressor=absolute", "stalled. A trial", ["compressor"]),
+        ("algorithm.dual_step=5 algorithm.step_size=0.05 network.loss=0.2", "diverged. A trial", ["dual_step"]),
+        ("algorithm=extra algorithm.mixing_step=50 algorithm.step_size=99", "diverged", ["step_size", "mixing_step"]),
+        ("algorithm=nids algorithm.step_size=1e-7", "did not learn (with the given step sizes). A", ["step_size"]),
+        ("algorithm=d2 graph=torus:16", "A trial reached the target", ["weights"]),
+        ("dtype=float32 target.grad_norm_sq_worst=1e-22", "as float32 allows", ["dtype"]),
     ],
 )
-def test_the_remedy_changes_only_the_cause_and_reaches_the_target(command, settings, cause, keys):
+def test_the_remedy_changes_only_the_cause_and_reaches_the_target(command, settings, finding, keys):
     printed = command("run", "run.toml", *(f"--set={setting}" for setting in settings.split())).out
     remedy = remedy_in(printed)
-    assert cause in printed
+    assert finding in printed
     assert [re.search(r"(\w+)=", setting)[1] for setting in remedy] == keys
     assert len(list(Path("results").iterdir())) == 1  # trials leave nothing behind
     assert decentral.run(load("run.toml", settings.split() + remedy)).status == "target"
@@ -76,7 +72,7 @@ def test_the_remedy_changes_only_the_cause_and_reaches_the_target(command, setti
 def test_a_network_learns_with_the_remedy_of_the_python_api():
     pytest.importorskip("torch")
     settings = [*NETWORK.split(), "algorithm=d-psgd", "algorithm.step_size=0.5", "algorithm.mixing_step=9"]
-    with pytest.warns(RunWarning, match="because of mixing_step = 9"):
+    with pytest.warns(RunWarning, match="A trial .* --set algorithm.mixing_step=1.0"):
         failed = decentral.run(load("run.toml", settings))
     assert failed.remedy == remedy_in(failed.advice) == ["algorithm.mixing_step=1.0"]
     outcome = decentral.run(load("run.toml", settings + failed.remedy))
@@ -88,7 +84,7 @@ def test_a_network_learns_with_the_remedy_of_the_python_api():
 def test_without_trials_all_suspects_are_changed_and_the_remedy_is_marked():
     settings = ["algorithm=lead", "algorithm.compressor=top-k:2", "algorithm.mixing_step=1", "algorithm.step_size=0.5"]
     failed = decentral.run(load("run.toml", settings), try_remedies=False)
-    assert "the bias of the compressor top-k" in failed.advice and "Untested" in failed.advice
+    assert "Untested" in failed.advice and "because" not in failed.advice
     assert decentral.run(load("run.toml", settings)).advice == failed.advice  # from the folder
     assert decentral.run(load("run.toml", settings + failed.remedy)).status == "target"
 

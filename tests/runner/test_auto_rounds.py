@@ -125,7 +125,7 @@ def test_it_says_why_it_does_not_apply(tmp_path, method, keys, words):
     "method, keys, cause",
     [
         ({}, {"dtype": "float32", "l2": 0.1, "target": {WORST: 1e-30}}, "as float32 allows"),
-        ({"name": "cold", "step_size": 30.0, "mixing_step": 1.0}, {}, "too large"),
+        ({"name": "cold", "step_size": 30.0, "mixing_step": 1.0}, {}, "the error "),
     ],
 )
 def test_a_stalled_run_ends_with_a_cause_and_keeps_its_models(tmp_path, method, keys, cause):

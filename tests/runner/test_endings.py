@@ -12,7 +12,7 @@ from decentral.autotune import resolve
 from decentral.autotune.restarts import Candidate
 from decentral.errors import RunWarning
 from decentral.experiment import parse
-from decentral.runner import health
+from decentral.runner import findings, health
 from decentral.storage.run_record import Cause
 
 RNG = np.random.default_rng(0)
@@ -83,6 +83,41 @@ def test_each_cause_is_named_and_its_remedy_reaches_the_target(keys, cause, stat
     assert (outcome.record["cause"], outcome.status) == (cause, status)
     assert len(outcome.record["attempts"]) == 1
     assert with_remedy(experiment, outcome, resume=True).status == "target"
+
+
+FLAT = {"data": (X * [1, 1, 1, 1e-3], X.sum(axis=1), OWNERS), "problem": "least-squares", "l2": 0.0, "step_size": 0.5}
+NOISY = {"algorithm": "lead", "mixing_step": 1.0, "reference_step": 0.5, "l2": 0.1, "target": {WORST: 1e-24}}
+
+
+@pytest.mark.parametrize(
+    ("keys", "cause"),
+    [
+        ({"target": {"error_rate": 0.01}}, Cause.SOLVED),
+        ({"dtype": "float32", "target": {WORST: 1e-22}}, Cause.ROUNDING),
+        (NOISY | {"compressor": {"name": "absolute", "step": 1e-1}}, Cause.OSCILLATION),
+        (NOISY | {"compressor": {"name": "absolute", "step": 1e-7}}, Cause.STALL),
+        ({"step_size": 1e-5}, Cause.SLOW),
+        (FLAT, Cause.SLOW),
+        ({"step_size": 30.0}, Cause.OSCILLATION),
+        ({"step_size": 30.0, "problem": "least-squares"}, Cause.DIVERGENCE),
+    ],
+    ids=["unreachable", "rounding", "noise", "little noise", "short steps", "flat", "cycle", "divergence"],
+)
+def test_a_number_of_rounds_gets_the_cause_of_auto(monkeypatch, keys, cause):
+    monkeypatch.setattr(health, "SLOW_ROUNDS", 512)
+    for rounds in ("auto", 1500):
+        assert run(job(**keys, rounds=rounds)).record.get("cause") == cause, rounds
+
+
+def test_a_plateau_that_the_error_has_left_is_no_cause(monkeypatch):
+    def with_plateau(folder, columns=findings.recorded_columns):
+        trace = columns(folder)
+        for name in ("grad_norm_sq", "consensus"):
+            trace[name][trace["round"] < 1100] = trace[name][1]
+        return trace
+
+    monkeypatch.setattr(findings, "recorded_columns", with_plateau)
+    assert run(job(rounds=1500, step_size=0.1)).record["cause"] == Cause.OUT_OF_ROUNDS
 
 
 def test_a_gradient_that_falls_for_ever_does_not_hide_an_unreachable_target():
