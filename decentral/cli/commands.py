@@ -167,12 +167,15 @@ def _tune_study(options: Namespace) -> int:
     from decentral.report.retuning import study_of
     from decentral.report.runs import read_runs
     from decentral.study import grid
-    from decentral.study.tuned_study import Search, tune_study
+    from decentral.study.tuned_study import Search, tune_study, tuned_keys_of
 
     if options.methods:
         raise ConfigError(f"{options.config} is a study, which names its methods: leave out --methods")
     if options.config.is_dir():
-        plan = grid.from_tables(study_of(read_runs(options.config, *options.folders), options.set), (), options.config)
+        runs = read_runs(options.config, *options.folders)
+        tables = study_of(runs, options.set)
+        tables["study"]["tuned_keys"] = tuned_keys_of(runs)
+        plan = grid.from_tables(tables, (), options.config)
     else:
         plan = grid.load(options.config, options.set)
     studies.print_dropped(plan)

@@ -90,10 +90,13 @@ def _with_recorded_origins(e: Experiment, table: dict[str, Any], overrides: list
     if not isinstance(table.get("algorithm"), dict):
         return e
     sources = {key: origin[0] for key, origin in record.sources.items()}
-    values, recorded = written.dotted(e.algorithm), written.dotted(record.parameters)
-    tuned = [key for key, source in sources.items() if source == Source.TUNED and values.get(key) == recorded.get(key)]
-    shorter = _equal_experiment(e, written.without_defaults(table, sources), overrides)
-    return written.as_tuned(shorter or e, tuned)
+    e = _equal_experiment(e, written.without_defaults(table, sources), overrides) or e
+    values, stored, recorded = (written.dotted(one) for one in (e.algorithm, table["algorithm"], record.parameters))
+    computed = {}
+    for key, source in sources.items():
+        if source in written.COMPUTED and values.get(key) == stored.get(key) == recorded.get(key):
+            computed[key] = Origin(Source(source))
+    return written.with_table(e, e.algorithm, computed)
 
 
 def written_table(e: Experiment) -> dict[str, Any]:
@@ -357,10 +360,10 @@ def _with_defaults(experiment: Experiment) -> Experiment:
     if not isinstance(table.get("name"), str):
         raise ConfigError('[algorithm] requires a name, e.g. name = "d-psgd". See: decentral list algorithms')
     algorithm, estimator = experiment.method()
-    origins = {}
+    origins = dict.fromkeys(_computed_keys(algorithm, table), Origin(Source.FORMULA))
     if experiment.published and (fixed := paper_values(algorithm, table, experiment.network.delivers_all(algorithm))):
         algorithm = dataclasses.replace(algorithm, **fixed)
-        origins = dict.fromkeys(fixed, Origin(Source.PAPER))
+        origins |= dict.fromkeys(fixed, Origin(Source.PAPER))
         _warn_of_fixed_keys(algorithm, {key: value for key, value in fixed.items() if key in table})
     if experiment.epochs:
         estimator = _in_epochs(estimator, table.get("estimator"))
@@ -385,6 +388,12 @@ def _with_defaults(experiment: Experiment) -> Experiment:
     if experiment.device != "cpu":
         devices.check(experiment.device)
     return written.with_table(experiment, toml_values(filled), origins)
+
+
+def _computed_keys(method: Any, table: Mapping[str, Any]) -> list[str]:
+    """Return the keys whose "auto" a method has replaced by a number in its constructor."""
+    left_open = [f.name for f in dataclasses.fields(method) if f.init and table.get(f.name, f.default) == "auto"]
+    return [key for key in left_open if isinstance(getattr(method, key), int | float)]
 
 
 def _in_epochs(estimator: Any, given: Any) -> Any:

@@ -13,6 +13,8 @@ from decentral.registry import named
 
 ESTIMATOR = "estimator."
 """The prefix of the estimator's keys, as in "estimator.batch"."""
+COMPUTED = (Source.FORMULA, Source.TUNED)
+"""The sources of the numbers in a configuration that are neither given nor defaults."""
 
 
 class AlgorithmTable(dict[str, Any]):

@@ -230,7 +230,7 @@ class CompleteRuns(Tuning):
         others = [f"algorithm.{name}" for name in SINGLE]
         others = [path for path in others if path in self.study.user_attrs["start"]["steps"]]
         is_same_round = all(before.get(path) == after.get(path) for path in (STEP_SIZE, LOCAL_STEPS))
-        if is_same_round or not others or after.get(LOCAL_STEPS, 1) == 1:
+        if is_same_round or not others or (self.held | after).get(LOCAL_STEPS, 1) == 1:
             return after
         old = self._automatic({path: value for path, value in before.items() if path not in others})
         new = self._automatic({path: value for path, value in after.items() if path not in others})

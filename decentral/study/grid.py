@@ -39,10 +39,11 @@ from decentral.autotune.plan import make_plan
 from decentral.errors import ConfigError, DecentralError, import_failure, nearest_key, unknown
 from decentral.experiment import Experiment, parse, shell
 from decentral.experiment.graphs import topologies
-from decentral.experiment.parsing import SHORT, Override, as_plain_data, override, read
+from decentral.experiment.parsing import SHORT, Override, as_plain_data, override, read, written_table
 from decentral.experiment.paths import expanded, with_expanded_paths
 from decentral.experiment.remedy import short_name
 from decentral.experiment.samples import with_samples
+from decentral.experiment.written import COMPUTED, as_tuned, dotted, origin_of
 from decentral.loop import rounds
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation.prepare import setup
@@ -59,6 +60,8 @@ from decentral.study.dropped import Dropped, dropped_keys, notes_on
 MOST_RUNS = 100_000
 LABELS = {"algorithm.label": "algorithm.name", "graph.label": "graph.topology"}
 """A list of labels in study.vary adds no runs, but names the values of this other key."""
+TUNED_KEYS = "tuned"
+"""In a case that `tune` has written, the list of the keys of [algorithm] whose values the user did not give."""
 
 
 class StudyTable(Struct, frozen=True):
@@ -171,12 +174,13 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     dropped: dict[Dropped, list[str]] = {}
     for seed, (written, taken) in itertools.product(seeds, combinations):
         varied = {"seed": seed, **taken}
+        tuned_keys = _checked_keys(varied.pop(TUNED_KEYS, []))
         changes = [*file_overrides, *overrides, *varied.items()]
         own = {}
         if study.methods:
             method = short_name(_draft(base, changes).algorithm["name"])
             own = _own_keys(study.methods.get(method, {}))
-        experiment = parse(base, [*changes, *own.items()], first.name)
+        experiment = as_tuned(parse(base, [*changes, *own.items()], first.name), tuned_keys)
         varied |= own
         if study.samples_per_round:
             experiment = with_samples(experiment, study.samples_per_round, "study.samples_per_round")
@@ -197,6 +201,21 @@ def from_tables(tables: dict[str, Any], overrides: Sequence[Override], path: Pat
     adds_seeds = "seed" in overridden or ("study.seeds" in overridden and isinstance(study.seeds, list))
     folder = first.folder.parent / first.name
     return Study(folder, ordered, notes_on(dropped), study.samples_per_round, tuning, adds_seeds=adds_seeds)
+
+
+def tuned_case(e: Experiment) -> dict[str, Any]:
+    """Return a configuration from `tune` as a case of a study, whose runs then know which values the user gave."""
+    case = written_table(e)
+    if keys := [key for key in dotted(e.algorithm) if origin_of(e, key).source in COMPUTED]:
+        case[TUNED_KEYS] = keys
+    return case
+
+
+def _checked_keys(keys: Any) -> list[str]:
+    if not isinstance(keys, list) or not all(isinstance(key, str) for key in keys):
+        given = json.dumps(keys, default=str)
+        raise ConfigError(f'{TUNED_KEYS} = {given}: give a list of keys of [algorithm], e.g. ["step_size"]')
+    return keys
 
 
 def _draft(base: dict[str, Any], overrides: Sequence[Override]) -> Experiment:

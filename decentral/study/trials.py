@@ -33,6 +33,7 @@ from decentral.experiment import Experiment, parse
 from decentral.experiment.parsing import value_of
 from decentral.experiment.published import ceilings, is_bound
 from decentral.experiment.samples import local_steps_key, with_samples
+from decentral.experiment.written import derived
 from decentral.loop import Setup
 from decentral.neighborhood.ranks import Ranks
 from decentral.preparation import inputs
@@ -118,11 +119,13 @@ class Tuning:
             table["target"] = DEFAULT_TARGET
         if not alone:  # each trial gets one core
             table["transport"] |= {"threads": 1}
-        self.base = parse(table, [f"algorithm.name={json.dumps(method)}"])
+        self.base = derived(parse(table, [f"algorithm.name={json.dumps(method)}"]), e)
         self.has_epochs = bool(table.get("epochs"))
         self.runs_whole = self.has_epochs or self.base.schedule.has_shares
         """Whether trials keep their length: only their set-up knows it, or it decides their step sizes."""
         self.varied: dict[str, str] = {}
+        self.held: dict[str, Any] = {}
+        """The keys that the search must not move because a study compares them, with their values."""
         self.lacks: list[str] = []
         """Keys that were varied for other methods, and that this one does not have."""
         self.samples = 0
@@ -198,6 +201,8 @@ class Tuning:
         identity += [crc32(path.read_bytes()) for path in paths if path.is_file()]  # a network's file may be edited
         if self.samples:
             identity.append(self.samples)
+        if self.held:
+            identity.append(self.held)
         self.key = f"{self.name}-{crc32(json.dumps(identity).encode()):08x}"
         lock = Lock(self.folder / ".locks" / self.key)
         try:
@@ -224,7 +229,7 @@ class Tuning:
             algorithm.pop("label", None)
         elif self.base.label is not None:
             algorithm["label"] = self.base.label
-        self.base = parse(self.base.table() | {"algorithm": algorithm})
+        self.base = derived(parse(self.base.table() | {"algorithm": algorithm}), self.base)
 
     def _repair_journal(self, turn: Turn) -> None:
         """Remove an incomplete last line that a killed process left in the journal."""
@@ -239,9 +244,11 @@ class Tuning:
     def _start(self, prepared: Setup) -> dict[str, Any]:
         """Return the journal's first entry: the initial step sizes, the search space, and the method's table."""
         numbers = prepared.parameters
-        steps = self._searched_values(prepared)
+        steps = {path: value for path, value in self._searched_values(prepared).items() if path not in self.held}
         configured = flat(self.base.table()) | flat({"algorithm": numbers})
         space = {path: _range(self.optuna.distributions, path, text, configured) for path, text in self.varied.items()}
+        if not steps and not space and self.held:
+            raise ConfigError(f"the study varies {' and '.join(self.held)}, so {self.name} has nothing left to tune")
         if not steps and not space:
             ranges = [f"{k}={v / 10:g}..{v * 10:g}" for k, v in numbers.items() if isinstance(v, float) and v > 0]
             remedy = f"choose what to tune, e.g. --vary algorithm.{ranges[0]}" if ranges else "there is nothing to tune"
@@ -255,7 +262,7 @@ class Tuning:
             "own": {path: configured[path] for path in space if path in configured},
             "space": {path: self.optuna.distributions.distribution_to_json(kind) for path, kind in space.items()},
             "algorithm": self.base.algorithm | chosen | self._held_update(prepared),
-            "left": [path for path in floats if path not in steps | space],
+            "left": [path for path in floats if path not in steps | space | self.held],
         }
 
     def _held_update(self, prepared: Setup) -> dict[str, str]:
@@ -446,6 +453,7 @@ class Tuning:
     def configured(self, trial: Trial) -> Experiment:
         """The configuration of a trial."""
         e = parse(self.base.table(), [f"{path}={json.dumps(value)}" for path, value in trial["set"].items()])
+        e = derived(e, self.base)
         return with_samples(e, self.samples, OPTION) if self.samples else e
 
     @property

@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import tomli_w
 from msgspec.structs import replace
 
 from decentral.errors import ConfigError, DecentralError, import_failure
 from decentral.experiment import Experiment
-from decentral.report.runs import TUNED
+from decentral.experiment.choice import Source
+from decentral.experiment.samples import local_steps_key
+from decentral.experiment.written import origin_of
+from decentral.report.runs import TUNED, Run
+from decentral.report.tuned import how_tuned
 from decentral.storage.folder import write_text
-from decentral.study.grid import Study
+from decentral.study.grid import TUNED_KEYS, Study, tuned_case
+from decentral.study.moves import BATCH, STEP_SIZE
 from decentral.study.trials import OTHER_SEEDS, Tuning
 from decentral.study.tuning import Progress, Search, prepare, run_trials, study_table
 
@@ -37,11 +44,11 @@ class TunedStudy:
     def write(self) -> Path:
         """Write the final study beside the trials, and return its file."""
         first = self.tunings[0]
-        cases = [self._final(tuning).table() for tuning in self.tunings]
+        cases = [tuned_case(self._final(tuning)) for tuning in self.tunings]
         for case in cases:
             del case["seed"]
         common = [key for key in cases[0] if all(case.get(key) == cases[0][key] for case in cases)]
-        shared = {key: cases[0][key] for key in common if key not in ("algorithm", "name")}
+        shared = {key: cases[0][key] for key in common if key not in ("algorithm", "name", TUNED_KEYS)}
         cases = [{key: value for key, value in case.items() if key not in shared} for case in cases]
         study = study_table([tuning for tuning in self.tunings if tuning not in self.refused])
         text = tomli_w.dumps(shared | {"study": study | {"seeds": self.seeds, "cases": cases}})
@@ -60,7 +67,9 @@ class TunedStudy:
 
 
 def tune_study(study: Study, search: Search, workers: int, join: bool, printer: Progress | None) -> TunedStudy:
-    """Give each run of a study's first seed the same number of trials. See `tune` for the other arguments.
+    """Give each run of a study's first seed the same number of trials. They hold the keys that the study varies.
+
+    See `tune` for the other arguments.
 
     Raises:
         ConfigError: If an argument is invalid, or no run can be tuned.
@@ -73,6 +82,7 @@ def tune_study(study: Study, search: Search, workers: int, join: bool, printer: 
     tunings, workers = prepare(cases, replace(search, samples_per_round=samples), workers, join)
     refused = {}
     for tuning in tunings:
+        tuning.held = _compared_values(study, tuning)
         try:
             tuning.open()
         except DecentralError as error:  # as in a study, one refused run does not stop the others
@@ -87,3 +97,35 @@ def tune_study(study: Study, search: Search, workers: int, join: bool, printer: 
         count = DEFAULT_SEEDS
     unused = (seed + offset for offset in itertools.count(1) if offset not in OTHER_SEEDS)
     return TunedStudy(tunings, refused, list(itertools.islice(unused, count)))
+
+
+def tuned_keys_of(runs: Sequence[Run]) -> dict[str, list[str]]:
+    """Return for each method the keys that an earlier `tune` has chosen in these runs."""
+    keys: dict[str, list[str]] = {}
+    for run in runs:
+        keys.setdefault(run.settings.get("algorithm.name", ""), []).extend(how_tuned(run).keys)
+    return keys
+
+
+def _compared_values(study: Study, tuning: Tuning) -> dict[str, Any]:
+    """Return those values of a run that its trials would move, and that the study varies.
+
+    A key of --vary is free, and so is one that an earlier `tune` has chosen.
+    """
+    e = tuning.given
+    keys = [STEP_SIZE]
+    if e.has_auto_rounds:
+        keys.append(BATCH)
+        if e.algorithm.get("local_steps") != 1:  # A single step is never tuned.
+            keys.append(local_steps_key(e))
+    free = [*tuning.varied, *study.tuning.tuned_keys.get(e.algorithm["name"], [])]
+    fixed = [key for key in keys if key not in free and e.settings.get(key, "auto") != "auto"]
+    return {key: e.settings[key] for key in fixed if _is_varied(study, e, key)}
+
+
+def _is_varied(study: Study, e: Experiment, key: str) -> bool:
+    """Whether another run has another value. Across methods, a step size or a default is not a comparison."""
+    others = [run.experiment for run in study.runs]
+    if key == STEP_SIZE or origin_of(e, key.removeprefix("algorithm.")).source is not Source.GIVEN:
+        others = [other for other in others if other.algorithm["name"] == e.algorithm["name"]]
+    return any(other.settings.get(key) != e.settings[key] for other in others)

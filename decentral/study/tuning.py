@@ -29,7 +29,7 @@ from decentral.report.targets import direction_notes
 from decentral.report.tuned import COST_GOALS
 from decentral.storage.folder import write_text
 from decentral.study.complete_runs import CompleteRuns
-from decentral.study.grid import MOST_RUNS
+from decentral.study.grid import MOST_RUNS, TUNED_KEYS, tuned_case
 from decentral.study.trials import DIVERGED, VALIDATION_RUNS, Prices, Trial, Tuning, is_running, ran
 from decentral.study.workers import take_turn, warn_of_reuse, worker
 
@@ -317,18 +317,23 @@ def write_results(tunings: Sequence[Tuning], command: str) -> tuple[Path, Path]:
         comment = f"the best of {tuning.trials} trials: {spent(tuning, best)}; untuned: {spent(tuning, first)}"
         text = f"{header}# {comment}\n\n{tuning.tuned.toml()}"
         write_text(folder / f"best-{tuning.name}{index}-{_suffix([tuning])}.toml", text)
-        keys = dict.fromkeys(["algorithm", *(path.partition(".")[0] for path in tuning.varied)])
-        tuned, untuned = ({key: e.table()[key] for key in keys} for e in (winner, tuning.untuned))
-        cases.append({"name": tuning.name + TUNED, **tuned})  # even if unchanged: `compare` ranks the tuned runs
+        # even if unchanged: `compare` ranks the tuned runs
+        cases.append({"name": tuning.name + TUNED, **_case(tuning, winner)})
         # a study stops at the target, and would not show that the untuned run leaves it again
-        if untuned != tuned and (best.get("lucky") or not first.get("lucky")):
-            cases.append(untuned)
+        if tuning.untuned != winner and (best.get("lucky") or not first.get("lucky")):
+            cases.append(_case(tuning, tuning.untuned))
     file = folder / f"other-seeds-{_suffix(tunings)}.toml"
     study = study_table(tunings) | {"seeds": [given.seed + k for k in range(1, 6)], "cases": cases}
     shared = {key: value for key, value in winners[0].table().items() if key != "algorithm"}  # each case has its own
     text = tomli_w.dumps(shared | {"out": given.out, "study": study})
     write_text(file, f"{header}# the best trial of each method, on seeds that were not used for tuning\n\n{text}")
     return file, given.folder.parent / study["name"]
+
+
+def _case(tuning: Tuning, e: Experiment) -> dict[str, Any]:
+    """Return the tables of a configuration that the trials may have changed."""
+    keys = {"algorithm", TUNED_KEYS, *(path.partition(".")[0] for path in tuning.varied)}
+    return {key: value for key, value in tuned_case(e).items() if key in keys}
 
 
 def study_table(tunings: Sequence[Tuning]) -> dict[str, Any]:
