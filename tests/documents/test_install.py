@@ -78,11 +78,11 @@ def test_a_wheel_is_enough(tmp_path: Path) -> None:
     )
     shown = decentral("demo", "-n", "2", "--data", "synthetic", "--methods", "lt-admm-cc,lead", "--out", "demo")
     assert "The report is demo/report.html" in shown
-    above_heading, below_heading = re.split("─+", shown)  # one table
+    above_heading, below_heading, settings = re.split("─+", shown)
     assert shown.startswith("8 agents on the graph ring:8") and "The plot is demo/overview.png" in above_heading
     assert (work / "demo" / "overview.png").is_file() and "LT-ADMM-CC form E*" in below_heading
     page = (work / "demo" / "report.html").read_text(encoding="utf-8")
-    assert "uPlot" in page and "used local steps" in page and "Uneven: only" in below_heading
+    assert "uPlot" in page and "Settings that differ" in page and "decentral tune" in settings
     assert f"{prefix}/lib/" in (work / "demo" / "lead.log").read_text()  # the packaged configuration
     for name in (work / "demo" / "runs.txt").read_text().split():
         record = json.loads((work / "demo" / name / "run.json").read_text())

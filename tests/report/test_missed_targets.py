@@ -7,7 +7,7 @@ import decentral
 from decentral.algorithms import floors
 from decentral.estimators.optimizers import ADAMW_FLOOR
 from decentral.report import read_runs
-from decentral.report.notes import sentences
+from decentral.report.recorded import recorded_notes
 from decentral.report.rows import table
 
 TO = {"grad_norm_sq_worst": 1e-14}
@@ -27,7 +27,7 @@ def run(tmp_path):
 
 def note_on(folder):
     rows = table(read_runs(folder), TO)
-    return sentences(rows, TO)[0].finding
+    return recorded_notes(rows, TO)[0].finding
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_the_note_has_the_median_of_an_even_number_of_seeds(run, tmp_path):
     outcomes = [run({"name": "nids", "step_size": 0.3}, rounds=20, seed=seed) for seed in (0, 1)]
     best = [outcome.trace["grad_norm_sq_worst"].min() for outcome in outcomes]
     assert max(best) > 1.2 * min(best)
-    assert note_on(tmp_path) == f"not reached in 20 rounds: best {np.median(best):.2g}"
+    assert note_on(tmp_path).partition(";")[0] == f"not reached in 20 rounds: best {np.median(best):.2g}"
 
 
 def test_the_table_of_chosen_values_has_a_key_that_tuning_varied(command, tmp_path, monkeypatch):

@@ -15,7 +15,7 @@ from decentral.errors import ConfigError
 from decentral.report import draw, groups, heat_map, html, paper, read_runs, report, table
 from decentral.report.comparison import compared, of_rows
 from decentral.report.latex import latex_table
-from decentral.report.notes import tuned_values
+from decentral.report.differences import tuned_values
 from decentral.report.verdict import in_the_verdict
 
 TO = {"grad_norm_sq_worst": 1e-6}

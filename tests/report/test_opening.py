@@ -64,7 +64,7 @@ def test_a_page_has_the_sentence_the_plot_the_table_and_then_the_notes(runs):
         f'class="said">{TASK}',
         'id="curves"',
         '<table class="cost',
-        "<b>Uneven:",
+        'id="differences"',
         "<details",
         "on a convex problem",
     ]
@@ -97,18 +97,14 @@ def cut_short(run, status="finished"):
     return replace(run, record=run.record | {"status": status}, trace=trace)
 
 
-def test_only_notes_that_change_the_verdict_are_unfolded(runs):
+def test_a_page_shows_what_the_runs_recorded(runs):
     fast, slow, small = runs
-    restarted = replace(slow, record=slow.record | {"attempts": [{"restart": 0}, {"restart": 1}]})
+    restarted = replace(slow, record=slow.record | {"attempts": [{"restart": 0}, {"restart": 1}], "warnings": ["a <b"]})
     comparison = compared([cut_short(fast), restarted, cut_short(small, "failed")])
-    shown, folded = page_of(comparison, []).split('<details id="notes">')
-    for words in ("restarted with", "Small crashed"):
-        assert words in shown and words not in folded
-    assert "are uncompressed" in shown
-    for words in ("not reached", "compresses with", "same recursion", "use the same algorithm.compressor"):
-        assert words in folded and words not in shown
-    assert {note["kind"] for note in to_json(comparison)["remarks"]} == {"setting", "outcome", "caution", "uneven"}
-    assert '<details id="notes" open>' in page_of(compared(cut_short(fast)), [])
+    shown, _ = page_of(comparison, []).split('<details id="notes">')
+    for words in ("restarted with", "Small: crashed", "not reached", "Slow: a &lt;b"):
+        assert words in shown
+    assert {note["kind"] for note in to_json(comparison)["remarks"]} == {"setting", "advice", "outcome", "caution"}
 
 
 @pytest.mark.core

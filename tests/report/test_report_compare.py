@@ -1,6 +1,7 @@
 """The table says what a method spent until the target, and why it did not reach it."""
 
 import io
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -56,12 +57,7 @@ def test_all_metrics_of_a_target_must_be_reached_in_the_same_row(write_run, tmp_
 @pytest.mark.parametrize(
     ("values", "edit", "outcome"),
     [
-        (np.full(50, 3.6e-5), {"exact": False, "status": "finished"}, "not reached: error floor 3.6e-05"),
-        (
-            0.5 ** np.arange(20),
-            {"exact": False, "status": "finished"},
-            "not reached in 19 rounds: best 1.9e-06, still decreasing towards an error floor",
-        ),
+        (np.full(50, 3.6e-5), {"exact": False, "status": "finished"}, "not reached in 49 rounds: best 3.6e-05"),
         (0.5 ** np.arange(20), {"status": "finished"}, "not reached in 19 rounds: best 1.9e-06"),
         ([1, 1e9], {"status": "diverged", "why": "agent 3, round 2"}, "diverged after 1 round: agent 3, round 2"),
         ([1, 0.5], {"status": "running"}, "still running, 1 round so far: best 0.5"),
@@ -77,27 +73,18 @@ def test_all_metrics_of_a_target_must_be_reached_in_the_same_row(write_run, tmp_
 )
 def test_the_outcome_says_why_not(write_run, tmp_path, values, edit, outcome):
     (row,) = table([trace(write_run(tmp_path / "a", edit={"floor_reason": "a bias"} | edit), values)], TO)
-    note = f"{outcome} (a bias)" if edit.get("exact") is False else outcome
-    assert sentences([row], TO) == [("LEAD", note)]
+    assert sentences([row], TO) == [("LEAD:", outcome)]
     assert not row.reached and row.median("rounds") is row.median("seconds") is None
 
 
 def test_a_run_that_failed_after_reaching_the_target_is_counted_with_a_note(write_run, tmp_path):
     failed = {"status": "failed", "why": "no space left on device"}
     rows = table([trace(write_run(tmp_path / "a", edit=failed), [1, 1e-11, 1e-12])], TO)
-    note = "reached the target, then failed in 1 of 1 runs (still counted): no space left on device"
-    assert rows[0].median("rounds") == 1 and sentences(rows, TO) == [("LEAD", note)]
+    note = "LEAD: reached the target, then crashed (no space left on device)"
+    assert rows[0].median("rounds") == 1
     out = io.StringIO()
     show(rows, TO, Console(file=out, width=200))
     assert note in out.getvalue() and note in latex_table(of_rows(rows, TO))
-
-
-def test_step_sizes_for_a_stricter_target_get_a_note(write_run, tmp_path):
-    edit = {"exact": False, "expected_rounds": 9.0, "target": {"grad_norm_sq": 1e-10}}
-    (row,) = table([trace(write_run(tmp_path / "a", "D-PSGD", edit=edit), [1, 1e-3, 1e-11])], TO)
-    assert not sentences([row], TO)
-    ((label, sentence),) = sentences([row], {"grad_norm_sq": 1e-2})
-    assert label == "D-PSGD" and sentence.startswith("used step sizes chosen for another target")
 
 
 def test_the_note_on_a_missed_target_names_the_graph(write_run, tmp_path):
@@ -109,9 +96,9 @@ def test_the_note_on_a_missed_target_names_the_graph(write_run, tmp_path):
                 (folder / "config.toml").read_text() + f'[graph]\ntopology = "{graph}"\n'
             )
             runs.append(Run.read(folder))
+    runs.append(replace(runs[1], config=runs[1].config.replace("nids", "d-psgd"), record=runs[3].record))  # on the ring
     ((label, sentence),) = sentences(table(runs, TO), TO)
-    assert label == "D-PSGD" and sentence.startswith("on star: not reached: error floor 2.1e-05")
-    assert sentence.endswith("; also missed on path")
+    assert label == "D-PSGD on star and path:" and sentence.startswith("not reached in 1,500 rounds")
 
 
 def test_the_cheapest_comes_first_and_the_unreached_last(nine):
@@ -168,7 +155,7 @@ def test_invalid_arguments_get_an_error_message(nine):
 def test_a_metric_that_only_one_run_recorded(write_run, tmp_path):
     runs = [Run.read(write_run(tmp_path / "a", "LEAD")), Run.read(write_run(tmp_path / "b", "NIDS"))]
     runs[0].trace["mine"] = runs[0].trace["gap"]
-    assert sentences(table(runs, {"mine": 1e-3}), {"mine": 1e-3}) == [("NIDS", "mine was not recorded")]
+    assert sentences(table(runs, {"mine": 1e-3}), {"mine": 1e-3}) == [("NIDS:", "mine was not recorded")]
 
 
 def test_targets_are_parsed():
@@ -187,7 +174,7 @@ def test_the_printed_table_is_whole_at_eighty_columns_and_says_why_not(nine):
     assert "…" not in text and max(map(len, text.splitlines())) <= 80
     (line,) = [line for line in text.splitlines() if line.startswith(" LT-ADMM-CC")]
     assert line.split() == ["LT-ADMM-CC*", "154", "3,133,900", "88.1", "kB", "1", "313,698", "0.08502", "8.8e-11"]
-    assert "CHOCO-SGD not reached: error floor 3.6e-05 (a constant step keeps a bias" in text
+    assert "not reached in 1,500 rounds" in " ".join(text.split()) and "floor" not in text
     show(table(read_runs(nine)), TO, Console(file=out, width=40))
     assert "…" not in out.getvalue()
 
@@ -203,4 +190,4 @@ def test_runs_that_lost_agents_say_how_many(write_run, tmp_path):
     loss = {"round": 5, "agents": [3], "ranks": [], "edges": 8}
     out = io.StringIO()
     show(table([Run.read(write_run(tmp_path / "a", edit={"lost": [loss]}))]), TO, Console(file=out, width=80))
-    assert "LEAD lost 1 agent, and continued" in out.getvalue()
+    assert "LEAD: lost 1 agent, and continued" in out.getvalue()

@@ -20,7 +20,7 @@ from decentral.report.comparison import compared, of_rows
 from decentral.report.figures import Picture, looks_of
 from decentral.report.html import page_of
 from decentral.report.latex import latex_table
-from decentral.report.notes import sentences, untold
+from decentral.report.recorded import recorded_notes
 from decentral.report.plots import convergence, pictures
 from decentral.report.tidy import by_run, to_csv
 from decentral.report.uneven import uneven
@@ -276,7 +276,7 @@ def test_a_run_that_diverges_after_the_target_gets_a_note(study: list[Run]) -> N
     later = [
         replace(run, record=run.record | {"status": "diverged"} if run is study[0] else run.record) for run in study
     ]
-    (said,) = sentences(table(later), {"gap": 1e-3})
+    (said,) = recorded_notes(table(later), {"gap": 1e-3})
     assert said.who == study[0].label and "reached the target, then diverged" in said.finding
 
 
@@ -290,7 +290,7 @@ def test_an_error_that_grows_again_is_no_floor(study: list[Run]) -> None:
             trace=trace,
         )
     ]
-    missed, left = (str(sentences(table(rows, to), to)) for to in ({"gap": 1e-9}, {"gap": 1e-5}))
+    missed, left = (str(recorded_notes(table(rows, to), to)) for to in ({"gap": 1e-9}, {"gap": 1e-5}))
     assert "gap rose again to 1" in missed and "bias" not in missed and "left it again in 1 of 1 runs" in left
 
 
@@ -370,7 +370,7 @@ def test_agents_that_disagree_at_the_target_get_a_note(tmp_path: Path) -> None:
         keys = {"problem": "quadratic", "rounds": 200, "target": {"grad_norm_sq": 1e-2, **more}, "out": str(tmp_path)}
         run = Run.read(decentral.run(decentral.configure(algorithm="atc", step_size=0.2, graph=graph, **keys)).folder)
         to = run.record["target"]
-        return " ".join([*(note.finding for note in sentences(table([run]), to)), *uneven(groups([run]), to)])
+        return " ".join([*(note.finding for note in recorded_notes(table([run]), to)), *uneven(groups([run]), to)])
 
     assert "the worst agent was at least" in said("ring:16") and not said("complete:16")
     assert " of consensus" in said("ring:16", consensus=1e-9)  # the floor that keeps it from the target

@@ -1,4 +1,4 @@
-"""A run whose agents did not learn says so, and so does every verdict that rests on it."""
+"""A run whose agents did not learn says so, and so does a comparison."""
 
 import numpy as np
 import pytest
@@ -25,7 +25,7 @@ def loss(models):
 
 @pytest.mark.usefixtures("no_search")
 @pytest.mark.parametrize("problem", ["logistic", "nonconvex-logistic"])
-def test_agents_that_never_mix_decide_no_verdict(problem, tmp_path):
+def test_agents_that_never_mix_are_named(problem, tmp_path):
     good = run(tmp_path, "nids", problem)
     apart = run(tmp_path, "choco-sgd", problem, mixing_step=1e-6)
     assert loss(apart.x.mean(axis=0)) < np.log(2) < loss(apart.x)
@@ -33,8 +33,8 @@ def test_agents_that_never_mix_decide_no_verdict(problem, tmp_path):
     assert apart.advice.startswith(f"the run did not learn (with {whose}), as the loss of the agents' own models")
     assert not good.advice
     for comparison in compared([good, apart]), compared([good, apart], to={"grad_norm_sq": 0.1}):
-        assert comparison.verdict().endswith(f"not be a fair result: runs of CHOCO-SGD did not learn with {whose}.")
-        assert [note.text for note in comparison.notes_of(Kind.DOUBT)] == [f"CHOCO-SGD did not learn, with {whose}"]
+        (note,) = comparison.notes_of(Kind.DOUBT)
+        assert note.text.startswith(f"CHOCO-SGD: did not learn (with {whose})")
 
 
 def test_consensus_without_progress_did_not_learn(tmp_path):
@@ -42,14 +42,6 @@ def test_consensus_without_progress_did_not_learn(tmp_path):
     table = {"graph": "ring:4", "problem": "consensus", "rounds": 30, "algorithm": algorithm, "out": str(tmp_path)}
     advice = decentral.run(table, try_remedies=False).advice
     assert advice.startswith("the run did not learn (with the given step sizes)")
-
-
-@pytest.mark.usefixtures("no_search")
-def test_every_uneven_line_says_what_to_do(tmp_path):
-    ours = run(tmp_path, "lt-admm-cc", step_size=0.3, compressor="quantize:8", estimator="saga")
-    notes = compared([ours, run(tmp_path, "lead")]).notes_of(Kind.UNEVEN)
-    assert len(notes) >= 4
-    assert all(note.remedy or note.hint for note in notes)
 
 
 def test_a_late_loss_of_agents_is_no_failure_to_learn(tmp_path):

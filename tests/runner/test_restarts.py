@@ -14,7 +14,7 @@ from decentral.autotune import step_sizes as steps
 from decentral.metrics import rows as metrics
 from decentral.preparation import cache
 from decentral.report import compare
-from decentral.report.notes import sentences
+from decentral.report.recorded import recorded_notes
 from decentral.report.runs import read_runs
 from decentral.runner import Reason, course, health
 from decentral.runner.outcome import Ending
@@ -143,7 +143,7 @@ def test_a_run_whose_error_grows_again_slows_its_reference_and_says_so(tmp_path,
         and longer.record["attempts"][0]["reason"] == "error_regrew"
     )
     assert longer.record["warnings"] == outcome.record["warnings"]
-    assert "restarted with other step sizes in 1 run" in str(sentences(compare.table(runs, to), to))
+    assert "restarted with other step sizes" in str(recorded_notes(compare.table(runs, to), to))
 
 
 @pytest.mark.slow

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from decentral.report import groups, read_runs, table
-from decentral.report.notes import cautions, untold
+from decentral.report.differences import differences
+from decentral.report.notes import cautions
 from decentral.study import grid
 
 LEAD = 'name = "lead", step_size = 0.05, mixing_step = 0.5, reference_step = 1.0'
@@ -122,7 +123,7 @@ def test_keys_that_vary_together_or_between_methods_are_all_named(ran):
     )
     labels = [group.label for group in groups(runs)]
     assert labels == ["NIDS (step_size=0.1, saga, batch=3)", "NIDS (step_size=0.2, sgd, batch=5)", "EXTRA"]
-    assert ("EXTRA", "has estimator=sgd, batch=7") in untold(table(runs))
+    assert differences(groups(runs)).lines["EXTRA"][:2] == ("sgd", "7")
 
 
 def test_methods_that_ignore_the_graph_or_its_weights(ran):
@@ -130,19 +131,9 @@ def test_methods_that_ignore_the_graph_or_its_weights(ran):
         'problem = "quadratic"\ngraph.agents = 5\n[study.vary]\nalgorithm.step_size = [0.1]\n'
         'algorithm.name = ["nids", "lt-admm", "fedavg"]\ngraph.weights = ["metropolis", "lazy"]'
     )
-    server, edges = sorted(cautions(table(runs)))
-    assert edges.startswith("For LT-ADMM, only the edges count")
-    assert server.startswith("For FedAvg, the graph has no effect")
-
-
-def test_any_key_without_an_effect_is_found_by_the_curves(ran):
-    runs = ran(
-        f'problem = "quadratic"\ngraph = "ring:4"\nalgorithm = {{ {LEAD} }}\n[study.vary]\n'
-        "time.t_server = [1.0, 2.0]\ntime.t_c = [1.0, 3.0]"
-    )
-    assert cautions(table(runs)) == [
-        "For LEAD, time.t_server = 1 and 2 give the same curve: the result does not depend on this choice of t_server."
-    ]
+    text = " ".join(cautions(table(runs)))
+    assert "LT-ADMM on" in text and "ignores the mixing weights" in text
+    assert "the server of FedAvg does not use the graph's edges or weights" in text and "NIDS" not in text
 
 
 def test_a_varied_key_does_not_leak_into_a_varied_table(written):

@@ -1,0 +1,100 @@
+"""A comparison shows the settings in which its rows differ, with the values that the runs were given."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import replace
+
+import pytest
+
+import decentral
+from decentral.report import Run, groups
+from decentral.report.comparison import compared
+from decentral.report.differences import differences
+from decentral.report.html import page_of
+from decentral.report.notes import UNTUNED
+from decentral.report.uneven import uneven
+
+TO = {"grad_norm_sq_worst": 1e3}  # reached from the start
+GIVEN = {"step sizes": "given"}
+
+
+@pytest.fixture
+def ran(tmp_path):
+    def run(name, batch=10, config=None, **keys):
+        estimator = keys.pop("estimator", {"name": "saga", "batch": batch})
+        algorithm = {"name": name, "step_size": 0.1, "mixing_step": 0.5, "estimator": estimator}
+        if name != "nids":
+            algorithm["reference_step"] = 1.0
+        base = {"graph": "ring:4", "rounds": 1, "out": str(tmp_path), "record": {"metrics": list(TO)}}
+        return Run.read(decentral.run(decentral.configure(algorithm=algorithm | keys, **base | (config or {}))).folder)
+
+    return run
+
+
+def shown(*runs):
+    """The table, by name without marks and by heading."""
+    table = differences(groups(runs))
+    return {re.sub("[*†]", "", name): dict(zip(table.headings, line, strict=True)) for name, line in table.lines.items()}
+
+
+@pytest.mark.core
+def test_there_is_no_table_if_the_names_show_all_that_differs(ran):
+    assert not shown(ran("lead"), ran("cedas"))
+    grid = [ran(name, local_steps=steps) for name in ("lead", "cedas") for steps in (1, 5)]
+    assert not shown(*grid) and not uneven(groups(grid), TO)
+    assert not shown(ran("lead", compressor="quantize:4"), ran("lead", compressor="quantize:8"))
+    assert not shown(*(ran(name, config={"graph": graph}) for name in ("lead", "cedas") for graph in ("ring:4", "star:5")))
+    assert not shown(*(ran(name, config={"seed": seed}) for name in ("lead", "cedas") for seed in (1, 2)))
+
+
+@pytest.mark.parametrize(
+    ("keys", "heading", "of_lead", "of_nids"),
+    [
+        ({"local_steps": 5}, "local steps", "5", "1"),
+        ({"batch": 40}, "batch", "40", "10"),
+        ({"momentum": 0.5}, "momentum", "0.5", "0"),
+        ({"compressor": "quantize:4"}, "compressor", "quantize bits=4", "none"),
+        ({"estimator": {"name": "sgd", "batch": 10}}, "estimator", "sgd", "saga"),
+        ({"mixing_step": 1.2}, "other", "over-relaxation=yes", "-"),
+        ({"dual_step": 2.0}, "other", "long dual step=yes", "-"),
+        ({"config": {"problem": {"l2": 0.5}}}, "other", "problem.l2=0.5", "problem.l2=0.1"),
+        ({"config": {"dtype": "float32"}}, "other", "dtype=float32", "dtype=float64"),
+        ({"config": {"seed": 3}}, "other", "seed=3", "seed=0"),
+        ({"config": {"time": {"t_c": 7}}}, "other", "time.t_c=7", "time.t_c=1"),
+    ],
+)
+def test_a_setting_that_differs_is_shown_with_its_values(ran, keys, heading, of_lead, of_nids):
+    runs = ran("lead", **keys), ran("nids")
+    assert list(shown(*runs).values()) == [GIVEN | {heading: of_lead}, GIVEN | {heading: of_nids}]
+    assert len(uneven(groups(runs), TO)) == 1
+
+
+def test_rows_of_one_label_get_their_own_lines_if_auto_chose_other_values(ran):
+    ring, star = (ran("lead", config={"graph": graph}) for graph in ("ring:4", "star:4"))
+    star = replace(star, record=star.record | {"parameters": star.record["parameters"] | {"local_steps": 7}})
+    others = [ran("nids", config={"graph": graph}) for graph in ("ring:4", "star:4")]
+    steps = {name: line["local steps"] for name, line in shown(ring, star, *others).items()}
+    assert steps == {"LEAD on ring": "1", "LEAD on star": "7", "NIDS": "1"}
+
+
+@pytest.mark.usefixtures("no_search")
+def test_who_chose_the_step_sizes(ran):
+    tuned = {"name": "x-tuned"}
+    runs = ran("lead", config=tuned), ran("cedas", step_size="auto"), ran("nids"), ran("cold", mixing_step="auto")
+    chosen = {name: line["step sizes"] for name, line in shown(*runs).items()}
+    assert chosen == {"LEAD": "tuned", "CEDAS": "formula", "NIDS": "given", "COLD": "given, formula"}
+    assert UNTUNED in compared(runs, TO).notes
+    assert UNTUNED not in compared([runs[0], ran("cedas", config=tuned)], TO).notes
+
+
+@pytest.mark.parametrize("how", [("--to", "grad_norm_sq_worst=1e3"), ("--at", "rounds=1")])
+def test_every_format_has_the_values(ran, command, tmp_path, how):
+    runs = [ran("lead", momentum=0.5), ran("cedas")]
+    compare = ("compare", tmp_path, *how)
+    assert re.search(r"settings that differ.*momentum.*LEAD\* +0\.5 +given", command(*compare).out, re.S)
+    assert re.search(r"LEAD\S* & 0\.5 & given", command(*compare, "--latex").out)
+    assert "<th>LEAD*</th><td>0.5</td><td>given</td>" in page_of(compared(runs, TO), [])
+    assert json.loads(command(*compare, "--json").out)["uneven"] == ["momentum: 0.5 for LEAD; 0 for CEDAS"]
+    assert "LEAD* (momentum: 0.5; step sizes: given)" in command(*compare, "--csv").err
