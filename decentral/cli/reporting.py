@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import sys
+import time
 from argparse import ArgumentParser, Namespace
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from decentral.cli.arguments import split_list
 from decentral.cli.comparing import add_shared_arguments, timed_runs
+
+LOG_INTERVAL = 3.0  # seconds between two lines of progress, unless they go to a terminal
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -22,10 +27,33 @@ def add_arguments(parser: ArgumentParser) -> None:
     text = "for a paper: figures and tables that fit column, page, or a number of points, with LaTeX captions"
     add("--width", help=text)
     add("--name", help="with --width: prefix of the LaTeX labels (default: the names of the folder and the study)")
-    add("--no-titles", action="store_true", help="omit the titles in the figure files")
-    add("--no-footnotes", action="store_true", help="omit the notes below the figures; the page has them")
+    add("--no-titles", action="store_true", help="omit the titles of the figures")
+    add("--no-footnotes", action="store_true", help="has no effect: the notes are in the page and the captions")
     add("--no-forecasts", action="store_true", help="omit the dashed lines of the expected rates")
     add_shared_arguments(parser)
+
+
+@contextmanager
+def _progress() -> Iterator[Callable[[str], None]]:
+    """Yield a function that shows a step on stderr. A terminal has one line for it, which is empty at the end."""
+    printed_at = time.monotonic()
+
+    def replace_line(step: str) -> None:
+        print(f"\r{step:<79.79}\r", end="", file=sys.stderr, flush=True)
+
+    def add_line(step: str) -> None:
+        nonlocal printed_at
+        if time.monotonic() - printed_at >= LOG_INTERVAL:
+            print(step, file=sys.stderr, flush=True)
+            printed_at = time.monotonic()
+
+    if not sys.stderr.isatty():
+        yield add_line
+        return
+    try:
+        yield replace_line
+    finally:
+        replace_line("")
 
 
 def report(options: Namespace) -> None:
@@ -34,22 +62,24 @@ def report(options: Namespace) -> None:
 
     to = parse_target(options.to) if options.to else None
     formats = split_list(",".join(options.format or ["png"]))
-    page = report(
-        timed_runs(options),
-        options.out,
-        to,
-        formats,
-        titles=not options.no_titles,
-        footnotes=not options.no_footnotes,
-        forecasts=not options.no_forecasts,
-        width=options.width,
-        at=options.at,
-        metrics=split_list(options.metrics) if options.metrics else [],
-        figure=split_list(",".join(options.figure)) if options.figure else [],
-        xscale=options.xscale,
-        yscale=options.yscale,
-        name=options.name,
-    )
+    runs = timed_runs(options)
+    with _progress() as progress:
+        page = report(
+            runs,
+            options.out,
+            to,
+            formats,
+            titles=not options.no_titles,
+            forecasts=not options.no_forecasts,
+            width=options.width,
+            at=options.at,
+            metrics=split_list(options.metrics) if options.metrics else [],
+            figure=split_list(",".join(options.figure)) if options.figure else [],
+            xscale=options.xscale,
+            yscale=options.yscale,
+            name=options.name,
+            progress=progress,
+        )
     files = listed_files(page.parent)
     if options.width:
         names = ", ".join(name for name in files if name.endswith(".tex"))

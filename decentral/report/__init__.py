@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
-from decentral.errors import ConfigError, need, unknown
+from decentral.errors import ConfigError, counted, need, unknown
 from decentral.report import figures, html, paper, plots
 from decentral.report.choice import Plot, Scales, compared_for_figures
 from decentral.report.compare import Row, show, summary, table
@@ -54,6 +54,7 @@ def report(
     name: str | None = None,
     network: str | None = None,
     t_g: float | None = None,
+    progress: Callable[[str], None] | None = None,
 ) -> Path:
     """Write the figures and report.html into `out_dir` (default: `default_folder`).
 
@@ -64,8 +65,8 @@ def report(
         out_dir: The folder for the page and the figure files.
         to: The target, such as `{"grad_norm_sq": 1e-8}`. By default it is that of the runs.
         formats: The formats of the figure files: any of "png", "pdf" and "svg".
-        titles: Whether the figure files have titles.
-        footnotes: Whether the figure files have notes below them. The page has these notes in any case.
+        titles: Whether the figures have titles.
+        footnotes: Has no effect. The notes are in the page and in the LaTeX captions, never in a figure.
         forecasts: Whether the figure "rounds" shows the expected rates.
         width: "column", "page" or a number of points, for a paper. The figures then have this width and are also written
             as PDF. Their notes, and the tables, go into LaTeX files.
@@ -76,6 +77,7 @@ def report(
         yscale: The scale of their metric.
         name: With `width`, the prefix of the LaTeX labels and of the included files, which tells several reports in one
             paper apart. By default it is made of the names of the folder and the study.
+        progress: A function such as `print`. It is called before each step with a text such as "figure 3 of 17: rounds".
 
     Returns:
         The path of report.html.
@@ -105,6 +107,8 @@ def report(
     folder = Path(out_dir) if out_dir is not None else default_folder(runs)
     comparison = compared_for_figures(runs, to, at, [plot.metric for plot in chosen], metrics)
     plots.require_rounds(runs)
+    if progress:
+        progress(f"drawing the figures of {counted(len(runs), 'run')}")
     files: dict[str, bytes] = {}
     if width is None:
         pictures = plots.pictures(comparison, None, footnotes, forecasts, chosen, scales)
@@ -114,17 +118,18 @@ def report(
         pictures, formats = paper.pictures(comparison, width, chosen, scales), list(dict.fromkeys([*formats, "pdf"]))
         files = {file: text.encode() for file, text in paper.latex_files(comparison, pictures, width, name).items()}
     images = []
-    for picture in pictures:
-        png = figures.render(picture.figure)
-        caption = " ".join([picture.caption, *(note.line for note in picture.notes)])
-        images.append((picture.name, caption, figures.without_footnotes(picture.figure, png)))
+    for number, picture in enumerate(pictures, start=1):
+        if progress:
+            progress(f"figure {number} of {len(pictures)}: {picture.name}")
         if not titles:
             picture.figure.suptitle("").set_in_layout(False)
             if picture.name.startswith("graph"):
                 picture.figure.axes[0].set_title("")
-        for format in formats:
-            content = png if format == "png" and titles else figures.render(picture.figure, format)
-            files[f"{picture.name}.{format}"] = content
+        figures.fix_layout(picture.figure)
+        rendered = {format: figures.render(picture.figure, format) for format in dict.fromkeys(["png", *formats])}
+        caption = " ".join([picture.caption, *(note.line for note in picture.notes)])
+        images.append((picture.name, caption, rendered["png"]))
+        files |= {f"{picture.name}.{format}": rendered[format] for format in formats}
         if name:
             files[f"{paper.in_paper(name, picture.name)}.pdf"] = files[f"{picture.name}.pdf"]
     write_report(folder, html.page_of(comparison, images), files)

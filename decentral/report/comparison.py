@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from decentral.errors import ConfigError, unknown
 from decentral.report import at_budget
@@ -14,7 +14,6 @@ from decentral.report.differences import Differences, differences
 from decentral.report.modelled_time import Network, on_network, timed
 from decentral.report.note import Kind, Note
 from decentral.report.notes import notes_on
-from decentral.report.order import Certainty, lead_by_setting, orders_to
 from decentral.report.rows import Row, table
 from decentral.report.runs import Run, Source, as_runs, cost_named, maximized, networks_of
 from decentral.report.targets import chosen, shared_target, target_text, why_not, with_accuracy, with_curve
@@ -66,7 +65,7 @@ class Comparison:
         return differences([row.group for row in self.rows])
 
     def verdict(self, first: str = "") -> str:
-        """Return who wins, in at most two sentences. For a target, they begin with the cost `first`."""
+        """Return who wins. For a target, the sentences begin with the cost `first`."""
         if self.budget:
             return at_budget.verdict_at(self.rows, self.columns[0], self.budget)
         return summary(self.rows, self.to, first)
@@ -160,21 +159,7 @@ def compared(
 def of_rows(rows: Sequence[Row], to: Mapping[str, float], runs: Sequence[Run] = ()) -> Comparison:
     """Return the comparison of some rows of `table`. By default its runs are in the order of the rows."""
     runs = runs or [run for row in rows for run in row.group.runs]
-    columns = [_without_unranked(column, rows, to) for column in columns_to(rows, to, networks_of(runs))]
-    return Comparison(rows, columns, notes_on(rows, to), runs, to)
-
-
-def _without_unranked(column: Column, rows: Sequence[Row], to: Mapping[str, float]) -> Column:
-    """Return a column that marks no cell as the best in the settings that the verdict cannot rank."""
-    cost = {"ratio": "bytes_per_agent", "time_ratio": "modelled"}.get(column.key, column.key)
-    if not any(cell.is_best for cell in column.cells):
-        return column
-    leads = lead_by_setting(orders_to(rows, to, cost))
-    cells = list(column.cells)
-    for k, row in enumerate(rows):
-        if leads.get(row.group.where) is Certainty.UNKNOWN:
-            cells[k] = replace(cells[k], is_best=False)
-    return replace(column, cells=cells)
+    return Comparison(rows, columns_to(rows, to, networks_of(runs)), notes_on(rows, to), runs, to)
 
 
 def _main_metrics(columns: Sequence[Column]) -> list[str]:

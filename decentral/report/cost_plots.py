@@ -6,14 +6,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from decentral.errors import listed, need
+from decentral.errors import need
 from decentral.experiment import marks
-from decentral.report.escaping import for_matplotlib, wrapped
+from decentral.report.escaping import for_matplotlib
 from decentral.report.figures import (
     COLUMN,
     PAGE,
@@ -24,12 +23,12 @@ from decentral.report.figures import (
     legend_rows,
     looks_of,
     metric_label,
+    not_shown,
     styled,
     words_above,
 )
-from decentral.report.groups import SETTING, Group, medians, problem_text, settings_text, value_in_words
-from decentral.report.notes import untold
-from decentral.report.rows import DIVERGED, NOT_REACHED, Row
+from decentral.report.groups import SETTING, Group, medians, settings_text, value_in_words
+from decentral.report.rows import Row
 from decentral.report.targets import relation
 from decentral.storage.run_record import GraphFacts, RunRecord
 
@@ -52,10 +51,10 @@ GRAPH_NUMBERS: dict[str, Callable[[GraphFacts], float | None]] = {
 MOST = 24  # most categories on an x-axis; more graphs are drawn against their spectral gap
 NAMED = 8  # most graphs that are named along an axis of spectral gaps
 NESTED = 4  # most markers that can be told apart at one point
-LEFT_OUT = 12  # most things that a figure names as left out
 SLOW = 0.1  # spectral gap below which the graph, and not the problem, limits convergence
 ROOM = 40  # most markers side by side in a figure one column wide
 LONG = 36  # most characters of a label in such a figure
+ARROW = [(0, 0.2), (0, 1), (-0.2, 0.7), (0, 1), (0.2, 0.7), (0, 1), (0, 0.2)]  # a marker that points up from its place
 
 
 def numbers(rows: Sequence[Row]) -> dict[str, list[float | None]]:
@@ -74,25 +73,39 @@ def numbers(rows: Sequence[Row]) -> dict[str, list[float | None]]:
 
 
 def drawable(rows: Sequence[Row]) -> list[Row]:
-    """Return the rows that have a place in these figures, which is a cost or the band "not reached"."""
+    """Return the rows that have a place in these figures, or whose absence the `caption` explains."""
     return [row for row in rows if not row.refused and not row.has_unknown_costs]
 
 
 def caption(rows: Sequence[Row]) -> str:
-    """Describe what a point represents, e.g. "medians of 5 seeds, bars: quartiles"."""
-    seeds = medians([len(row.costs) for row in rows])
-    if not seeds:
-        return "one run each"
-    if any(0 < row.reached < len(row.costs) for row in rows):
-        return f"{seeds}, bars: quartiles; open: only some reached it"
-    return f"{seeds}, bars: quartiles"
+    """Return the sentences that explain the points of these figures."""
+    sentences = ["Each point is one run."]
+    if seeds := medians([len(row.costs) for row in rows]):
+        sentences = [f"Points are {seeds}, and bars are quartiles."]
+    if any(row.reached < len(row.costs) and _height(row, "rounds") is not None for row in rows):
+        sentences.append("A point is open if a run missed the target.")
+    if any(_is_bound(row, "rounds") for row in rows):
+        sentences.append("An arrow marks a lower bound: the runs ended before they reached it.")
+    absent = [f"{row.group.located} ({row.miss})" for row in rows if _height(row, "rounds") is None]
+    return " ".join(sentences) + not_shown(absent)
+
+
+def _height(row: Row, cost: str) -> float | None:
+    """Return the median of a cost, or else its lower bound. It is None if there is neither, as after a divergence."""
+    median = row.median(cost)
+    if median is None and 0 < row.lower_bound(cost) < np.inf:
+        return row.lower_bound(cost)
+    return median
+
+
+def _is_bound(row: Row, cost: str) -> bool:
+    return row.median(cost) is None and _height(row, cost) is not None
 
 
 def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[str, float]) -> Figure | None:
     """Draw the bytes and rounds to reach the target against one setting, with the methods side by side.
 
-    Graphs are ordered by their spectral gap. Other settings of graph, problem and data get separate panels. A run that missed the
-    target counts as more costly than any other, so a median or a quartile may lie in the band "not reached".
+    Graphs are ordered by their spectral gap. Other settings of graph, problem and data get separate panels.
 
     Returns:
         The figure, or None if no row reached the target, only the method varies, or the setting has more than `MOST` values.
@@ -100,17 +113,16 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
     subject = _x_component(rows)
     if subject is None or any(all(row.median(cost) is None for row in rows) for cost in ("bytes_per_agent", "rounds")):
         return None
-    rows = sorted(rows, key=lambda row: list(looks).index(row.group.label))
+    rows = _in_legend_order(rows, looks)
     sets, together = _arranged(rows, subject)
     if max(map(len, sets.values())) > MOST:
         return None
     looks = _point_looks(together)
-    points = max(len(looks), 3) * sum(map(len, sets.values()))  # a name takes the room of three
+    points = _room_needed(sets, together)
     narrow = points <= ROOM and max(map(len, looks)) <= LONG
     width = COLUMN if narrow else PAGE
     stacked = points > 2 * ROOM
-    most = 2 if stacked else 4
-    shown = [list(sets)[k * len(sets) // most] for k in range(most)] if len(sets) > most else list(sets)
+    shown = _shown_panels(sets, together)
     counts = [len(sets[title]) for title in shown]
     room = (width - 1.4) / (max(counts) if stacked else sum(counts))  # inches for each place on x
     slanted = 0.0  # inches for the names on x
@@ -126,7 +138,8 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
             panels = drawn.subplots(2, len(shown), squeeze=False, width_ratios=counts).T
         for (upper, lower), title in zip(panels, shown, strict=True):
             for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
-                _draw(panel, sets[title], looks, cost, _scale(panel, rows, cost))
+                set_cost_axis(panel, rows, cost)
+                _draw(panel, sets[title], looks, cost)
                 _label_x_axis(panel, sets[title], subject, room)
                 panel.set_ylabel(panel.get_ylabel().replace(" per ", "\nper "))
                 if not stacked and title != shown[0]:
@@ -136,10 +149,34 @@ def figure(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping
             upper.tick_params(labelbottom=False)
             upper.set_xlabel("")
         drawn.align_xlabels(panels[:, 1])
-        omitted = [title for title in sets if title not in shown]
-        drawn.suptitle(heading(rows, to, width) + not_shown(omitted, width), fontsize=7)
-        legend(drawn, [panels[0, 0].plot([], [], **look)[0] for look in looks.values()], width, handlelength=1.0)
+        drawn.suptitle(aim(rows, to), fontsize=7)
+        legend(drawn, legend_handles(panels[0, 0], looks, rows), width, handlelength=1.0)
     return drawn
+
+
+def _in_legend_order(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]]) -> list[Row]:
+    return sorted(rows, key=lambda row: list(looks).index(row.group.label))
+
+
+def _room_needed(sets: Mapping[str, Places], together: Sequence[Group]) -> int:
+    """Return the number of markers side by side in all panels of `figure`. A name takes the room of three."""
+    return max(len({group.label for group in together}), 3) * sum(map(len, sets.values()))
+
+
+def _shown_panels(sets: Mapping[str, Places], together: Sequence[Group]) -> list[str]:
+    """Return the titles of the panels for which `figure` has room, evenly spaced among all."""
+    titles, most = list(sets), 4
+    if _room_needed(sets, together) > 2 * ROOM:
+        most = 2
+    if len(titles) > most:
+        return [titles[k * len(titles) // most] for k in range(most)]
+    return titles
+
+
+def panels_left_out(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]]) -> list[str]:
+    """Return the titles of the panels for which `figure` has no room."""
+    sets, together = _arranged(_in_legend_order(rows, looks), _x_component(rows) or "")
+    return [title for title in sets if title not in _shown_panels(sets, together)]
 
 
 def exponent(gaps: Sequence[float], rounds: Sequence[float]) -> float | None:
@@ -158,40 +195,33 @@ def over_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mappi
     if len({gap for gap, _ in placed}) <= MOST or all(row.median("rounds") is None for row in rows):
         return None
     graphs = len({row.group.where for _, row in placed})
-    omitted = not_shown([row.group.where or row.group.label for row in rows if not row.group.gap], PAGE)
     with styled():
         drawn = blank(PAGE, 3.9 + 0.155 * legend_rows(looks, PAGE))
         panels = drawn.subplots(1, 2)
         for panel, cost in zip(panels, ("bytes_per_agent", "rounds"), strict=True):
             handles = _draw_over_gap(panel, rows, looks, cost)
-            panel.yaxis.set_label_coords(-0.2, 0.45)  # "not reached" would push it to the other panel
-        drawn.suptitle(f"{aim(rows, to)}, on {graphs} graphs{setting_lines(rows, PAGE)}{omitted}", fontsize=7)
+        drawn.suptitle(f"{aim(rows, to)}, on {graphs} graphs", fontsize=7)
         legend(drawn, handles, PAGE, handlelength=1.0)
     return drawn
 
 
 def _draw_over_gap(panel: Axes, rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], cost: str) -> list[Any]:
     placed = [(gap, row) for row in rows if (gap := row.group.gap)]
-    missed = lanes(panel, rows, cost, [row.group.label for row in rows])
+    set_cost_axis(panel, rows, cost)
     handles = []
     for label, look in looks.items():
         of_label = [(gap, row) for gap, row in placed if row.group.label == label]
-        own = [(gap, row.median(cost)) for gap, row in of_label if not _diverged(row, cost)]
+        reached = [(gap, median) for gap, row in of_label if (median := row.median(cost)) is not None]
+        marker = {"color": look["color"], "marker": look["marker"], "markersize": 3.4, "linestyle": ""}
         for gap, row in of_label:
-            if _diverged(row, cost):
-                draw_point(panel, gap, row, look, cost, missed[label])
-        reached = [(gap, value) for gap, value in own if value is not None]
+            draw_point(panel, gap, row, marker, cost)
         power = exponent(*zip(*reached, strict=True)) if cost == "rounds" and reached else None
         name = look["label"] if power is None else f"{look['label']}: gap$^{{{-power:.2f}}}$"
-        x = [gap for gap, _ in own]
-        y = [missed[label] if value is None else value or 1 for _, value in own]
-        handles += panel.plot(
-            x, y, label=name, color=look["color"], marker=look["marker"], markersize=3.4, linestyle=""
-        )
+        handles += panel.plot([], [], label=name, **marker)
     panel.set_xscale("log")
     panel.set_xlabel(_gap_label(rows))
     _name_some_graphs(panel, {gap: row.group.where for gap, row in placed})
-    return handles
+    return [*handles, *arrow_in_legend(panel, rows)]
 
 
 def _name_some_graphs(panel: Axes, names: Mapping[float, str]) -> None:
@@ -214,7 +244,7 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
     """
     if _x_component(rows) != "graph" or all(row.median("rounds") is None for row in rows):
         return None
-    rows = sorted(rows, key=lambda row: list(looks).index(row.group.label))
+    rows = _in_legend_order(rows, looks)
     sets, together = _arranged(rows, "graph")
     gaps = {title: _gaps(places) for title, places in sets.items()}
     if len(sets) > 3 or not all(3 <= len(x) <= NAMED and all(x) for x in gaps.values()):
@@ -227,14 +257,15 @@ def along_gap(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapp
         panels = drawn.subplots(2, len(sets), squeeze=False, sharex="col", sharey="row")
         for (upper, lower), (title, places) in zip(panels.T, sets.items(), strict=True):
             for panel, cost in ((upper, "bytes_per_agent"), (lower, "rounds")):
-                _draw_along_gap(panel, places, looks, cost, lanes(panel, rows, cost, [g.label for g in together]))
+                set_cost_axis(panel, rows, cost)
+                _draw_along_gap(panel, places, looks, cost)
                 panel.set_xlabel(_gap_label(rows))
                 panel.label_outer()
             _name_graphs(upper, places, 0.02 * len(sets))
             upper.set_title(words_above(title))
         drawn.align_ylabels(panels[:, 0])
-        drawn.suptitle(heading(rows, to, width), fontsize=7)
-        legend(drawn, [panels[0, 0].plot([], [], **look)[0] for look in looks.values()], width, handlelength=1.0)
+        drawn.suptitle(aim(rows, to), fontsize=7)
+        legend(drawn, legend_handles(panels[0, 0], looks, rows), width, handlelength=1.0)
     return drawn
 
 
@@ -259,15 +290,13 @@ def _gaps(places: Places) -> list[float]:
     return [_of_graph(here.values(), "spectral gap") or 0.0 for here in places.values()]
 
 
-def _draw_along_gap(
-    panel: Axes, places: Places, looks: Mapping[str, dict[str, Any]], cost: str, missed: Mapping[str, float]
-) -> None:
+def _draw_along_gap(panel: Axes, places: Places, looks: Mapping[str, dict[str, Any]], cost: str) -> None:
     ticker, gaps = need("matplotlib.ticker", "a figure"), _gaps(places)
     panel.set_xscale("log")
     for label, look in looks.items():
         for gap, here in zip(gaps, places.values(), strict=True):
             if label in here:
-                draw_point(panel, gap, here[label], look, cost, missed[label])
+                draw_point(panel, gap, here[label], look, cost)
     span = max(gaps) / min(gaps)
     panel.xaxis.set_major_locator(ticker.LogLocator(subs=(1, 2, 5) if span < 50 else (1, 3) if span < 500 else (1,)))
     panel.xaxis.set_major_formatter("{x:g}")
@@ -293,35 +322,22 @@ def panels_of(rows: Sequence[Row], cost: str, by_gap: bool) -> list[Panel]:
     looks = _nested_looks(together) if by_gap else _point_looks(together)
 
     def draw(places: Places, panel: Axes) -> list[Any]:
+        set_cost_axis(panel, rows, cost)
         if by_gap:
-            _draw_along_gap(panel, places, looks, cost, lanes(panel, rows, cost, [g.label for g in together]))
+            _draw_along_gap(panel, places, looks, cost)
             _name_graphs(panel, places, 0.02)
             panel.set_xlabel(_gap_label(rows))
         else:
-            _draw(panel, places, looks, cost, _scale(panel, rows, cost))
+            _draw(panel, places, looks, cost)
             _label_x_axis(panel, places, subject, panel.bbox.width / panel.figure.dpi / len(places))
-        return [panel.plot([], [], **look)[0] for look in looks.values()]
+        return legend_handles(panel, looks, rows)
 
     return [Panel(title, partial(draw, places)) for title, places in sets.items()]
 
 
-def heading(rows: Sequence[Row], to: Mapping[str, float], width: float) -> str:
-    """The title of a figure of costs: the target, what a point stands for, and what all runs share."""
-    return f"{aim(rows, to)}\n{caption(rows)}{setting_lines(rows, width)}"
-
-
 def aim(rows: Sequence[Row], to: Mapping[str, float]) -> str:
-    """The start of a title, such as "to reach test error ≤ 0.1 within 500 rounds"."""
+    """The title of a figure of costs, such as "to reach test error ≤ 0.1 within 500 rounds"."""
     return f"to reach {_target_label(rows, to)}{_round_limit(rows)}"
-
-
-def not_shown(names: Iterable[str], width: float) -> str:
-    """Return further lines for a title, `width` inches wide, that name what a figure leaves out, or ""."""
-    distinct = list(dict.fromkeys(names))
-    if not distinct:
-        return ""
-    text = f"not shown: {listed(distinct, LEFT_OUT, '; ')}"
-    return "\n" + for_matplotlib(wrapped(text, round(17 * width), break_on_hyphens=False))
 
 
 def _merged_ticks(gaps: Sequence[float], names: Sequence[str], share: float) -> tuple[list[float], list[str]]:
@@ -335,31 +351,10 @@ def _merged_ticks(gaps: Sequence[float], names: Sequence[str], share: float) -> 
     return ticks, [*map(for_matplotlib, texts)]
 
 
-def setting_lines(rows: Sequence[Row], width: float) -> str:
-    """Return the lines of a title, `width` inches wide, that name the problem and the settings of `untold`."""
-    texts = [_problem_text(rows), "; ".join(f"{who} {what}" for who, what in untold(rows))]
-    lines = (line for words in texts for line in wrapped(words, round(17 * width), break_on_hyphens=False).splitlines())
-    return "".join(f"\n{for_matplotlib(line)}" for line in lines)
-
-
 def _shared(rows: Sequence[Row], entry: Callable[[RunRecord], str | None]) -> str | None:
     """Return an entry of run.json if it is the same in all runs, and otherwise None."""
     values = {entry(run.run_record) for row in rows for run in row.group.runs}
     return values.pop() if len(values) == 1 else None
-
-
-def _problem_text(rows: Sequence[Row]) -> str:
-    """Describe the problem and the data, each only if all runs share it."""
-    problem = ""
-    if _shared(rows, lambda record: record.problem.description):
-        problem = problem_text(rows[0].group.runs[0])
-    data = _shared(rows, lambda record: record.data.name) or ""
-    if data == "generated":  # its description lists every setting
-        problem, data = problem.partition(",")[0], ""
-    elif data == "file":
-        files = {Path(run.settings.get("data.path", "")).name for row in rows for run in row.group.runs}
-        data = files.pop() if len(files) == 1 else ""
-    return ", on ".join(filter(None, (problem, data)))
 
 
 def _gap_label(rows: Sequence[Row]) -> str:
@@ -491,13 +486,15 @@ def _order(here: Mapping[str, Row], subject: str) -> list[tuple[bool, float, str
     return [(False, value, "") if isinstance(value, int | float) else (True, 0, str(value)) for value in values]
 
 
-def _scale(panel: Axes, rows: Sequence[Row], cost: str) -> float:
-    """Set up the y-axis for a cost, with a band "not reached" at the top if needed. Return the middle of that band."""
+def set_cost_axis(panel: Axes, rows: Sequence[Row], cost: str) -> None:
+    """Set up the y-axis for the costs of these rows."""
     ticker = need("matplotlib.ticker", "a figure")
-    spent = [value for row in rows for value in row.spread[cost]]
+    spent = [value for row in rows for value in (*row.spread[cost], _height(row, cost))]
     ends = np.log10([value or 1 for value in spent if value is not None])
     margin = max(0.06 * np.ptp(ends), 0.4 - np.ptp(ends) / 2)
     low, high = ends.min() - margin, ends.max() + margin
+    if any(_is_bound(row, cost) for row in rows):  # room for an arrow
+        high += 0.1 * (high - low)
     subs = next(
         subs
         for decades, subs in ((1.2, (1, 2, 3, 5, 7)), (2.3, (1, 2, 5)), (3.5, (1, 3)), (np.inf, (1,)))
@@ -507,53 +504,47 @@ def _scale(panel: Axes, rows: Sequence[Row], cost: str) -> float:
     ticks = [value for value in ticks if low <= np.log10(value) <= high - margin / 2]
     ticks = [value for value in ticks if value >= 1 or cost in ("modelled", "seconds")]
     texts = [ticker.EngFormatter("B")(value) if cost.startswith("bytes") else f"{value:,.12g}" for value in ticks]
-    top, missed = 10 ** (high + 0.2 * (high - low)), 10 ** (high + 0.1 * (high - low))
     panel.set(yscale="log", ylabel=cost_label(cost, (row.group for row in rows)))
     panel.yaxis.set_minor_locator(ticker.NullLocator())
-    if None in spent:
-        panel.axhspan(10**high, top, color="0.95", linewidth=0, zorder=0.5)
-        band = NOT_REACHED
-        if any(_diverged(row, cost) for row in rows):
-            band = f"×: {DIVERGED}\n{band}\n"  # the empty line lifts the text off the next tick
-        ticks, texts = [*ticks, missed], [*texts, band]
     panel.set_yticks(ticks, texts)
-    panel.set_ylim(10**low, top if None in spent else 10**high)
-    return float(missed)
+    panel.set_ylim(10**low, 10**high)
 
 
-def _diverged(row: Row, cost: str) -> bool:
-    return row.median(cost) is None and row.miss == DIVERGED
-
-
-def lanes(panel: Axes, rows: Sequence[Row], cost: str, labels: Sequence[str]) -> dict[str, float]:
-    """Set up the y-axis, and return a height in the band "not reached" for each label, so that these markers do not overlap."""
-    middle = _scale(panel, rows, cost)
-    missing = sorted({label for label, row in zip(labels, rows, strict=True) if row.median(cost) is None})
-    half = panel.get_ylim()[1] / middle
-    return dict.fromkeys(labels, middle) | {
-        label: middle * half ** ((2 * k + 1) / len(missing) - 1) for k, label in enumerate(missing)
-    }
-
-
-def _draw(panel: Axes, places: Places, looks: Mapping[str, dict[str, Any]], cost: str, missed: float) -> None:
+def _draw(panel: Axes, places: Places, looks: Mapping[str, dict[str, Any]], cost: str) -> None:
     """Medians and quartiles: for each place a point per label, side by side in the order of the legend."""
     panel.grid(visible=False, axis="x")
     for k, here in enumerate(places.values()):
         panel.axvline(k + 0.5, color="0.85", linewidth=0.5, zorder=1)
         for label, row in here.items():
-            draw_point(
-                panel, k + 0.84 * ((list(looks).index(label) + 0.5) / len(looks) - 0.5), row, looks[label], cost, missed
-            )
+            draw_point(panel, k + 0.84 * ((list(looks).index(label) + 0.5) / len(looks) - 0.5), row, looks[label], cost)
 
 
-def draw_point(panel: Axes, x: float, row: Row, look: Mapping[str, Any], cost: str, missed: float) -> None:
-    """A median with its quartiles; open where some runs reached the target and others did not, and a cross where they diverged."""
-    if _diverged(row, cost):
-        look = {**look, "marker": "x", "markersize": 4.5, "markeredgewidth": 1.1}
-    low, middle, high = (missed if value is None else value or 1 for value in row.spread[cost])
-    panel.plot([x, x], [low, high], color=look["color"], linewidth=0.9, zorder=2)
-    alike = row.reached in (0, len(row.costs))
-    panel.plot(x, middle, **look, markerfacecolor=look["color"] if alike else "white", zorder=3)
+def draw_point(panel: Axes, x: float, row: Row, look: Mapping[str, Any], cost: str) -> None:
+    """Draw a median with its quartiles, or a lower bound with an arrow. The marker is open if a run missed the target."""
+    height = _height(row, cost)
+    if height is None:
+        return
+    if _is_bound(row, cost):
+        panel.plot(x, height or 1, marker=ARROW, markersize=20, markeredgewidth=0.8, color=look["color"], zorder=2)
+    else:
+        known = [value or 1 for value in row.spread[cost] if value is not None]
+        panel.plot([x, x], [known[0], known[-1]], color=look["color"], linewidth=0.9, zorder=2)
+    face = look["color"]
+    if row.reached < len(row.costs):
+        face = "white"
+    panel.plot(x, height or 1, **look, markerfacecolor=face, zorder=3)
+
+
+def legend_handles(panel: Axes, looks: Mapping[str, dict[str, Any]], rows: Sequence[Row]) -> list[Any]:
+    """Return a handle for each look, and `arrow_in_legend`."""
+    return [*(panel.plot([], [], **look)[0] for look in looks.values()), *arrow_in_legend(panel, rows)]
+
+
+def arrow_in_legend(panel: Axes, rows: Sequence[Row]) -> list[Any]:
+    """Return the legend's handle for lower bounds, if the rows have any."""
+    if not any(_is_bound(row, "rounds") for row in rows):
+        return []
+    return panel.plot([], [], marker=r"$\uparrow$", linestyle="", markeredgewidth=0, color="0.3", label="lower bound")
 
 
 def _label_x_axis(panel: Axes, places: Places, subject: str, room: float) -> None:

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
 MARK = "decentral report"  # written into every file that a report makes, so that it overwrites only its own
 FORMATS = ("png", "pdf", "svg")
-FOOTNOTES = "footnotes"  # identifies their text in a figure
 DPI = 200
 LINEWIDTH = 1.3
 COLUMN, PAGE = 3.5, 7.16  # inches: the widths of a column and of a page of two columns
@@ -40,6 +39,7 @@ STYLE: dict[str, Any] = {
     "legend.frameon": False, "legend.handlelength": 2.8, "lines.dash_capstyle": "butt",
     "pdf.fonttype": 42, "svg.fonttype": "path", "svg.hashsalt": "decentral",
     "text.usetex": False, "text.parse_math": True,  # `for_matplotlib` relies on both
+    "figure.autolayout": False, "figure.constrained_layout.use": False,  # `fix_layout` relies on both
 }  # fmt: skip
 
 COLORS = PALETTE[:9]
@@ -125,6 +125,18 @@ def styled() -> Any:
     return need("matplotlib", "a figure").rc_context(STYLE)
 
 
+def fix_layout(figure: Figure) -> None:
+    """Place the parts of a finished figure for good. Otherwise each `render` lays it out again, and draws it twice."""
+    engine = figure.get_layout_engine()
+    if engine is None:
+        return
+    with styled():
+        figure.set_dpi(DPI)
+        need("matplotlib.backends.backend_agg", "a figure").FigureCanvasAgg(figure)  # It remembers the sizes of texts.
+        engine.execute(figure)
+        figure.set_layout_engine(None)
+
+
 def render(figure: Figure, format: str = "png") -> bytes:
     """The figure as a PNG of 200 dpi, a PDF or an SVG; the same figure gives the same bytes."""
     metadata: dict[str, dict[str, str | None]] = {
@@ -185,7 +197,7 @@ def legend(figure: Figure, handles: Iterable[Any], width: float, **look: Any) ->
 
 
 def add_footnotes(figure: Figure, notes: Sequence[str]) -> None:
-    """Make a figure taller, and write notes below its legend."""
+    """Make a figure of your own taller, and write notes below its legend. The figures of a report have none."""
     width, height = figure.get_size_inches()
     lines = [line for note in notes for line in wrapped(note, round(20 * width), break_on_hyphens=False).splitlines()]
     if not lines:
@@ -197,20 +209,7 @@ def add_footnotes(figure: Figure, notes: Sequence[str]) -> None:
     for below in figure.legends:  # an anchor would take the legend out of the layout
         below.borderaxespad += 72 * added / STYLE["legend.fontsize"]
     text = for_matplotlib("\n".join(lines))
-    figure.text(0.06 / width, 0.04 / (height + added), text, fontsize=6.5, va="bottom", parse_math=True, gid=FOOTNOTES)
-
-
-def without_footnotes(figure: Figure, png: bytes) -> bytes:
-    """Cut the footnotes off the PNG of a figure. That is faster than drawing it again."""
-    for text in figure.texts:
-        if text.get_gid() == FOOTNOTES:
-            with styled():
-                top = math.ceil(text.get_window_extent(dpi=DPI).y1)
-            image = need("PIL.Image", "a figure").open(io.BytesIO(png))  # Matplotlib depends on Pillow.
-            out = io.BytesIO()
-            image.crop((0, 0, image.width, image.height - top)).save(out, format="png")
-            return out.getvalue()
-    return png
+    figure.text(0.06 / width, 0.04 / (height + added), text, fontsize=6.5, va="bottom", parse_math=True)
 
 
 def not_shown(names: Iterable[str]) -> str:

@@ -15,25 +15,17 @@ from decentral.report.targets import first_row, has_unknown_costs
 from decentral.report.unrecorded import lacks_curve, recorded_rows
 
 
-def target_metric(metric: str, to: Mapping[str, object]) -> str:
-    """Return the metric whose level belongs in a figure of `metric`: itself, or else that of the worst agent."""
-    if metric in WORST and metric not in to and WORST[metric] in to:
-        return WORST[metric]
-    return metric
-
-
 def arrival(group: Group, axis: str, metric: str, to: Mapping[str, float]) -> tuple[float, float] | None:
     """Return the point at which every agent met the target, in a figure of `metric` against the cost `axis`.
 
-    It has the medians of the cost, as in the table, and of the `target_metric`. The result is None unless the target is
-    for the worst agent, the figure shows its level, and the table has a cost.
+    It has the medians of the cost, as in the table, and of the metric in that round. The result is None unless the target
+    is for the worst agent, the metric is the target's or its counterpart for the mean model, and the table has a cost.
     """
-    metric = target_metric(metric, to)
-    if metric not in to or to.keys().isdisjoint(WORST.values()):
+    if to.keys().isdisjoint(WORST.values()) or (metric not in to and WORST.get(metric) not in to):
         return None
     costs, values = [], []
     for run in group.runs:
-        if has_unknown_costs(run, to):
+        if has_unknown_costs(run, to) or metric not in run.trace:
             return None
         row = first_row(run, to)
         if row is not None:
@@ -42,7 +34,7 @@ def arrival(group: Group, axis: str, metric: str, to: Mapping[str, float]) -> tu
         elif run.has_outcome:
             costs.append(MORE)
     _, cost, _ = quartiles(costs)
-    if cost is None:
+    if cost is None or not np.isfinite(values).all():
         return None
     return cost, float(np.median(values))
 

@@ -75,11 +75,6 @@ def _settings(together: Sequence[Group]) -> Iterator[Note]:
         yield Note(", ".join(map(quoted, names)), f"({values})", kind=Kind.SETTING)
 
 
-def untold(rows: Sequence[Row]) -> list[tuple[str, str]]:
-    """Return pairs such as ("LT-ADMM-CC", "(local steps: 5)") for the settings that differ and that no label shows."""
-    return [(note.who, note.finding) for note in _settings([row.group for row in rows])]
-
-
 def _networks(runs: Sequence[Run]) -> Iterator[Note]:
     """Name the network of the modelled seconds, or warn that there are several."""
     units = " and ".join(f"seconds on {network}" if network else "arbitrary units" for network in networks_of(runs))

@@ -68,17 +68,3 @@ def _is_no_worse(own: Bounds, other: Bounds, tie: float) -> bool:
 
 def _is_at_most(value: float, limit: float, tie: float) -> bool:
     return value <= limit or value < (1 + tie) * limit
-
-
-class Certainty:
-    """This and the two functions below remain only until comparison.py no longer imports them."""
-
-    UNKNOWN = 0
-
-
-def orders_to(*_: object) -> list[object]:
-    return []
-
-
-def lead_by_setting(_: object) -> dict[str, int]:
-    return {}

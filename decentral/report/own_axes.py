@@ -59,7 +59,7 @@ def draw(
         yscale: The scale of their metric.
 
     Returns:
-        The notes for the caption. They explain the marks in the legend, and name what is uneven or would mislead.
+        The notes for the caption. They explain the marks in the legend, and name what would mislead.
 
     Raises:
         ConfigError: If a name is unknown, the runs do not have this figure, or the number of axes is wrong.
@@ -90,6 +90,7 @@ def draw(
         if not cost_plots.drawable(rows) and (reasons := unknown_cost_notes(found, comparison.to)):
             raise ConfigError(reasons[0].text)
         panels = cost_panels(figure, cost_plots.drawable(rows), cost, comparison.to)
+        notes += _on_misses(rows)
     else:
         plots.require_rounds(found)
         if not metric and at is None and not how_tuned(found[0]).metric:
@@ -117,6 +118,13 @@ def draw(
         for text, name in zip(box.get_texts(), handles, strict=True):  # older matplotlib drops labels such as "_a"
             text.set_text(name)
     return notes
+
+
+def _on_misses(rows: Sequence[Row]) -> list[str]:
+    """Return the caption that explains open points and arrows, if some run missed the target."""
+    if all(row.reached == len(row.costs) for row in rows):
+        return []
+    return [cost_plots.caption(cost_plots.drawable(rows))]
 
 
 def _curves(figure: str, rows: Sequence[Row], metric: str, to: Mapping[str, float], scales: Scales) -> list[Panel]:

@@ -11,7 +11,7 @@ import numpy as np
 from decentral.report import cost_plots
 from decentral.report.figures import AXES, METRICS
 from decentral.report.groups import Group, value_in_words
-from decentral.report.marked_points import arrival, is_scattered, recorded_points, target_metric
+from decentral.report.marked_points import arrival, is_scattered, recorded_points
 from decentral.report.plots import EXPECTED, notes_on_curves, thin
 from decentral.report.rows import Row
 from decentral.report.runs import COSTS, FloatArray, cost_in_words, networks_of
@@ -47,7 +47,7 @@ def data(rows: Sequence[Row], looks: Mapping[str, dict[str, Any]], to: Mapping[s
     points = int(np.clip(CELLS // max(width, 1), 16, POINTS))
     metric = with_curve([group.middle for group in groups], next(iter(to)))
     target = {name: level for name, level in to.items() if level is not None}
-    levels = {name: to.get(target_metric(name, to)) for name in (metric, *metrics)}  # The page begins with the first.
+    levels = {name: to.get(name) for name in (metric, *metrics)}  # The page begins with the first.
     varied = cost_plots.numbers(rows)
     content = {
         "target": {

@@ -40,7 +40,7 @@ def pictures(comparison: Comparison, width: str | float, chosen: Sequence[Plot],
         drawn += _of_costs(rows, comparison, inches)
     has_room = len({row.group.label for row in rows}) * NARROWEST_CELL < 0.8 * inches
     if heat_maps.compares_graphs(rows) and has_room and not chosen:
-        drawn.insert(0, heat_maps.picture(comparison, footnotes=False, width=inches))
+        drawn.insert(0, heat_maps.picture(comparison, width=inches))
     remarks = [*caption_notes(comparison), *plots.left_out(comparison)]
     if any(row.count for row in rows):
         remarks.insert(0, "(k/n): k of n runs reached the target.")
@@ -63,7 +63,7 @@ def _of_costs(rows: Sequence[Row], comparison: Comparison, inches: float) -> Ite
     for name, setting in OF_COSTS.items():
         with suppress(ConfigError):  # the runs do not have this figure
             caption = (
-                f"Bytes sent per agent {aim_in_words(comparison)}, against {setting}: {cost_plots.caption(started)}."
+                f"Bytes sent per agent {aim_in_words(comparison)}, against {setting}. {cost_plots.caption(started)}"
             )
             yield Picture(name, _cost_figure(name, started, comparison.to, inches), caption)
 

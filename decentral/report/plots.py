@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import itertools
 import math
-import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -16,8 +15,8 @@ from numpy.typing import NDArray
 from decentral.errors import ConfigError, need, unknown
 from decentral.metrics.names import WORST
 from decentral.report import cost_plots, heat_maps, setting_plots, size_plots, training_plots
-from decentral.report.choice import AUTOMATIC, Plot, Scales, caption_notes, compared_for_figures, shown_rows
-from decentral.report.comparison import Comparison, Kind
+from decentral.report.choice import AUTOMATIC, Plot, Scales, compared_for_figures, shown_rows
+from decentral.report.comparison import Comparison
 from decentral.report.figures import (
     AXES,
     COLUMN,
@@ -26,19 +25,19 @@ from decentral.report.figures import (
     STYLE,
     Panel,
     Picture,
-    add_footnotes,
     blank,
     cost_label,
     legend,
     legend_rows,
     looks_of,
     metric_label,
+    not_shown,
     styled,
     words_above,
 )
 from decentral.report.folder import safe_name
 from decentral.report.groups import SMALLEST, Group, listed, medians
-from decentral.report.marked_points import arrival, is_scattered, recorded_points, target_metric
+from decentral.report.marked_points import arrival, is_scattered, recorded_points
 from decentral.report.note import Note
 from decentral.report.rows import Row, without_costs
 from decentral.report.runs import COST_WORDS, FloatArray, Run, as_runs, cost_in_words, networks_of
@@ -75,6 +74,7 @@ def pictures(
 
     Args:
         runs: A comparison, or runs to compare at the target `to`.
+        footnotes: Has no effect. Notes belong to the caption.
 
     Raises:
         ConfigError: If no run has recorded a round.
@@ -90,22 +90,10 @@ def pictures(
         drawings.insert(0, _overview_picture(comparison, scales))
     if comparison.to and not chosen and (with_costs := cost_plots.drawable(rows)):
         drawings += _cost_pictures(with_costs, looks_of(curves_of(without_costs(started))), comparison)
-    all_groups = [row.group for row in comparison.rows]
-    if comparison.to and _tuning_needs_remark(all_groups, [row.group for row in started]):
-        _remark(
-            drawings, "all methods were tuned; untuned runs are drawn where they cost less, or the target was missed"
-        )
-    if footnotes:
-        settings = [note.in_paper for note in comparison.notes_of(Kind.SETTING)]
-        for picture in drawings:
-            lines = [*(f"{note.text}." for note in picture.notes), *caption_notes(comparison), *left_out(comparison)]
-            if picture.figure.get_suptitle():  # a title has these settings
-                lines = [line for line in lines if line not in settings]
-            add_footnotes(picture.figure, lines)
     if chosen:
         return drawings
     if heat_maps.compares_graphs(rows):
-        drawings.insert(0, heat_maps.picture(comparison, footnotes=footnotes))
+        drawings.insert(0, heat_maps.picture(comparison))
     return drawings + setting_pictures(comparison.runs)
 
 
@@ -141,18 +129,6 @@ def _usual_plots(curves: Sequence[Group], metric: str) -> dict[str, Plot]:
     return usual
 
 
-def _tuning_needs_remark(all_groups: Sequence[Group], shown: Sequence[Group]) -> bool:
-    """Whether every method was tuned, but not every label in the figures says so.
-
-    A label says "tuned" only if its method also has an untuned group.
-    """
-    tuned = [group for group in all_groups if group.is_tuned]
-    if {group.method for group in tuned} != {group.method for group in all_groups}:
-        return False
-    also_untuned = {group.method for group in all_groups if not group.is_tuned}
-    return any(not group.is_tuned or group.method not in also_untuned for group in shown)
-
-
 def progress_pictures(
     comparison: Comparison, chosen: Sequence[Plot], scales: Scales, forecasts: bool, width: float | None = None
 ) -> list[Picture]:
@@ -162,6 +138,7 @@ def progress_pictures(
     drawings = []
     for name, plot in (by_name or _usual_plots(curves, comparison.curve_metric)).items():
         caption = _caption(curves, plot.metric, comparison.to, cost_in_words(plot.cost, networks_of(comparison.runs)))
+        caption += _not_drawn(curves, plot.cost)
         if forecasts and _expects(curves, plot.cost, plot.metric):
             caption += " Thin dashed lines: rates predicted by the step-size search."
         figure = convergence(
@@ -200,9 +177,8 @@ def _by_graph(comparison: Comparison, scales: Scales, width: float | None) -> li
     for panel in panels:
         if panel is not widest:
             panel.sharex(widest)
-    caption = _caption(
-        curves, metric, comparison.to, f"{cost_in_words(cost, networks_of(comparison.runs))}, by graph", "methods"
-    )
+    caption = _caption(curves, metric, comparison.to, f"{cost_in_words(cost, networks_of(comparison.runs))}, by graph")
+    caption += _not_drawn(curves, cost)
     if len(shown) < len(graphs):
         caption += f" {len(shown)} of {len(graphs)} graphs are shown, spread over their spectral gaps."
     return [Picture("by-graph", figure, caption, notes_on_curves(curves, metric))]
@@ -220,25 +196,24 @@ def _of_own_models(comparison: Comparison) -> str:
 
 def _overview_picture(comparison: Comparison, scales: Scales) -> Picture:
     curves, metric = curves_of(shown_rows(comparison)), comparison.curve_metric
-    costs = "four costs"
+    caption = _caption(curves, metric, comparison.to, "four costs")
     if len({group.where for group in curves}) > 1:
-        costs = COST_WORDS["bytes_per_agent"]
+        caption = _caption(curves, metric, comparison.to, COST_WORDS["bytes_per_agent"])
+        caption += _not_drawn(curves, "bytes_per_agent")
     figure = overview(curves, metric, to=comparison.to, scales=scales)
-    return Picture("overview", figure, _caption(curves, metric, comparison.to, costs), notes_on_curves(curves, metric))
+    return Picture("overview", figure, caption, notes_on_curves(curves, metric))
 
 
 def notes_on_curves(curves: Sequence[Group], metric: str) -> list[Note]:
     return curve_notes([run for group in curves for run in group.runs], metric)
 
 
-def _caption(
-    curves: Sequence[Group], metric: str, to: Mapping[str, float], cost: str, panels: str = "graphs and problems"
-) -> str:
+def _caption(curves: Sequence[Group], metric: str, to: Mapping[str, float], cost: str) -> str:
     caption = f"{metric_as_subject(metric)} against {cost}."
     lines = [group for group in curves if not is_scattered(group, metric)]
     if lines and (seeds := medians([len(group.runs) for group in lines])):
         caption += f" Lines are {seeds}, and bands are quartiles."
-    if target_metric(metric, to) != metric:
+    if metric not in to and WORST.get(metric) in to:
         caption += " The curves show the mean model, but the target is for the worst agent."
     if any(arrival(group, "rounds", metric, to) for group in curves):
         caption += " Stars mark where every agent met the target."
@@ -246,26 +221,43 @@ def _caption(
     spacing = max((np.diff(run.trace["round"]).max(initial=0) for run in thinned), default=0)
     if spacing > 1:
         caption += f" Points are up to {spacing:,.0f} rounds apart."
-    places = len({group.where for group in curves})
-    if places > PANELS:
-        caption += f" {PANELS} of {places} {panels} are shown."
     return caption
+
+
+def _places(together: Sequence[Group], axis: str) -> list[list[Group]]:
+    """Return the groups of each panel of `convergence`."""
+    # a single agent sends nothing
+    drawn = [group for group in together if group.middle.rows and (group.along(axis) > 0).any()] or together
+    places = [list(found) for _, found in itertools.groupby(drawn, lambda group: group.where)]
+    if len(places) > PANELS:  # an evenly spaced selection
+        return [places[k * len(places) // PANELS] for k in range(PANELS)]
+    return places
+
+
+def _not_drawn(together: Sequence[Group], axis: str) -> str:
+    """Return a sentence on the places and labels that `convergence` leaves out, or ""."""
+    drawn = list(itertools.chain(*_places(together, axis)))
+    places, labels = {group.where for group in drawn}, {group.label for group in drawn}
+    omitted = [group.where for group in together if group.where not in places]
+    omitted += [group.label for group in together if group.label not in labels]
+    return not_shown(omitted)
 
 
 def _cost_pictures(rows: list[Row], looks: dict[str, dict[str, Any]], comparison: Comparison) -> list[Picture]:
     """Draw the cost to reach the target against the settings that vary."""
     drawings = []
-    target, cost = comparison.to, f"Cost {aim_in_words(comparison)}"
+    target, cost, points = comparison.to, f"Cost {aim_in_words(comparison)}", cost_plots.caption(rows)
     if (drawn := size_plots.figure(rows, target)) is not None:
-        drawings.append(Picture("agents", drawn, f"{cost} against the number of agents: {cost_plots.caption(rows)}."))
+        drawings.append(Picture("agents", drawn, f"{cost} against the number of agents. {points}"))
     if (drawn := cost_plots.over_gap(rows, looks, target)) is not None:
-        drawings.append(
-            Picture("gap", drawn, f"{cost} against the spectral gap. Power laws are fitted to gaps below 0.1.")
-        )
+        caption = f"{cost} against the spectral gap. {points} Power laws are fitted to gaps below {cost_plots.SLOW}."
+        caption += not_shown(row.group.where or row.group.label for row in rows if not row.group.gap)
+        drawings.append(Picture("gap", drawn, caption))
     elif (drawn := cost_plots.along_gap(rows, looks, target)) is not None:
-        drawings.append(Picture("gap", drawn, f"{cost} against the spectral gap: {cost_plots.caption(rows)}."))
+        drawings.append(Picture("gap", drawn, f"{cost} against the spectral gap. {points}"))
     elif (drawn := cost_plots.figure(rows, looks, target)) is not None:
-        drawings.append(Picture("properties", drawn, f"{cost}: {cost_plots.caption(rows)}."))
+        omitted = not_shown(cost_plots.panels_left_out(rows, looks))
+        drawings.append(Picture("properties", drawn, f"{cost}. {points}{omitted}"))
     return drawings
 
 
@@ -280,8 +272,7 @@ def setting_pictures(runs: Sequence[Run]) -> list[Picture]:
     ):
         for k, run in enumerate(examples[:most], start=1):
             drawings.append(Picture(name if k == 1 else f"{name}-{k}", draw(run), describe(run)))
-        if omitted := [describe(run).removesuffix(".") for run in examples[most:]]:
-            add_footnotes(drawings[-1].figure, [cost_plots.not_shown(omitted, COLUMN).strip()])
+        if len(examples) > most:
             caption = f"{drawings[-1].caption} Only {most} of {len(examples)} are drawn."
             drawings[-1] = replace(drawings[-1], caption=caption)
     return drawings
@@ -298,15 +289,6 @@ def _examples(runs: Sequence[Run], prefixes: tuple[str, ...], kind: str) -> list
     return [run for turn in turns for run in turn if run is not None]
 
 
-def _remark(drawings: Sequence[Picture], words: str) -> None:
-    """Add words above the legend of each figure."""
-    for picture in drawings:
-        for below in picture.figure.legends:
-            lines = [below.get_title().get_text(), *textwrap.wrap(words, round(17 * picture.figure.get_figwidth()))]
-            below.set_title("\n".join(filter(None, lines)))
-            below.get_title().set_fontsize(STYLE["legend.title_fontsize"])
-
-
 def convergence(
     together: Sequence[Group],
     axis: str = "rounds",
@@ -320,16 +302,8 @@ def convergence(
     """Draw a metric against a cost, in a panel for each graph and problem. `width` is in inches."""
     if axis not in COST_WORDS:
         raise ConfigError(unknown("axis", axis, COST_WORDS))
-    # a single agent sends nothing
-    drawn = [group for group in together if group.middle.rows and (group.along(axis) > 0).any()] or together
-    places = [list(found) for _, found in itertools.groupby(drawn, lambda group: group.where)]
-    if len(places) > PANELS:  # an evenly spaced selection
-        places = [places[k * len(places) // PANELS] for k in range(PANELS)]
-    shown = {place[0].where for place in places}
-    omitted = [group.where for group in together if group.where not in shown]
-    omitted += [group.label for group in together if group.label not in {one.label for one in drawn}]
     looks = looks_of(together)
-    places, columns = _grid(places)
+    places, columns = _grid(_places(together, axis))
     width = width or (COLUMN if len(places) == 1 else PAGE)
     if width < 1.5 * columns:  # three panels would leave a gap in two columns
         columns = 1 if len(places) == 3 else 2
@@ -351,16 +325,17 @@ def convergence(
             if forecasts and _expects(together, axis, metric):
                 handles += _draw_expected(panel, place, looks, metric)
             if len(places) > 1:
-                panel.set_title(words_above(place[0].where, (width - 0.7) / columns), pad=3)
+                panel.set_title(words_above(place[0].where, (width - 0.7) / columns), pad=3, y=1)
                 panel.set_xlabel("")
+                for empty in (panel.xaxis, panel.yaxis):  # To place a label itself, Matplotlib measures all ticks.
+                    empty.set_label_coords(0.5, 0.5)
                 _thin_ticks(panel, axis, min(7 - columns, round(1.5 * width / columns)))
         if len(places) == 1:
             panels[0, 0].set_ylabel(metric_label(metric))
         else:
-            frame.supxlabel(cost_label(axis, drawn), fontsize=STYLE["axes.labelsize"])
+            frame.supxlabel(cost_label(axis, itertools.chain(*places)), fontsize=STYLE["axes.labelsize"])
             frame.supylabel(metric_label(metric), fontsize=STYLE["axes.labelsize"])
-        title = (_of_seeds(together, metric) or "") + cost_plots.not_shown(omitted, width)
-        legend(figure, handles, width, title=title.strip() or None)
+        legend(figure, handles, width, title=_of_seeds(together, metric))
     return figure
 
 
@@ -473,7 +448,7 @@ def _scales(
     x, y = "linear", "log"
     if any(_extent(*pair, to, metric)[1] for pair in zip(places, curves, strict=True)):
         x = "log"
-    level = to.get(target_metric(metric, to), 1.0)
+    level = to.get(metric, 1.0)
     if _is_linear(metric, values) or any(is_linear(group.middle, metric, level) for place in places for group in place):
         y = "linear"
     if given.y == "log" and values.size and (values.min() < 0 or values.max() == 0 or level <= 0):
@@ -563,7 +538,7 @@ def _format_y_axis(
     panel: Axes, curves: Sequence[FloatArray], metric: str, to: Mapping[str, float], linear: bool
 ) -> None:
     """Set the limits and ticks of the metric's axis, and draw the target's level."""
-    level = to.get(target_metric(metric, to))
+    level = to.get(metric)
     ticker = need("matplotlib.ticker", "a figure")
     if not linear:
         curves = [y[y > 0] for y in curves]
@@ -588,7 +563,7 @@ def _format_y_axis(
         panel.set_ylim(bottom, margin * max(top, level or 0.0, 2 * bottom))
     if level is not None and shown:
         is_above = any(y[0] > level and (y < level).sum() > 2 for y in shown)
-        _draw_target(panel, level, is_above, is_for_agents=target_metric(metric, to) in WORST.values())
+        _draw_target(panel, level, is_above, is_for_agents=metric in WORST.values())
     if not linear:
         decades = math.log10(panel.get_ylim()[1] / panel.get_ylim()[0])
         stride = max(1, 2 * round(decades / 14))

@@ -116,7 +116,7 @@ def draw(panel: Axes, lines: Sequence[Line], cost: str, among: Sequence[Line] = 
     """
     among = among or lines
     looks, rows = _looks(among), [row for line in among for row in line.rows]
-    missed = cost_plots.lanes(panel, rows, cost, [line.label for line in among for _ in line.rows])
+    cost_plots.set_cost_axis(panel, rows, cost)
     handles = []
     for line in lines:
         look = looks[line.label]
@@ -124,13 +124,13 @@ def draw(panel: Axes, lines: Sequence[Line], cost: str, among: Sequence[Line] = 
             [_agents(row) for row in line.rows], [row.median(cost) or np.nan for row in line.rows], **look
         )
         for row in line.rows:
-            cost_plots.draw_point(panel, _agents(row), row, look | {"label": None}, cost, missed[line.label])
+            cost_plots.draw_point(panel, _agents(row), row, look | {"label": None}, cost)
     sizes = sorted({_agents(row) for row in rows})
     ticks = sizes[:: -(-len(sizes) // MOST_TICKS)]
     panel.set(xscale="log", xlabel="number of agents")
     panel.set_xticks(ticks, [f"{size:,}" for size in ticks])
     panel.xaxis.set_minor_locator(need("matplotlib.ticker", "a figure").NullLocator())
-    return handles
+    return [*handles, *cost_plots.arrow_in_legend(panel, rows)]
 
 
 def _legend_looks(lines: Sequence[Line]) -> dict[str, dict[str, Any]]:
@@ -155,14 +155,14 @@ def figure(rows: Sequence[Row], to: Mapping[str, float]) -> Figure | None:
     if len(lines) > MOST_LINES and len(families) > MOST_FAMILIES:
         return None
     if len(lines) > MOST_LINES and len(families) > 1:
-        return _by_family(lines, families, cost_plots.heading(rows, to, PAGE))
+        return _by_family(lines, families, cost_plots.aim(rows, to))
     entries = _legend_looks(lines)
     with styled():
         drawn = blank(PAGE, 3.1 + 0.155 * legend_rows(entries, PAGE))
         for panel, cost in zip(drawn.subplots(1, 2), costs, strict=True):
             draw(panel, lines, cost)
-        drawn.suptitle(cost_plots.heading(rows, to, PAGE), fontsize=7)
-        legend(drawn, [panel.plot([], [], **look)[0] for look in entries.values()], PAGE)
+        drawn.suptitle(cost_plots.aim(rows, to), fontsize=7)
+        legend(drawn, cost_plots.legend_handles(panel, entries, rows), PAGE)
     return drawn
 
 
@@ -180,5 +180,5 @@ def _by_family(lines: Sequence[Line], families: Sequence[str], title: str) -> Fi
                 panel.label_outer()
             upper.set_title(words_above(family or "default", PAGE / len(families)))
         drawn.suptitle(title, fontsize=7)
-        legend(drawn, [panel.plot([], [], **look)[0] for look in looks.values()], PAGE)
+        legend(drawn, cost_plots.legend_handles(panel, looks, [row for line in lines for row in line.rows]), PAGE)
     return drawn

@@ -1,4 +1,4 @@
-"""Who chose the values of a run: `decentral tune`, and for which goal, or "auto"."""
+"""Which values of a run `decentral tune` chose, and for which goal."""
 
 from __future__ import annotations
 
@@ -7,12 +7,10 @@ from dataclasses import dataclass
 
 import msgspec
 
-from decentral.experiment.choice import Source
 from decentral.report.runs import STUDY, TUNED, Run
 
 COST_GOALS = ("rounds", "gradients", "bytes", "modelled", "seconds", "measured")
 """The goals that are a cost of reaching a target. Any other goal is the final value of a metric."""
-NOT_CHOSEN = (Source.GIVEN, Source.DEFAULT, Source.PAPER)
 
 
 class StoredTuning(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -40,24 +38,6 @@ class Tuned:
         if self.goal in COST_GOALS:
             return ""
         return self.goal
-
-
-def automatic_values(run: Run) -> dict[str, str]:
-    """Return the keys of [algorithm] whose values "auto" chose, each with its `Source`, or with "" if none was recorded.
-
-    A run of a tuned study has none. If it has kept its automatic values, they have competed with the trials.
-    """
-    sources = {key: origin[0] for key, origin in run.run_record.sources.items()}
-    if not sources and not run.settings.get("schedule.a"):
-        sources = {key.removeprefix("algorithm."): "" for key in run.settings if key.startswith("algorithm.")}
-    chosen = {}
-    for key, source in sources.items():
-        # The configuration omits the keys that rounds = "auto" chooses.
-        if source not in NOT_CHOSEN and run.settings.get(f"algorithm.{key}", "auto") == "auto":
-            chosen[key] = source
-    if chosen and (run.is_tuned or how_tuned(run).goal):
-        return {}
-    return chosen
 
 
 def how_tuned(run: Run) -> Tuned:

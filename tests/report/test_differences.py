@@ -36,7 +36,9 @@ def ran(tmp_path):
 def shown(*runs):
     """The table, by name without marks and by heading."""
     table = differences(groups(runs))
-    return {re.sub("[*†]", "", name): dict(zip(table.headings, line, strict=True)) for name, line in table.lines.items()}
+    return {
+        re.sub("[*†]", "", name): dict(zip(table.headings, line, strict=True)) for name, line in table.lines.items()
+    }
 
 
 @pytest.mark.core
@@ -45,7 +47,9 @@ def test_there_is_no_table_if_the_names_show_all_that_differs(ran):
     grid = [ran(name, local_steps=steps) for name in ("lead", "cedas") for steps in (1, 5)]
     assert not shown(*grid) and not uneven(groups(grid), TO)
     assert not shown(ran("lead", compressor="quantize:4"), ran("lead", compressor="quantize:8"))
-    assert not shown(*(ran(name, config={"graph": graph}) for name in ("lead", "cedas") for graph in ("ring:4", "star:5")))
+    assert not shown(
+        *(ran(name, config={"graph": graph}) for name in ("lead", "cedas") for graph in ("ring:4", "star:5"))
+    )
     assert not shown(*(ran(name, config={"seed": seed}) for name in ("lead", "cedas") for seed in (1, 2)))
 
 

@@ -103,19 +103,19 @@ def test_each_graph_is_drawn_once_and_each_family_first(made):
     assert titles == [f"{graph}:{size}" for size in (3, 4) for graph in GRAPHS]
 
 
-def test_footnotes_forecasts_and_titles_can_be_left_out(made, command, monkeypatch):
+def test_forecasts_and_titles_can_be_left_out(made, command, monkeypatch):
     def texts(figure, format="png"):
         found = figure.findobj(lambda artist: hasattr(artist, "get_text"))
         return " ".join(artist.get_text() for artist in found).encode()
 
     monkeypatch.setattr(figures, "render", texts)
-    monkeypatch.setattr(figures, "without_footnotes", lambda figure, png: png)
+    monkeypatch.setattr(figures, "fix_layout", lambda figure: None)
     run = made("COLD", expected_rounds=500)
     for out, flags in (("all", []), ("bare", ["--no-footnotes", "--no-forecasts", "--no-titles"])):
         assert command("report", run.folder, "--out", out, *flags).status == 0
         drawn = Path(out, "rounds.png").read_text() + Path(out, "graph.png").read_text()
-        assert [words in drawn for words in ("Reconstructed", "expected rate", "ring:8")] == [not flags] * 3
-        assert "Reconstructed" in Path(out, "report.html").read_text()
+        assert [words in drawn for words in ("expected rate", "ring:8")] == [not flags] * 2
+        assert "Reconstructed" not in drawn and "Reconstructed" in Path(out, "report.html").read_text()
 
 
 def test_outcomes_are_drawn_with_a_target_only_if_there_is_one():

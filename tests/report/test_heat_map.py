@@ -98,19 +98,6 @@ def test_it_comes_first_and_needs_methods_and_graphs(mixed):
             heat_map(runs, to=TO)
 
 
-@pytest.mark.core
-def test_curves_name_the_graphs_that_they_leave_out(monkeypatch, mixed):
-    monkeypatch.setattr(plots, "PANELS", 2)
-    figure = plots.convergence(groups(mixed), metric="gap")
-    assert figure.legends[0].get_title().get_text() == "not shown: path"
-
-
-def test_a_diverged_run_is_a_cross(mixed):
-    panel = cost_plots.along_gap(table(mixed, TO), looks_of(groups(mixed)), TO).axes[1]
-    assert sum(line.get_marker() == "x" for line in panel.lines) == 1
-    assert panel.get_yticklabels()[-1].get_text() == "×: diverged\nnot reached\n"
-
-
 def test_many_methods_stand_side_by_side_and_sizes_stay_with_their_graphs():
     runs = [made(method, f"g{k}", 10, agents=4 + k) for method in "ABCDE" for k in range(3)]
     _, panel = cost_plots.along_gap(table(runs, TO), looks_of(groups(runs)), TO).axes

@@ -13,10 +13,10 @@ from matplotlib.text import Text
 import decentral
 from decentral.errors import ConfigError
 from decentral.report import draw, groups, heat_map, html, paper, read_runs, report, table
+from decentral.report.choice import at_their_best
 from decentral.report.comparison import compared, of_rows
-from decentral.report.latex import latex_table
 from decentral.report.differences import tuned_values
-from decentral.report.verdict import in_the_verdict
+from decentral.report.latex import latex_table
 
 TO = {"grad_norm_sq_worst": 1e-6}
 
@@ -82,7 +82,7 @@ def test_an_untuned_run_is_drawn_only_where_it_costs_less():
         run(graph, method, step, name="a-tuned") for graph, step in tuned_steps.items() for method in ("nids", "extra")
     ]
     runs += [run(graph, "nids", 0.2) for graph in tuned_steps]
-    drawn = [(row.group.where, row.label) for row in in_the_verdict(table(runs)) if row.group.method == "NIDS"]
+    drawn = [(row.group.where, row.label) for row in at_their_best(table(runs)) if row.group.method == "NIDS"]
     assert drawn == [("ring", "NIDS"), ("star", "NIDS (tuned)")]
 
 

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import io
 import re
 from dataclasses import replace
 
 import pytest
-from matplotlib.image import imread
 
 import decentral
-from decentral.report import Run, figures
+from decentral.report import Run
 from decentral.report.comparison import compared, priced
 from decentral.report.escaping import for_latex
 from decentral.report.groups import listed
@@ -105,13 +103,3 @@ def test_a_page_shows_what_the_runs_recorded(runs):
     for words in ("restarted with", "Small: crashed", "not reached", "Slow: a &lt;b"):
         assert words in shown
     assert {note["kind"] for note in to_json(comparison)["remarks"]} == {"setting", "advice", "outcome", "caution"}
-
-
-@pytest.mark.core
-@pytest.mark.parametrize("lines", [1, 25])
-def test_a_figure_on_the_page_loses_its_footnotes_and_nothing_else(lines):
-    with figures.styled():
-        figure = figures.blank(3, 1)
-    figures.add_footnotes(figure, ["† Left out"] * lines)
-    pixels = imread(io.BytesIO(figures.without_footnotes(figure, figures.render(figure))))
-    assert pixels.min() == 1 and len(pixels) >= figures.DPI

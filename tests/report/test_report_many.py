@@ -16,15 +16,16 @@ import decentral
 from decentral.errors import ConfigError
 from decentral.logs import byte_text
 from decentral.report import Group, Row, Run, cost_plots, groups, read_runs, report, show, summary, table
+from decentral.report.choice import at_their_best
 from decentral.report.comparison import compared, of_rows
+from decentral.report.differences import differences
 from decentral.report.figures import Picture, looks_of
 from decentral.report.html import page_of
 from decentral.report.latex import latex_table
-from decentral.report.recorded import recorded_notes
 from decentral.report.plots import convergence, pictures
+from decentral.report.recorded import recorded_notes
 from decentral.report.tidy import by_run, to_csv
 from decentral.report.uneven import uneven
-from decentral.report.verdict import in_the_verdict
 
 SEEDS = (1, 2, 3)
 
@@ -79,7 +80,7 @@ def test_tables_have_the_spectral_gap_and_how_far_a_miss_came(
     assert "spectral gap" not in capsys.readouterr().out + latex_table(of_rows(mixed, never))
 
 
-def test_a_figure_names_what_all_its_runs_share(study: list[Run]) -> None:
+def test_the_axis_of_gaps_names_the_weights_that_all_runs_share(study: list[Run]) -> None:
     rings = [
         replace(run, config=run.config.replace('"ring"', '"path"'))
         for run in study
@@ -87,7 +88,6 @@ def test_a_figure_names_what_all_its_runs_share(study: list[Run]) -> None:
     ]
     drawn = {picture.name: picture.figure for picture in pictures([*study, *rings])}
     assert "properties" not in drawn  # it would show the same
-    assert study[0].fact("problem", "description").partition(",")[0] + "\n" in drawn["gap"].get_suptitle()
     assert drawn["gap"].axes[1].get_xlabel() == "spectral gap (weights: metropolis)"
 
 
@@ -134,29 +134,24 @@ def test_the_figure_of_costs_says_what_it_shows_and_who_missed_the_target(study:
             )
         )
     figure = drawn(runs, {"gap": 1e-3})
-    said = figure.get_suptitle()
-    assert "10^{\N{MINUS SIGN}3}" in said and "3 seeds" in said and "only some reached it" in said
+    said = cost_plots.caption(table(runs, {"gap": 1e-3}))
+    assert "10^{\N{MINUS SIGN}3}" in figure.get_suptitle() and "3 seeds" in said and "open if a run missed" in said
     rows = {(row.group.label, row.group.where): row for row in table(runs, {"gap": 1e-3})}
     graphs = [label.get_text().split("\n")[0] for label in figure.axes[1].get_xticklabels()]
     for panel, cost in zip(figure.axes, ("bytes_per_agent", "rounds"), strict=True):
-        (never,) = [
-            y
-            for y, label in zip(panel.get_yticks(), panel.get_yticklabels(), strict=True)
-            if label.get_text() == "not reached"
-        ]
-        colors = {line.get_color(): line.get_label() for line in panel.lines if line.get_marker() != "None"}
+        colors = {line.get_color(): line.get_label() for line in panel.lines if line.zorder == 3}
         points = {
             (colors[line.get_color()], graphs[round(line.get_xdata()[0])]): (line.get_ydata()[0], line.get_markerfacecolor() == "white")
-            for line in panel.lines if line.get_marker() != "None" and len(line.get_xdata())
+            for line in panel.lines if line.zorder == 3
         }  # fmt: skip
         assert points == {
             ("LEAD", "ring"): (rows["LEAD", "ring"].median(cost), True),
             ("LEAD", "complete"): (rows["LEAD", "complete"].median(cost), False),
             ("NIDS", "ring"): (rows["NIDS", "ring"].median(cost), False),
-            ("NIDS", "complete"): (never, False),
+            ("NIDS", "complete"): (rows["NIDS", "complete"].lower_bound(cost), True),
         }
-    single = drawn([run for run in study if run.settings["seed"] == SEEDS[0]], {"gap": 1e-2}).get_suptitle()
-    assert "10^{\N{MINUS SIGN}2}" in single and "one run each" in single and "some" not in single
+    single = table([run for run in study if run.settings["seed"] == SEEDS[0]], {"gap": 1e-2})
+    assert cost_plots.caption(single) == "Each point is one run."
 
 
 @pytest.mark.core
@@ -306,14 +301,7 @@ def test_tuned_steps_are_compared_for_their_own_target_with_tuned_ones(study: li
     ]
     rows = table([*study, *tuned], own)
     assert summary(rows, own).count("(tuned)") >= 2
-    for runs, said in ((tuned, True), (study, False)):  # no label says "tuned" in either
-        assert ("were tuned" in pictures(runs)[1].figure.legends[0].get_title().get_text()) == said
     assert summary(rows, {"gap": 1e-2}).startswith("Step sizes were tuned for gap ≤ 0.001, so this table does not rank")
-
-
-def test_the_remark_on_tuning_does_not_depend_on_the_text_of_a_label(study: list[Run]) -> None:
-    run = replace(study[0], record=study[0].record | {"name": "x-tuned", "label": "Fine-tuned"})
-    assert "were tuned" in pictures([run])[0].figure.legends[0].get_title().get_text()
 
 
 @pytest.mark.core
@@ -327,7 +315,7 @@ def test_a_few_graphs_stand_at_their_spectral_gap() -> None:
     figure = cost_plots.along_gap(rows, {"LEAD": {}}, {"gap": 1e-3})
     upper, lower = figure.axes
     points = [tuple(line.get_xydata()[0]) for line in lower.lines if line.get_marker() != "None"]
-    assert [points[0], *points[2:]] == [(0.05, 90), (0.4, 22), (0.4, 20)] and points[1][1] > 90
+    assert points == [(0.05, 90), (0.4, 22), (0.4, 20)]  # The star has no recorded cost.
     assert all(len(set(line.get_xdata())) <= 1 for line in (*upper.lines, *lower.lines))  # none joins two graphs
     assert [text.get_text() for text in upper.child_axes[0].get_xticklabels()] == ["ring", "star", "hypercube, torus"]
     assert "within 500 rounds" in figure.get_suptitle()
@@ -414,23 +402,6 @@ def test_files_of_figures_may_leave_their_titles_to_a_caption(
         assert ("a title" in (tmp_path / "gap.svg").read_text()) == titles
 
 
-@pytest.mark.parametrize("draw, graphs", [(cost_plots.along_gap, 4), (cost_plots.over_gap, 30)])
-def test_no_miss_hides_another(draw, graphs: int) -> None:
-    rows = []
-    for k, gap in enumerate(np.geomspace(1e-3, 1, graphs)):
-        run = Run(Path("run"), "", {"status": "finished", "graph": {"gap": float(gap)}}, {"round": np.arange(501)})
-        for label, spent in ("A", {}), ("B", {"rounds": 10, "bytes_per_agent": 80}), ("C", {}):
-            rows.append(Row(Group(label, label, {}, {"graph.topology": f"g{k}"}, (run,), (0,)), (spent,), 1.0))
-    looks = looks_of([row.group for row in rows])
-    panel = draw(rows, looks, {"gap": 1e-3}).axes[1]
-    a, b, c = (
-        next(line.get_ydata()[0] for line in panel.lines if line.get_marker() == looks[label]["marker"])
-        for label in "ABC"
-    )
-    band = panel.patches[0]
-    assert b < band.get_patch_transform().transform(band.get_path().vertices)[:, 1].min() < a < c < panel.get_ylim()[1]
-
-
 def test_the_summary_takes_the_best_variant_of_a_rival_for_each_cost() -> None:
     rows = [
         replace(made_up(name, name[0], (1,)), costs=({"rounds": 10, "gradients": gradients, "bytes_per_agent": sent},))
@@ -499,11 +470,8 @@ def test_what_decides_the_costs_is_said_where_it_does_not_vary(write_run, tmp_pa
     write_run(tmp_path / "a", "LT-ADMM-CC", edit={"parameters": {"local_steps": 5}})
     write_run(tmp_path / "b", "LEAD")
     rows = table(read_runs(tmp_path))
-    assert untold(rows) == [
-        ("LT-ADMM-CC and LEAD", "compress with quantize, bits=8"),
-        ("LT-ADMM-CC", "takes 5 local steps per round"),
-    ]
-    assert "% LT-ADMM-CC takes 5 local steps per round" in latex_table(of_rows(rows, {"grad_norm_sq": 1e-10}))
+    assert differences([row.group for row in rows]).lines["LT-ADMM-CC"][0] == "5"
+    assert "local steps" in latex_table(of_rows(rows, {"grad_norm_sq": 1e-10}))
 
 
 def test_the_size_of_a_compressor_is_named_where_compressors_vary(write_run, tmp_path: Path) -> None:
@@ -527,16 +495,16 @@ def test_a_curve_says_how_many_seeds_reached_the_target(write_run, tmp_path: Pat
 @pytest.mark.parametrize(
     "tuned, drawn", [([20, 20, 20], ["B-tuned"]), ([40, 40, 40], ["B"]), ([20, 20, None], ["B-tuned", "B"])]
 )
-def test_figures_have_the_steps_that_count_in_the_verdict(tuned: list[int | None], drawn: list[str]) -> None:
+def test_figures_have_the_steps_that_count_at_their_best(tuned: list[int | None], drawn: list[str]) -> None:
     rows = fabricate({"A-tuned": [10, 10, 10], "B-tuned": tuned, "B": [30, 30, 30]})
     rows = [replace(row, group=replace(row.group, method=row.group.label[0])) for row in rows]
     rows = [
         replace(row, costs=tuple(spent and spent | {"gradients": spent["rounds"]} for spent in row.costs))
         for row in rows
     ]
-    assert [row.group.label for row in in_the_verdict(rows)] == ["A-tuned", *drawn]
+    assert [row.group.label for row in at_their_best(rows)] == ["A-tuned", *drawn]
     fewer = tuple(spent and spent | {"gradients": 1} for spent in rows[1].costs)
-    assert "B-tuned" in [row.group.label for row in in_the_verdict([rows[0], replace(rows[1], costs=fewer), rows[2]])]
+    assert "B-tuned" in [row.group.label for row in at_their_best([rows[0], replace(rows[1], costs=fewer), rows[2]])]
 
 
 def test_quartiles_have_the_unit_of_their_median() -> None:

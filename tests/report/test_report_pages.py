@@ -59,9 +59,8 @@ def test_the_page_needs_nothing_but_itself(reported):
     inlined = [imread(io.BytesIO(png)) for png in pictures]
     files = [imread(path.parent / f"{name}.png") for name in NAMES]
     assert len(inlined) == len(files)
-    assert sum(map(len, inlined)) < sum(map(len, files))  # only the files have footnotes
     for file in files:
-        assert any(np.array_equal(file[: len(picture)], picture) for picture in inlined)
+        assert any(np.array_equal(file, picture) for picture in inlined)
 
 
 def test_the_page_says_what_was_compared_and_how_to_go_on(reported):

@@ -117,7 +117,7 @@ def test_curves_show_the_target_and_where_every_agent_met_it(made, every):
     notes = draw("rounds", runs, axes)
     (star,) = [one.get_offsets()[0] for one in axes.collections if one.get_zorder() == 3 and len(one.get_offsets())]
     assert star[0] == table(runs)[0].median("rounds") and star[1] <= 1e-8
-    assert [1e-8, 1e-8] in [list(line.get_ydata()) for line in axes.lines]
+    assert ([1e-8, 1e-8] in [list(line.get_ydata()) for line in axes.lines]) == bool(every)  # or the mean model
     assert plots.ARRIVED in [text.get_text() for text in axes.get_legend().get_texts()]
     assert "record.metrics" not in " ".join(notes)
 
@@ -127,9 +127,9 @@ def test_the_page_has_points_the_target_and_the_arrival(made):
     page = page_of(compared(run), [])
     data = json.loads(re.search(r'id="data"[^>]*>(.*?)</script>', page, re.S)[1])
     (group,) = data["groups"]
-    assert next(iter(data["target"].items())) == ("grad_norm_sq", 1e-8)
+    assert next(iter(data["target"].items())) == ("grad_norm_sq", None) and data["target"][WORST] == 1e-8
     assert WORST not in group["y"] and group["points"][WORST]["x"]["rounds"] == [0, run.rounds]
-    assert group["arrivals"]["grad_norm_sq"] == run.trace[WORST][-1]
+    assert group["arrivals"]["grad_norm_sq"] == run.trace["grad_norm_sq"][-1]
     assert REMEDY in data["notes"][WORST] and "--to" not in page
 
 

@@ -29,4 +29,5 @@ def blank_figures(monkeypatch):
     from decentral.report import figures
 
     render = figures.render
+    monkeypatch.setattr(figures, "fix_layout", lambda figure: None)
     monkeypatch.setattr(figures, "render", lambda _, format="png": render(Figure((1, 1)), format))
